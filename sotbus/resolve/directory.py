@@ -48,12 +48,12 @@ class RegisteredSession:
 
     @property
     def key(self) -> tuple[Instance, str]:
-        """The session's unique key. It includes the harness, because two harnesses may run the same ID."""
+        """The session's unique key: its ID and its harness (agent program), since two programs may run the same ID."""
         return self.instance, self.harness
 
     @property
     def conversation(self) -> str:
-        """The harness's own ID for the conversation."""
+        """The ID by which the harness (the agent program) knows the conversation."""
         return self.native or self.instance.uuid
 
 
@@ -66,7 +66,9 @@ class ServiceStatus:
 
 
 class Claim(NamedTuple):
-    """A recipient that a node lists. If it is neither live nor parked, it keeps its name but accepts no mail.
+    """A candidate for an address: one recipient that a node lists, with its state.
+
+    A recipient that is neither live nor parked keeps its name, but accepts no mail.
 
     :param kind: ``INSTANCE``, ``SERVICE`` or ``HANDLE``.
     :param parked: whether it is not running, but its conversation can be resumed.

@@ -36,11 +36,15 @@ LIVE_HANDLE, PARKED_HANDLE, ENDED_HANDLE = "a live handle", "a parked handle", "
 
 
 _RULES = (LIVE, PARKED, FORKS, BY_SERVICE, LIVE_HANDLE, PARKED_HANDLE, ENDED_HANDLE, BY_LABEL)
-"""The ranking rules, in order of precedence."""
+"""The rules that rank the candidate recipients for a name or an ID, best first."""
 
 
 def rank(wanted: Instance | Name, claims: Iterable[Claim]) -> tuple[str, list[Claim]]:
-    """Return the highest-ranking rule that any claim meets and all claims that meet it, or ``("", [])``."""
+    """Pick the candidate recipients that match a name or an ID best.
+
+    Return the best ranking rule that any candidate meets, and all candidates that meet it. Return ``("", [])`` if none
+    matches.
+    """
     by_rule: dict[str, list[Claim]] = {}
     for claim in claims:
         by_rule.setdefault(_rule(wanted, claim), []).append(claim)
@@ -53,7 +57,7 @@ def rank(wanted: Instance | Name, claims: Iterable[Claim]) -> tuple[str, list[Cl
 
 
 def _rule(wanted: Instance | Name, claim: Claim) -> str:
-    """Return the rule by which a claim matches a name or an ID, or ``""`` if it does not match."""
+    """Return the ranking rule by which a candidate recipient matches a name or an ID, or ``""`` if it does not."""
     recipient = claim.recipient
     if isinstance(wanted, Instance):
         if recipient == wanted:
@@ -99,7 +103,7 @@ REMOTE = "remote"
 """The kind of a recipient that another node has yet to resolve."""
 
 HERE, ANY_BOX = "", "*"
-"""Special values of ``Destination.node``: this node, and whichever linked box lists the handle."""
+"""Special values for a destination's node: this node, and whichever linked box has the recipient's handle."""
 
 LIST_HINT = "run 'sotbus recipients' to list addresses"
 
@@ -138,9 +142,9 @@ class ResolveResult:
 
     outcome: ResolvedTarget | SotbusError
     steps: list[tuple[str, str]] = field(default_factory=list)
-    """Each step's name and what it found."""
+    """The steps of the resolution, each as its name and what it found."""
     claim: Claim | None = None
-    """How another node listed the destination, if it was asked."""
+    """The recipient as another node listed it, or None if no other node was asked."""
     unreachable: tuple[str, ...] = ()
     """The user's own nodes that could not be asked."""
 
@@ -259,7 +263,10 @@ class _Search:
         return found[0] if found else None
 
     def _check_forks(self, wanted: Subagent) -> None:
-        """Raise Ambiguous if the parent is not running but its live forks have the subagent: a fork must be named."""
+        """Raise Ambiguous if a subagent's parent is not running, but running forks of the parent have that subagent.
+
+        The sender must then name one of the forks (``UUID~2``, ...).
+        """
         seen = self._in.sessions.get(wanted.parent.uuid, ())
         if wanted.parent.fork > 1 or self._live(candidate for candidate in seen if candidate.instance == wanted.parent):
             return
@@ -322,16 +329,25 @@ class _Search:
 
 
 LIKE_HEADER = re.compile(r"[\s\\]*to\s*=.*agent_id\s*=", re.IGNORECASE)
-"""A pattern for text that could be mistaken for the subagent header, with or without leading backslashes."""
+"""A pattern for message text that looks like the ``to=... agent_id=...`` header of a subagent's mail.
+
+It also matches such text after leading backslashes.
+"""
 
 
 def header_of(child: Child) -> str:
-    """Return the header line for a subagent's mail, using the subagent's name if it has one."""
+    """Return the header line that tells a parent session which of its subagents a message was sent to.
+
+    The header uses the subagent's name if it has one.
+    """
     return f"to={child.parent}/{child.name or child.agent_id} agent_id={child.agent_id}"
 
 
 def for_parent(text: str, header: str = "") -> str:
-    """Format a text for an instance's mailbox, escaping a start that looks like a subagent header.
+    """Prepare a message's text for a session's mailbox.
+
+    If the text begins like the header of a subagent's mail, it is escaped with a backslash, so that it cannot pass as
+    one.
 
     :param header: the real header to put in front, if the text was sent to a subagent.
     """

@@ -33,5 +33,8 @@ def select(selector: str, nodes: Sequence[KnownNode]) -> list[str]:
 
 
 def may_select(selector: str, node: str) -> bool:
-    """Check whether a selector (a node name or a host) could match a node of which only the name is known."""
+    """Check whether the part of an address after the ``@`` (a node name or a host) could mean this node name.
+
+    A name alone does not show where the user ends and the host begins, so any suffix after a dot matches.
+    """
     return f".{node}".lower().endswith(f".{selector}".lower())

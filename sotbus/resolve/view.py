@@ -28,7 +28,7 @@ class Answer(NamedTuple):
 
 
 class Decision(NamedTuple):
-    """The chosen recipient or the error, and the ``rule`` that decided.
+    """The result of resolving a name or an ID across nodes: the recipient or the error, and the ``rule`` that decided.
 
     :param best: the claims that ranked first.
     :param unreachable: the user's own nodes that did not answer, if the decision stands without them.
@@ -46,14 +46,17 @@ def looked_up(wanted: Recipient) -> Instance | Name:
 
 
 def address_of(claim: Claim, wanted: Recipient) -> Address:
-    """Return the full address, including the node, of the wanted recipient at a claim."""
+    """Build the full address, with ``@node``, of the chosen candidate, or of its subagent if one is ``wanted``."""
     if isinstance(wanted, Subagent) and isinstance(claim.recipient, Instance):
         return Address(Subagent(claim.recipient, wanted.child), claim.node)
     return Address(claim.recipient, claim.node)
 
 
 def decide_own(wanted: Recipient, here: str, answers: Sequence[Answer]) -> Decision | None:
-    """Resolve an ID from the user's own nodes alone. Return None if other users' answers are needed."""
+    """Resolve an ID using only the answers of the user's own nodes.
+
+    Return None if the answers of other users' nodes are needed too.
+    """
     if isinstance(wanted, Name):
         return None
     own = [answer for answer in answers if answer.user == OWN_USER]
@@ -89,7 +92,7 @@ def decide(wanted: Recipient, here: str, answers: Sequence[Answer]) -> Decision:
 
 
 def choose(wanted: Recipient, here: str, rule: str, best: Sequence[Claim]) -> Claim | SotbusError:
-    """Choose one of the claims that :func:`rank` returned, or return an error if they are ambiguous."""
+    """Choose one of the best candidates, as returned by :func:`rank`. Return an error if the choice is ambiguous."""
     if rule == FORKS:
         return _ambiguous(f"only forks of {looked_up(wanted)} are running", wanted, best)
     if rule in (PARKED, ENDED_HANDLE):

@@ -1,6 +1,7 @@
-"""The queue of messages for one mailbox, their timeouts, and the commit of one batch in a worker thread.
+"""The queue of messages for one mailbox, their timeouts, and the writing of one batch in a worker thread.
 
-A commit locks the inbox, takes the queued messages, stores their intents, writes the lines and syncs them.
+To write a batch, the thread locks the inbox and takes the queued messages. It records in the store that their lines are
+about to be written (the intents), then appends the lines and syncs them. A "filing" is one message to append.
 """
 
 from __future__ import annotations
@@ -35,10 +36,13 @@ if TYPE_CHECKING:
 
 
 COARSE_S = 0.01
-"""Seconds by which a wait may overrun its deadline, so that one pass handles deadlines that are close together."""
+"""Seconds by which a timeout may fire late, so that deadlines that are close together are handled in one pass."""
 
 QUEUED, TAKEN, DECIDED = "queued", "taken", "decided"
-"""The states of a filing: queued and still removable; taken into a batch and possibly written; finished."""
+"""The states of a message that waits to be written.
+
+``QUEUED``: it can still be withdrawn. ``TAKEN``: it is in a batch, and may be written. ``DECIDED``: it is finished.
+"""
 
 STILL_OPEN = "cannot check whether a message with this ID was already filed, so the outcome is unknown"
 
@@ -53,7 +57,10 @@ class Wait:
         self._task: trio.lowlevel.Task | None = trio.lowlevel.current_task()
 
     def over(self) -> Awaitable[object]:
-        """Wait until :meth:`passed` is called. The creating task must await this before any other task runs."""
+        """Sleep until :meth:`passed` is called.
+
+        The task that created this object must await the result before any other task runs.
+        """
         return trio.lowlevel.wait_task_rescheduled(self._abort)
 
     def passed(self) -> None:
@@ -125,11 +132,12 @@ def body_hash(filing: Filing) -> bytes:
 
 
 class WaitingFiling:
-    """A message that is waiting to be written, and later its result. Callers with the same message ID share one.
+    """A message that is waiting to be written to a mailbox, and later the result of the write.
 
-    ``key`` is the folder and the mailbox. ``deadline`` is the latest of the callers' deadlines, on the
-    :func:`elapsed_s` clock. Once ``done`` is true, ``error`` is None if the message was filed. ``state`` changes only
-    under the queue's lock; ``waits`` and ``done`` change only in the trio thread.
+    Callers that send the same message ID share one object. ``key`` is the folder and the mailbox. ``deadline`` is the
+    latest of the callers' deadlines, on the :func:`elapsed_s` clock. Once ``done`` is true, ``error`` is None if the
+    message was filed. ``state`` changes only under the queue's lock; ``waits`` and ``done`` change only in the trio
+    thread.
     """
 
     __slots__ = ("asked_at", "body_hash", "deadline", "done", "error", "key", "line", "message_id", "state", "waits")
@@ -147,13 +155,13 @@ class WaitingFiling:
         self.done = False
 
     def finish(self) -> None:
-        """Mark the filing as done and wake its callers."""
+        """Mark the write as finished, and wake the tasks that wait for it."""
         self.done = True
         for wait in self.waits:
             wait.passed()
 
     def check(self) -> None:
-        """Raise the filing's error, if it failed. Each caller gets its own copy of the exception."""
+        """Raise the error of the write, if it failed. Each caller gets its own copy of the exception."""
         if self.error is not None:
             raise copy_error(self.error)
 
@@ -184,7 +192,7 @@ class FilingQueue:
             return list(self._waiting)
 
     def put(self, waiting: WaitingFiling, limits: Limits | None = None) -> bool:
-        """Append a filing. Return False, without adding it, if the queue has reached ``limits``."""
+        """Add a message to the queue. Return False, without adding it, if the queue has reached ``limits``."""
         with self.lock:
             if limits and (len(self._waiting) >= limits.queue_filings or self.bytes >= limits.queue_bytes):
                 return False
@@ -193,7 +201,7 @@ class FilingQueue:
             return True
 
     def put_back(self, filings: Iterable[WaitingFiling]) -> None:
-        """Return filings that a batch had taken to the front of the queue."""
+        """Put messages that were taken for a batch back at the front of the queue."""
         with self.lock:
             for waiting in reversed(list(filings)):
                 waiting.state = QUEUED
@@ -201,7 +209,10 @@ class FilingQueue:
                 self.bytes += len(waiting.line)
 
     def remove(self, waiting: WaitingFiling) -> bool:
-        """Remove a queued filing. Return False if it has already left the queue, so its line may be written."""
+        """Withdraw a message from the queue.
+
+        Return False if it has already left the queue, in which case it may be written to the mailbox.
+        """
         with self.lock:
             if waiting.state != QUEUED:
                 return False
@@ -211,9 +222,10 @@ class FilingQueue:
             return True
 
     def take(self, limits: Limits, now: float) -> tuple[list[WaitingFiling], list[WaitingFiling]]:
-        """Take the next batch from the queue. Return it and, separately, the filings whose deadline has passed.
+        """Take the next batch of messages from the queue.
 
-        A batch has at least one filing if any is still due, even if that one exceeds ``limits.batch_bytes``.
+        Return two lists: the batch, and the messages whose deadline has passed. A message that exceeds
+        ``limits.batch_bytes`` by itself is still taken, as a batch of its own.
         """
         batch: list[WaitingFiling] = []
         late: list[WaitingFiling] = []
@@ -257,7 +269,9 @@ class WriteTarget:
 
 
 class GroupCommit:
-    """The write of one batch. A worker thread calls :meth:`run`, and the trio thread then reads the results.
+    """The write of one batch of queued messages to a mailbox.
+
+    A worker thread calls :meth:`run`, and the trio thread then reads the results.
 
     ``decided`` lists the finished filings in order. ``lines`` counts the lines written, ``syncs`` the syncs of the
     inbox, and ``cut_bytes`` the bytes removed of a crashed writer's incomplete line. ``fault`` is an unexpected
@@ -282,7 +296,10 @@ class GroupCommit:
         self.fault: Exception | None = None
 
     def run(self) -> None:
-        """Write the next batch. Never raises: each filing taken ends up with a result or back in the queue."""
+        """Write the next batch of queued messages to the mailbox.
+
+        This never raises: each message that it takes either gets a result or goes back into the queue.
+        """
         first = self._queue.all()
         if not first:
             return
@@ -296,7 +313,10 @@ class GroupCommit:
             self._decide(self._taken, FilingFailed(f"{why}; the outcome is unknown", outcome_unknown=True))
 
     def end(self) -> list[WaitingFiling]:
-        """Return the finished filings, in the trio thread. If the write still hangs, its filings fail as unknown."""
+        """Return the messages of this batch that have a result. Call this in the trio thread.
+
+        If the worker thread is still stuck in the write, its messages fail with an unknown outcome.
+        """
         why = "the node stopped while writing the message; the outcome is unknown"
         if hung := [waiting for waiting in self._taken if waiting.state == TAKEN]:
             self._decide(hung, FilingFailed(why, outcome_unknown=True))
@@ -331,7 +351,10 @@ class GroupCommit:
         self.cut_bytes += count
 
     def _without_repeats(self, first: Sequence[WaitingFiling]) -> list[WaitingFiling]:
-        """Finish the filings that repeat an already filed message, which needs no lock, and return the others."""
+        """Finish the queued messages whose ID was already filed, and return the other messages.
+
+        Such repeats are not written again, so they need not wait for the inbox lock.
+        """
         try:
             self._look_up(first)
         except StoreError:  # it fails again under the lock, where each filing gets its error
@@ -357,9 +380,10 @@ class GroupCommit:
         return left + [filing for filing in repeats if filing.message_id not in on_disk]
 
     def _look_up(self, filings: Sequence[WaitingFiling]) -> None:
-        """Look up the filings' message IDs in the store and cache the results.
+        """Read from the store what earlier attempts recorded for these messages' IDs, and cache it.
 
-        One lookup is enough: nobody else can use an ID while its filing waits here.
+        Each message is looked up only once. No other request can use its ID while it is queued, so the answer cannot
+        change.
 
         *Errors*: StoreError.
         """
@@ -373,11 +397,17 @@ class GroupCommit:
             self._known.update((filing, known.get(message_id)) for filing, message_id in named.items())
 
     def _is_same(self, filing: WaitingFiling, before: Intent) -> bool:
-        """Check whether a stored intent has this filing's mailbox and content. The folder may have moved since."""
+        """Check whether a message has the same mailbox and content as ``before``, the earlier write with its ID.
+
+        The folder's path is not compared, because the folder may have moved since.
+        """
         return (before.mailbox, before.body_hash) == (self._handle, filing.body_hash)
 
     def _choose(self, offset: int) -> list[bytes]:
-        """Take a batch from the queue, commit its intents and return its lines. Called under the inbox lock."""
+        """Take a batch of messages from the queue, and return the lines to append at byte ``offset``.
+
+        The store first records that they are about to be written. This is called while the inbox lock is held.
+        """
         self.lock_is_held = False
         now = elapsed_s()
         self._taken, late = self._queue.take(self._target.limits, now)
@@ -409,9 +439,11 @@ class GroupCommit:
         return (math.inf, math.inf) if limit is None else limit.room(self._target.folder, self._handle, offset)
 
     def _sort(self, offset: int, lines: float, room: float) -> tuple[list[WaitingFiling], list[Intent]]:
-        """Return the filings to write, and the intents of those that have message IDs.
+        """Choose which messages of the batch to write.
 
-        Conflicts and filings over the unread limit fail. Possible repeats are set aside for :meth:`_settle`.
+        Return them, and a write-ahead record (:class:`Intent`) for each that has a message ID. A message fails if its
+        ID belongs to another message, or if the mailbox is full. A message that an earlier attempt may have written is
+        set aside for :meth:`_settle`.
 
         :param lines: how many more lines the mailbox accepts.
         :param room: how many more bytes it accepts.
@@ -438,7 +470,10 @@ class GroupCommit:
         return written, intents
 
     def _fail(self, error: SotbusError, first: Sequence[WaitingFiling]) -> None:
-        """Fail the batch after an append error. If the outcome is unknown, its intents stay open."""
+        """Fail the batch's messages after an error in appending to the mailbox.
+
+        If their lines may have been written, the store's records of them stay open, so that a retry searches the inbox.
+        """
         if not self._taken:
             self._decide_queued(first, error)
             return
@@ -448,7 +483,7 @@ class GroupCommit:
         self._decide(self._written, error)
 
     def _settle(self, inbox: Inbox) -> None:
-        """Search the inbox for the lines of possible repeats, and requeue those that are missing."""
+        """Search the inbox for the messages that an earlier attempt may have written, and requeue the missing ones."""
         intents = [intent for _, intent in self._open]
         try:
             found = settle(self._target.store, inbox, intents, self._target.settings.inbox_lock_wait_s)
@@ -461,14 +496,17 @@ class GroupCommit:
         self._queue.put_back(filing for filing, intent in self._open if intent.message_id not in found)
 
     def _decide_queued(self, filings: Iterable[WaitingFiling], error: SotbusError | None) -> None:
-        """Finish filings that no batch has taken, skipping any that have left the queue meanwhile."""
+        """Remove messages from the queue and give them a result: ``error``, or success if that is None.
+
+        Messages that have already left the queue are skipped.
+        """
         for waiting in filings:
             if self._queue.remove(waiting):
                 with self._queue.lock:
                     self._record(waiting, error)
 
     def _decide(self, filings: Iterable[WaitingFiling], error: SotbusError | None) -> None:
-        """Finish filings of this batch that have no result yet. An ``error`` of None means that they were filed."""
+        """Give a result to messages of this batch that have none yet: ``error``, or success if that is None."""
         with self._queue.lock:
             for waiting in filings:
                 if waiting.state == TAKEN:

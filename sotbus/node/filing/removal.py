@@ -1,7 +1,8 @@
 """Removal of whole mailboxes while other processes may be sending to them or reading them.
 
-A cursor must never outlive its mailbox: it would hide the first lines of the next one. So it is renamed first, and that
-is synced. If the process is killed then, a reader sees the old messages again, and the next removal finishes the job.
+A cursor file, which stores the read position, must never outlive its mailbox: it would hide the first lines of a new
+mailbox with the same name. So the cursor is renamed first, and the rename is synced. If the process is killed then, a
+reader sees the old messages again, and the next removal finishes the job.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ if TYPE_CHECKING:
     from sotbus.comm.protocols import LockManager
 
 PRUNED = ".pruned"
-"""The suffix of a cursor whose mailbox is being removed."""
+"""The suffix added to a cursor (read position) file while its mailbox is being removed."""
 
 SUFFIXES = (".jsonl", ".lock", ".cursor", f".cursor{PRUNED}", shown_replies.SUFFIX)
 
@@ -56,7 +57,7 @@ def keys_in(folder: Folder) -> Iterator[str]:
 
 
 def examine(folder: Folder, key: str, lock: LockManager | None, held: ExitStack) -> MailboxFiles:
-    """Count a mailbox's unread messages.
+    """Inspect a mailbox before removal: list its files, read their times and count its unread messages.
 
     :param lock: take the mailbox's lock without waiting, until ``held`` closes. None is for a dry run.
     """
@@ -96,7 +97,9 @@ def _unread(inbox: str, position: str, files: Sequence[str]) -> int:
 
 
 def remove(folder: Folder, mailboxes: Sequence[MailboxFiles]) -> None:
-    """Remove mailboxes whose locks the caller holds. A process that waits for such a lock then creates a new one.
+    """Delete the files of these mailboxes. The caller must hold their locks.
+
+    A process that is waiting for one of the locks then creates a new lock file.
 
     *Errors*: OSError; a later call finishes the removal.
     """

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class Settled:
-    """The numbers of open intents that turned out to be filed and not filed.
+    """The result of crash recovery: how many interrupted writes turned out to be filed, and how many not.
 
     ``left`` maps each unreadable mailbox to its error.
     """
@@ -36,12 +36,12 @@ class Settled:
 
 
 def line_hash(line: bytes) -> bytes:
-    """Hash a line, including its newline, for the line's intent."""
+    """Hash a mailbox line, including its newline, for the store's record of the write (:class:`Intent`)."""
     return hashlib.sha256(line).digest()
 
 
 def ids_on_disk(path: str, intents: Sequence[Intent]) -> set[str]:
-    """Return the message IDs whose lines are in the inbox, reading it without its lock.
+    """Return the IDs of the messages in ``intents`` whose lines are in the inbox at ``path``. No lock is taken.
 
     A filed line may be missing if its mailbox or the whole folder was removed and recreated.
 
@@ -52,7 +52,9 @@ def ids_on_disk(path: str, intents: Sequence[Intent]) -> set[str]:
 
 
 def settle(store: Store, inbox: Inbox, intents: Sequence[Intent], bound_s: float) -> set[str]:
-    """Search an inbox for its open intents, record the results, and return the message IDs that were found.
+    """Search an inbox for messages whose write had an unknown outcome, and record in the store which are there.
+
+    Return the IDs of the messages that were found.
 
     :param bound_s: seconds to wait for the inbox lock.
 
@@ -67,7 +69,9 @@ def settle(store: Store, inbox: Inbox, intents: Sequence[Intent], bound_s: float
 def settle_open(
     store: Store, folder: Folder, manager: Callable[[], LockManager], bound_s: float, known_as: str | None = None
 ) -> Settled:
-    """Settle every open intent of a folder. The node calls this at startup, before it accepts requests.
+    """Find out, for every write to a folder that had an unknown outcome, whether the message was filed.
+
+    The node calls this at startup, before it accepts requests.
 
     :param manager: returns the lock manager to append under, as :meth:`WriterGate.manager`.
     :param bound_s: seconds to wait for each inbox's lock.

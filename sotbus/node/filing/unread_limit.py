@@ -1,4 +1,4 @@
-"""The limit on unread mail in the state folder's mailboxes, so that a parked session cannot fill the disk."""
+"""The limit on unread mail in the state folder's mailboxes, so that mail for an absent session cannot fill the disk."""
 
 from __future__ import annotations
 

@@ -37,7 +37,10 @@ GRACE_S = 1.0
 """Seconds that a stopping writer waits for its thread before abandoning it."""
 
 LARGE_BATCH_LINES = 4
-"""Batch size, in lines, from which the next batch first collects the requests that have already arrived."""
+"""Number of lines from which a batch counts as large.
+
+After a large batch, the writer lets the requests that have already arrived join the queue before it starts the next.
+"""
 
 GATHER_PASSES = 4
 """Maximum number of scheduler passes spent collecting requests for a batch."""
@@ -49,7 +52,10 @@ IDLE_KEPT = 64
 """Number of recently used idle writers to keep. Each takes a few kilobytes."""
 
 STORE_THREADS = 4
-"""Maximum number of threads querying the store. It has its own limit, since it may be on another disk."""
+"""Maximum number of threads that query the store.
+
+They are limited separately from the mailbox threads, since the store may be on another disk.
+"""
 
 
 @dataclass
@@ -136,7 +142,7 @@ class MailboxWriter:
         return now
 
     async def write(self, filing: Filing, deadline_s: float) -> Receipt:
-        """File one message. Messages appear in the inbox in the order of the calls.
+        """Append one message to the mailbox. Messages appear in the order of the calls.
 
         A message whose ID was already filed is not written again. If its ID is in flight, both calls share one result.
 
@@ -185,7 +191,12 @@ class MailboxWriter:
         raise FilingFailed(f"timed out after {within} waiting to write to @{self.handle} — nothing was appended")
 
     def _join(self, asked: WaitingFiling) -> WaitingFiling:
-        """Return the in-flight filing with the same message ID, extending its deadline. *Errors*: Conflict."""
+        """Return the pending write that has the same message ID as ``asked``, so that both callers share it.
+
+        Its deadline becomes the later of the two.
+
+        *Errors*: Conflict.
+        """
         assert asked.message_id is not None
         there: WaitingFiling = self._target.store.flights[asked.message_id]
         if (there.key, there.body_hash) != (asked.key, asked.body_hash):
@@ -194,7 +205,7 @@ class MailboxWriter:
         return there
 
     def _enter(self, waiting: WaitingFiling) -> None:
-        """Queue a new filing, and start a batch if none is running. *Errors*: Busy."""
+        """Queue a new message, and start writing a batch if none is being written. *Errors*: Busy."""
         if not self._queue.put(waiting, self._target.limits):
             self._counts.busy += 1
             raise Busy(
@@ -210,9 +221,10 @@ class MailboxWriter:
             self._target.store.flights.pop(waiting.message_id, None)
 
     def _begin(self, *, waits: bool = False) -> None:
-        """Start a thread for the next batch.
+        """Start a worker thread that writes the next batch.
 
-        Under light load it starts directly, since a trio task would add a tenth of the cost of a sync.
+        Under light load the thread is started directly. Going through a trio task would add a tenth of the cost of a
+        sync.
 
         :param waits: whether to wait for the inbox lock, because another process held it at the last attempt.
         """
@@ -263,7 +275,10 @@ class MailboxWriter:
             self._refuse_waiting(f"{error} — nothing was appended")
 
     def _end(self, commit: GroupCommit) -> None:
-        """Publish a batch's results, and start the next batch if messages are waiting. Runs in the trio thread."""
+        """Pass a finished batch's results to the callers, and start the next batch if messages are waiting.
+
+        This runs in the trio thread.
+        """
         self._thread_limiter(commit).release_on_behalf_of(commit)
         if commit is not self._commit:
             return  # it hung when the writer was stopped, which published its results
@@ -277,7 +292,7 @@ class MailboxWriter:
             self._on_idle(self)
 
     async def stop(self) -> None:
-        """Fail the queued filings and wait for the current batch. The writer cannot be used afterwards.
+        """Fail the queued messages and wait for the current batch. The writer cannot be used afterwards.
 
         *Cancellation*: none. It takes ``GRACE_S`` at most; filings whose batch goes on are FAILED, outcome unknown.
         """
@@ -299,7 +314,7 @@ class MailboxWriter:
                 waiting.finish()
 
     def _publish(self, commit: GroupCommit) -> None:
-        """Wake a batch's callers in order, and update the statistics."""
+        """Wake the tasks that wait for a finished batch's messages, in order, and update the statistics."""
         counts = self._counts
         for waiting in commit.end():
             self._forget(waiting)
@@ -355,7 +370,9 @@ class FolderWriter:
         deadline_s: float,
         manager: Callable[[], LockManager] | None = None,
     ) -> Awaitable[Receipt]:
-        """File one message for a valid mailbox key; see :meth:`MailboxWriter.write`. Await it at once.
+        """Append a message to its recipient's mailbox; see :meth:`MailboxWriter.write`.
+
+        The mailbox key ``filing.to`` must be valid. The caller must await the result at once.
 
         :param manager: a plugin's source of the folder's lock manager, which replaces the target's.
         """
@@ -371,7 +388,9 @@ class FolderWriter:
         return writer.write(filing, deadline_s)
 
     async def was_filed(self, filing: Filing) -> bool:
-        """Check whether a filing repeats a message that is on disk, even if its recipient has since left.
+        """Check whether a message with the same ID and content is already in the recipient's mailbox.
+
+        This works even if the recipient has since left.
 
         *Errors*: FilingFailed, outcome unknown, if that cannot be determined now.
         """

@@ -1,4 +1,4 @@
-"""The text of the log: one JSON or readable line for each record, and counts in place of repeated events.
+"""The formatting of the node's log as JSON or readable lines, and the summarising of repeated events.
 
 Message texts are never logged: a line has only the fields of :class:`Fields`, and none of them holds one.
 """
@@ -139,7 +139,7 @@ def _allowed(fields: Mapping[str, object]) -> dict[str, object]:
 
 
 def _value(value: object) -> object:
-    """Make a value safe to log. Other objects than scalars appear as their type, since they could contain mail."""
+    """Make a value safe to log. An object that is not a scalar is replaced by its type, since it could contain mail."""
     if value is None or isinstance(value, bool):
         return value
     if isinstance(value, int):
@@ -212,7 +212,7 @@ class RepeatLimiter:
         return False
 
     def wait_s(self) -> float | None:
-        """Return the seconds until :meth:`due` may have summaries, or None if that takes another event."""
+        """Return the seconds until :meth:`due` may have summaries, or None if it has none until the next event."""
         left_s = max(0.0, self._since + PERIOD_S - self._clock())
         return left_s if left_s or self.left_out else None
 
@@ -226,7 +226,10 @@ class RepeatLimiter:
         return [(last[0], last[1], {**last[2], "repeated": many}) for last, many in found if last is not None]
 
     def _begin(self, going_on: Iterable[tuple[str, object]]) -> None:
-        """Start a new period. The events in ``going_on`` are still repeating, so they start at their limit."""
+        """Start a new rate-limiting period.
+
+        The events in ``going_on`` are still repeating, so they start at their limit and are only summarised.
+        """
         self._since = self._clock()
         self._counts = {key: _EventCount(lines=_most(key[0])) for key in going_on}
         self._lines.clear()

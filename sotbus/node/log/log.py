@@ -24,7 +24,10 @@ if TYPE_CHECKING:
 
 
 SPAN_S = 60.0
-"""The average's time constant, in seconds: an event of this age has weight 1/e, as in proc_loadavg(5)."""
+"""The time constant of the average event rate, in seconds.
+
+An event of this age has weight 1/e, as in proc_loadavg(5).
+"""
 
 STDERR = 2
 LINE_FEED = 0x0A
@@ -32,7 +35,7 @@ LINE_FEED = 0x0A
 LEVELS = {"debug": logging.DEBUG, "info": logging.INFO, "warning": logging.WARNING, "error": logging.ERROR}
 
 MAX_QUEUED = 4096
-"""Maximum number of lines that wait for a slow sink. Further lines are dropped and counted."""
+"""Maximum number of log lines that wait to be written. Further lines are dropped and counted."""
 
 MAX_CAUSES = 10
 """Maximum number of errors that are logged from one exception group."""
@@ -224,7 +227,7 @@ class EventLog(QueueListener):
         self._closed.wait(wait_s)  # stop() would wait for a blocked sink without a limit
 
     def dequeue(self, block: bool) -> Any:
-        """Wait for the next record, and queue the summaries that become due meanwhile."""
+        """Wait for the next log record. Summaries of repeated events that become due meanwhile are queued too."""
         while True:
             with self._lock:
                 if not self._closing:
@@ -238,7 +241,10 @@ class EventLog(QueueListener):
                 return record
 
     def handle(self, record: logging.LogRecord) -> None:
-        """Write a record. The sink is not a ``logging.Handler``, because Python waits for each handler at exit."""
+        """Write a log record to the log's file or descriptor.
+
+        No ``logging.Handler`` is used for this, because Python waits for each handler at exit.
+        """
         if self._reopening:
             self._reopening = False
             try:
@@ -259,7 +265,10 @@ class EventLog(QueueListener):
         self.queue.put(record)
 
     def _put_summaries(self) -> None:
-        """Queue summaries of suppressed repeats whose period has ended, and of dropped lines once there is room."""
+        """Queue the log lines that report left-out events.
+
+        Repeated events are summarised when their period has ended. Dropped lines are reported once the queue has room.
+        """
         for summary in self._repeats.due(now=self._closing) if self._repeats is not None else ():
             self._put(*summary)
         if self.dropped > self._reported and (self._closing or self.queue.qsize() < MAX_QUEUED // 2):

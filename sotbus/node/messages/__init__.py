@@ -1,1 +1,1 @@
-"""What a node knows of the messages in its mailboxes: where they are, what became of them, and who takes none."""
+"""A node's knowledge of existing messages: their index, receipts and threads, and the recipients' mute lists."""

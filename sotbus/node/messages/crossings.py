@@ -1,4 +1,4 @@
-"""Records of the attested messages that this node sent or forwarded to other nodes.
+"""Records of the messages from verified senders that this node sent or forwarded to other nodes.
 
 They are used to decide who may reply, to route replies back to the sender, and to keep the sender's copy for ``sotbus
 thread``.
@@ -54,7 +54,10 @@ class Crossing(NamedTuple):
         return Indexed(self.message_id, REMOTE, mailbox, 0, 0, *sent)
 
     def was_for(self, mailbox: str, responder: str) -> bool:
-        """Return whether ``responder``, who claims to have received the message in ``mailbox``, is its recipient."""
+        """Check whether this message was addressed to ``responder``, who replies to it or acknowledges it.
+
+        ``mailbox`` is where the responder claims to have received it.
+        """
         names = (mailbox, responder, self.recipient.removeprefix("@"))
         mailbox, responder, recipient = (name.partition("/")[0].lower() for name in names)
         # Only the recipient's node knows who holds a handle or a service, so compare just the mailbox.
@@ -77,7 +80,7 @@ _RECORD = (
 
 
 class Crossings:
-    """The store's table of messages sent to other nodes. Call methods in a worker thread, unless they do no I/O.
+    """The store's table of messages sent to other nodes. Call the methods that do I/O in a worker thread.
 
     :param node: this node's name.
 
@@ -93,9 +96,9 @@ class Crossings:
         self._store.commit(_RECORD, (*crossing, line))
 
     def confirm(self, crossing: Crossing) -> None:
-        """Record where a message was filed, without waiting for the disk.
+        """Record that another node has filed a message, and for which recipient. This does not wait for the disk.
 
-        If a crash loses the update, the outcome is unknown until the peer is asked.
+        If a crash loses the update, the message's outcome is unknown until the other node is asked.
         """
         sql = f"UPDATE crossings SET (kind, recipient, node, waits, filed) = (?, ?, ?, ?, 1) WHERE {_OWN_ROW}"
         where = (crossing.kind, crossing.recipient, crossing.node, crossing.waits)

@@ -36,9 +36,10 @@ FILE = "messages.db"
 """The file name of the index database in the state folder."""
 
 SETTLED_S = 600.0
-"""A scan skips files that are this many seconds older than the newest file of the previous scan.
+"""The margin, in seconds, by which a scan for changed mailbox files looks back in time.
 
-The margin is needed because NFS reports changes late.
+A scan skips files that are older than the previous scan's newest file by more than this. The margin is needed because
+NFS reports changes late.
 """
 
 _COLUMNS = "message_id, kind, mailbox, number, offset, thread, re, sender, node, exp, ts, moved, via"
@@ -77,9 +78,10 @@ VERSION = len(_MIGRATIONS)
 
 
 class Writes:
-    """A lock manager wrapper that records each exclusive lock as a write to that mailbox. Thread-safe.
+    """A lock manager wrapper that tracks which mailboxes were written, so that only those need indexing. Thread-safe.
 
-    It is for folders that only this node appends to. Mailboxes are identified by their file stems.
+    Each exclusive lock counts as a write, so this works only for folders that no other process appends to. Mailboxes
+    are identified by their file names without the extension.
     """
 
     def __init__(self, manager: LockManager) -> None:
@@ -222,15 +224,24 @@ class MessageIndex:
         return self._progress(path).lines
 
     def moved_to(self, entry: Indexed) -> Indexed | None:
-        """Return the copy of a subagent's unread message that was handed over to its session, if there is one."""
+        """Return the copy of a subagent's message that was moved to its parent session's mailbox, or None.
+
+        A subagent's unread mail is moved there when its turn ends.
+        """
         return next(iter(self._select("message_id = ?", entry.moved)), None) if entry.moved else None
 
     def first_of(self, entry: Indexed) -> Indexed:
-        """Return the original of a message that was handed over from a subagent, or else the message itself."""
+        """Return the original of a message that was moved from a subagent's mailbox to its parent session's.
+
+        Any other message is returned as it is.
+        """
         return next(iter(self._select(BY_MOVED, entry.message_id)), entry)
 
     def replies_to(self, *message_ids: str) -> list[Indexed]:
-        """Return the replies to these messages, oldest first. Ignore handle mail, whose ``re`` field is unverified."""
+        """Return the replies to these messages, oldest first.
+
+        Messages in the mailboxes of handles are left out, because their ``re`` (in reply to) field is not verified.
+        """
         found = [entry for message_id in message_ids for entry in self._select(BY_RE, message_id)]
         return _without_copies([entry for entry in found if entry.kind != HANDLE])
 
@@ -251,7 +262,12 @@ class MessageIndex:
         return self._line_of(moved) if line is None and moved is not None else line
 
     def copies_of(self, entry: Indexed) -> list[Indexed]:
-        """Return a message and its copy handed over from a subagent, omitting pruned ones. *Errors*: SotbusError."""
+        """Return the copies of a message that are still on disk.
+
+        There can be two: one in a subagent's mailbox, and one that was moved to its parent session's.
+
+        *Errors*: SotbusError.
+        """
         first = self.first_of(entry)
         return [copy for copy in (first, self.moved_to(first)) if copy and self._line_of(copy)]
 
@@ -339,7 +355,7 @@ class MessageIndex:
         return (before.inode, before.end) != (now.st_ino, now.st_size)
 
     def _scan(self, kind: str) -> list[str]:
-        """Index every changed mailbox of one kind. Return the stems of those that could not be read."""
+        """Index every changed mailbox of one kind. Return the names of the mailboxes that could not be read."""
         folder = self.clients[kind].folder.inboxes
         changed, newest = [], self._scanned_to.get(kind, 0.0)
         settled = min(newest, time.time()) - SETTLED_S
@@ -360,9 +376,10 @@ class MessageIndex:
         return left
 
     def _catch_up(self, kind: str, writes: Writes) -> None:
-        """Find mail that previous nodes wrote but did not index.
+        """Find the mail that earlier runs of the node wrote but did not index.
 
-        The sessions' folder is scanned in full only once. After that, only the ``active`` mailboxes are checked.
+        The folder of the sessions' mailboxes is scanned in full only once. On later runs, only the mailboxes that the
+        ``active`` callback returns are checked.
         """
         folder = self.clients[kind].folder
         if kind == INSTANCE and self._active and self._query("SELECT 1 FROM scanned WHERE folder = ?", folder.root):
@@ -404,7 +421,10 @@ class MessageIndex:
                 raise SotbusError(f"cannot read {path}: {error.strerror or error}") from error
 
     def _restart(self, kind: str, mailbox: str, path: str) -> None:
-        """Reset a replaced mailbox's progress for reindexing, and drop its entries older than ``keep_s``."""
+        """Prepare to index a mailbox from the start, because its file was replaced.
+
+        Its index entries that are older than ``keep_s`` are deleted.
+        """
         with self._transaction() as database:
             database.execute("DELETE FROM mailboxes WHERE path = ?", (path,))
             if self._keep_s < math.inf:
@@ -412,7 +432,7 @@ class MessageIndex:
                 database.execute("DELETE FROM messages WHERE kind = ? AND mailbox = ? AND ts < ?", values)
 
     def _save(self, path: str, read: _IndexProgress, rows: list[Sequence[object]]) -> None:
-        """Save the index rows of one block of a mailbox, together with the progress."""
+        """Save the index rows for one block of a mailbox file, and how far the file has been read."""
         with self._transaction() as database:
             before = _IndexProgress(*(database.execute(_SELECT_PROGRESS, (path,)).fetchone() or (0, 0, 0)))
             if before.inode == read.inode and before.end >= read.end:
@@ -438,7 +458,12 @@ class MessageIndex:
                 raise self._failed(error) from error
 
     def _opened(self) -> sqlite3.Connection:
-        """Return the open database, recreating it if it is unusable. Hold the mutex. *Errors*: StoreError."""
+        """Return the index database, opening it if needed and recreating it if it is unusable.
+
+        The caller must hold the mutex.
+
+        *Errors*: StoreError.
+        """
         if self._database is None:
             try:
                 try:
@@ -476,7 +501,10 @@ class MessageIndex:
                 os.unlink(self._path + ending)
 
     def _failed(self, error: Exception) -> StoreError:
-        """Close the database after an error, delete it if corrupt, and return the error to raise. Hold the mutex."""
+        """Close the index database after an error, and return the StoreError to raise.
+
+        A corrupt database is deleted. The caller must hold the mutex.
+        """
         if self._database is not None:
             self._database.close()
             self._database = None
@@ -502,6 +530,9 @@ def _after_all_below(folder: str) -> str:
 
 
 def _without_copies(several: list[Indexed]) -> list[Indexed]:
-    """Filter out the copies that were handed over from subagents to their sessions, keeping the originals."""
+    """Remove duplicates from a list of messages: the copies moved from a subagent's mailbox to its parent's.
+
+    A copy is removed only if its original is in the list.
+    """
     copies = {entry.moved for entry in several}
     return [entry for entry in several if entry.message_id not in copies]

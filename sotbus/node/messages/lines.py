@@ -29,7 +29,10 @@ _PAIRS = tuple(first + second for first in ALPHABET for second in ALPHABET)
 """All pairs of base 32 digits. Encoding two digits at a time is five times faster."""
 
 MARK = b'"origin":{'
-"""The bytes that mark a line as worth indexing. Only lines with an origin, added by a node, can be replied to."""
+"""The bytes that a mailbox line must contain to be indexed.
+
+They begin the ``origin`` field, in which a node names the sender. Only such messages can be replied to.
+"""
 
 
 def new_ulid(now_s: float, node: str) -> str:
@@ -112,5 +115,5 @@ def _row(kind: str, stem: str, line: bytes, number: int, offset: int) -> Iterato
 
 
 def moved_id(mailbox: str, line: bytes) -> str:
-    """Compute the ID that a subagent's unread message gets when it is handed over to the session."""
+    """Compute the ID of the copy that is made when a subagent's unread message moves to its parent session."""
     return hashlib.sha256(f"{mailbox}\n".encode() + line).hexdigest()

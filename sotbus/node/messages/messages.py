@@ -67,7 +67,10 @@ class MessageQueries:
         return entry if entry is not None and sender.has_sent(entry.indexed()) else None
 
     def got(self, sender: Sender, message_id: str) -> Indexed:
-        """Return a message that ``sender`` received and may reply to or acknowledge; the original if it was moved."""
+        """Find a message that the caller, ``sender``, has received and so may reply to or acknowledge.
+
+        If the message was moved from a subagent's mailbox to its parent session's, the original is returned.
+        """
         recent = self.receipts.recent.get(message_id)
         entry = recent or self._index.find(message_id, sender.mailboxes)
         if entry is None and (sent := self._crossings.own(message_id)) is not None:
@@ -85,13 +88,16 @@ class MessageQueries:
         return recent or self._index.first_of(entry)
 
     def ack(self, sender: Sender, message_ids: Iterable[str], note: str) -> list[Indexed]:
-        """Acknowledge messages, all or none, and return them. *Durability*: synced when this returns."""
+        """Acknowledge these messages and return their index entries. If one is refused, none is acknowledged.
+
+        *Durability*: synced when this returns.
+        """
         found = [self.got(sender, message_id) for message_id in message_ids]
         self.receipts.ack([entry.message_id for entry in found], note)
         return found
 
     def facts(self, sender: Sender, message_id: str) -> Receipt | None:
-        """Build a message's receipt, or return None if this node does not have the message."""
+        """Build a message's delivery receipt, or return None if this node does not have the message."""
         recent = self.receipts.recent.get(message_id)
         entry = self._index.find(message_id, [(recent.kind, recent.mailbox)] if recent else sender.mailboxes)
         if entry is None and recent is not None and sender.may_see(recent):  # its mailbox is locked, or on another box
@@ -111,7 +117,10 @@ class MessageQueries:
         )
 
     def _kept(self, sender: Sender, message_id: str) -> Receipt | None:
-        """Build the receipt of a reply that is kept in the store instead of a mailbox, or return None."""
+        """Build the delivery receipt of a reply that is kept in the store because its recipient has no mailbox.
+
+        Return None if there is no such reply.
+        """
         kept = self.receipts.kept_reply(message_id)
         value = message.parse(kept[1]) if kept is not None else None
         if kept is None or value is None:
@@ -136,7 +145,10 @@ class MessageQueries:
         return [Message(**as_data(reply, now)) for reply in found[ids.index(after) + 1 if after else 0 :]]
 
     def first_reply(self, sender: Sender, message_id: str) -> str | None:
-        """Return the first reply's line: None if there is no reply, ``""`` if all replies were pruned."""
+        """Return the first reply to a message, as a mailbox line.
+
+        Return None if there is no reply, and ``""`` if all replies were pruned.
+        """
         lines = self._reply_lines(sender, message_id)
         return next((_decode_line(line) for _, line in _parsed(lines)), "" if lines else None)
 
@@ -154,9 +166,10 @@ class MessageQueries:
         return lines + self.receipts.kept_for(entry.thread, names)
 
     def thread(self, sender: Sender, message_id: str, skip: int) -> Thread:
-        """Return a page of a message's thread, oldest first, omitting ``skip`` lines. Pruned lines are ``""``.
+        """Return one page of the thread that a message belongs to, oldest first, without the first ``skip`` lines.
 
-        ``copies`` has the location of each readable copy of the message itself, by the copy's ID.
+        A pruned message's line is ``""``. The result's ``copies`` says where each readable copy of the given message is
+        stored, by the copy's ID.
         """
         reply = self.receipts.kept_reply(message_id)
         first = reply[0] if reply else message_id
@@ -204,9 +217,10 @@ def _parsed(lines: list[bytes]) -> list[tuple[Reply, bytes]]:
 
 
 def _in_order(here: list[Indexed], away: Iterable[Crossing]) -> list[Indexed]:
-    """Merge a thread's local and remote messages by this node's timestamps.
+    """Merge a thread's messages in local mailboxes with those sent to other nodes, sorted by this node's timestamps.
 
-    Within one second, a reply is placed after its message, since IDs from other nodes follow other clocks.
+    Within one second, a reply is placed after the message that it answers. The IDs cannot decide that order, because
+    other nodes generate theirs from other clocks.
     """
     messages = {entry.message_id: entry for entry in (*here, *(entry.indexed() for entry in away))}
 

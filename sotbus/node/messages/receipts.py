@@ -32,7 +32,7 @@ HANDED_OVER, EXPIRED, MUTED, UNKNOWN = "handed over", "expired unread", "muted",
 STATES = frozenset({FILED, SHOWN, ACKED, REPLIED, HANDED_OVER, EXPIRED, MUTED, UNKNOWN})
 
 MAX_KEPT = 100
-"""Maximum number of stored replies in one thread, for senders that have no mailbox."""
+"""Maximum number of replies per thread that are kept in the store because their recipient has no mailbox."""
 
 MAX_RECENT = 2000
 """Number of recent messages indexed in memory, so that a quick reply need not search the mailboxes."""
@@ -42,12 +42,17 @@ MAX_NOTE = 1000
 
 
 def _fact(state: str, at: str, by: str) -> Fact:
-    """Build a fact from a state, the time when it began (UTC, ``""`` if unknown), and the evidence."""
+    """Build one entry of a delivery receipt.
+
+    ``at`` is when the state began (UTC, ``""`` if unknown), and ``by`` describes the evidence for it.
+    """
     return Fact(state=state, at=at, by=by)
 
 
 class Receipts:
-    """The acknowledgements, kept replies and delivery states of messages. Its I/O belongs in worker threads.
+    """The delivery states of messages, their acknowledgements, and the replies whose recipient has no mailbox.
+
+    Call the methods that do I/O in a worker thread.
 
     :param node: this node's name.
 
@@ -66,7 +71,10 @@ class Receipts:
         self._clock = clock
 
     def filed(self, new: Outgoing, sent: Dispatch) -> None:
-        """Add an attested message to ``recent``, without I/O. A subagent's mail is skipped, since it may be moved."""
+        """Add a message that was just filed to the in-memory index ``recent``. No I/O.
+
+        Mail from unverified senders is skipped. So is mail for a subagent, since it may move to the parent's mailbox.
+        """
         if new.sender.kind == CLAIMED or not sent.mailbox or sent.kind not in (HANDLE, INSTANCE, SERVICE):
             return
         thread, re = (new.replied_to.thread, new.replied_to.message_id) if new.replied_to else (sent.message_id, "")
@@ -83,7 +91,9 @@ class Receipts:
         return self.index.known(message_id) is not None
 
     def ack(self, message_ids: Iterable[str], note: str) -> None:
-        """Record acknowledgements. A repeat keeps the first timestamp, but its note, if any, replaces the old one.
+        """Record that these messages were acknowledged.
+
+        Acknowledging a message again keeps the first time, but a new note replaces the old note.
 
         *Durability*: synced when this returns.
         *Errors*: BadRequest for a note that is too long.
@@ -119,23 +129,32 @@ class Receipts:
         return self._store.change(work)
 
     def kept(self, thread: str) -> list[bytes]:
-        """Return the lines of a thread's kept replies, oldest first."""
+        """Return a thread's replies that are kept in the store for lack of a mailbox, as lines, oldest first."""
         found = self._store.read("SELECT line FROM kept_replies WHERE thread = ? ORDER BY at", (thread,))
         return [line for (line,) in found]
 
     def kept_for(self, thread: str, message_ids: Sequence[str]) -> list[bytes]:
-        """Return the lines of the kept replies to one message, which has two IDs if it was handed over."""
+        """Return the replies to one message that are kept in the store for lack of a mailbox, as lines.
+
+        ``message_ids`` are the message's IDs. It has two if it was moved from a subagent to its parent session.
+        """
         marks = ", ".join("?" * len(message_ids))
         sql = f"SELECT line FROM kept_replies WHERE thread = ? AND re IN ({marks}) ORDER BY at"
         return [line for (line,) in self._store.read(sql, [thread, *message_ids])]
 
     def kept_reply(self, message_id: str) -> tuple[str, bytes] | None:
-        """Find a kept reply by its ID, and return the ID of the message that it answers and its line."""
+        """Look up a reply that is kept in the store because its recipient has no mailbox.
+
+        Return the ID of the message that it answers and the reply's line, or None if there is no such reply.
+        """
         found = self._store.read("SELECT re, line FROM kept_replies WHERE message_id = ?", (message_id,))
         return next(((re, line) for re, line in found), None)
 
     def expire(self, before_s: float) -> None:
-        """Delete the acknowledgements, kept replies and crossings from before a time, in seconds since the epoch."""
+        """Delete old acknowledgements, stored replies and records of messages sent to other nodes.
+
+        Those from before ``before_s``, in seconds since the epoch, are deleted.
+        """
 
         def work(database: sqlite3.Connection) -> None:
             for table in ("acks", "kept_replies", "crossings"):
@@ -144,7 +163,7 @@ class Receipts:
         self._store.change(work)
 
     def of(self, entry: Indexed) -> list[Fact]:
-        """List all known facts about a message, from filing to replies."""
+        """List the entries of a message's delivery receipt: filed, shown, acknowledged, replied to and so on."""
         facts = [_fact(FILED, entry.ts, self._place(entry))]
         moved = self.index.moved_to(entry)
         is_moving = moved is None and bool(entry.moved) and self._store.intent_of(entry.moved) is not None
@@ -162,7 +181,7 @@ class Receipts:
         return facts
 
     def responses(self, entry: Indexed, *, fresh: bool = False) -> list[Fact]:
-        """List the facts for a message's acknowledgement and replies. With ``fresh``, update the index first."""
+        """List the receipt entries for a message's acknowledgement and replies. ``fresh`` updates the index first."""
         if fresh:
             self.index.update(*FOLDERS)
         names = [name for name in (entry.message_id, entry.moved) if name]
@@ -185,10 +204,11 @@ class Receipts:
         return f"line {entry.number} of {self._folder(entry).inbox(entry.mailbox)}"
 
     def _seen(self, entry: Indexed, later: list[str]) -> Fact | None:
-        """Return a ``SHOWN`` fact if the recipient has read a message, ``UNKNOWN`` if unclear, or None if not.
+        """Work out from the mailbox's cursor (read position) whether the recipient has been shown a message.
 
-        Any program moves the cursor only after showing a message, with or without a node. The cursor may have moved
-        further since, so the fact's time is an upper bound.
+        Return a ``SHOWN`` receipt entry if so, an ``UNKNOWN`` entry if that is unclear, and None if not. The cursor is
+        evidence because every reader, with or without a node, moves it only after showing a message. It may have moved
+        further since, so the entry's time is an upper bound.
 
         :param later: the times of the recipient's acknowledgement and replies, which tighten that bound.
         """
@@ -221,7 +241,10 @@ def _why_kept(entry: Indexed) -> str:
 
 
 def state_of(facts: list[Fact]) -> str:
-    """Choose the state that summarizes a receipt. The recipient's actions rank above what happened to the message."""
+    """Choose the one state that summarizes a delivery receipt's entries.
+
+    The recipient's actions (replied, acknowledged, shown) rank above other events, such as expiry.
+    """
     states = [fact.state for fact in facts]
     for state in (REPLIED, ACKED, SHOWN, EXPIRED, UNKNOWN):
         if state in states:

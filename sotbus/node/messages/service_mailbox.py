@@ -63,7 +63,7 @@ class ServiceMailbox:
         return Messages(messages=found, more=False)
 
     def _advance(self, seen: Snapshot) -> None:
-        """Advance the cursor to the start of a snapshot."""
+        """Mark the messages before the snapshot ``seen`` as read, by moving the mailbox's cursor to its start."""
         last = seen.before
         place = Snapshot(Position(seen.offset - 1, seen.start - len(last) - 1), last + b"\n")
         place.inode = seen.inode

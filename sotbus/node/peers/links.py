@@ -45,14 +45,17 @@ MAX_CANDIDATES = 100
 """Maximum number of candidate addresses that are passed on from a peer's error response."""
 
 OFFER_MORE_S = 1.0
-"""Seconds added to the inbox lock timeout to give the timeout of an offer (sot-comm v1, The wire)."""
+"""Seconds added to the inbox lock timeout to give the timeout of an offer (sot-comm v1, The wire).
+
+An offer asks a linked box to file a message if it has the recipient's handle.
+"""
 
 WRITE_WAIT_S = 1.0
-"""Seconds that a request to a socket client waits for earlier writes to finish. After that it fails as not sent."""
+"""Seconds that a request to a daemon on the socket waits for earlier writes, before it fails as not sent."""
 
 
 class SocketLink(Protocol):
-    """The connection of another program's daemon, which dialled into ``sotbus.sock`` to receive offers."""
+    """The connection of another program's daemon, which connected to ``sotbus.sock`` to be offered mail."""
 
     opened_at: float
 
@@ -106,22 +109,36 @@ class Links:
         return node in self.federated and self.federated[node].may(right)
 
     def way_back(self, via: str, origin: str) -> str | None:
-        """Choose the peer to respond through: the message's last hop, else its origin, else the default route."""
+        """Choose the peer to which a reply or acknowledgement for a remote message is sent.
+
+        The first choice is the peer that the message came through, then the sender's node, then the default route.
+        """
         return next((node for node in (via, origin) if node in self.federated), self.default_route)
 
     def clash(self, node: str) -> str:
-        """Describe the conflict between the roles at the two ends of a link. Return ``""`` if none is known."""
+        """Describe how the roles (such as hub) that this node and a peer have configured for each other conflict.
+
+        Return ``""`` if no conflict is known.
+        """
         return clash(self.role(node), self.called.get(node, ""))
 
     async def greet(self, node: str) -> Response:
-        """Exchange roles with a peer. A peer that runs another release may refuse. *Errors*: see :meth:`ask`."""
+        """Send a peer a hello request, in which each end states the role that it has configured for the other.
+
+        A peer that runs another release may refuse.
+
+        *Errors*: see :meth:`ask`.
+        """
         response = await self.ask(node, HelloRequest(self.role(node)))
         if response.ok and isinstance(role := response.payload.get("role"), str):
             self.called[node] = role
         return response
 
     def linked(self, without: str = "") -> list[str]:
-        """Return the names of the linked boxes, both from the peers file and connected to the socket for offers."""
+        """Return the names of the linked boxes, except ``without``.
+
+        These are the peers with the role ``linked``, and the daemons that connected to the socket to be offered mail.
+        """
         listed = (name for name, peer in self.peers.items() if peer.role == LINKED)
         return [name for name in dict.fromkeys([*listed, *self.clients]) if name != without]
 
@@ -194,7 +211,7 @@ def _is_address(text: object) -> bool:
 
 
 async def _deliver(delivery: Delivery, node: str, mail: FileRequest, bound_s: float) -> Response:
-    """Send mail through a delivery that has no ``ask`` method, and convert the outcome to a response."""
+    """Send mail to a peer through a plugin that has only ``deliver``, not ``ask``. Return the outcome as a response."""
     filing = Filing(mail.sender, mail.to, "daemon", mail.text, mail.broadcast, mail.message_id, node, more=mail.more)
     try:
         await deliver_by(delivery, filing, bound_s)

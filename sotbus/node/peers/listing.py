@@ -103,7 +103,10 @@ async def _list(links: Links, node: str, deadline: float, to: str, wanted: Filte
 
 
 def _checked(listed: Listed, node: str, states: bool) -> Listed | None:
-    """Sanitise a row from a peer, keeping only known fields. Return None if it is invalid or about another node."""
+    """Sanitise one entry of a peer's recipient list, keeping only known fields.
+
+    Return None if the entry is invalid, or names a recipient on another node than that peer.
+    """
     try:
         address = parse(listed.address)
     except BadRequest:

@@ -78,7 +78,12 @@ class Reloading:
             self._log.info("reloaded", peers=len(peers), config=path)
 
     def _read(self) -> tuple[tuple[Peer, ...], list[Callable[[], None]]]:
-        """Read the peers and prepare the deliveries' update functions, in a thread. *Errors*: SotbusError, OSError."""
+        """Read the peers file. Return the peers, and for each link plugin a function that applies the new settings.
+
+        This runs in a worker thread.
+
+        *Errors*: SotbusError, OSError.
+        """
         setup = self._setup
         if self._links.peers and not is_there(setup.peers_path):
             raise ConfigError(

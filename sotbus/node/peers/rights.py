@@ -31,7 +31,12 @@ def require(peer: Peer, right: str) -> None:
 
 
 def origin_node(origin: Mapping[str, Any], peer: Peer, here: str) -> str:
-    """Validate and return the node in a message's origin: the peer itself, or a third node. *Errors*: BadRequest."""
+    """Return the validated name of the sender's node, from the ``origin`` field of a peer's message.
+
+    That is the peer itself, or a third node whose mail the peer passes on.
+
+    *Errors*: BadRequest.
+    """
     node: str = origin["node"]
     if peer.is_called(node):
         return peer.name
@@ -41,7 +46,9 @@ def origin_node(origin: Mapping[str, Any], peer: Peer, here: str) -> str:
 
 
 def sender_of(origin: Mapping[str, Any], peer: Peer, here: str) -> Sender:
-    """Build a Sender from the origin that a peer sent. If it names a third node, the caller must authorise that.
+    """Build a Sender from the ``origin`` field of a peer's message.
+
+    If the sender is on a third node, the caller must check that the peer may pass on that node's mail.
 
     *Errors*: BadRequest.
     """
@@ -55,9 +62,10 @@ def sender_of(origin: Mapping[str, Any], peer: Peer, here: str) -> Sender:
 
 
 def may_respond(peer: Peer, sender: Sender, got: str, crossing: Crossing) -> bool:
-    """Return whether a reply or acknowledgement comes from the link, node and recipient that the message went to.
+    """Check that a reply or acknowledgement comes from the link, node and recipient that the message went to.
 
-    Mail for a handle may have been filed on any box behind the hub, so there the hub's right to relay decides.
+    ``crossing`` is this node's record of the message. Mail for a handle may have been filed on any box behind the hub.
+    For such mail, any node is accepted if the peer has the right to relay.
     """
     if crossing.peer == ANY_BOX and peer.role == LINKED:
         crossing = crossing._replace(peer=peer.name, node=peer.name)

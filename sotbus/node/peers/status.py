@@ -21,7 +21,10 @@ if TYPE_CHECKING:
     from sotbus.node.peers.links import Links
 
 LINK = "link"
-"""The role shown for a daemon that connected to the socket for offers. It is the role that its hello declares."""
+"""The role shown in the status for a daemon that connected to the socket to be offered mail.
+
+The daemon declares this role in its hello request.
+"""
 
 DIALLED, DIALS_IN, DIALS_SOCKET = "is dialled", "dials in", "dials in over the socket"
 """Descriptions of which end opens a link."""
@@ -110,7 +113,10 @@ async def _contact(links: Links, here: str, peer: Peer) -> PeerStatus:
 
 
 def _mismatch(peer: Peer, here: str, hello: Hello) -> str:
-    """Explain why addressed mail cannot use a link that is up. Return ``""`` if it can, or is not configured to."""
+    """Explain why mail to ``NAME@NODE`` addresses cannot use the link to a peer, although the link is up.
+
+    Return ``""`` if it can, or if the link is not configured for such mail.
+    """
     if not peer.is_federated:
         return ""
     if not hello.version:
@@ -149,7 +155,7 @@ def _reports(links: Links) -> dict[str, dict[str, Any]]:
 
 
 def statistics_of(delivery: object) -> dict[str, Any]:
-    """Return a delivery's statistics, or an empty dict if it provides none."""
+    """Return a delivery plugin's statistics, or an empty dict if it provides none."""
     ask = getattr(delivery, "statistics", None)
     found = ask() if callable(ask) else {}
     return dict(found) if isinstance(found, dict) else {}

@@ -1,4 +1,4 @@
-"""The resolution of addresses across nodes: node selectors, bare-name lookups on peers, and a cache of remote IDs."""
+"""The resolution of addresses across nodes: choosing a node by name, asking peers, and caching their answers."""
 
 from __future__ import annotations
 
@@ -23,7 +23,10 @@ if TYPE_CHECKING:
     from sotbus.node.peers.links import Links
 
 CACHED_S = 60.0
-"""Seconds for which the peer of a live session ID is cached, so that sends skip the lookup. Hits do not extend it."""
+"""Seconds for which this node remembers which peer runs a session, so that sends to its ID skip the lookup.
+
+Using a cached entry does not extend its life.
+"""
 
 MAX_CACHED = 10_000
 
@@ -31,7 +34,10 @@ HANDLE_HINT = "'sotbus send @HANDLE TEXT' works across linked boxes"
 
 
 def remote(address: Address, peer: str) -> ResolvedTarget:
-    """Build a destination that another node resolves. ``peer`` is that node, or the one that forwards to it."""
+    """Build the destination for an address that another node will resolve.
+
+    ``peer`` is that node, or a node that forwards to it.
+    """
     return ResolvedTarget(REMOTE, address, node=peer)
 
 
@@ -47,7 +53,10 @@ class View:
         self._named_for = links.federated
 
     def select(self, selector: str, *, nicknames: bool = True) -> list[str]:
-        """Return the nodes that match a selector, among this node and its federated peers."""
+        """Return the names of the nodes that match ``selector``, the part of an address after the ``@``.
+
+        The candidates are this node and the peers that can be reached by address.
+        """
         peers = self._links.federated
         if self._named_for is not peers:  # the peers file was read again
             self._named, self._named_for = {}, peers
@@ -59,7 +68,7 @@ class View:
         return [*found]
 
     def unknown(self, selector: str) -> UnknownNode:
-        """Build the error, with a hint, for a selector that matches no node."""
+        """Build the error for an address whose part after the ``@`` matches no node, with a hint on what to do."""
         links, hint = self._links, f"this node is {self._own.name}"
         if named := select(selector, [KnownNode(peer.user, peer.host) for peer in links.peers.values()]):
             hint += f"; run 'sotbus link' to enable addresses on the link to {named[0]}; {HANDLE_HINT}"
@@ -72,9 +81,11 @@ class View:
         return UnknownNode(f"unknown node {selector}", hint=hint)
 
     def explicit(self, address: Address, *, forwarding: bool = False) -> ResolvedTarget | None:
-        """Route an address that names a node. Return None if that is this node. *Errors*: Ambiguous, UnknownNode.
+        """Choose the peer to send to for a ``NAME@NODE`` address. Return None if it names this node.
 
         :param forwarding: the request comes from another node, so nicknames and the default route do not apply.
+
+        *Errors*: Ambiguous, UnknownNode.
         """
         nodes, route = self.select(address.node, nicknames=not forwarding), self._links.default_route
         if len(nodes) > 1:
@@ -109,9 +120,10 @@ class View:
     async def decide(
         self, wanted: Recipient, claims: Sequence[Claim], deadline: float, is_guest: bool
     ) -> tuple[ResolveResult, bool]:
-        """Resolve a bare name or ID across this node and the peers in view.
+        """Resolve a name or ID that has no ``@node``, by asking the peers that are configured for such lookups.
 
-        Also return whether all the best matches are local, in which case the local resolver makes the final choice.
+        This node's own recipients are candidates too. Return the result, and whether all the best matches are on this
+        node. If they are, the local resolver makes the final choice.
 
         :param claims: the matching recipients of this node.
         :param is_guest: this node shares its comm folder with the hub, so both list the same handles.
@@ -146,7 +158,7 @@ class View:
         return found, bool(chosen) and all(one in heard[0].claims for one in chosen)
 
     def not_found_hint(self, wanted: Recipient) -> str:
-        """Return a hint on other ways to address a recipient that no node in view has."""
+        """Return the hint for a name or ID that none of the queried nodes has: other ways to address the recipient."""
         links = self._links
         if links.default_route is None and len(links.in_view) == len(links.federated):
             return LIST_HINT
@@ -156,7 +168,7 @@ class View:
         return f"if it is outside this node's view, use {others}; {LIST_HINT}"
 
     def cached(self, to: str) -> ResolvedTarget | None:
-        """Return the cached destination of a bare ID that was recently found live on a peer, or None."""
+        """Return the cached destination of a session ID that was recently found running on a peer, or None."""
         if self._cached_for is not self._links.peers:  # the peers file was read again
             self._cache, self._cached_for = {}, self._links.peers
         if not self._cache:
@@ -165,7 +177,7 @@ class View:
         return destination if trio.current_time() < until else None
 
     def remember(self, to: str, found: ResolveResult) -> None:
-        """Cache a message's destination, if it was addressed to a bare ID that a peer listed as live."""
+        """Cache a message's destination, if ``to`` is a session ID without ``@node`` that a peer listed as running."""
         if found.claim is None or not found.claim.live or not isinstance(found.claim.recipient, Instance):
             return
         if to.lower() == str(found.claim.recipient):

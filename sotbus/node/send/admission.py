@@ -1,4 +1,7 @@
-"""Admission of new messages: mutes, and rate limits, which stop two agents from replying to each other for ever."""
+"""The checks that a new message must pass: the recipient's mute list and the sender's rate limit.
+
+The rate limit stops two agents from replying to each other for ever.
+"""
 
 from __future__ import annotations
 
@@ -59,7 +62,7 @@ class Rates:
 
 
 class Admission:
-    """The rate and mute checks for new messages. Repeats of filed messages skip them.
+    """The rate-limit and mute checks for new messages. A retry of an already filed message skips them.
 
     :param rates: the limits for attested senders.
     :param anonymous: the limits for anonymous senders.
@@ -71,7 +74,10 @@ class Admission:
         self._anonymous = anonymous
 
     def count(self, sender: Sender) -> None:
-        """Charge a message to its sender, or to a subagent's session. *Errors*: :class:`RateLimited`."""
+        """Count one message against its sender's rate limit. A subagent uses its parent session's limit.
+
+        *Errors*: :class:`RateLimited`.
+        """
         (self._anonymous if sender.kind == ANONYMOUS else self._rates).take(sender.principal)
 
     def check(self, new: Outgoing, to: ResolvedTarget, agents: Mapping[str, Any]) -> None:

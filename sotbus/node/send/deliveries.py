@@ -1,4 +1,7 @@
-"""Delivery of a resolved message: to a local mailbox, to another node, or to the store for a kept reply."""
+"""Delivery of a message whose destination is known.
+
+It goes to a local mailbox or to another node. A reply whose recipient has no mailbox goes to the store.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +36,7 @@ if TYPE_CHECKING:
     from sotbus.plugin.protocols import Delivery, Filing
 
 THREADS = 4
-"""Maximum number of threads that store replies or hand over a subagent's mail."""
+"""Maximum number of threads that store replies or move a subagent's unread mail to its parent session."""
 
 
 class Deliveries:
@@ -84,7 +87,7 @@ class Deliveries:
                 await run_in_thread(partial(self._hand_over.run, filing.to), self._threads)
 
     def _to_folder(self, filing: Filing, live: bool, bound_s: float) -> Awaitable[object]:
-        """File through the first plugin that reaches the mailbox."""
+        """Write a message to a handle's mailbox in the comm folder, using the first delivery plugin that reaches it."""
         writer = self._writers[HANDLE]
         for delivery, plain in self._plugins:
             if plain is not None:
@@ -94,7 +97,10 @@ class Deliveries:
         return writer.write(filing, bound_s)  # a plugin may provide only the lock manager
 
     async def _lending(self, writer: FolderWriter, delivery: Delivery, filing: Filing, bound_s: float) -> None:
-        """Call a plugin's own ``deliver``, and lend it the node's batching writer meanwhile."""
+        """Call a delivery plugin's ``deliver`` method.
+
+        During the call, the context variable ``NODE_WRITER`` lets the plugin use the node's batching writer.
+        """
         lent = NODE_WRITER.set((self._root, writer.write))
         try:
             await deliver_by(delivery, filing, bound_s)
@@ -119,10 +125,11 @@ class Deliveries:
 def _for_folder(
     deliveries: Iterable[Delivery], root: str, node: str
 ) -> Iterable[tuple[Delivery, FolderDelivery | None]]:
-    """Yield the deliveries that may write to this comm folder, skipping links and those for other folders.
+    """Yield the delivery plugins that may write to the comm folder ``root``, as pairs ``(plugin, plain)``.
 
-    An unmodified :class:`FolderDelivery` is paired with itself, so that the node can call its own writer directly. Any
-    other is paired with None: it may have work to do after the sync, so the response must wait for it.
+    Plugins for links or for other folders are skipped. ``plain`` is the :class:`FolderDelivery` if the plugin is an
+    unmodified one; the node can then call its own writer directly. Otherwise it is None: the plugin may have work to do
+    after the sync, so the response must wait for the plugin.
     """
     for delivery in deliveries:
         inner = getattr(delivery, "inner", delivery)

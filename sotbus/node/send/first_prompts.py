@@ -1,4 +1,4 @@
-"""The hint for a send to an unknown name that belongs to an agent still waiting for its first prompt."""
+"""The hint for a failed send to an agent that is running, but has no address until it gets its first prompt."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from sotbus.comm.session.client import Client
 
 SCAN_S = 1.0
-"""How long a refusal waits for a scan of the processes, and how long the result is reused."""
+"""Seconds that a "not found" error waits for a scan for unprompted agents, and for which the scan is reused."""
 
 
 class FirstPrompts:
@@ -29,7 +29,7 @@ class FirstPrompts:
         self._due = float("-inf")
 
     async def hint(self, name: str, deadline: float) -> str:
-        """Return the hint for a name, or ``""``. Never raises."""
+        """Return a hint if ``name`` belongs to an agent that has had no prompt yet, or else ``""``. Never raises."""
         client = self._client
         with trio.move_on_at(min(deadline, trio.current_time() + SCAN_S)), suppress(NoThread):
             async with self._scanning:

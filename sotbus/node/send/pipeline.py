@@ -42,12 +42,18 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 REPLY = "reply"
-"""The topic kind for replies to a message ID. A mailbox's topic is its own kind and key."""
+"""The kind of topic that a request waits on for replies to a message.
+
+A topic is a (kind, name) pair: ``(REPLY, message ID)``, or a mailbox's kind and key.
+"""
 
 LONGEST_WAIT_S = 60.0
 
 LOOK_EVERY_S = 5.0
-"""Seconds between a long poll's checks when no event arrives. A line written after its send timed out raises none."""
+"""Seconds between a long poll's checks for mail when nothing wakes it.
+
+The checks are needed because a message that is written after its send timed out wakes nobody.
+"""
 
 CANCELLED = "the send was cancelled; the outcome is unknown"
 
@@ -75,7 +81,9 @@ class Counters:
 
 
 class Waiters:
-    """The requests that wait for mail, by topic. Topics ignore case, as typed message IDs do. Trio thread only.
+    """The long-poll requests that wait for mail. Trio thread only.
+
+    Each waits on a topic: a mailbox, or the replies to a message. Topics ignore case, as typed message IDs do.
 
     ``may_miss`` is true once a send has had an unknown outcome: its line may be written later, without an event.
     """
@@ -85,7 +93,10 @@ class Waiters:
         self._closed = self.may_miss = False
 
     def next(self, kind: str, name: str) -> trio.Event:
-        """Return an event that the topic's next message sets. Get it before checking for mail, to avoid a race."""
+        """Return an event that is set when the next message arrives for a mailbox, or the next reply to a message.
+
+        Get the event before checking for mail, so that a message that arrives in between is not missed.
+        """
         return self._events.setdefault((kind, name.lower()), trio.Event())
 
     def filed(self, new: Outgoing, sent: Dispatch) -> None:
@@ -112,7 +123,10 @@ class Waiters:
         wait_s: float,
         disconnected: Callable[[], Awaitable[object]],
     ) -> T:
-        """Call ``look`` until it finds mail, time runs out, the caller leaves or the node stops; return its result."""
+        """Call ``look`` repeatedly until it finds mail, and return its last result.
+
+        The wait also ends when ``wait_s`` has passed, the client disconnects or the node stops.
+        """
         end = trio.current_time() + min(wait_s, LONGEST_WAIT_S)
 
         async def watch_caller() -> None:
@@ -149,7 +163,9 @@ class Pipeline:
     on_failed: Sequence[Callable[[Outgoing, SotbusError], object]]
 
     async def send(self, new: Outgoing) -> Dispatch:
-        """File a message here or through another node. A repeat gets the first result, even if the recipient left.
+        """Send a message: file it on this node, or pass it to another node.
+
+        A retry of an earlier send gets the first result, even if the recipient has since left.
 
         *Durability*: the line is synced when this returns.
         *Errors*: SotbusError: nothing was filed, unless ``outcome_unknown``.
@@ -212,7 +228,10 @@ class Pipeline:
         destination: ResolvedTarget,
         live_only: bool = False,
     ) -> Dispatch:
-        """Admit a resolved message, record where it goes if it may be repeated, and deliver it."""
+        """Deliver a message whose destination is known, unless the recipient has muted the sender.
+
+        If the sender may retry the message, its destination is stored first.
+        """
         if destination.kind != REMOTE and "origin" in new.fields and not self.admission.mutes.is_empty:
             self.admission.check(new, destination, (await self.router.snapshot(new.deadline)).agents)
         sent = Dispatch.to(destination, message_id, new.sender.name)
@@ -235,7 +254,10 @@ class Pipeline:
         return sent
 
     async def _repeat(self, new: Outgoing, sent: Dispatch) -> Dispatch:
-        """Resend a repeat to its first destination, which knows the ID. Any other could file a second copy."""
+        """Deliver a retried message to the destination of its first attempt.
+
+        That destination recognises the message ID, whereas any other could file a second copy.
+        """
         try:
             return await self._deliver(new, sent)
         except SotbusError as error:

@@ -1,4 +1,4 @@
-"""Sending to other nodes: mail for handles, attested mail, acknowledgements and receipts (docs/federation.md)."""
+"""Sending to other nodes: mail for handles and addresses, acknowledgements and receipts (docs/federation.md)."""
 
 from __future__ import annotations
 
@@ -46,13 +46,16 @@ NO_ANSWER: it gave no response, or an inconclusive one. NOT_SENT: the offer was 
 """
 
 LISTED = frozenset({"no_live_session", "file_failed", "too_large"})
-"""Error codes which, like the ``bad_*`` codes, mean that the box has the handle but refused the message."""
+"""The error codes with which a linked box says that it has the recipient's handle, but refuses the message.
+
+Codes that begin with ``bad_`` mean the same.
+"""
 
 RECORD_THREADS = 32
 """Maximum number of threads that record outgoing messages. Concurrent threads share one commit."""
 
 MAX_FACTS = 8
-"""Maximum number of facts accepted from another node's receipt."""
+"""Maximum number of entries accepted in a delivery receipt from another node."""
 
 MAX_WAITS = 200
 """Maximum length of another node's reason for queueing a message, in characters."""
@@ -98,7 +101,10 @@ async def forward(links: Links, hub: str, request: FileRequest, deadline: float)
 
 
 async def offer(links: Links, boxes: Sequence[str], request: FileRequest, deadline: float) -> str:
-    """Offer a message to all boxes at once, and return the first that files it. *Errors*: see :func:`_refusal`."""
+    """Ask all these boxes at once to file a message if they have its handle. Return the first box that files it.
+
+    *Errors*: see :func:`_refusal`.
+    """
     write_s = WRITE_WAIT_S if links.clients else 0.0
     bound_s = min(links.offer_s, deadline - write_s - trio.current_time())
     results: dict[str, Offered] = {}
@@ -187,7 +193,7 @@ class Remote:
         return sent._replace(kind=done.kind, mailbox="", address=f"{done.recipient}@{done.node}", waits=done.waits)
 
     async def file(self, new: Outgoing, sent: Dispatch) -> None:
-        """Forward handle mail to the hub, or offer it to the linked boxes."""
+        """Send a message for an ``@handle`` to the hub, or offer it to all linked boxes in case one has the handle."""
         links, is_offer = self._links, sent.node == ANY_BOX
         boxes = links.linked(new.hop.peer) if is_offer else [sent.node]
         request = FileRequest(
@@ -211,9 +217,9 @@ class Remote:
     async def _recorded(
         self, new: Outgoing, sent: Dispatch, link_id: str, node: str, ask: Callable[[Crossing], Awaitable[Crossing]]
     ) -> Crossing:
-        """Record a message, send it with ``ask``, and record the result.
+        """Record an outgoing message in the store, send it to another node with ``ask``, and record the result.
 
-        A message that was already confirmed is not sent again, unless it is for a handle.
+        A message that the other node has already confirmed is not sent again, unless it is for a handle.
         """
         origin: Any = new.fields["origin"]
         thread, re = str(new.fields.get("thread", sent.message_id)), str(new.fields.get("re", ""))
@@ -252,7 +258,10 @@ class Remote:
         await self._links.call(peer, request, deadline - trio.current_time())
 
     async def receipt(self, crossing: Crossing, deadline: float) -> Receipt:
-        """Build a remote message's receipt from the other node's report and the responses that have arrived here."""
+        """Build the delivery receipt of a message that was sent to another node.
+
+        It combines that node's report with the acknowledgement and replies that this node has received.
+        """
         address = crossing.recipient if crossing.recipient.startswith("@") else f"{crossing.recipient}@{crossing.node}"
         peer = crossing.node if crossing.peer == ANY_BOX else crossing.peer
         origin = {"kind": "", "id": crossing.sender, "node": crossing.origin}

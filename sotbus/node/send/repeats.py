@@ -1,8 +1,9 @@
 """Deduplication by message ID or idempotency key: a repeated message is filed once and gets the first response.
 
-A name may resolve differently the next time, so the dispatch is stored before the message is delivered. Whether the
-line was then written is known from the intent that the mailbox's writer commits under the inbox lock. ``comm.file``
-names its mailbox itself and needs only that intent, which saves it a commit.
+A name may resolve differently the next time, so the message's destination (a :class:`Dispatch`) is stored before the
+message is delivered. Whether the line was then written is known from the write-ahead record (the intent) that the
+mailbox's writer commits under the inbox lock. A ``comm.file`` request names its mailbox itself and needs only that
+record, which saves it a commit.
 """
 
 from __future__ import annotations
@@ -55,7 +56,12 @@ class IdempotencyKey:
 
     @classmethod
     def of(cls, new: Outgoing) -> IdempotencyKey | None:
-        """Build a message's key, or return None if its dispatch need not be stored. *Errors*: BadRequest."""
+        """Build the key by which retries of a message are recognised.
+
+        Return None if the message cannot be retried, or if its sender is unverified, as in a ``comm.file`` request.
+
+        *Errors*: BadRequest.
+        """
         sender = new.sender
         if sender.kind == CLAIMED or not new.is_repeatable:
             return None
@@ -85,7 +91,9 @@ class Repeats:
 
     @asynccontextmanager
     async def claim(self, once: IdempotencyKey, deadline: float) -> AsyncIterator[Dispatch | None]:
-        """Yield a message's earlier dispatch, if any, while locking out concurrent requests for the same message.
+        """Lock out other requests that send the same message, for the duration of the ``async with`` block.
+
+        Yield where an earlier attempt sent the message, or None if there was no earlier attempt.
 
         *Errors*: FilingFailed, outcome unknown, if such a request has not ended by the deadline.
         """
@@ -109,20 +117,28 @@ class Repeats:
         return by_key or by_id
 
     async def by_id(self, message_id: str) -> Dispatch | None:
-        """Return the stored dispatch of a message, or None."""
+        """Return the stored record of where a message was sent, or None."""
         read = partial(self._store.read, f"SELECT {_SENT} FROM sends WHERE message_id = ?", (message_id,))
         rows = await run_in_thread(read, self._threads)
         return Dispatch(*rows[0]) if rows else None
 
     async def state(self, sent: Dispatch) -> int:
-        """Return ``FILED`` or ``NOT_FILED``, or ``OPEN`` if the write is in progress or went to another node."""
+        """Return whether an earlier attempt wrote its message: ``FILED``, ``NOT_FILED`` or ``OPEN`` (unknown).
+
+        The result is ``OPEN`` also while the write is in progress, and if the message went to another node.
+        """
         if sent.node != HERE or sent.message_id in self._store.flights:
             return OPEN
         intent = await run_in_thread(partial(self._store.intent_of, sent.message_id), self._threads)
         return NOT_FILED if intent is None else intent.state
 
     async def in_mailbox(self, new: Outgoing) -> Dispatch | None:
-        """Return the dispatch of a ``comm.file`` already filed here. *Errors*: FilingFailed, outcome unknown."""
+        """Check whether a ``comm.file`` request repeats a message that this node has already filed.
+
+        Return the record of where it was filed, or None if it is not such a repeat.
+
+        *Errors*: FilingFailed, outcome unknown.
+        """
         if new.sender.kind != CLAIMED or new.id is None:
             return None
         sent = Dispatch(new.id, HANDLE, new.to[1:], new.to, "", new.sender.name)
@@ -131,7 +147,10 @@ class Repeats:
         raise FilingFailed(f"the node's store timed out checking for an earlier send to {new.to}", outcome_unknown=True)
 
     async def record(self, once: IdempotencyKey, sent: Dispatch) -> None:
-        """Store or replace a message's dispatch. *Durability*: synced when this returns."""
+        """Store where a message is being sent, so that a retry goes to the same place.
+
+        *Durability*: synced when this returns.
+        """
 
         def work(database: sqlite3.Connection) -> None:
             _find(lambda query, values: database.execute(query, values).fetchall(), once)
@@ -146,7 +165,10 @@ class Repeats:
         await run_in_thread(partial(self._store.change, work), self._threads)
 
     async def forget(self, once: IdempotencyKey, sent: Dispatch) -> None:
-        """Free the ID and the key of a message that no node has. *Durability*: synced when this returns."""
+        """Delete the record of a message that was not filed anywhere, so that its ID and key can be used again.
+
+        *Durability*: synced when this returns.
+        """
 
         def work(database: sqlite3.Connection) -> None:
             database.execute("DELETE FROM sends WHERE message_id = ?", (sent.message_id,))
@@ -174,7 +196,9 @@ def _note_key(once: IdempotencyKey, message_id: str, database: sqlite3.Connectio
 def _find(
     read: Callable[[str, Sequence[object]], list[Any]], once: IdempotencyKey
 ) -> tuple[Dispatch | None, Dispatch | None]:
-    """Return the dispatches stored under the idempotency key and under the message ID, each None if absent.
+    """Return the records of earlier sends with the same idempotency key and with the same message ID.
+
+    Each of the two is None if there was no such send.
 
     :param read: runs a query and returns its rows.
 

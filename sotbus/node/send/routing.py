@@ -1,7 +1,8 @@
-"""Routing of a target: ``@name`` through :func:`route`, an address through :func:`sotbus.resolve.local.resolve`.
+"""The choice of a message's destination.
 
-Both are pure. :class:`Router` gives them a snapshot, and a fresh one before a message is refused or forwarded. An
-address that may be on another node goes to :class:`sotbus.node.peers.view.View`.
+``@name`` is handled by :func:`route`, and an address by :func:`sotbus.resolve.local.resolve`. Neither does I/O:
+:class:`Router` gives them a cached snapshot of the registry, and a fresh snapshot before a message is refused or
+forwarded. An address that may be on another node goes to :class:`sotbus.node.peers.view.View`.
 """
 
 from __future__ import annotations
@@ -180,7 +181,7 @@ class Router:
     async def _over_view(
         self, target: Address, found: ResolveResult, snapshot: RegistrySnapshot, deadline: float
     ) -> ResolveResult:
-        """Resolve an address without a node across all nodes in the view.
+        """Resolve an address without ``@node`` on this node and on the peers that are configured for such lookups.
 
         :param found: the local result, which also knows the IDs of sessions that have ended here.
         """
@@ -199,7 +200,12 @@ class Router:
         return found
 
     async def resolve_for_peer(self, to: str, deadline: float, hop: Hop) -> ResolveResult:
-        """Resolve another node's message to a local recipient, or to one further hop. *Errors*: also Refused."""
+        """Find the destination of a message that a peer sent: a local recipient, or the next node to forward it to.
+
+        A message is forwarded at most once.
+
+        *Errors*: also Refused.
+        """
         address, peer = parse(to), self.links.peers.get(hop.peer)
         if peer is None:
             raise Refused(f"{hop.peer} is no longer a peer of this node", "peer_rejected")
@@ -279,9 +285,10 @@ class Router:
         return self._local(parse(replied_to.sender), await self.snapshot(deadline), exact=True)
 
     async def identity(self, named: str, deadline: float) -> str:
-        """Resolve a target to the identity that a mute stores: an ID, ``anon``, or a lower-case service name.
+        """Convert a sender, as the user named it, to the form that a mute list stores.
 
-        An address on another node is not resolved, and keeps its node.
+        That form is a session ID, ``anon``, or a lower-case service name. An address on another node is not resolved,
+        and keeps its ``@node``.
         """
         target = parse_target(named)
         if isinstance(target, Address):
@@ -319,10 +326,11 @@ class Router:
 
 
 def _polled_handle(address: Address, snapshot: RegistrySnapshot) -> str:
-    """Extract the handle from ``handle:repo``, the form in which ``poll`` shows plain mail's sender, or return ``""``.
+    """Return the handle from an address of the form ``handle:repo``, or ``""`` if the address is not of that form.
 
-    The repo must match the registry, so that an ended session's label does not reach a handle. In mail filed by a node,
-    the repo is ``daemon``.
+    ``sotbus poll`` shows unverified senders in this form, so users copy it. The repo must match the handle's registry
+    entry, so that the label of an ended session is not mistaken for a handle. ``daemon`` is accepted too, because that
+    is the repo in mail that a node filed.
     """
     handle, colon, repo = str(address).removeprefix("[").removesuffix("]").partition(":")
     entry = Entry.find(snapshot.agents, handle)

@@ -44,7 +44,7 @@ def label_of(session: RegisteredSession, agents: Mapping[str, Any]) -> str:
 
 
 class Handles(Mapping[str, Claim]):
-    """A view of the registry that maps each handle to a :class:`Claim`, for the resolver.
+    """A read-only mapping from each handle in the registry to its state (a :class:`Claim`), for the resolver.
 
     :param agents: the registry's entries.
     :param is_live: whether the session of an entry is live.
@@ -93,7 +93,9 @@ class Handles(Mapping[str, Claim]):
 def _listed(
     kind: str, address: object, label: str, waits: bool, since: float = 0.0, busy: bool | None = None
 ) -> Listed:
-    """Build a row of ``sotbus recipients``. A subagent is live during its turn, and never parked.
+    """Build one entry of the ``sotbus recipients`` list.
+
+    A recipient whose mail ``waits`` is shown as parked (resumable). A subagent never is; it is live during its turn.
 
     :param since: when it was first seen, in seconds since the epoch; 0 for handles and subagents.
     :param busy: whether a live session is working; None if its harness does not show that.
@@ -130,7 +132,10 @@ class LocalRecipients:
         return f"<LocalRecipients of {self.node}: {self.instances!r}, {self.services!r}>"
 
     def directory(self, agents: Mapping[str, Any], is_live: Callable[[str, Entry], bool]) -> Directory:
-        """Return the snapshot that addresses are resolved against. Its only I/O is checking processes on demand."""
+        """Return the snapshot of this node's recipients that addresses are resolved against.
+
+        The snapshot does no I/O, except to check whether a process is running when that is asked.
+        """
         instances = self.instances
         return Directory(
             self.node,
@@ -144,9 +149,10 @@ class LocalRecipients:
         )
 
     def _ended_agent(self, entry: Entry) -> Instance | None:
-        """Return the ID in an entry if its agent has certainly ended, however recent its ``last_seen`` is.
+        """Return the session ID in a registry entry if its agent has certainly ended, or else None.
 
-        Scripts and programs are exempt: their mail belongs to the handle, and waits there for the next run.
+        A recent ``last_seen`` makes no difference. For scripts and programs the result is always None: their mail
+        belongs to the handle, and waits there for the next run.
         """
         is_alive = entry.is_alive(self.instances.processes) if entry.harness else None
         if is_alive is False:
@@ -160,9 +166,10 @@ class LocalRecipients:
     def selected(
         self, agents: Mapping[str, Any], is_live: Callable[[str, Entry], bool], wanted: Filter
     ) -> tuple[list[Listed], int]:
-        """Return the recipients that match a filter and the number omitted; see :meth:`Filter.apply`.
+        """Return the recipients that match a filter, and the number left out; see :meth:`Filter.apply`.
 
-        Parked conversations that the filter would omit are counted without building their rows.
+        Parked (resumable) conversations that the filter would leave out are only counted, which is faster than listing
+        them.
         """
         if wanted.name or wanted.status in ("", PARKED):
             return wanted.apply(self.listed(agents, is_live))
@@ -175,7 +182,9 @@ class LocalRecipients:
     def listed(
         self, agents: Mapping[str, Any], is_live: Callable[[str, Entry], bool], *, parked: bool = True
     ) -> list[Listed]:
-        """List each reachable recipient once: services, handles, then instances, live ones with their subagents.
+        """List each reachable recipient once: services, then handles, then sessions.
+
+        Each running session is followed by its subagents.
 
         This blocks. ``agents`` holds the registry's entries, and ``is_live`` checks one of them.
 

@@ -33,10 +33,16 @@ if TYPE_CHECKING:
     from sotbus.node.sessions.subagents import Children
 
 MUTEXES = 64
-"""Number of mutexes, which limits concurrent hand-overs. A mailbox always maps to the same mutex."""
+"""Number of mutexes that guard the moving of subagents' mail, and so the most moves that can run at once.
+
+A mailbox always maps to the same mutex.
+"""
 
 BOUND_S = 3600.0
-"""Timeout for filing, in seconds. It is effectively unlimited, because no sender waits for a hand-over."""
+"""Timeout for writing a subagent's unread mail to its parent's mailbox, in seconds.
+
+It is effectively unlimited, because no sender waits for the write.
+"""
 
 
 class HandOver:
@@ -61,11 +67,11 @@ class HandOver:
         return f"<HandOver, {len(self.waiting)} waiting>"
 
     def is_due(self, mailbox: str) -> bool:
-        """Check whether a mailbox's subagent is outside a turn, so that its mail must be handed over."""
+        """Check whether a subagent's mail must move to its parent session, because the subagent is not in a turn."""
         return not _child_of(mailbox, self._children).active
 
     def run(self, mailbox: str) -> None:
-        """Hand over a mailbox's unread mail, unless its subagent has started another turn.
+        """Move a subagent's unread mail to its parent session's mailbox, unless the subagent has started another turn.
 
         *Durability*: the mail is on disk in the parent's mailbox when this returns.
         *Errors*: SotbusError; the next :meth:`retry` hands over the rest.
@@ -83,7 +89,10 @@ class HandOver:
             self.waiting.discard(mailbox)
 
     def retry(self) -> None:
-        """End the turns of ended sessions, then hand over their mail and that of all ``waiting`` mailboxes.
+        """Move to the parent sessions the subagent mail that is still due to be moved.
+
+        This covers the mailboxes in ``waiting``, and those of subagents whose session ended during their turn. Such
+        turns are ended first.
 
         *Errors*: SotbusError, the first one, after all were tried.
         """
@@ -98,7 +107,12 @@ class HandOver:
             raise errors[0]
 
     def find(self) -> None:
-        """Queue the mailboxes that have unread mail for the next :meth:`retry`. Call at start-up. *Errors*: OSError."""
+        """Add each subagent mailbox that has unread mail to ``waiting``, for the next :meth:`retry`.
+
+        Call this at start-up.
+
+        *Errors*: OSError.
+        """
         for stem in _stems(self._folder):
             try:
                 seen = reader.look_at(self._client, stem, _ignore)
@@ -124,7 +138,10 @@ class HandOver:
                         removal.remove(folder, [found])
 
     def _file(self, child: Child, mailbox: str, lines: bytes) -> None:
-        """File whole lines for the subagent's parent. *Errors*: SotbusError; some of them may be filed."""
+        """Write complete lines from a subagent's mailbox to its parent session's mailbox.
+
+        *Errors*: SotbusError; some of them may be filed.
+        """
         target, parent = self._target, str(child.parent)
         queue = FilingQueue()
         several = []
@@ -150,7 +167,7 @@ def _stems(folder: Folder) -> list[str]:
 
 
 def _child_of(mailbox: str, children: Children) -> Child:
-    """Return a mailbox's subagent, or an unnamed idle placeholder if it is no longer bound."""
+    """Return the subagent that owns a mailbox. If it is no longer registered, return an unnamed, idle placeholder."""
     recipient = parse(mailbox).recipient
     assert isinstance(recipient, Subagent)
     return children.find(recipient.parent, recipient.child) or Child(recipient.parent, "", recipient.child)
@@ -166,4 +183,4 @@ def _filing(child: Child, value: Mapping[str, Any], message_id: str) -> Filing:
 
 
 def _ignore(_: str) -> None:
-    """Discard a reader's warning, since there is no user to show it to."""
+    """Discard a warning from reading a mailbox, since there is no user to show it to."""

@@ -73,16 +73,19 @@ class Instances:
                 self._put(None, _known_of(row))
 
     def running(self) -> list[RegisteredSession]:
-        """Return the sessions that have a process. No I/O, so a process may have ended since :meth:`park_dead`."""
+        """Return the sessions that are recorded as having a process.
+
+        This does no I/O, so a process may have ended since the last :meth:`park_dead`.
+        """
         return [session for several in list(self._by_process.values()) for session in several]
 
     def count_resumable(self, harnesses: Collection[str], but: Iterable[str]) -> int:
-        """Count the conversations that these harnesses could resume, excluding the UUIDs in ``but``."""
+        """Count the conversations that these harnesses (agent programs) could resume, except the UUIDs in ``but``."""
         left_out = sum(self._last_harness(conversation) in harnesses for conversation in but)
         return max(0, sum(self._last_in[harness] for harness in harnesses) - left_out)
 
     def _last_harness(self, conversation: str) -> str:
-        """Return the harness that last ran a conversation, or ``""`` if the conversation has ended for good."""
+        """Return the agent program that last ran a conversation, or ``""`` if the conversation has ended for good."""
         plain = [session for session in self.sessions.get(conversation, ()) if session.instance.fork == 1]
         return plain[-1].harness if plain and not plain[-1].ended else ""
 
@@ -97,7 +100,7 @@ class Instances:
         return self.processes.runs(session.process)
 
     def is_parked(self, instance: Instance) -> bool:
-        """Check whether an ID is known here, has no process, and has not ended for good."""
+        """Check whether a session is parked: this node knows it, no process runs it, and it has not ended for good."""
         known = [session for session in self.sessions.get(instance.uuid, ()) if session.instance == instance]
         return bool(known) and not any(session.process or session.ended for session in known)
 
@@ -153,9 +156,9 @@ class Instances:
             return session
 
     def restore(self, new: RegisteredSession, *, is_open: bool) -> None:
-        """Adopt a session under the ID in its record.
+        """Add or update a session from its record file, keeping the ID that the file gives it.
 
-        What the node has learnt since ``new.seen`` wins, and a running session never loses its ID.
+        Nothing changes if the node has newer information than ``new.seen``, or if another running process has that ID.
 
         :param is_open: false if the conversation has ended, although its process may run on.
         """
@@ -179,12 +182,15 @@ class Instances:
             self._save([*([new] if runs else []), *(replace(session, process=None) for session in parked)])
 
     def reserve(self, used: Iterable[Instance]) -> None:
-        """Mark these fork numbers, and all lower ones, as used."""
+        """Mark the fork numbers of these IDs (the 2 in ``UUID~2``), and all lower numbers, as used."""
         if forks := list(used):
             self._store.change(lambda database: _note_forks(database, forks))
 
     def park_dead(self) -> None:
-        """Park the sessions whose process has certainly ended, and mark the live ones as seen once a day."""
+        """Mark the sessions whose process has certainly ended as parked (not running).
+
+        Running sessions are marked as seen once a day, so that they are not forgotten.
+        """
         with self._mutex:
             now = self._clock()
             version = self.version, self.processes.version(), now // 3600
@@ -247,7 +253,10 @@ class Instances:
             return self._drop(gone)
 
     def has_ended(self, instance: Instance, before_s: float) -> bool:
-        """Check that an ID is certainly not running and was last seen before ``before_s``. True for an unknown ID."""
+        """Check whether a session is certainly not running and was last seen before ``before_s``.
+
+        Return True for an unknown ID.
+        """
         several = (session for session in self.sessions.get(instance.uuid, ()) if session.instance == instance)
         return all(
             self.seen(session) < before_s and (not session.process or self._has_exited(session.process))
@@ -277,9 +286,10 @@ class Instances:
         return len(gone)
 
     def _displaced_by(self, new: RegisteredSession) -> list[RegisteredSession]:
-        """Return the sessions that ``new`` replaces in its process.
+        """Return the sessions that stop running because their process now runs the session ``new``.
 
-        These are all the others, or in a shared process only the same conversation under an earlier ID.
+        Normally these are all the process's other sessions. If the process runs several conversations at once, only the
+        same conversation under an earlier ID is replaced.
         """
         running = self.run_by(new.process) if new.process else ()
         return [
@@ -289,7 +299,11 @@ class Instances:
         ]
 
     def _assign_uuid(self, harness: str, conversation: str, process: ProcessId, *, shared: bool) -> str:
-        """Return the conversation's UUID: its own ID, the UUID that it was given before, or a new one."""
+        """Choose the UUID for a conversation.
+
+        That is the agent program's ID for it if that is a UUID, else the UUID that it was given before, else a new
+        UUID.
+        """
         if UUID.fullmatch(conversation):
             return conversation.lower()
         if conversation:
@@ -304,9 +318,10 @@ class Instances:
         return found or str(uuid.uuid4())
 
     def _free(self, conversation: str, process: ProcessId) -> Instance:
-        """Return the conversation's plain ID, or the next fork's ID if another process is running under the plain one.
+        """Choose the session ID under which a process runs a conversation.
 
-        The other process's harness does not matter, because a mailbox belongs to the ID alone.
+        That is the conversation's UUID, or the next fork ID (``UUID~2``, ...) if another process is running under the
+        UUID. It does not matter which agent program the other process is, because a mailbox belongs to the ID alone.
         """
         plain = Instance(conversation)
         several = (session for session in self.sessions.get(conversation, ()) if session.instance == plain)
@@ -335,7 +350,7 @@ class Instances:
             self._put(self._newest(*session.key), session)
 
     def _put(self, old: RegisteredSession | None, new: RegisteredSession | None) -> None:
-        """Replace ``old`` with ``new`` in every index. Either may be None."""
+        """Replace the session ``old`` with ``new`` in every in-memory index. Either may be None."""
         session = new or old
         assert session is not None
         before = self._last_harness(session.instance.uuid)

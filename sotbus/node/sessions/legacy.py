@@ -31,9 +31,10 @@ def build_record(handle: str, entry: Entry, process: ProcessId, now_s: float) ->
 
 
 def park_departed_conversations(instances: Instances, agents: Mapping[str, Any], recorded: Collection[str]) -> None:
-    """Park the conversations that have no record and have lost their registry entry.
+    """Mark as not running the conversations of release 0.1.0 that have left.
 
-    Release 0.1.0 ended a Codex conversation only by removing its entry, while the shared process kept running.
+    That release wrote no session record file, and ended a Codex conversation only by removing its registry entry. The
+    process, which runs several conversations, kept running. So a conversation with neither has left.
 
     :param agents: the registry's entries.
     :param recorded: the IDs of the sessions that have a record.

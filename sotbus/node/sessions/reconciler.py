@@ -1,4 +1,7 @@
-"""Synchronization of the node's sessions and subagents with the session records, which covers missed requests."""
+"""Updating of the node's sessions and subagents from the record files that sessions write.
+
+This catches up on changes whose requests did not reach the node.
+"""
 
 from __future__ import annotations
 
@@ -28,14 +31,16 @@ if TYPE_CHECKING:
     from sotbus.node.sessions.subagents import Children
 
 QUIET_S = 5.0
-"""Seconds after a change during which the records folder is listed again on every pass.
+"""Seconds after a change to the folder of session records during which every pass lists the folder again.
 
-A second change within the same timestamp tick would otherwise go unnoticed.
+Modification times are coarse, so a second change soon after the first may leave the folder's time unchanged.
 """
 
 
 class Reconciler:
-    """Reads session records and applies them. For worker threads, except :meth:`cached`.
+    """The updater of the node's sessions and subagents from the record files that sessions write.
+
+    Call its methods in a worker thread, except :meth:`cached`.
 
     :param client: the client of the comm folder.
     """
@@ -55,16 +60,19 @@ class Reconciler:
         self._listed_at = 0.0
 
     def joined_handles(self, session: RegisteredSession) -> tuple[str, ...]:
-        """Return the handles in all records of a session, lost ones too: a terminal has a record for each project."""
+        """Return every handle that a session's record files have named, including handles that it has since lost.
+
+        A terminal can have several, because it has a record file for each project.
+        """
         return self._joined.get((str(session.instance), session.process), ())
 
     def cached(self, session: RegisteredSession) -> Record | None:
-        """Return a session's record from the last pass. No I/O."""
+        """Return a session's record file as it was last read, or None. No I/O."""
         found = self._latest.get((str(session.instance), session.process))
         return found[1] if found else None
 
     def current(self, session: RegisteredSession) -> Record | None:
-        """Read a session's current record from disk."""
+        """Read a session's record file from disk. Return None if it has none."""
         if self.cached(session) is None:
             with suppress(SotbusError):  # the next pass tries again
                 self.run()
@@ -72,7 +80,10 @@ class Reconciler:
         return records.read(found[0]) if found else None
 
     def sync(self, key: str) -> None:
-        """Apply one record. *Errors*: BadRequest; StoreError."""
+        """Update the node's sessions and subagents from the session record file with this key.
+
+        *Errors*: BadRequest; StoreError.
+        """
         if not key or "/" in key or "\0" in key:
             raise BadRequest("sync: 'key' must be the key of a session record")
         self._listed_at = 0.0  # if this fails, the next pass retries
@@ -80,7 +91,10 @@ class Reconciler:
         self._hand_over.retry()
 
     def run(self) -> None:
-        """Apply the records that have changed. *Errors*: StoreError; the next pass retries."""
+        """Update the node's sessions and subagents from the session record files that have changed.
+
+        *Errors*: StoreError; the next pass retries.
+        """
         try:
             changed_at = os.stat(self.records.current).st_mtime
         except OSError:
@@ -105,7 +119,9 @@ class Reconciler:
         self._listed_at = changed_at if self._client.clock() - changed_at > QUIET_S else 0.0
 
     def recover(self, mailboxes: str, forget_before_s: float) -> None:
-        """At start-up, add what the store lacks: it may be new, and sessions come and go while no node runs.
+        """At start-up, add the sessions that the store does not know, from their record files and the registry.
+
+        The store may be new, and sessions also start and end while no node runs.
 
         :param mailboxes: the folder of the ID mailboxes, whose names show which fork numbers have been used.
 
@@ -126,7 +142,10 @@ class Reconciler:
                 self._apply(record)
 
     def _recover_unrecorded(self, agents: Mapping[str, Any]) -> None:
-        """Use the registry for sessions without a record: terminals that joined without a node, and older releases."""
+        """Add the running sessions that have a registry entry but no record file.
+
+        These are terminals that joined while no node ran, and sessions of older releases.
+        """
         recorded = {instance for instance, _ in self._latest}
         for handle, entry in Entry.items(agents):
             if entry.instance not in recorded and (process := entry.process) and entry.is_alive(self._processes):

@@ -21,13 +21,14 @@ if TYPE_CHECKING:
     from sotbus.comm.session.client import Client
 
 RECENT_S = 0.05
-"""Seconds for which a snapshot is reused, or twice as long while another request renews it.
+"""Seconds for which a snapshot of the registry is reused, or twice as long while another request renews it.
 
-This is shorter than the wait for the inbox lock that follows. A refusal is always based on a fresh snapshot.
+The age does little harm, since it is shorter than the wait for the inbox lock that follows. A message is refused only
+on the basis of a fresh snapshot.
 """
 
 MISSING, UNREADABLE = "missing", "unreadable"
-"""Why a snapshot has no registry entries."""
+"""The reasons why a snapshot of the registry can have no entries: the file is missing or cannot be read."""
 
 
 class RegistrySnapshot:

@@ -43,19 +43,22 @@ if TYPE_CHECKING:
 
 
 ROW_PREFIX = "ws-"
-"""Prefix of the workspace ID of a session that a node watches."""
+"""Prefix of the workspace IDs, which identify the sessions whose processes a node watches."""
 
 LOOK_S, LOOK_MAX_S = 2.0, 10.0
 """Minimum and maximum seconds between two liveness checks. The interval grows when checks are slow."""
 
 LOOK_SHARE = 1 / 300
-"""Maximum share of one CPU core that the checks may use."""
+"""Maximum share of one CPU core that the checks for live sessions may use."""
 
 STAMP_S = 60.0
 """Seconds between two updates of ``last_seen``."""
 
 HANG_S = 5.0
-"""Seconds after which an unfinished check counts as a hung folder. A check normally takes milliseconds."""
+"""Seconds after which an unfinished check for live sessions means that the comm folder hangs.
+
+A check normally takes milliseconds.
+"""
 
 LOCK_S = 1.0
 """Seconds to wait for the registry lock."""
@@ -71,7 +74,9 @@ def _without(row: WatchedRow, handle: str) -> WatchedRow:
 
 
 class Rows:
-    """The sessions that the node watches on this box. Thread-safe; changes are serialized and block on the disk.
+    """The sessions on this box whose processes the node watches; sot-comm calls each a "row".
+
+    Thread-safe; changes are serialized and block on the disk.
 
     :param store: keeps the rows across restarts.
     :param processes: shared with the other parts of the node, so that each process is watched once.
@@ -92,9 +97,9 @@ class Rows:
         return len(self._rows)
 
     def load(self) -> None:
-        """Load the stored rows whose process is still alive.
+        """Load the watched sessions from the store, keeping those whose process is still alive.
 
-        A row of another boot is dead; one of another pid namespace cannot be watched from here.
+        A process from before the last boot is dead, and one in another pid namespace cannot be watched by this node.
 
         *Errors*: StoreError.
         """
@@ -104,7 +109,7 @@ class Rows:
             self._rows = {row.workspace_id: row for row in here if self._runs(row)}
 
     def give(self, pid: int, start: int) -> str:
-        """Return the workspace ID of a process's row, creating the row if necessary.
+        """Start watching a process, unless it is watched already, and return the workspace ID that identifies it.
 
         *Errors*: :class:`Refused` if the process is not running here, or with the code ``persist_failed``.
         """
@@ -122,7 +127,9 @@ class Rows:
             return row.workspace_id
 
     def declare(self, workspace_id: str, handle: str, agents: Mapping[str, Any]) -> None:
-        """Assign a handle to a row, taking it from any other row (``agent.join``).
+        """Assign a handle to a watched session (a row), taking it from any other that has it.
+
+        This serves the ``agent.join`` request.
 
         :param agents: the registry's entries.
 
@@ -141,7 +148,10 @@ class Rows:
             self._keep((left | {workspace_id: replace(row, handle=handle)}).values())
 
     def ask(self, handle: str, agents: Mapping[str, Any], own_row: str = "") -> None:
-        """Check that a handle is free (``agent.join`` without a row). This never waits for a change or the store.
+        """Check that no other watched session (row) holds a handle.
+
+        This serves an ``agent.join`` request that names no row. It never waits for the store or for another thread's
+        change.
 
         :param own_row: the row of the session that asks; the handle may be its own.
 
@@ -153,7 +163,7 @@ class Rows:
             raise Refused(f"@{handle} is held by a row of this box ({holder})", "held_by_row")
 
     def holder(self, handle: str, agents: Mapping[str, Any]) -> str:
-        """Return the workspace ID of the live row that still holds a handle, or ``""`` if there is none."""
+        """Return the workspace ID of the running, watched session that holds a handle, or ``""`` if there is none."""
         for row in self._rows.values():
             if row.handle == handle and self._runs(row) and self._has_handle(row, agents):
                 return row.workspace_id
@@ -163,10 +173,10 @@ class Rows:
         return entry.workspace_id
 
     def _has_handle(self, row: WatchedRow, agents: Mapping[str, Any]) -> bool:
-        """Check whether a row still has the handle that it declared.
+        """Check whether the registry still gives a watched session the handle that it declared.
 
-        A session declares its handle before it writes the entry, so a handle that was never listed counts. So does an
-        entry that names no process, which is how sot-comm 0.6.6 writes them.
+        A session declares its handle before it writes its registry entry, so the answer is yes if the entry has not
+        appeared yet. It is also yes if the entry names no process, which is how sot-comm 0.6.6 writes entries.
         """
         declared, entry = (row.workspace_id, row.handle), Entry.find(agents, row.handle)
         if entry is None:
@@ -175,14 +185,19 @@ class Rows:
         return entry.belongs_to(process=row.process) is not False
 
     def _adopted(self, workspace_id: str, agents: Mapping[str, Any]) -> WatchedRow | None:
-        """Return a row that another program created, if a registry entry with a live process names it."""
+        """Build a watched session for a workspace ID that another program assigned.
+
+        Return None unless a registry entry has that ID and a running process.
+        """
         for _, entry in Entry.items(agents):
             if entry.workspace_id == workspace_id and (process := entry.process) and entry.is_alive(self._processes):
                 return WatchedRow(workspace_id, self._processes.named(process.pid, process.start))
         return None
 
     def _keep(self, rows: Iterable[WatchedRow]) -> None:
-        """Replace the rows, without dead ones, and save them. The caller holds ``_changing``.
+        """Replace the set of watched sessions with those of ``rows`` that are running, and save it.
+
+        The caller holds ``_changing``.
 
         *Errors*: Refused with the code ``persist_failed``; the rows stay in memory, and the next change saves them.
         """
@@ -203,7 +218,7 @@ class Rows:
         return self._processes.version(), self._rows
 
     def held(self, agents: Mapping[str, Any]) -> frozenset[str]:
-        """Return the handles of this box's live sessions, from both the rows and the registry entries."""
+        """Return the handles of this box's running sessions, whether watched by the node or found in the registry."""
         rows = list(self._rows.values())
         found = {
             row.handle for row in rows if row.handle in agents and self._has_handle(row, agents) and self._runs(row)
@@ -245,7 +260,7 @@ class Heartbeat:
 
     @property
     def held(self) -> frozenset[str]:
-        """The handles that were stamped last."""
+        """The handles whose ``last_seen`` time the latest heartbeat updated."""
         return self._stamped
 
     def sees_alive(self, handle: str) -> bool:
@@ -271,7 +286,10 @@ class Heartbeat:
                 since = math.inf
 
     async def run(self) -> None:
-        """Check and stamp until cancelled. A mount that hangs holds up nothing but this task."""
+        """Keep updating the ``last_seen`` time of this box's running sessions, until cancelled.
+
+        If the comm folder's mount hangs, only this task is held up.
+        """
         while True:
             await self.look()
             for _ in range(math.ceil(min(LOOK_MAX_S, self._look_took_s / LOOK_SHARE) / LOOK_S) or 1):
@@ -292,7 +310,12 @@ class Heartbeat:
             self._looks_since = math.inf
 
     async def _look_and_stamp(self, began: float) -> None:
-        """Find the live handles, and stamp them if they changed or a stamp is due. *Errors*: SotbusError, OSError."""
+        """Find the handles of the running sessions, and update their ``last_seen`` time in the registry.
+
+        The registry is written only if the set of handles has changed or the periodic update is due.
+
+        *Errors*: SotbusError, OSError.
+        """
         self._alive, held = frozenset(), await run_in_thread(self._held, self._limiter)
         self._alive = held
         clock_s = self._client.clock()

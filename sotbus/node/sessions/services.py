@@ -94,7 +94,9 @@ class ServiceTable(Mapping[str, ServiceStatus]):
             self._registered = {name.lower(): _registered_of(name, *rest) for name, *rest in rows}
 
     def recover(self, *, is_new_store: bool) -> None:
-        """Rebuild a new store from the claims, and write the claims that are missing or outdated.
+        """Bring the store and the services' claim files, which name each service's process, into agreement.
+
+        A new store is filled from the backups in those files. Then missing or outdated files are rewritten.
 
         *Errors*: StoreError, OSError.
         """
@@ -111,7 +113,12 @@ class ServiceTable(Mapping[str, ServiceStatus]):
                     self._write_claim(service.name, service)
 
     def _write_claim(self, name: str, holder: ServiceRegistration | None) -> None:
-        """Write a new claim, followed by a backup of the registration. *Errors*: StoreError."""
+        """Write the claim file that tells readers of a service's mailbox which process holds the name.
+
+        Its second line is a backup of the registration. If ``holder`` is None, the file is emptied.
+
+        *Errors*: StoreError.
+        """
         if not self._state:
             return
         text, path = "", mail.claim_path(self._state, name)
@@ -168,7 +175,9 @@ class ServiceTable(Mapping[str, ServiceStatus]):
         return self.register(name, NO_PROCESS, _digest(token)), token
 
     def register(self, name: str, process: ProcessId, token: bytes = b"") -> ServiceRegistration:
-        """Register a name for a process. A service that is down is taken over, with its mailbox.
+        """Register a service name for a process.
+
+        If the name belongs to a service that is down, the process takes over the name and its mailbox.
 
         :param token: the hash of a token that holds the name instead of a process.
 

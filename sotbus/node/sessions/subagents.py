@@ -31,7 +31,10 @@ MAX_CHILDREN = 1000
 """Maximum number of subagents per session. Beyond it, the subagent that has been idle longest is forgotten."""
 
 MAX_TOOL_USES = 1000
-"""Maximum number of tracked tool uses per session. Beyond it, the oldest is forgotten and counts as the session's."""
+"""Maximum number of tool calls per session for which the node remembers the calling subagent.
+
+Beyond it, the oldest call is forgotten, and its messages count as sent by the session itself.
+"""
 
 MAX_TOOL_ID = 256
 """Maximum length of a tool use ID, in characters."""
@@ -94,7 +97,7 @@ class Children(Mapping[Instance, tuple[Child, ...]]):
                 self._bound.setdefault(parent, {})[agent_id] = bound
 
     def find(self, parent: Instance, agent_id: str) -> Child | None:
-        """Return the subagent with this ID, or None if it is not bound."""
+        """Return the subagent of ``parent`` with this ID, or None if it is not registered."""
         subagent = self._bound.get(parent, {}).get(agent_id)
         return self._child(subagent) if subagent is not None else None
 
@@ -104,7 +107,7 @@ class Children(Mapping[Instance, tuple[Child, ...]]):
         return [subagent] if subagent is not None else children_named(self.get(parent, ()), text)
 
     def bind(self, parent: Instance, agent_id: str, name: str = "") -> Child:
-        """Register a subagent of a session under the harness's ID for it, with an optional name.
+        """Register a subagent of a session under the ID that the agent program gave it, with an optional name.
 
         :param name: ``""`` keeps the current name.
 
@@ -114,13 +117,16 @@ class Children(Mapping[Instance, tuple[Child, ...]]):
             return self._child(self._save(self._named(parent, agent_id, name)))
 
     def begin(self, session: RegisteredSession, agent_id: str, name: str = "") -> Child:
-        """Start a subagent's turn, binding the subagent first if necessary. *Errors*: see :meth:`bind`."""
+        """Record that a subagent has started a turn, registering it first if necessary. *Errors*: see :meth:`bind`."""
         with self._mutex:
             there = self._named(session.instance, agent_id, name)
             return self._child(self._save(replace(there, process=session.process or NO_TURN)))
 
     def end(self, parent: Instance, agent_id: str) -> Child | None:
-        """End a subagent's turn and its tool uses. Return the subagent, or None if it is not bound."""
+        """Record that a subagent's turn has ended, and forget its tool calls.
+
+        Return the subagent, or None if it is not registered.
+        """
         with self._mutex:
             there = self._bound.get(parent, {}).get(agent_id)
             if there is None:
@@ -196,7 +202,10 @@ class Children(Mapping[Instance, tuple[Child, ...]]):
     # ---- under the mutex
 
     def _named(self, parent: Instance, agent_id: str, name: str) -> StoredSubagent:
-        """Validate the ID and name, and return the new or renamed subagent without saving it. *Errors*: BadRequest."""
+        """Validate a subagent's ID and name, and return the new or renamed subagent without saving it.
+
+        *Errors*: BadRequest.
+        """
         for text in (agent_id, name or agent_id):
             if not is_child(text):
                 raise BadRequest(

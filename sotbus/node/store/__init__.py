@@ -1,1 +1,1 @@
-"""The node's persistent state: its SQLite database, and the rows of the sessions that it watches."""
+"""The node's persistent state: its SQLite database, which includes the sessions whose processes it watches."""

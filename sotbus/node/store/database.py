@@ -28,10 +28,13 @@ if TYPE_CHECKING:
 
 
 SECOND_TRY_S = 0.02
-"""Seconds between two attempts to lock the store. A check holds the lock for only microseconds."""
+"""Seconds between the two attempts to lock the store.
+
+The first may fail because another process is testing the lock, which takes only microseconds.
+"""
 
 BRIEF, BRIEF_WAIT_S = ", for a prune", 30.0
-"""The lock file suffix that marks a short-lived holder, and how many seconds to wait for such a holder."""
+"""The text in the store's lock file that marks a short-lived holder (a prune), and the seconds to wait for it."""
 
 LOST = (
     "mutes, acknowledgements, releases, replies stored for absent senders, records of mail sent to other nodes and "
@@ -245,7 +248,13 @@ def lock_store(path: str, is_brief: bool = False) -> int:
 
 
 def _try_lock(fd: int, kind: int) -> None:
-    """Take the lock, retrying once in case a check holds it, and for longer if a prune does. *Errors*: OSError."""
+    """Take the store's lock.
+
+    A failed attempt is retried once, in case another process was only testing the lock. If a prune holds the lock, the
+    wait is longer.
+
+    *Errors*: OSError.
+    """
     deadline, is_last = time.monotonic() + BRIEF_WAIT_S, False
     while True:
         try:
@@ -260,7 +269,9 @@ def _try_lock(fd: int, kind: int) -> None:
 
 
 class RemovalGuard:
-    """A guard against removal of the store's files: data written to a removed file is lost when the process ends.
+    """A detector for the removal of the store's files while they are open.
+
+    Data written to a removed file would be lost when the process ends.
 
     :param path: the database, which must be open in WAL mode so that its log file exists.
 
@@ -309,7 +320,7 @@ def check_unheld(path: str) -> None:
 
 
 def _holder(fd: int) -> str:
-    """Return the description of the holder from a lock file."""
+    """Read from the store's lock file the description of the process that holds the lock."""
     return os.pread(fd, 200, 0).decode("utf-8", "replace").strip() or "pid not recorded yet"
 
 

@@ -37,13 +37,16 @@ FILE = "node.db"
 """The database's name in the state folder."""
 
 OPEN, FILED, NOT_FILED = 0, 1, 2
-"""States of an intent. ``OPEN`` means that only the inbox can show whether the line was written."""
+"""The states of a recorded write to a mailbox (an :class:`Intent`).
+
+``OPEN`` means that the result is unknown: only the inbox can show whether the line was written.
+"""
 
 KEPT_S = 86_400.0
-"""Message IDs are kept for 24 h: longer than any retry, and the store stays small."""
+"""Seconds for which message IDs are kept. 24 hours is longer than any retry, and keeps the store small."""
 
 EXPIRED_AT_ONCE = 2000
-"""Maximum number of message IDs that one transaction removes, so that a filing never waits long for it."""
+"""Maximum number of old message IDs that one transaction deletes, so that it never delays a send for long."""
 
 ASKED_AT_ONCE = 500
 """Maximum number of IDs in one query; SQLite before 3.32 accepts at most 999 parameters."""
@@ -72,7 +75,10 @@ class Intent:
 
 @dataclass(frozen=True)
 class StoreStatistics:
-    """Counts of commits since start-up, of the intents in them, and of results that are not written yet."""
+    """The store's counters since start-up: commits, and the mailbox writes (intents) that they recorded.
+
+    ``unwritten_results`` is the number of write results that are waiting for the next commit.
+    """
 
     commits: int
     intents: int
@@ -81,7 +87,7 @@ class StoreStatistics:
 
 @dataclass
 class _Ticket:
-    """Intents or statements that wait for a commit, and its result."""
+    """One caller's share of a group commit: the records and SQL statements to write, and then the result."""
 
     intents: Sequence[Intent]
     statements: Sequence[Statement] = ()
@@ -165,11 +171,14 @@ class Store:
     # ---- message IDs
 
     def intent_of(self, message_id: str) -> Intent | None:
-        """Return the intent of a message ID, or None if the ID is new. *Errors*: StoreError."""
+        """Return the record of the mailbox write for a message ID, or None if the ID is new. *Errors*: StoreError."""
         return self.known([message_id]).get(message_id)
 
     def known(self, message_ids: Iterable[str]) -> dict[str, Intent]:
-        """Return the intents of these message IDs, omitting new IDs. *Errors*: StoreError."""
+        """Return the records of the mailbox writes for these message IDs, by ID. New IDs are left out.
+
+        *Errors*: StoreError.
+        """
         asked = list(message_ids)
         found: dict[str, Intent] = {}
         for at in range(0, len(asked), ASKED_AT_ONCE):
@@ -180,12 +189,15 @@ class Store:
         return found
 
     def open_intents(self, folder: str | None = None, mailbox: str | None = None) -> list[Intent]:
-        """Return the intents whose result is unknown, optionally for one folder or mailbox. *Errors*: StoreError."""
+        """Return the records of the mailbox writes whose result is unknown, optionally for one folder or mailbox.
+
+        *Errors*: StoreError.
+        """
         where = "state = 0 AND folder = ifnull(?, folder) AND mailbox = ifnull(?, mailbox) ORDER BY rowid"
         return [intent for intent in self._query(where, [folder, mailbox]) if intent.state == OPEN]
 
     def intend(self, intents: Sequence[Intent]) -> None:
-        """Record lines that are about to be written. Concurrent callers share one transaction.
+        """Record that these lines are about to be written to mailboxes. Concurrent callers share one transaction.
 
         An intent replaces any earlier one with the same ID, which must not have been filed.
 
@@ -204,13 +216,19 @@ class Store:
             raise ticket.error
 
     def settle(self, results: Mapping[str, bool]) -> None:
-        """Record whether each of these intents was filed. No I/O: the next commit writes the results."""
+        """Record, for each message ID, whether its line was written to the mailbox.
+
+        This does no I/O: the next commit saves the results.
+        """
         states = {message_id: FILED if filed else NOT_FILED for message_id, filed in results.items()}
         with self._mutex:
             self._next.results.update(states)
 
     def flush(self) -> None:
-        """Commit the pending results and deferred statements. *Errors*: StoreError; they stay pending."""
+        """Commit the results and statements that :meth:`settle` and :meth:`defer` have queued.
+
+        *Errors*: StoreError; they stay pending.
+        """
         with self._writing:
             error = self._commit() if self._next.results or self._next.deferred else None
         if error is not None:
@@ -233,13 +251,13 @@ class Store:
     # ---- rows
 
     def rows(self) -> tuple[WatchedRow, ...]:
-        """Return the rows saved by the last :meth:`keep_rows`, in order. *Errors*: StoreError."""
+        """Return the watched sessions that the last :meth:`keep_rows` saved, in order. *Errors*: StoreError."""
         with self._reading, sqlite_errors(self.path):
             found = self._reader.execute(f"SELECT {_ROW_COLUMNS} FROM rows ORDER BY rowid").fetchall()
         return tuple(WatchedRow(workspace_id, ProcessId(*process), handle) for workspace_id, *process, handle in found)
 
     def keep_rows(self, rows: Iterable[WatchedRow]) -> None:
-        """Replace the rows, in one transaction.
+        """Replace the stored list of watched sessions, in one transaction.
 
         *Durability*: synced when this returns.
         *Errors*: StoreError: the rows are as before.
@@ -268,17 +286,23 @@ class Store:
             return work(self._writer)
 
     def commit(self, sql: str, values: Sequence[object]) -> None:
-        """Execute one statement in a shared transaction, as :meth:`intend` does. *Errors*: StoreError."""
+        """Execute one SQL statement and wait for its commit. Concurrent callers share one transaction.
+
+        *Errors*: StoreError.
+        """
         self._wait_for(_Ticket((), [(sql, values)]))
 
     def defer(self, sql: str, values: Sequence[object]) -> None:
-        """Execute one statement with the next shared transaction. No I/O; a crash before that loses it."""
+        """Queue one SQL statement for the next shared transaction. No I/O; a crash before that commit loses it."""
         with self._mutex:
             self._next.deferred.append((sql, values))
             self._has_deferred = True
 
     def flush_deferred(self) -> None:
-        """Make every deferred statement visible to :meth:`read`. *Errors*: StoreError."""
+        """Commit the statements that :meth:`defer` has queued, if any, so that :meth:`read` sees their effect.
+
+        *Errors*: StoreError.
+        """
         if self._has_deferred:
             self.flush()
 
@@ -302,9 +326,9 @@ class Store:
             raise error
 
     def _query(self, where: str, values: Sequence[object]) -> list[Intent]:
-        """Return the intents that match a WHERE clause, with pending results applied.
+        """Return the records of mailbox writes that match a WHERE clause, including results not yet committed.
 
-        The pending results are copied before the query, because a commit may clear them meanwhile.
+        The uncommitted results are copied before the query, because a commit may clear them meanwhile.
         """
         with self._mutex:
             results = {**self._under_way, **self._next.results}
@@ -321,7 +345,10 @@ class Store:
             yield
 
     def _commit(self) -> StoreError | None:
-        """Commit all pending writes, and return any error, which the tickets get too. The caller holds ``_writing``."""
+        """Commit all queued writes in one transaction. The caller holds ``_writing``.
+
+        An error is returned instead of raised, and is also passed to each caller that waits for this commit.
+        """
         with self._mutex:
             group, self._next = self._next, _Group()
             self._under_way = group.results
@@ -353,7 +380,10 @@ class Store:
         return error
 
     def _write(self, results: Mapping[str, int], intents: Sequence[Intent]) -> None:
-        """Write the results and then the intents, so that an ID with a new intent ends up open again."""
+        """Save the results of finished mailbox writes, and then the records of new writes (the intents).
+
+        The order matters: a message ID that is in both is being retried, and must end up with an open result.
+        """
         now = self.clock()
         self._writer.executemany(
             "UPDATE filings SET state = ? WHERE message_id = ?", [(state, key) for key, state in results.items()]
