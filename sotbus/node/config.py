@@ -167,7 +167,9 @@ def own_lock(folder: Folder, box: Box) -> str | None:
 
 
 def claim_record(client: Client) -> str:
-    """Write the lock-manager record at startup, following sot-comm's rules. Return a description of what was done.
+    """Write the comm folder's lock-manager record at startup, and return a description of what was done.
+
+    The record is a file that says which locking service guards the inboxes. It is written by sot-comm's rules.
 
     *Errors*: :class:`FilingFailed` if this box is the folder's hub but may not use the record. The node still runs, and
     refuses every send with this error.

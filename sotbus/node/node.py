@@ -60,7 +60,10 @@ START_END_S = 1.0
 """Seconds that a node stopped during startup waits for the current step."""
 
 CLOSE_S = 2.0
-"""Seconds that a stopping node waits for its store to close. The next start settles any unrecorded results."""
+"""Seconds that a stopping node waits for its database to close.
+
+If the outcome of a write is left unrecorded, the next start finds it out.
+"""
 
 EXPIRE_S = 3600.0
 """Seconds between removals of expired message IDs."""
@@ -122,7 +125,7 @@ class Node:
             raise refusal
 
     async def _start(self, task_status: trio.TaskStatus[str]) -> None:
-        """Run the startup steps, each in a thread, and then serve. Cancellation undoes the completed steps."""
+        """Run the startup steps, each in a thread, and then serve requests. Cancellation undoes the completed steps."""
         setup = self.setup
         steps = Worker(trio.CapacityLimiter(1), START_END_S)
         await steps.run(lambda: preflight.require(setup))
@@ -156,9 +159,11 @@ class Node:
     async def _serve(
         self, clients: tuple[Client, Client], limiter: trio.CapacityLimiter, task_status: trio.TaskStatus[str]
     ) -> None:
-        """Start the writers, sockets and background tasks, serve until told to stop, and drain.
+        """Start the mailbox writers, sockets and background tasks, and serve until the node is asked to stop.
 
-        :param clients: two clients of the comm folder, one for the registry view and one for the heartbeat.
+        Requests in progress then get ``DRAIN_S`` seconds to finish.
+
+        :param clients: two clients of the comm folder: one reads the registry, and the other writes the heartbeat.
         """
         setup = self.setup
         client, stamping = clients
@@ -234,9 +239,9 @@ class Node:
         self.log.info("stopped", node=setup.name, up_s=round(trio.current_time() - self.started_at, 1))
 
     def status(self) -> NodeStatus:
-        """Collect the data for ``sotbus node``, without I/O. It contains no message text and no key.
+        """Collect the status that ``sotbus node`` shows, without I/O. It contains no message text and no key.
 
-        A filing is counted just after its sender has the response.
+        The counters can lag slightly: a message is counted just after its sender has got the response.
         """
         now = trio.current_time()
         total, each = WriterStatistics(), {}
@@ -276,7 +281,10 @@ class Node:
         return NodeStatus.read(status)
 
     def _workers(self, limiter: trio.CapacityLimiter) -> Workers:
-        """Build the shared state of a folder's writers. ``limiter`` bounds the threads on the folder's mount."""
+        """Build the state that the mailbox writers of one folder share.
+
+        :param limiter: limits the number of threads that use the folder's file system.
+        """
         return Workers(
             limiter,
             on_cut=lambda handle, cut: self.log.warning(
@@ -286,7 +294,11 @@ class Node:
         )
 
     def _begin(self, client: Client) -> None:
-        """Load the rows, write the lock-manager record and settle the last run's intents. Runs in a thread."""
+        """Prepare the comm folder for writing mail. This runs in a thread at startup.
+
+        It loads the sessions whose processes the node watches, and writes the lock-manager record. It then finds out
+        which of the previous run's interrupted writes reached their inboxes.
+        """
         self.rows.load()
         known_as = os.path.realpath(client.folder.root)  # the same whatever path leads to the folder
         try:
@@ -305,7 +317,7 @@ class Node:
             self.log.warning("not settled", handle=handle, reason=reason, error=str(trouble))
 
     async def _keep_serving(self, name: str, delivery: Delivery) -> None:
-        """Run a delivery's ``serve``, and restart it when it ends."""
+        """Run a delivery plugin's ``serve`` method, and restart it when it ends."""
         restarts = -1
 
         async def serve() -> None:
@@ -335,12 +347,12 @@ class Node:
             self.log.error("store not closed", error=f"{self.setup.store} did not respond within {CLOSE_S:g}s")
 
     def _links_changed(self) -> None:
-        """Exchange roles again with the connected peers, after a reload."""
+        """Exchange role names (hub, guest and so on) again with each connected peer, after the peers file changed."""
         for peer in self.links.up:
             self.inbound.greet(peer)
 
     async def _greet(self, peer: str) -> None:
-        """Exchange roles with a peer whose link is up, and log roles that do not fit."""
+        """Ask a connected peer which role it gives this node, and log a warning if the two nodes' roles conflict."""
         with contextlib.suppress(SotbusError):  # the link is down again, or the peer's release has no such request
             await self.links.greet(peer)
         clash = self.links.clash(peer)
@@ -348,7 +360,7 @@ class Node:
             self.log.warning("link roles", peer=peer, role=self.links.role(peer), error=clash)
 
     async def _take_signals(self, signals: AsyncIterator[int]) -> None:
-        """Act on signals, also during the start, until cancelled."""
+        """Handle signals until cancelled: SIGHUP reloads the peers file, and the others stop the node."""
         async for number in signals:
             self.log.info("signal", signal=signal.Signals(number).name)
             if number == signal.SIGHUP:
@@ -377,7 +389,10 @@ class Node:
 
 
 async def _bounded(work: Callable[[], object]) -> bool:
-    """Run a shutdown step in a thread, even if cancelled. Return False if it takes longer than ``CLOSE_S``."""
+    """Run a shutdown step in a thread, even if the calling task is cancelled.
+
+    Return False if the step takes longer than ``CLOSE_S`` seconds.
+    """
     with trio.move_on_after(CLOSE_S, shield=True) as bound:
         try:
             await run_in_thread(work, trio.CapacityLimiter(1))
@@ -394,8 +409,9 @@ async def keep_running(
 ) -> None:
     """Run a task until cancelled, and restart it whenever it ends.
 
-    :param ended: called with the task's error, or None where it returned, and the seconds until the restart.
-    :param may_return: whether a task that returns within ``RESTART_MIN_S`` has nothing to do, and is not restarted.
+    :param ended: called each time the task ends, with its error (None if it returned) and the seconds until the
+        restart.
+    :param may_return: if true, a task that returns within ``RESTART_MIN_S`` is finished and is not restarted.
     """
     wait_s = RESTART_MIN_S
     while True:

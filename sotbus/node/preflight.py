@@ -87,7 +87,9 @@ def socket_folders(setup: Setup) -> str:
 
 
 def state(setup: Setup) -> str:
-    """Check that the state folder is private and writable (or can be created), and that an existing store is usable.
+    """Check that the node's state folder and database are usable.
+
+    The folder must be private and writable, or possible to create. The database need not exist yet.
 
     *Errors*: StoreError, FolderError.
     """
@@ -145,9 +147,9 @@ def store_unclaimed(setup: Setup) -> None:
 
 
 CLAIMS: Mapping[str, Callable[[Setup], None]] = {"socket": socket_unclaimed, "state": store_unclaimed}
-"""Checks that no other process holds the node's locks, keyed by condition name.
+"""The checks that no other process holds the node's locks, keyed by their names in ``CONDITIONS``.
 
-Only ``--check`` needs them: a real start takes the locks, and gets the same errors that way.
+Only ``sotbus serve --check`` needs them: a real start takes the locks, and gets the same errors that way.
 """
 
 
@@ -221,7 +223,10 @@ def check_store(path: str) -> None:
 
 
 class Line(NamedTuple):
-    """One line of the report: the check's name, its result, its severity (``""`` if it passed) and a suggested fix."""
+    """One line of the ``serve --check`` report: a check's name, result, severity and suggested fix.
+
+    ``level``, the severity, is ``""`` if the check passed.
+    """
 
     name: str
     text: str
@@ -230,7 +235,9 @@ class Line(NamedTuple):
 
 
 def check(environ: Mapping[str, str], option: str | None) -> Iterator[Line]:
-    """Run the checks in startup order, and yield the report's lines. Stop early if the setup cannot be read.
+    """Run the checks of ``sotbus serve --check`` in startup order, and yield the lines of the report.
+
+    If the node's configuration cannot be loaded, only that error is reported.
 
     :param option: the config file of the command line, or None.
     """
@@ -323,14 +330,20 @@ def _conditions(setup: Setup, client: Client, running: RunningNode | None) -> It
 
 
 def _unnamed(node: RunningNode | None) -> str:
-    """Return a note to append to the error if the running node's socket file is missing, else ``""``."""
+    """Return a note that the running node's socket file is missing, to append to an error message.
+
+    Return ``""`` if the file exists or the node is unknown.
+    """
     if node is None or os.path.lexists(node.socket):
         return ""
     return f"; its socket {node.socket} is missing and will be recreated within {LOOK_S:g}s"
 
 
 def _own_node(setup: Setup, client: Client) -> RunningNode | None:
-    """Return the node that is already serving this user's comm folder, if any. Its locks are not reported as faults."""
+    """Return the node that is already serving this user's comm folder, or None.
+
+    ``serve --check`` does not report that node's locks as faults.
+    """
     root = os.path.realpath(client.folder.root)
     for path in (setup.socket, *sockets_of(setup.environ, root)):
         running = running_node(path)
@@ -401,7 +414,10 @@ def _peers(setup: Setup, client: Client) -> Iterator[Line]:
 
 
 def _misplaced(setup: Setup, client: Client) -> Iterator[Line]:
-    """Warn if this node has linked boxes but is not the topology's hub, because it would offer them no mail."""
+    """Warn if the peers file lists boxes with the role ``linked``, although another box is configured as the hub.
+
+    Only the hub offers mail to linked boxes, so they would get none from this node.
+    """
     topology, host = client.topology, setup.box.declared_host
     linked = [peer.name for peer in setup.peers if peer.role == LINKED]
     if linked and topology.configured and not topology.names(host):

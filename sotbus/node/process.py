@@ -95,7 +95,10 @@ class Notifier:
         return self._send(_status(status), 0)
 
     def reloading(self) -> bool:
-        """Report that a reload has begun; :meth:`ready` ends it. ``Type=notify-reload`` requires the timestamp."""
+        """Report to the service manager that a reload has begun. Call :meth:`ready` when it has finished.
+
+        The notification includes a timestamp, which systemd's ``Type=notify-reload`` requires.
+        """
         return self._send(["RELOADING=1", f"MONOTONIC_USEC={time.monotonic_ns() // 1000}"], SEND_WAIT_S)
 
     def stopping(self, status: str = "") -> bool:
@@ -103,7 +106,10 @@ class Notifier:
         return self._send(["STOPPING=1", *_status(status)], SEND_WAIT_S)
 
     def watchdog(self) -> bool:
-        """Send a watchdog keep-alive, without blocking. If ``watchdog_s`` is set, call this twice per interval."""
+        """Send a keep-alive to the service manager's watchdog, without blocking.
+
+        If ``watchdog_s`` is set, call this twice in every ``watchdog_s`` seconds.
+        """
         return self._send(["WATCHDOG=1"], 0)
 
     def _send(self, lines: list[str], wait_s: float) -> bool:
@@ -124,7 +130,10 @@ class Notifier:
 
 
 def _status(text: str) -> list[str]:
-    """Build the ``STATUS=`` line, if there is text. Newlines are escaped, as they would start another assignment."""
+    """Return a list with the ``STATUS=`` line of a notification, or an empty list if ``text`` is empty.
+
+    Newlines are escaped, because each would start another ``NAME=value`` assignment.
+    """
     return [f"STATUS={message.shown(text)[:MAX_STATUS]}"] if text else []
 
 

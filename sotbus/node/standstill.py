@@ -17,15 +17,18 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 TICK_S = 0.5
-"""Interval between the ticks that show that the process is running, in seconds."""
+"""Seconds between two clock readings. A reading that comes late shows that the process was not running."""
 
 LEAST_S = 0.75
-"""Minimum delay of a tick that counts as a standstill, in seconds. Every sender waits longer than this."""
+"""Seconds by which a clock reading must be late to count as a standstill (a pause of this process).
+
+Every sender's timeout is longer than this, so shorter pauses do not matter.
+"""
 
 DRAIN_S = 0.5
-"""Seconds after a standstill during which requests are assumed to have arrived during it.
+"""Seconds after a pause of this process in which any request that is read is assumed to have waited through it.
 
-The process reads everything that the kernel has buffered within a few passes of its event loop.
+A short time is enough: the process reads everything that the kernel has buffered within a few passes of its event loop.
 """
 
 _BOOTTIME = getattr(time, "CLOCK_BOOTTIME", None)
@@ -71,6 +74,9 @@ class Standstill:
         return now
 
     def age_s(self) -> float:
-        """Return how long a request that is read now may have waited, in seconds: 0 except just after a standstill."""
+        """Return how many seconds a request that is read now may have waited while this process was paused.
+
+        The result is 0 unless a pause has just ended.
+        """
         since_s = self._note() - self._ended_at
         return self._length_s + since_s if since_s <= DRAIN_S else 0.0

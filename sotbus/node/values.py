@@ -32,13 +32,16 @@ if TYPE_CHECKING:
 
 
 SAID, TOOL = "session", "tool"
-"""How a subagent was identified: by its session's claim, or by the ID of a tool call."""
+"""The two ways to identify a calling subagent: its session names it, or the ID of a tool call reveals it."""
 
 ANONYMOUS = "anonymous"
-"""The kind of a sender that nobody attests: a script that sends over HTTP without a token."""
+"""The sender kind of an unauthenticated script, which sends over HTTP without a token."""
 
 CLAIMED = "claimed"
-"""The kind of a sender of ``comm.file``, which names itself. It has no rate limit or keys, and cannot be muted."""
+"""The sender kind of a ``comm.file`` request, whose sender name is not verified.
+
+Such a sender has no rate limit or idempotency keys, and cannot be muted.
+"""
 
 SENDERS_KEPT = 256
 
@@ -46,7 +49,10 @@ R = TypeVar("R")
 S = TypeVar("S")
 
 SESSION, DAEMON = "session", "daemon"
-"""Caller kinds on the main socket: an ordinary client, and another box's daemon connected to receive offers."""
+"""The kinds of caller on the main socket: an ordinary client, and the daemon of another box.
+
+Such a daemon stays connected so that this node can offer it mail for its sessions.
+"""
 
 CLIENTS = frozenset([SESSION, DAEMON])
 
@@ -57,21 +63,24 @@ HTTP = "http"
 """The caller kind of an HTTP client, whose sender is already identified."""
 
 ANSWER_S = 4.5
-"""How long the response to a client of a socket may take: the client waits for 5 s (sot-comm v1, The wire)."""
+"""Seconds that the node may take to answer a socket client, which waits for 5 s (sot-comm v1, The wire)."""
 
 FEDERATED_S = 15.0
-"""How long a request may take that involves other nodes: a cached send, the lookup and the send have 5 s each."""
+"""Seconds that a request may take if it involves other nodes.
+
+It allows 5 s for each of three steps: a send to the recipient's cached node, a lookup, and a second send.
+"""
 
 GRACE_S = 0.2
-"""How long a delivery may exceed its deadline, so that it can report the outcome itself."""
+"""Seconds by which a delivery may exceed its deadline before it is cancelled, so that it can report its own outcome."""
 
 FILE_S = 10.0
-"""How long one filing may take, even if its sender waits longer."""
+"""Maximum seconds for writing one message to a mailbox, even if its sender is willing to wait longer."""
 
 LINK_S = 4.0
-"""How long one filing may take for another box's daemon that does not give its deadline.
+"""Maximum seconds for writing a message that another box's daemon forwards without giving a deadline.
 
-The daemon forwards a request of its own client, which waits 5 s in all and would get a later response too late.
+That daemon's own client waits 5 s in all, so a later response would not reach it in time.
 """
 
 
@@ -131,7 +140,7 @@ class Sender(NamedTuple):
     mailboxes: frozenset[tuple[str, str]] = frozenset()
 
     def origin(self) -> dict[str, Any]:
-        """Build the line's ``origin`` field, from which readers format the sender."""
+        """Build the ``origin`` field of a stored message, which mail readers use to display the sender."""
         parts: dict[str, Any] = {"kind": self.kind, "id": str(self.recipient), "node": self.node}
         if self.label:
             parts["label"] = self.label
@@ -146,10 +155,10 @@ class Sender(NamedTuple):
 
     @property
     def principal(self) -> str:
-        """The name that rate limits are charged to.
+        """The name under which this sender's messages are counted for rate limits.
 
-        A subagent shares its session's. Anonymous senders with the same label share one, and their idempotency keys
-        too.
+        A subagent uses its session's name. Anonymous senders with the same label share a name, and so also share their
+        idempotency keys.
         """
         if self.kind == ANONYMOUS:
             name = f"http:{self.label}"
@@ -159,7 +168,10 @@ class Sender(NamedTuple):
 
     @property
     def name(self) -> str:
-        """The line's ``from`` field, for programs that ignore ``origin``: the handle, or else the address."""
+        """The ``from`` field of this sender's messages: its handle if it has one, otherwise its address.
+
+        The field is for programs that do not read ``origin``.
+        """
         if self.handle or self.kind == CLAIMED:
             return self.handle
         return shown(self.label if self.kind == ANONYMOUS else None, str(Address(self.recipient, self.node)))
@@ -195,8 +207,9 @@ def anonymous(label: str, node: str) -> Sender:
 
 
 class Hop(NamedTuple):
-    """The way that a message reached this node: the ``peer`` that sent it, if any, and the flags that prevent loops.
+    """The route by which a message reached this node, with the flags that prevent forwarding loops.
 
+    :param peer: the node that sent it here, or ``""`` for a local sender.
     :param live_only: the peer chose this node from its cache, and wants a refusal if the recipient is not live.
     """
 
@@ -210,11 +223,13 @@ FIRST_HOP = Hop()
 
 
 class Dispatch(NamedTuple):
-    """A message's destination, as stored for repeats. Most fields come from a ``ResolvedTarget``.
+    """A message's resolved destination, which is stored so that a retried send goes to the same place.
 
-    :param message_id: ``""`` for plain sot-comm mail.
-    :param name: the line's ``from``. A repeat keeps it, even if the sender has changed its handle.
-    :param header: names the subagent that the message was sent to, if its parent gets it.
+    Most fields come from a ``ResolvedTarget``.
+
+    :param message_id: the message's ID, or ``""`` for plain sot-comm mail.
+    :param name: the message's ``from`` field. A retry keeps it, even if the sender has changed its handle.
+    :param header: text that names the addressed subagent, if the message goes to its parent session instead.
     """
 
     message_id: str
@@ -232,7 +247,7 @@ class Dispatch(NamedTuple):
         return cls(message_id, found.kind, found.mailbox, str(found.address), found.waits, name, header, found.node)
 
     def result(self, unreachable: Sequence[str] = ()) -> SendResult:
-        """Build the response to the sender."""
+        """Build the response that tells the sender where its message went, and whether it was delivered or queued."""
         to = Addressed(kind=self.kind, address=self.address, live=not self.waits)
         more: dict[str, Any] = {"waits": self.waits} if self.waits else {}
         if unreachable:
@@ -272,7 +287,7 @@ class Outgoing:
 
     @staticmethod
     def fields_of(sender: Sender, replied_to: Indexed | None) -> dict[str, object]:
-        """Build the line's fields that the node vouches for: the origin and, for a reply, the thread."""
+        """Build the message fields that the node sets: the origin and, for a reply, the thread and parent IDs."""
         thread = {"thread": replied_to.thread, "re": replied_to.message_id} if replied_to else {}
         return {**thread, "origin": sender.origin()}
 
@@ -280,7 +295,7 @@ class Outgoing:
     def of_send(
         cls, request: SendRequest, sender: Sender, deadline: float, replied_to: Indexed | None = None
     ) -> Outgoing:
-        """Build a message from a request on ``agent.sock`` or HTTP. This node attests its origin."""
+        """Build an outgoing message from a send request on ``agent.sock`` or HTTP. This node vouches for the sender."""
         fields = cls.fields_of(sender, replied_to)
         if request.expires_s:
             fields["exp"] = stamp(time.time() + request.expires_s)
@@ -298,9 +313,9 @@ class Outgoing:
         deadline: float,
         relays: Callable[[str], bool] = lambda _: False,
     ) -> Outgoing:
-        """Build a message from a ``comm.file`` request of a local client or a ``peer``.
+        """Build an outgoing message from a ``comm.file`` request, made by a local client or by the node ``peer``.
 
-        :param relays: checks whether the peer may attest the senders of a given node, besides its own.
+        :param relays: takes a third node's name, and returns whether the peer may vouch for that node's senders.
         """
         fields = request.more and request.attested_by(peer or None, relays).more
         sender = claimed(request.sender, peer or node)
@@ -311,7 +326,11 @@ class Outgoing:
         return new
 
     def filing(self, sent: Dispatch, node: str = "") -> Filing:
-        """Build the :class:`Filing` that a writer or a delivery plugin appends to a mailbox of ``node``."""
+        """Build the :class:`Filing`, the form in which a mailbox writer or a delivery plugin takes this message.
+
+        :param sent: the message's resolved destination.
+        :param node: the node that has the recipient's mailbox.
+        """
         message_id, more = sent.message_id or None, self.fields
         if message_id and not self.is_repeatable:
             message_id, more = None, {"id": message_id, **more}  # it cannot be repeated, which saves a store commit
@@ -359,7 +378,10 @@ class Operation(Generic[S, R]):
 
 
 async def in_thread(work: Callable[[], R], bound_s: float, threads: trio.CapacityLimiter) -> R:
-    """Run an operation's blocking work. *Errors*: those of the work; MountHung, outcome unknown, after ``bound_s``."""
+    """Run blocking ``work`` in a thread, and return its result.
+
+    *Errors*: those of ``work``; MountHung after ``bound_s`` seconds, in which case the work may still complete.
+    """
     with trio.move_on_after(max(0.0, bound_s)):
         return await run_in_thread(work, threads)
     raise hung(bound_s)

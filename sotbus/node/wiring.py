@@ -69,7 +69,7 @@ DAY_S = 86_400.0
 LOOK_AT_FOLDER_S = 5.0
 
 LOOK_WAIT_S = 0.25
-"""Seconds that a message search waits for a locked mailbox. The next search reads what it skipped."""
+"""Seconds that a message search waits for a locked mailbox before skipping it. The next search tries it again."""
 
 SAVED_EVERY_S = 60.0
 """Seconds between saves of the sessions' last-call times, and between updates of the message index."""
@@ -154,9 +154,11 @@ class AddressParts:
     def open(
         self, router: Router, folder: FolderWriter, make_workers: Callable[[], Workers], log: EventLog
     ) -> AgentService:
-        """Assemble the pipeline and the operations of ``agent.sock``. The caller runs the ``writers``.
+        """Build the send pipeline, and return the handlers of ``agent.sock``.
 
-        :param folder: the writer of the comm folder.
+        This also creates the mailbox writers in ``self.writers``, which the caller must run.
+
+        :param folder: the writer of the comm folder's inboxes.
         """
         receipts = self._receipts
         self.writers = {kind: FolderWriter(target, make_workers()) for kind, target in self._targets.items()}
@@ -196,7 +198,11 @@ class AddressParts:
         )
 
     def _wake_loop(self, router: Router, mail: SessionMail, log: EventLog) -> WakeLoop:
-        """Build the wake loop. It tries a session's watcher, then plugins in config order, then the wake command."""
+        """Build the loop that wakes idle sessions.
+
+        It tries a session's own ``sotbus hook wait`` process first, then the plugins in config order, and then the
+        user's wake command.
+        """
         setup, watchers = self._setup, Watchers()
         wakers: list[tuple[str, Waker]] = [("hook", watchers)] if setup.config.wake_hook else []
         wakers += setup.plugins.wakers(setup.facts())
@@ -214,7 +220,7 @@ class AddressParts:
         )
 
     async def reconcile(self) -> None:
-        """Apply changed session records until cancelled."""
+        """Periodically update the node's session tables from the sessions' record files, until cancelled."""
         thread = trio.CapacityLimiter(1)  # its own, since the comm folder may hang
         while True:
             await tick(LOOK_S)
@@ -224,8 +230,9 @@ class AddressParts:
     async def run(self) -> None:
         """Do the sessions' periodic upkeep until cancelled. *Errors*: SotbusError.
 
-        Each pass hands over the mail of unfinished subagent turns, parks dead sessions, removes leftover probes, and
-        saves the time of each session's last call.
+        Each pass moves unread mail that finished subagents still have to their parent sessions. It also marks sessions
+        whose process has died as parked, removes test sessions that ``sotbus doctor --probe`` left, and saves the time
+        of each session's last call.
         """
         thread = trio.CapacityLimiter(1)
         while True:
@@ -237,7 +244,12 @@ class AddressParts:
             await run_in_thread(self.instances.save_calls, thread)
 
     async def take_up_messages(self) -> None:
-        """Index new messages periodically until cancelled, before a prune can remove them. *Errors*: StoreError."""
+        """Add new messages to the message index periodically, until cancelled.
+
+        This gets them indexed before a prune can remove them from their mailboxes.
+
+        *Errors*: StoreError.
+        """
         thread = trio.CapacityLimiter(1)  # its own, since the comm folder may hang
         while True:
             await trio.sleep(SAVED_EVERY_S)
@@ -254,7 +266,9 @@ class AddressParts:
 
 
 def open_mailboxes(state: str, store: Store, settings: Settings, limit: UnreadLimit) -> dict[str, WriteTarget]:
-    """Create the state folder's mail folders, settle their open intents, and return a target for each kind.
+    """Create the mail folders in the node's state folder, and return a write target for each kind of mailbox.
+
+    This also finds out which of the previous run's interrupted writes reached their mailboxes.
 
     *Errors*: FolderError, FilingFailed, StoreError.
     """

@@ -43,10 +43,13 @@ if TYPE_CHECKING:
     from sotbus.wire import operations as ops
 
 THREADS = 8
-"""Maximum number of threads that change the store for agents."""
+"""Maximum number of threads that write to the node's database for requests on ``agent.sock``."""
 
 PRUNE_S = 60.0
-"""Timeout for one page of a prune, which is slow on a busy disk. The client also waits longer than usual."""
+"""Timeout for one request of ``sotbus prune``, in seconds.
+
+Pruning is slow on a busy disk, so the client also waits longer than usual.
+"""
 
 SEARCHES = 4
 """Maximum number of threads that search for messages. A search is slow if much mail is not yet indexed."""
@@ -117,7 +120,10 @@ class AgentService:
         return results.Registered(id=str(known.instance), address=f"{known.instance}@{self._recipients.node}")
 
     async def sync(self, request: ops.SyncRequest, _: Caller, bound_s: float) -> None:
-        """Apply a session's record now. Anybody may ask, since the node would read it anyway."""
+        """Update the node's tables from a session's record file now, instead of at the next periodic check.
+
+        Any caller may ask for this, since the node would read the file anyway.
+        """
         self._router.view.changed()
         await in_thread(partial(self._reconciler.sync, request.key), bound_s, self._threads)
         self._wakes.look_now()
@@ -144,7 +150,7 @@ class AgentService:
         await in_thread(work, bound_s, self._threads)
 
     async def end_probe(self, _: ops.EndProbeRequest, caller: Caller, bound_s: float) -> None:
-        """Remove the calling process's probe sessions, and those that killed processes have left."""
+        """Remove the test sessions that the calling ``sotbus doctor --probe`` created, and any left by killed runs."""
         await in_thread(lambda: self._probes.remove(self._auth.family(caller).caller), bound_s, self._threads)
 
     async def bind(self, request: ops.BindRequest, caller: Caller, bound_s: float) -> results.Bound:
@@ -182,7 +188,10 @@ class AgentService:
         return self._bound(child) if child is not None else results.Bound()
 
     async def wait(self, caller: Caller, bound_s: float) -> results.Woken:
-        """Wait until the caller's session should wake. ``bound_s`` limits only the lookup of that session."""
+        """Wait until the caller's session should be woken to read its mail.
+
+        The wait has no time limit: ``bound_s`` applies only to identifying the session.
+        """
         session = await in_thread(lambda: self._auth.session(caller), bound_s, self._threads)
         assert caller.process is not None
         self._wakes.look_now()  # mail may be waiting for this watcher
@@ -268,7 +277,7 @@ class AgentService:
         return await self.roster.for_agent(request.node, request.skip, trio.current_time() + bound_s, wanted)
 
     async def message(self, request: ops.MessageRequest, caller: Caller, bound_s: float) -> results.Receipt:
-        """Return a message's receipt: its state and the evidence for it."""
+        """Return a message's receipt: its state (such as filed or acknowledged) and the facts that show that state."""
         sender = await self._auth.with_mailboxes(await self._auth.sender(caller, bound_s), caller, bound_s)
         request, deadline = (
             request.replace(id=await self._canonical(request.id, bound_s)),
@@ -299,7 +308,10 @@ class AgentService:
         return results.Replies(replies=found)
 
     async def first_reply(self, request: ops.FirstReplyRequest, caller: Caller, bound_s: float) -> results.FirstReply:
-        """Return the stored line of the first reply to one of the caller's messages, waiting up to ``wait_s``."""
+        """Return the first reply to a message that the caller sent, as the raw line from the mailbox.
+
+        If there is no reply yet, wait up to ``request.wait_s`` seconds.
+        """
         sender = await self._auth.sender(caller, bound_s)
         message_id = await self._canonical(request.id, bound_s)
 
@@ -313,7 +325,7 @@ class AgentService:
     async def mail(self, request: ops.MailRequest, caller: Caller, bound_s: float) -> results.Messages:
         """Return a service's messages after ``request.after``, and mark the mail up to that message as read.
 
-        *Durability*: the cursor is replaced before the response.
+        *Durability*: the mailbox's read position is updated before the response.
         """
         sender = await self._auth.sender(caller, bound_s)
         if sender.kind != SERVICE:
@@ -339,25 +351,34 @@ class AgentService:
         return results.Acknowledged(ids=ids)
 
     async def thread(self, request: ops.ThreadRequest, caller: Caller, bound_s: float) -> results.Thread:
-        """Return one page of a thread's lines."""
+        """Return one page of the messages in a thread, as raw mailbox lines."""
         sender = await self._auth.with_mailboxes(await self._auth.sender(caller, bound_s), caller, bound_s)
         work = partial(self.messages.thread, sender, await self._canonical(request.id, bound_s), request.skip)
         return await in_thread(work, bound_s, self._searching)
 
     async def history(self, request: ops.HistoryRequest, caller: Caller, bound_s: float) -> results.History:
-        """Return any session's latest mail. Any visible process may ask, since it could read the files itself."""
+        """Return the latest mail of the session at ``request.address``.
+
+        Any process that the node can inspect may ask, since it could read the mailbox files itself.
+        """
         deadline = trio.current_time() + bound_s
         await in_thread(partial(self._auth.family, caller), bound_s, self._threads)
         return await self.overview.history(request.address, deadline)
 
     async def _canonical(self, typed: str, bound_s: float) -> str:
-        """Return the stored spelling of a typed message ID. Only a ULID with lower-case letters needs a search."""
+        """Return a message ID as it is stored, given the ID as a user typed it.
+
+        The two can differ only for a ULID typed with lower-case letters, so only that case needs a search.
+        """
         if typed == typed.upper() or not ULID.fullmatch(typed):
             return typed
         return await in_thread(partial(self.messages.canonical, typed), bound_s, self._searching)
 
     async def mute(self, request: ops.MuteRequest, caller: Caller, bound_s: float) -> results.Mutes:
-        """Add, remove or list the caller's mutes. *Durability*: a change is synced before the response."""
+        """Mute or unmute a sender for the caller, or list the muted senders.
+
+        *Durability*: a change is synced before the response.
+        """
         mutes, deadline = self.pipeline.admission.mutes, trio.current_time() + bound_s
         recipient = str((await self._auth.sender(caller, bound_s)).recipient).lower()
         if request.action == "list":
@@ -375,7 +396,10 @@ class AgentService:
         return results.Mutes(address=sender)
 
     async def prune(self, request: ops.PruneRequest, _: Caller, __: float) -> results.Pruned:
-        """Run one page of :meth:`Pruner.run`. Any process of this user may ask, since it could delete the files."""
+        """Remove the data of ended sessions, one page of mailboxes per request; see :meth:`Pruner.run`.
+
+        Any process of this user may ask, since it could delete the files itself.
+        """
         try:
             return await in_thread(partial(self._pruner.run, request), PRUNE_S, self._pruning)
         finally:
@@ -386,7 +410,10 @@ class AgentService:
 
 
 def _resolution(found: ResolveResult) -> results.Resolution:
-    """Convert a result for the wire: its steps, then the destination or error. Empty optional fields are omitted."""
+    """Convert the result of resolving an address into the response for the client.
+
+    The response lists the steps taken, and then the destination or the error. Empty optional fields are omitted.
+    """
     steps, outcome = [results.Step(step=step, found=what) for step, what in found.steps], found.outcome
     if not isinstance(outcome, ResolvedTarget):
         more = _given(hint=outcome.hint, **{name: list(getattr(outcome, name, ())) for name in ("candidates", "nodes")})

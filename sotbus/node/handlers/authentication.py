@@ -1,8 +1,8 @@
 """Authentication of a client of ``agent.sock``: the session or service that it belongs to, and its mailboxes.
 
-The kernel reports which process connected. The nearest registered process among it and its ancestors owns the call.
-If that process runs several conversations, a variable that the harness put in the caller's environment selects one.
-A client never names its own sender.
+The kernel reports which process connected. The call belongs to the nearest registered process among that process and
+its ancestors. If the registered process is an agent program that runs several conversations, a variable that it put in
+the caller's environment selects the conversation. A client never names its own sender.
 """
 
 from __future__ import annotations
@@ -58,9 +58,10 @@ class Unattested(SotbusError):
 
 @dataclass(frozen=True)
 class ProcessChain:
-    """A calling process and its ancestors, nearest first. ``harnesses`` holds those that are agent harnesses.
+    """A calling process and its ancestors, nearest first.
 
-    ``said`` is the conversation that the caller claims to act for, or ``@`` and the name of one of its own buses.
+    ``harnesses`` holds those of them that are agent programs, such as Claude Code. ``said`` is the conversation that
+    the caller claims to act for. A Python program with several buses gives ``@`` and the name of a bus instead.
     """
 
     chain: tuple[Process, ...]
@@ -74,9 +75,10 @@ class ProcessChain:
 
     @property
     def session(self) -> tuple[ProcessId, ...]:
-        """The caller and its ancestors up to the nearest harness, or else up to the session leader (setsid(2)).
+        """The processes of the caller's own session: the caller and its ancestors up to the nearest agent program.
 
-        A process further up either runs other sessions too, or is an outer session in which this one is nested.
+        Without an agent program, they end at the session leader (setsid(2)). A process further up either runs other
+        sessions too, or is an outer session in which this one is nested.
         """
         if self.harnesses:
             return self.ids[: self.chain.index(self.harnesses[0]) + 1]
@@ -84,7 +86,10 @@ class ProcessChain:
         return self.ids[:1] + tuple(takewhile(lambda member: _session_of(member.pid) == session, self.ids[1:]))
 
     def below(self, process: ProcessId) -> list[int]:
-        """Return the pids from the child of ``process`` down to the caller, or the caller's if it is ``process``."""
+        """Return the pids of the caller and its ancestors below ``process``, outermost first.
+
+        If the caller is ``process`` itself, return only its pid.
+        """
         at = self.ids.index(process) if process in self.ids else 0
         return [member.pid for member in reversed(self.ids[: max(1, at)])]
 
@@ -119,7 +124,7 @@ def read_process_chain(pid: int, processes: Processes, said: str = "") -> Proces
 
 
 class Callers:
-    """The lookup from a calling process to the session or service that owns the call."""
+    """The lookup that finds the session or service on whose behalf a process calls the node."""
 
     def __init__(self, processes: Processes, instances: Instances, services: ServiceTable, children: Children) -> None:
         self.processes = processes
@@ -128,9 +133,10 @@ class Callers:
         self._children = children
 
     def owner(self, family: ProcessChain) -> RegisteredSession | str:
-        """Return the session that owns a call, or the name of the owning service.
+        """Return the session on whose behalf a process calls, or the service's name if it calls for a service.
 
-        The search stops at an unregistered harness: its calls do not belong to the sessions above it.
+        ``family``, the caller and its ancestors, is searched for the nearest registered process. The search stops at an
+        unregistered agent program, because its calls do not belong to the sessions above it.
 
         *Errors*: :class:`Unattested`.
         """
@@ -148,7 +154,10 @@ class Callers:
         raise Unattested("none of its ancestor processes is registered")
 
     def session(self, family: ProcessChain) -> RegisteredSession | None:
-        """Return the session that a caller runs in, even if a service that the session started owns the call."""
+        """Return the session that a calling process runs in, or None.
+
+        Unlike :meth:`owner`, this also finds the session if the caller is a service that the session started.
+        """
         try:
             owner = self.owner(family)
             if isinstance(owner, str):
@@ -159,7 +168,12 @@ class Callers:
         return owner
 
     def _pick(self, family: ProcessChain, process: ProcessId) -> RegisteredSession:
-        """Choose the caller's session among those that a process runs. *Errors*: Unattested."""
+        """Return the caller's session, out of all the sessions that its registered ``process`` runs.
+
+        :param family: the calling process and its ancestors.
+
+        *Errors*: Unattested.
+        """
         sessions = self._instances.run_by(process)
         if not sessions:
             raise Unattested(f"the session of process {process.pid} has ended")
@@ -168,7 +182,10 @@ class Callers:
         return next((session for session in sessions if family.said == f"@{session.handle}"), sessions[-1])
 
     def conversation(self, family: ProcessChain, process: ProcessId, harness: str) -> str:
-        """Return the conversation that a call belongs to. For a subagent with its own ID, return its parent's."""
+        """Return the ID of the conversation that a call comes from, in an agent program that runs several.
+
+        If the caller is a subagent with its own ID, return the ID of its parent's conversation.
+        """
         named = self._named(family, process, harness)
         parents = (
             session for session in self._instances.run_by(process) if self._children.find(session.instance, named)
@@ -176,16 +193,20 @@ class Callers:
         return next((session.conversation for session in parents), named)
 
     def subagent(self, family: ProcessChain, owner: RegisteredSession) -> Child | None:
-        """Return the calling subagent, if the harness gave a subagent's ID in place of the conversation's."""
+        """Return the subagent of the session ``owner`` that is calling, or None.
+
+        This works for agent programs that give a subagent's commands its ID in place of the conversation's ID.
+        """
         if not (owner.shared and owner.harness and owner.process and owner.instance in self._children):
             return None
         return self._children.find(owner.instance, self._named(family, owner.process, owner.harness))
 
     def _named(self, family: ProcessChain, process: ProcessId, harness: str) -> str:
-        """Return the conversation ID that a harness set for a call, as valid Unicode, or ``""`` if it set none.
+        """Return the conversation ID that an agent program put in the caller's environment, or ``""`` if it set none.
 
-        A direct child of the harness may be a server that all its conversations share. Only the harness tells that
-        server which conversation a call is for, so the server's own claim is trusted.
+        A direct child of the agent program may be a server that all its conversations share. Only the program tells
+        that server which conversation a call is for, so the ID that the server states is trusted. The result is always
+        valid Unicode.
         """
         named = named_above(harness, family.below(process), self.processes.proc)
         if not named and family.ids[1:2] == (process,):
@@ -195,7 +216,14 @@ class Callers:
     def _conversation(
         self, family: ProcessChain, process: ProcessId, sessions: tuple[RegisteredSession, ...]
     ) -> RegisteredSession:
-        """Choose the calling conversation among those of a shared process. *Errors*: Unattested."""
+        """Return the caller's session when one agent process runs several conversations.
+
+        The session is chosen from ``sessions`` by the conversation ID that the agent set for the call.
+
+        :param family: the calling process and its ancestors.
+
+        *Errors*: Unattested if that ID is missing or not registered.
+        """
         harness = sessions[0].harness
         named = self.conversation(family, process, harness)
         for session in sessions:
@@ -206,7 +234,10 @@ class Callers:
 
 
 class Authenticator:
-    """The identification of callers by their processes. HTTP uses tokens instead, and links their transport."""
+    """The authenticator of socket clients, which identifies a caller by its process.
+
+    It does not authenticate HTTP clients, which use tokens, or other nodes, which their transport authenticates.
+    """
 
     def __init__(self, callers: Callers, router: Router, mail: SessionMail) -> None:
         self._mail = mail
@@ -219,10 +250,10 @@ class Authenticator:
     async def as_recipient(
         self, sender: Sender, caller: Caller, bound_s: float, work: Callable[[Sender], Awaitable[T]]
     ) -> T:
-        """Run ``work``, which requires the caller to be a message's recipient and has no effect if refused.
+        """Call ``work`` with the sender and its mailboxes, for a request that only a message's recipient may make.
 
-        The first attempt uses the mailboxes that the node already knows. If it is refused, the session's files are read
-        for the current mailboxes, and it runs again.
+        The first attempt uses the mailboxes that the node already knows. If ``work`` refuses, the session's files are
+        read for its current mailboxes, and ``work`` is called again. So it must have no effect when it refuses.
         """
         keys = self._own(sender)
         if caller.sender is None and sender.kind != SUBAGENT and (session := self.callers.session(self.family(caller))):
@@ -242,7 +273,7 @@ class Authenticator:
         return {(sender.kind, name.lower() if sender.kind == SERVICE else name)}
 
     async def with_mailboxes(self, sender: Sender, caller: Caller, bound_s: float) -> Sender:
-        """Return the sender with all its current mailboxes, for requests about messages that it may have received."""
+        """Return a copy of the sender with ``mailboxes`` filled in, to check which messages it has received."""
         own = self._own(sender)
         if caller.sender is not None or sender.kind == SUBAGENT:
             return sender._replace(mailboxes=frozenset(own))
@@ -257,7 +288,11 @@ class Authenticator:
         return sender._replace(mailboxes=await in_thread(list_current, bound_s, self._threads))
 
     def _services_around(self, family: ProcessChain, session: RegisteredSession | None) -> list[str]:
-        """List the services that a caller runs in, apart from those that its session has registered."""
+        """Return the names of the services whose mailboxes a calling process may use as its own.
+
+        These are services held by the caller or by an ancestor in its session, other than the session's main process,
+        and the service that the caller's environment names if an ancestor holds it.
+        """
         held_by = self._recipients.services.all_held_by
         near = [process for process in family.session if not session or process != session.process]
         running = environ_at_start(family.caller.pid, self.callers.processes.proc).get(SERVICE_VARIABLE, "").lower()
@@ -320,7 +355,9 @@ class Authenticator:
         return family
 
     def subject(self, family: ProcessChain, pid: int, start: int) -> tuple[ProcessId, str]:
-        """Return the process to register and the name of its harness, or ``""`` if it is not a harness.
+        """Return the process that a register request is for, and the name of its agent program (``""`` if it is none).
+
+        If ``pid`` is 0, that is the nearest agent program above the caller, or else the caller itself.
 
         *Errors*: Refused if the process is neither in the caller's session nor a descendant of the caller.
         """
@@ -343,8 +380,8 @@ class Authenticator:
 def _make_sender(owner: RegisteredSession | str, node: str, agents: Mapping[str, Any]) -> Sender:
     """Build the sender for a session, or for a service given by name.
 
-    :param agents: the registry's entries. A session that holds a handle sends under it, so that programs that know no
-        addresses can reply.
+    :param agents: the registry's entries. A session that holds a handle sends under it, so that programs that know only
+        handles can reply.
     """
     if isinstance(owner, str):
         return Sender(SERVICE, Name(owner), node)

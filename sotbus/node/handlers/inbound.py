@@ -28,8 +28,8 @@ T = TypeVar("T")
 MAX_IN_FLIGHT = 128
 """Maximum number of concurrent requests from one peer; further ones are refused as ``busy``.
 
-One mailbox may use only as many slots as remain free. A blocked mailbox therefore takes at most half of the slots, the
-next one a quarter, and so on.
+Requests for one mailbox may take only as many of these places as remain free. A blocked mailbox therefore takes at most
+half of them, a second blocked mailbox a quarter, and so on.
 """
 
 RETURN_S = 0.25
@@ -69,7 +69,10 @@ class NodeInbound:
         self.counts = {"requests": 0, "malformed": 0, "refused": 0, "busy": 0}
 
     def for_plugin(self, plugin: str) -> NodeInbound:
-        """Return a copy for one plugin's ``serve``. It shares limits and counters, but tracks link state separately."""
+        """Return a copy of this handler to pass to one delivery plugin's ``serve`` method.
+
+        All copies share their limits and counters, but each records which of its plugin's links are up.
+        """
         own = copy(self)
         own._plugin = plugin
         return own

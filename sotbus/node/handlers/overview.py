@@ -48,7 +48,10 @@ MAX_EVENT_TEXT = 500
 """Maximum length of a stored error or notice, in characters."""
 
 WATCHED_S = 60.0
-"""Notices are recorded only if an overview was requested within this many seconds, that is, if someone is watching."""
+"""Seconds after an overview request during which user notifications are recorded for ``sotbus top``.
+
+Later ones are not recorded, because nobody is watching.
+"""
 
 NOTICE = "notice"
 
@@ -74,21 +77,34 @@ MAX_MESSAGE_TEXT = 10_000
 """Maximum length of a returned message text, in characters."""
 
 OVERVIEW_PAGE_BYTES = 700_000
-"""Maximum size of the session rows in one response, in bytes. The rest of the 1 MiB is for links and events."""
+"""Maximum size of the session rows in one response, in bytes.
+
+A response is limited to 1 MiB, and the remainder is left for links and events.
+"""
 
 EXPLAIN_S = 0.5
-"""How long one request may spend asking wakers why they cannot reach sessions. The next request continues."""
+"""Seconds that one overview request may spend finding out why sessions cannot be woken.
+
+The next request continues with the remaining sessions.
+"""
 
 
 class Events:
-    """The last ``KEPT`` distinct failures and notices. A repeated event increments the count of its entry."""
+    """The recent failures and user notifications that ``sotbus top`` shows.
+
+    The last ``KEPT`` distinct events are kept. A repeated event increments the count of its entry.
+    """
 
     def __init__(self) -> None:
         self._events: dict[tuple[str, str, str], Event] = {}
         self._watched_at = -math.inf
 
     def failed(self, new: Outgoing, error: SotbusError) -> None:
-        """Record a failed send. Ignore declined offers and a peer's stale cache hits, which are normal in routing."""
+        """Record a failed send, unless the failure is a normal part of routing.
+
+        Two are normal: a peer offers mail for a handle that is not on this box, or a peer's cache wrongly says that the
+        recipient is live on this node.
+        """
         if error.code != NOT_LIVE and not (new.hop.offer and error.code == NotHere.code):
             self.refused(new.sender.label or new.sender.name, new.to, error)
 
@@ -102,7 +118,7 @@ class Events:
             self._add(NOTICE, bounded(sender), ": ".join(texts), "")
 
     def recent(self) -> list[Event]:
-        """Return the events, newest first, and note that someone is watching."""
+        """Return the events, newest first. This also turns on the recording of notices for ``WATCHED_S`` seconds."""
         self._watched_at = time.monotonic()
         return list(reversed(self._events.values()))
 
@@ -117,9 +133,12 @@ class Events:
 
 
 def history_of(boxes: Iterable[Mailbox], sender: str, receipts: Receipts) -> list[PastMessage]:
-    """Return the last ``LATEST`` sent and received messages, oldest first, or as many as fit into one response.
+    """Return a session's or service's last ``LATEST`` sent and received messages, oldest first.
 
-    :param sender: the session's ID or the service's name. Only mail with an attested sender is found by it.
+    Fewer are returned if they do not fit into one response.
+
+    :param boxes: the mailboxes that hold the received messages.
+    :param sender: the session's ID or the service's name. Sent mail is found only if the node verified its sender.
 
     *Errors*: SotbusError.
     """
@@ -176,15 +195,19 @@ class OverviewService:
         self._reading = trio.CapacityLimiter(1)
 
     def filed(self, _: Outgoing, sent: Dispatch) -> None:
-        """Count a filed message. Local handle mail is counted from the inboxes instead, as much of it bypasses the
-        node.
+        """Add a delivered message to the total that ``sotbus top`` shows.
+
+        Mail to local handles is not counted here but from the inbox files, because much of it bypasses the node.
         """
         self._filed += sent.node != HERE or sent.kind != HANDLE
         if sent.waits and sent.node == HERE:
             self._sessions.mail_queued()
 
     async def overview(self, status: NodeStatus, skip: int, deadline: float) -> Overview:
-        """Return one page of sessions, with the links and events. *Errors*: SotbusError if a disk does not respond."""
+        """Return the data that ``sotbus top`` shows: one page of sessions, the links and the recent events.
+
+        *Errors*: SotbusError if a disk does not respond.
+        """
         if skip < 0:
             raise BadRequest("skip must be 0 or more")
         local, links = await self._local(deadline), self._router.links
@@ -226,7 +249,10 @@ class OverviewService:
         return await in_thread(work, deadline - trio.current_time(), self._thread)
 
     def _box_of(self, node: str) -> str:
-        """Return a peer's display name: its nickname, else its host, or its full name if it belongs to another user."""
+        """Return the name under which ``sotbus top`` shows a peer node.
+
+        That is its nickname if it has one. Otherwise it is its host, or its full name if it belongs to another user.
+        """
         peer = self._router.links.peers.get(node)
         return node if peer is None else peer.nickname or (peer.host if peer.same_user else node)
 
@@ -238,7 +264,10 @@ def _page(rows: list[Session]) -> list[Session]:
 
 
 def _escape_surrogates(*results: Result) -> None:
-    """Escape surrogates in place. The registry and paths can contain invalid Unicode, which a frame cannot carry."""
+    """Replace lone surrogates in the results' string fields with backslash escapes, in place.
+
+    The registry and file paths can contain such invalid Unicode, which cannot be encoded in a response.
+    """
     for result in results:
         for key, value in result.items():
             if isinstance(value, str) and not value.isascii():

@@ -1,4 +1,4 @@
-"""The rows of the overview: one for each session or service, with its count of unread mail."""
+"""The table rows of ``sotbus top``: one for each session or service, with its count of unread mail."""
 
 from __future__ import annotations
 
@@ -35,16 +35,22 @@ Version = tuple[int, int, int] | None
 UP, DOWN = "up", "down"
 
 MAX_TEXT = 300
-"""Maximum length of a field that another program supplied, in characters."""
+"""Maximum length, in characters, of a displayed text that another program supplied, such as a session's summary."""
 
 PARKED_S = 30.0
-"""Seconds between checks of all closed conversations for mail from other processes. There may be thousands of them."""
+"""Seconds between checks of all closed conversations for mail that other processes wrote.
+
+The check is rare because there may be thousands of closed conversations.
+"""
 
 PARKED_HINT = "resume it in its agent, and type a prompt if it stays parked"
 
 
 class UnreadCounts:
-    """A cache of each mailbox's unread mail. ``handle_lines`` counts new lines in handle inboxes, from any process."""
+    """A cache of the unread mail counts of mailboxes.
+
+    ``handle_lines`` counts the lines that any process has added to the cached inboxes of handles.
+    """
 
     def __init__(self) -> None:
         self.handle_lines = 0
@@ -56,7 +62,9 @@ class UnreadCounts:
         self._before, self._now = self._now, {}
 
     def of(self, box: Mailbox) -> Backlog | None:
-        """Return a mailbox's backlog, or None if it does not exist. Take no lock and move no cursor.
+        """Return a summary of a mailbox's unread mail, or None if the mailbox does not exist.
+
+        This takes no lock and marks nothing as read.
 
         *Errors*: SotbusError.
         """
@@ -86,7 +94,10 @@ def _version(path: str) -> Version:
 
 
 class Local(NamedTuple):
-    """An overview row with its locally readable mailboxes. ``session`` is set if this node wakes the session."""
+    """A row of ``sotbus top``, with those of its mailboxes that this node can read.
+
+    ``session`` is set only if this node is responsible for waking the session.
+    """
 
     row: Session
     boxes: Sequence[Mailbox]
@@ -94,7 +105,7 @@ class Local(NamedTuple):
 
 
 class LocalSessions:
-    """The builder of the overview's rows for this node.
+    """The builder of the rows that ``sotbus top`` shows for this node's sessions and services.
 
     Only one worker thread may use it at a time, except for :meth:`with_states` and :meth:`mail_queued`.
     """
@@ -137,7 +148,7 @@ class LocalSessions:
         return found
 
     def with_states(self, rows: Iterable[Listed], agents: Mapping[str, Any]) -> None:
-        """Add ``harness`` and ``state`` to the live sessions and handles of this node's listing."""
+        """Fill in ``harness`` (the agent program) and the work ``state`` in the rows of live sessions and handles."""
         live = {
             str(session.instance): session for session in self._instances.running() if self._instances.is_live(session)
         }
@@ -201,7 +212,10 @@ class LocalSessions:
         return Session(kind=kind, address=address, box=self._recipients.own.host, state=state, local=True)
 
     def _with_mail(self, row: Session, boxes: Sequence[Mailbox]) -> Local:
-        """Add the unread count and the oldest unread message's age to a row. Remove ``why`` if nothing is unread."""
+        """Add the unread count and the age of the oldest unread message to a row of ``sotbus top``.
+
+        If nothing is unread, remove the row's ``why`` field, which explains why mail has not been read.
+        """
         try:
             waiting = [found for found in map(self.unread.of, boxes) if found and found.unread]
         except SotbusError as error:
@@ -218,9 +232,10 @@ class LocalSessions:
 
 
 def with_remote(local: Iterable[Session], listed: Iterable[Listed], box_of: Callable[[str], str]) -> Iterator[Session]:
-    """Yield this node's rows, then those of its peers.
+    """Yield the rows of ``sotbus top``: first this node's, then those that its peers listed.
 
-    A handle is merged into the session that holds it. On a shared comm folder the two are on different nodes.
+    A handle and the session that holds it are merged into one row. If boxes share a comm folder, the handle and the
+    session may be listed by different nodes.
     """
     sessions, others = {}, []
     for remote in listed:

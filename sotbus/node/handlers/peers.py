@@ -1,4 +1,4 @@
-"""The handlers of address operations from other nodes. Each checks the peer's rights first."""
+"""The handlers of other nodes' requests to send, acknowledge and look up mail. Each checks the peer's rights first."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ class PeerService:
         return await self._roster.matches(peer, wanted, deadline)
 
     async def send(self, request: PeerSend, caller: Caller, bound_s: float) -> results.SendResult:
-        """File or forward a peer's message or reply; see :meth:`Pipeline.send`."""
+        """Deliver a peer's message or reply to a local mailbox, or forward it; see :meth:`Pipeline.send`."""
         peer, deadline = self._links.peers[caller.name], trio.current_time() + bound_s
         given = _fields(request.sotbus, "id")
         message_id, sender = given["id"], rights.sender_of(given["origin"], peer, self._node)
@@ -130,7 +130,10 @@ class PeerService:
         return found
 
     async def _responded_to(self, peer: Peer, sender: Sender, link_id: str, got: str, deadline: float) -> Indexed:
-        """Find the message that a peer responds to, and check that it was sent to the responder. *Errors*: Refused."""
+        """Find the original message that a peer's reply or acknowledgement refers to.
+
+        *Errors*: Refused unless that message was sent to ``sender``, who is now responding.
+        """
         rights.require(peer, REPLY)
         bound_s = deadline - trio.current_time()
         sent = await in_thread(partial(self._receipts.crossings.on_link, link_id), bound_s, self._threads)
@@ -146,7 +149,10 @@ class PeerService:
 
 
 def _fields(given: dict[str, Any], needed: str) -> dict[str, Any]:
-    """Validate a request's ``sotbus`` fields, which must include ``origin`` and ``needed``. *Errors*: BadRequest."""
+    """Validate the metadata object (``sotbus``) of a peer's request, and return its fields.
+
+    *Errors*: BadRequest, also if ``origin`` or the field named by ``needed`` is missing.
+    """
     fields = check_fields(given)
     if "origin" not in fields or needed not in fields:
         raise BadRequest(f"'sotbus' must contain 'origin' and '{needed}'; nothing was done")

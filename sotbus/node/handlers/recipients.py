@@ -1,4 +1,7 @@
-"""Recipient lists: of all nodes for a local agent, and of this node for a peer, limited to what the peer may see."""
+"""The listing of recipients.
+
+A local agent gets the recipients of all nodes. A peer gets only those of this node that it is allowed to see.
+"""
 
 from __future__ import annotations
 
@@ -105,7 +108,10 @@ class Roster:
         return Recipients(recipients=self._visible(peer, rows, snapshot))
 
     def _visible(self, peer: Peer, rows: list[Listed], snapshot: RegistrySnapshot) -> list[Listed]:
-        """Keep the rows that a peer may send to. Handles are listed only if this node is the comm folder's hub."""
+        """Return the recipients in ``rows`` that a peer may send to.
+
+        Handles are left out if this node is a guest in the comm folder, because the folder's hub lists them.
+        """
         listed = (row for row in rows if row.kind != HANDLE or not snapshot.guest)
         return [
             row for row in listed if self._router.is_target(peer, row.kind, row.address.partition("@")[0], snapshot)
@@ -116,7 +122,10 @@ class Roster:
         return await in_thread(work, deadline - trio.current_time(), self._threads)
 
     def _add_unread(self, parked: list[Listed]) -> None:
-        """Add how much mail waits for each recipient and since when, if its mailbox can be read now."""
+        """Add the unread count and the time of the oldest unread message to each parked (closed) session's row.
+
+        A row is left unchanged if its mailbox cannot be read now.
+        """
         for row in parked:
             key = row.address.partition("@")[0]
             with suppress(SotbusError):

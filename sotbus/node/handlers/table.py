@@ -53,15 +53,18 @@ R = TypeVar("R", bound="Request[Any]")
 AGENTS = frozenset([AGENT])
 
 BOXES = frozenset([HUB, LINKED, GUEST])
-"""The roles of the linked nodes that exchange handle mail with this one."""
+"""The roles of the peer nodes that exchange mail for handles (``@name``) with this node."""
 
 NODES = BOXES | {PEER}
 
 ADDRESSEE = frozenset({"to", "handle"})
-"""Keys that name a notice's addressee. Any value under them makes the notice count as mail."""
+"""The payload keys that always name a recipient. A notice with a value under one of them is refused as mail."""
 
 NAMING = frozenset({"recipient", "mailbox"})
-"""Keys that name a notice's addressee only if the value looks like a handle; it may also name a window."""
+"""The payload keys that may name a notice's recipient.
+
+The value counts as a recipient only if it looks like a handle, because it may also be the name of a window.
+"""
 
 
 class NodeService:
@@ -130,7 +133,7 @@ class NodeService:
         return result or {}
 
     async def file(self, request: ops.FileRequest, caller: Caller, bound_s: float) -> None:
-        """Send sot-comm mail through :meth:`Pipeline.send`."""
+        """Handle a ``comm.file`` request, which sends mail to a handle, through :meth:`Pipeline.send`."""
         peer = "" if caller.kind == SESSION else caller.name
         new = Outgoing.of_file(request, self.name, peer, trio.current_time() + bound_s, partial(self._relays, peer))
         try:
@@ -157,12 +160,16 @@ class NodeService:
         return results.Peers(peers=await contact_peers(self.links, self.name, request.node))
 
     async def join(self, request: ops.JoinRequest, _: Caller, bound_s: float) -> None:
-        """Declare the handle of a row's session or, if ``workspace_id`` is empty, check that the handle is free.
+        """Handle ``agent.join``: record that the session identified by ``workspace_id`` holds a handle.
 
-        *Durability*: a declaration is synced before the response.
-        *Errors*: BadHandle; Refused: ``unknown_workspace``, ``held_by_row``, ``persist_failed``;
-        FolderError; MountHung after ``bound_s``.
-        *Cancellation*: the handle may be declared.
+        If ``workspace_id`` is empty, only check that the handle is free.
+
+        *Durability*: the handle's holder is synced to disk before the response.
+
+        *Errors*: BadHandle; Refused: ``unknown_workspace``, ``held_by_row``, ``persist_failed``; FolderError; MountHung
+        after ``bound_s``.
+
+        *Cancellation*: the session may have got the handle.
         """
         begun = trio.current_time()
         try:
@@ -200,10 +207,14 @@ class NodeService:
     async def row(self, request: ops.RowRequest, _: Caller, bound_s: float) -> results.Row:
         """Assign a workspace ID to a joining session of this box, and start watching its process.
 
+        sot-comm calls such a watched session a row.
+
         *Durability*: the row is synced before the response.
-        *Errors*: BadRequest; Refused where no such process runs here, and under ``persist_failed``; MountHung after
-        ``bound_s``.
-        *Cancellation*: the process may have its row; the same request returns it.
+
+        *Errors*: BadRequest; Refused if no such process runs on this box, or with ``persist_failed`` if the row cannot
+        be saved; MountHung after ``bound_s``.
+
+        *Cancellation*: the ID may have been assigned. Repeating the request returns the same ID.
         """
         give = partial(self._rows.give, request.pid, request.start)
         return results.Row(workspace_id=await in_thread(give, bound_s, self._saving))
@@ -218,7 +229,10 @@ class NodeService:
         return await self.agents.overview.overview(self.status_now(), request.skip, trio.current_time() + bound_s)
 
     async def wait(self, _: ops.WaitRequest, caller: Caller, __: float) -> results.Woken:
-        """Block a session's watcher until mail arrives (:meth:`Watchers.wait`). This does not delay shutdown."""
+        """Hold the request of a session's ``sotbus hook wait`` process until mail arrives; see :meth:`Watchers.wait`.
+
+        The request does not count as in progress, so it does not delay the node's shutdown.
+        """
         self.under_way -= 1
         try:
             return await self.agents.wait(caller, ANSWER_S)
@@ -297,7 +311,7 @@ PEER_OPERATIONS: dict[str, Operation[NodeService, Any]] = {
         _of_peers(peer_ops.PeerMessage, PeerService.message),
     )
 }
-"""The operations whose request from a peer differs from an agent's request of the same name."""
+"""The handlers for other nodes' requests, for operations that local agents call by the same name with other fields."""
 
 
 def operation_for(name: str, kind: str) -> Operation[NodeService, Any]:
@@ -311,10 +325,11 @@ def operation_for(name: str, kind: str) -> Operation[NodeService, Any]:
 
 
 def names_handle(payload: Mapping[str, Any]) -> bool:
-    """Check whether a notice names a handle, which makes it mail (sot-comm v1, The wire).
+    """Check whether a notice (a notification for the user) names a handle as its recipient.
 
-    The specification does not name a key for that. So any value under ``ADDRESSEE`` counts, a handle under ``NAMING``,
-    and ``@`` with a handle under any other key except ``NOTICE_TEXTS``, however deep.
+    Such a notice counts as mail (sot-comm v1, The wire). The specification does not say which key holds the recipient,
+    so all of these count: any value under an ``ADDRESSEE`` key, a handle under a ``NAMING`` key, and ``@handle`` under
+    any other key except ``NOTICE_TEXTS``. The last two count at any depth.
     """
     if any(payload.get(key) for key in ADDRESSEE):
         return True

@@ -168,7 +168,9 @@ class Api:
         look: Callable[[], Awaitable[dict[str, Any]]],
         request: Request,
     ) -> dict[str, Any]:
-        """Call ``look`` until its result has entries under ``name``, ``wait_s`` passes, or the client disconnects.
+        """Long-poll: call ``look`` until its result has a non-empty list under the key ``name``. Return that result.
+
+        The wait also ends after ``wait_s`` seconds, or when the client disconnects.
 
         *Errors*: Busy if too many requests are waiting; BadRequest; any error of ``look``.
         """
@@ -234,7 +236,7 @@ SAFE = {"cache-control": "no-store", "x-content-type-options": "nosniff"}
 
 @cache
 def _encoded_document() -> bytes:
-    """Return the OpenAPI document as JSON. It is large, and encoding it for every request would delay mail."""
+    """Return the OpenAPI document as JSON. It is cached, because encoding it for each request would delay mail."""
     return json.dumps(openapi.document()).encode()
 
 

@@ -19,7 +19,10 @@ if TYPE_CHECKING:
 
 
 class WithoutUpgrade(H11Protocol):
-    """HTTP/1 without ``Upgrade: h2c`` (RFC 9110, 7.8). The node's limits and timeouts assume one request at a time."""
+    """An HTTP/1 protocol handler that ignores requests to upgrade to HTTP/2 (``Upgrade: h2c``; RFC 9110, 7.8).
+
+    The node's limits and timeouts assume that a connection carries one request at a time.
+    """
 
     async def _check_protocol(self, event: h11.Request) -> None:
         if event.method == b"PRI":  # an HTTP/2-only client could not read an HTTP/1 error response
@@ -33,7 +36,7 @@ class WithoutUpgrade(H11Protocol):
 
 
 class Protocol(TCPServer):
-    """One HTTP/1 connection."""
+    """Hypercorn's handler of one connection, changed to ignore HTTP/2 upgrades and to end once the client closes."""
 
     async def _read_data(self) -> None:
         own = self.protocol
@@ -47,8 +50,9 @@ class Protocol(TCPServer):
 class Draining:
     """ASGI middleware that discards the part of a request's body that the application did not read.
 
-    Hypercorn passes a body through a queue of ten pieces and waits when that is full, even while it ends the request.
-    The connection would stay open for ever after an early response.
+    Hypercorn passes a body through a queue of ten chunks, and blocks while that queue is full, even when it is ending
+    the request. Without this middleware, a response sent before the body was read would leave the connection open for
+    ever.
     """
 
     def __init__(self, app: ASGIApp) -> None:

@@ -43,7 +43,10 @@ class Route:
     gives: str = JSON
 
     def arguments(self, in_path: Mapping[str, str], given: Mapping[str, Any]) -> dict[str, Any]:
-        """Merge the path's arguments with the others into a request payload. *Errors*: BadRequest."""
+        """Merge the arguments from the URL path with those from the query or body into a request payload.
+
+        *Errors*: BadRequest.
+        """
         twice = sorted(set(in_path) & set(given))
         if twice:
             raise BadRequest(f"'{twice[0]}' is already given in the path")

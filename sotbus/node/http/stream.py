@@ -20,7 +20,10 @@ LINGER_S = 2.0
 
 
 class HttpStream(UnixStream):
-    """An HTTP connection over a Unix socket or TCP. Hypercorn uses ``socket`` only to get the addresses."""
+    """The byte stream of an HTTP connection, over a Unix socket or TCP.
+
+    The ``socket`` property exists only so that Hypercorn can get the connection's addresses.
+    """
 
     def __init__(self, sock: socket.socket, peer: PeerProcess) -> None:
         super().__init__(sock, peer)

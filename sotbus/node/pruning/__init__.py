@@ -1,1 +1,1 @@
-"""Removes what ended sessions leave behind."""
+"""Removal of the mailboxes, files and database rows that ended sessions leave behind."""

@@ -1,4 +1,8 @@
-"""Finds what ended sessions leave besides mail: registry entries, records, self files and the state of their hooks."""
+"""The search for what ended sessions leave behind, apart from mail.
+
+That is their registry entries, their record files, the self files in which they remember their handles, and their
+hooks' state files.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +26,7 @@ if TYPE_CHECKING:
 RECORDS, SELF_FILES, HOOK_FILES, TEMPORARY_FILES = "session records", "self files", "hook files", "temporary files"
 
 _PROCESS = re.compile(r"-(?=(\d{1,9})-(\d+))")
-"""A pid and a start tick in a file name."""
+"""The pattern of a pid and the process's start time (in clock ticks) in a file name."""
 
 _TEMPORARY = re.compile(r"\.(tmp|prune)\.\d+\.\d+(\.old)?$")
 
@@ -37,10 +41,11 @@ def old_entries(client: Client, agents: Mapping[str, Any], older_s: float) -> di
 class Leftovers:
     """The files that ended sessions of this box have left in the comm folder.
 
-    ``in_use`` holds the IDs, handles and slots of the sessions that must be kept.
+    ``in_use`` holds the IDs, handles and other identifiers of the sessions whose files must be kept.
 
-    :param agents: the registry entries that stay.
-    :param before_s: a session has ended if it does not run and left no trace since this time.
+    :param agents: the registry entries that are not being removed.
+    :param before_s: the cutoff, in seconds since the epoch. A session counts as ended if it is not running and its
+        files have not changed since then.
     """
 
     def __init__(self, client: Client, agents: Mapping[str, Any], before_s: float) -> None:

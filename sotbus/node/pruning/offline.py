@@ -1,4 +1,4 @@
-"""Prunes while no node runs, by opening the node's store for one page at a time."""
+"""Pruning while no node is running. The node's database is opened briefly for each page of mailboxes."""
 
 from __future__ import annotations
 
@@ -26,9 +26,11 @@ if TYPE_CHECKING:
 
 
 def prune_offline(client: Client, request: PruneRequest) -> Pruned:
-    """Prune one page without a node; see :meth:`Pruner.run`. A node that starts meanwhile waits for the store.
+    """Prune one page of mailboxes while no node is running; see :meth:`Pruner.run`.
 
-    *Errors*: those of :meth:`Pruner.run`; StoreHeld if a node has the store open.
+    This opens the node's database. A node that starts meanwhile waits until it is closed again.
+
+    *Errors*: those of :meth:`Pruner.run`; StoreHeld if a node has the database open.
     """
     state, is_ours = state_of(client)
     with ExitStack() as opened:

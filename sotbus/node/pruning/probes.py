@@ -23,16 +23,22 @@ if TYPE_CHECKING:
     from sotbus.resolve.directory import RegisteredSession
 
 LOCK_WAIT_S = 2.0
-"""Seconds to wait for a mailbox's lock, which the writer may still hold after the sender has its response."""
+"""Seconds to wait for the lock of a mailbox that is to be removed.
+
+The node's mailbox writer may still hold the lock shortly after it has answered the sender.
+"""
 
 
 def is_probe(name: str) -> bool:
-    """Tell whether a session's handle belongs to a probe. No real handle contains a colon."""
+    """Check whether a handle belongs to a test session of ``sotbus doctor --probe``.
+
+    Their prefix contains a colon, which no real handle does.
+    """
     return name.startswith(PROBE)
 
 
 class Probes:
-    """The probe sessions of one node. For worker threads."""
+    """The remover of the test sessions that ``sotbus doctor --probe`` registers. Call it from worker threads."""
 
     def __init__(self, store: Store, instances: Instances, index: MessageIndex) -> None:
         self._store = store
@@ -41,9 +47,10 @@ class Probes:
         self._mutex = threading.Lock()
 
     def remove(self, caller: ProcessId | None = None) -> None:
-        """Remove the probe sessions of ``caller``, and those whose process has ended.
+        """Remove the test sessions that the process ``caller`` registered, and any whose process has ended.
 
-        *Errors*: SotbusError. The session is forgotten last, so the next call finishes the removal.
+        *Errors*: SotbusError. A session's mail is removed before the session, so the next call finishes a failed
+        removal.
         """
         with self._mutex:
             for session in self._sessions():

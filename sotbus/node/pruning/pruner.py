@@ -1,6 +1,6 @@
-"""``sotbus prune --ended``: removes the mailboxes, rows and files of sessions that ended long enough ago.
+"""``sotbus prune --ended``: removal of the mailboxes, database rows and files of sessions that ended long enough ago.
 
-Each step can be repeated, and the files go last, so the next run finishes one that was killed.
+If a run is killed, the next run finishes its work: each step can be repeated, and the files are removed last.
 """
 
 from __future__ import annotations
@@ -50,7 +50,10 @@ PAGE = 3000
 """Maximum number of mailboxes in one response, which is limited to 1 MiB."""
 
 PAGE_S = 2.0
-"""Seconds after which a request starts no further batch, so that a starting node never waits long for the store."""
+"""Seconds after which a prune request starts no further batch of mailboxes.
+
+An offline prune holds the node's database, so this keeps a starting node from waiting long for it.
+"""
 
 
 class Pruner:
@@ -109,7 +112,10 @@ class Pruner:
                 os.unlink(path)
 
     def drop_orphans(self) -> None:
-        """Remove the subagents, mutes and wakes of forgotten sessions. *Errors*: StoreError."""
+        """Remove the subagents, mute lists and wake history of sessions that the node no longer knows.
+
+        *Errors*: StoreError.
+        """
         self._children.forget()
         self._mutes.forget(lambda owner: instance_of(owner) is not None and not self.instances.knows(owner))
         woken = {key for (key,) in self.store.read("SELECT session FROM wakes")}
@@ -194,7 +200,7 @@ class _Page:
                 self._remove(RECORDS, record)
 
     def _ended(self, kind: str, keys: Sequence[str]) -> list[str]:
-        """Return the keys whose session is not running and has not been seen recently."""
+        """Return those of the mailbox ``keys`` whose session is not running and has not been seen recently."""
         leftovers, instances = self._leftovers, self._pruner.instances
         keys = [key for key in keys if key not in leftovers.in_use]
         if kind == HANDLE:
@@ -211,9 +217,9 @@ class _Page:
         ]
 
     def _may_go(self, kind: str, mailbox: MailboxFiles) -> bool:
-        """Check whether a mailbox can be removed, and report an old one that must be kept.
+        """Check whether a mailbox can be removed. If it is old enough but must be kept, add it to the prune's report.
 
-        Mail of the last 24 h is always kept, because a retried send is looked up in it.
+        Mail of the last 24 h is always kept, because the node searches it to recognize a retried send.
         """
         if mailbox.written_at >= min(self._before_s, self._now_s - KEPT_S) or mailbox.read_at >= self._before_s:
             return False
@@ -226,7 +232,10 @@ class _Page:
         return True
 
     def _has_unread_handle(self, instance: str) -> bool:
-        """Check for unread mail at a free handle that this session would get back if it were resumed."""
+        """Check whether a handle that this ended session held has unread mail, and no session has taken it since.
+
+        The session would get that handle and its mail back if it were resumed.
+        """
         record = None if self._request.unread else records.read(self._leftovers.records.path_of_id(instance))
         if record is None:
             return False
@@ -240,7 +249,10 @@ class _Page:
         return False
 
     def _forget(self, going: list[MailboxFiles]) -> list[MailboxFiles]:
-        """Forget the sessions of these mailboxes, and return the mailboxes of those not resumed meanwhile."""
+        """Remove the sessions that own these mailboxes from the node's tables, and return the mailboxes to delete.
+
+        A mailbox is left out if its session was resumed meanwhile.
+        """
         instances, ids = self._pruner.instances, [mailbox.key for mailbox in going]
         known = [found for key in ids for found in instances.sessions.get(key[:36], ()) if str(found.instance) == key]
         self._counts["addresses"] += instances.drop(known) if self._request.apply else len(known)
@@ -248,7 +260,11 @@ class _Page:
         return [mailbox for mailbox in going if mailbox.key in still]
 
     def _drop_messages(self, kind: str, keys: list[str]) -> None:
-        """Remove the index rows of these mailboxes, their acknowledgements, and their mail to other nodes."""
+        """Delete the database rows about these mailboxes' messages.
+
+        These are their index entries, their acknowledgements, and the copies of mail that their sessions sent to other
+        nodes.
+        """
         index, store = self._pruner.index, self._pruner.store
         ids, senders = index.ids_in(kind, keys), keys if kind == INSTANCE else []
         marks = ", ".join("?" * len(senders))

@@ -37,21 +37,27 @@ if TYPE_CHECKING:
 READ_BYTES = 1 << 16
 
 MAX_IN_FLIGHT = 16
-"""Maximum number of concurrent requests on one connection. Reading pauses until one is answered."""
+"""Maximum number of concurrent requests on one connection. At the limit, reading pauses until a request is answered."""
 
 HELLO_S = 10.0
-"""How long a connection may take to say hello."""
+"""Seconds that a new client has to send its first request, which must be ``hello``."""
 
 FRAME_S = 30.0
-"""How long a client may take to send the rest of a frame, or to read one that is written to it."""
+"""Seconds that a client may take to finish sending a frame, or to read a frame that the node is writing."""
 
 HANG_UP_S = 1.0
-"""How often a long poll checks for a hang-up that reading does not show, as after a client's shutdown(2)."""
+"""Seconds between checks that the client of a long-polling request is still connected.
+
+Reading cannot detect the disconnect if the client has already shut down its writing side (shutdown(2)).
+"""
 
 MAIL = frozenset([FileRequest.op, SendRequest.op])
 
 MAX_CONNECTIONS = 512
-"""Maximum number of open connections, not counting sessions' watchers. A command uses one, briefly."""
+"""Maximum number of open connections, not counting those that wait for a reply or for new mail.
+
+An ordinary command needs only one connection, briefly.
+"""
 
 LOOK_S = 10.0
 """Interval between checks for connections that are past their deadline, in seconds."""
@@ -60,12 +66,12 @@ LOOK_S = 10.0
 class Connection:
     """One client's connection, which reads request frames and writes the responses.
 
-    ``hello`` is the payload of the client's hello, which sets ``name`` and ``is_link``. A link is another box's daemon
-    that receives offers over this connection. ``opened_at`` and ``active_at`` are the times of the accept and of the
-    last frame, on trio's clock. ``is_watcher`` is true if the client holds the connection open to wait for a reply or a
-    wake.
+    ``hello`` is the payload of the client's first request, which sets ``name`` and ``is_link``. ``is_link`` is true for
+    another box's daemon, to which this node offers mail over this connection. ``opened_at`` and ``active_at`` are the
+    times of the accept and of the last frame, on trio's clock. ``is_watcher`` is true if the client holds the
+    connection open to wait for a reply or a wake.
 
-    :param wire: the server that answers its requests.
+    :param wire: the server that answers the requests.
     :param process: the connecting process, on ``agent.sock`` only.
     """
 
@@ -110,8 +116,8 @@ class Connection:
     async def _serve(self, greeting: trio.CancelScope, tasks: trio.Nursery) -> None:
         """Read frames until the end of the stream or a protocol error, and start a task for each request.
 
-        :param greeting: bounds the time until the hello.
-        :param tasks: runs the requests, which may outlast the reading.
+        :param greeting: the cancel scope that limits the time until the client's ``hello`` request.
+        :param tasks: the nursery that runs the requests, which may outlast the reading.
         """
         while data := await self._read():
             since = elapsed_s() - self._wire.standstill.age_s()
@@ -149,7 +155,7 @@ class Connection:
             self._waits_since = math.inf
 
     async def _greet(self, frame: Frame) -> bool:
-        """Answer the hello, and return whether it was accepted."""
+        """Answer the client's first frame, which must be a ``hello`` request. Return whether it was accepted."""
         if frame.kind != "req" or frame.op != "hello":
             refusal = ("the first request on a connection must be a hello", "hello_required")
         elif (protocol := frame.payload.get("protocol")) not in PROTOCOLS:
@@ -170,9 +176,9 @@ class Connection:
         return False
 
     async def _respond(self, frame: Frame, since: float) -> None:
-        """Carry out a request, write its response, and release its slot.
+        """Perform a request and write its response. The request then stops counting towards ``MAX_IN_FLIGHT``.
 
-        :param since: the earliest time at which it may have been sent, by :func:`elapsed_s`.
+        :param since: the earliest time at which the request may have been sent, on the clock :func:`elapsed_s`.
         """
         wire, op = self._wire, frame.op
         wire.service.under_way += 1
@@ -200,9 +206,10 @@ class Connection:
         await self._write(data)
 
     async def _write(self, data: bytes) -> None:
-        """Write one whole frame and release ``_write_turn``, which the caller has acquired.
+        """Write one whole frame, and release the write lock ``_write_turn``, which the caller must have acquired.
 
-        *Cancellation*: part of it may be written. The next frame would be misread then, so the connection ends.
+        *Cancellation*: the frame may be partly written. The connection is then closed, because the client would misread
+        the next frame.
         """
         self._writes_since = self._now()
         try:
@@ -220,12 +227,15 @@ class Connection:
             self._write_turn.release()
 
     async def ask(self, op: str, payload: dict[str, Any], bound_s: float) -> dict[str, Any]:
-        """Send a request to the client, a box of another release connected for offers, and return its response.
+        """Send a request to the connected client, and return its response.
 
-        :param bound_s: seconds for the write and the response, after a wait of at most ``WRITE_WAIT_S`` for other
-            frames.
+        This is used to offer mail to another box's daemon, of another release, that has connected as a client.
+
+        :param bound_s: the timeout for the write and the response, in seconds. Before it starts, the call may wait up
+            to ``WRITE_WAIT_S`` for other frames to be written.
 
         *Errors*: NotSentError, OutcomeUnknownError.
+
         *Cancellation*: see :meth:`_write`; the request may have been performed.
         """
         self._next_id += 1
@@ -258,7 +268,10 @@ class Connection:
             over.set()
 
     async def disconnected(self) -> None:
-        """Return once the client has closed the connection. One that has only stopped writing still gets responses."""
+        """Wait until the client has closed the connection.
+
+        A client that has only shut down its writing side counts as connected, since it can still get responses.
+        """
         self.is_watcher = True
         while not self._stream.has_gone():
             with trio.move_on_after(HANG_UP_S):
@@ -272,11 +285,14 @@ class Connection:
 
     @property
     def is_idle(self) -> bool:
-        """Whether no request is under way; part of a frame may have come."""
+        """Whether no request is in progress on this connection. A partly received frame does not count as a request."""
         return self._request_slots.value == MAX_IN_FLIGHT and not self._asked
 
     def overdue(self, now: float) -> str:
-        """Describe the timeout that the client has exceeded at ``now`` on trio's clock, or return ``""``."""
+        """Return a description of the timeout that the client has exceeded, or ``""`` if it has exceeded none.
+
+        :param now: the current time on trio's clock.
+        """
         if now - self._writes_since > FRAME_S:
             return f"the client has not read any data for {FRAME_S:g}s"
         if self._waited_s + now - self._waits_since > FRAME_S:
@@ -343,10 +359,10 @@ class Connections:
         return len(self._open)
 
     def add(self, connection: Connection) -> bool:
-        """Add a connection. Return False if the limit is reached and none is idle; the caller must then close it.
+        """Add a connection, and return whether there was room for it. If there was not, the caller must close it.
 
-        At the limit, the connection that has been idle longest is closed to make room. Connections with the role
-        ``link`` are closed last, because they wait for offers.
+        At the limit, the connection that has been idle longest is closed to make room, if any is idle. Connections from
+        other boxes' daemons are closed last, because they are idle while they wait for mail.
         """
         if len(self._open) >= self._most and sum(not other.is_watcher for other in self._open) >= self._most:
             idle = [other for other in self._open if other.is_idle]

@@ -67,7 +67,7 @@ class UnixStream(trio.abc.Stream):
         self._hang_up.register(sock, 0)
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
-        """Wait for data and return it; empty at the stream's end.
+        """Wait for data and return it. Return ``b""`` at the end of the stream.
 
         *Errors*: ``trio.ClosedResourceError`` once this end is closed, ``trio.BrokenResourceError`` for a connection
         that was reset.
@@ -84,7 +84,7 @@ class UnixStream(trio.abc.Stream):
                 raise trio.BrokenResourceError(f"the connection was lost: {error}") from error
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
-        """Write everything. Other tasks run meanwhile only where the socket's buffer is full.
+        """Write all the data. This yields to other tasks only if the socket's buffer is full.
 
         *Errors*: see :meth:`receive_some`; part of the data may have been sent.
         *Cancellation*: part of it may have been sent.
@@ -120,9 +120,10 @@ class UnixStream(trio.abc.Stream):
         return CallingProcess.of(self._sock, self.peer.pid)
 
     def has_gone(self) -> bool:
-        """Check whether either end is closed. A peer that only shut down writing (shutdown(2)) is still there.
+        """Check whether the connection is closed at either end.
 
-        poll(2) reports POLLHUP for a Unix socket once its peer is closed, also while data of the peer is unread.
+        A client that has only shut down writing (shutdown(2)) counts as connected. The check uses poll(2), which
+        reports POLLHUP for a Unix socket once the other end is closed, even if some of its data is still unread.
         """
         if self._sock.fileno() < 0:
             return True
@@ -386,7 +387,10 @@ class Listening:
         return self._lock.lost_name
 
     def _claim_again(self) -> None:
-        """Retake the locks, choosing a new socket path if the old folder is gone. Call this in a worker thread."""
+        """Recreate and lock the node's lock files after they or the socket were deleted. Call this in a worker thread.
+
+        If the socket's folder is gone too, choose a new socket path first.
+        """
         environ = self._setup.environ
         if not os.path.isdir(os.path.dirname(self.path)):
             path = listening_path(environ, self._setup.config, self._setup.box.declared_host)
@@ -395,9 +399,12 @@ class Listening:
 
 
 class AgentListening(Listening):
-    """The agent socket, which serves address operations. It has no locks, and moves with the main socket.
+    """The listener on ``agent.sock``, where sessions and services register and send mail.
 
-    :param node: the main socket.
+    It has no lock files of its own. Unless its path is configured, it is in the main socket's folder, and moves
+    with that socket.
+
+    :param node: the listener on the main socket.
     """
 
     def __init__(self, setup: Setup, lock: NodeLock, log: EventLog, node: Listening) -> None:

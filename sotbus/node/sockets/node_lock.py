@@ -1,6 +1,6 @@
-"""The locks that keep a second node away from a socket and a comm folder on this box.
+"""The lock files that prevent a second node on this box from using the same socket or comm folder.
 
-They are flock(2) locks of one box, since nodes of other boxes may share the home folder.
+They are flock(2) locks that apply to one box only, because nodes of other boxes may share the home folder.
 """
 
 from __future__ import annotations
@@ -23,12 +23,18 @@ from sotbus.wire import message
 PRIVATE_FILE = 0o600
 
 NAMED_WITHIN_S = 0.5
-"""Seconds to wait for a lock's new holder to write its details. Until then, the file may name a killed node."""
+"""Seconds to wait for a node that has just locked a lock file to write its pid and other details into it.
+
+Until then, the file may still describe a node that was killed.
+"""
 
 NAMED_PAUSE_S = 0.02
 
 LOCK_TRIES = 100
-"""Maximum attempts to lock a file that an exiting node removes between the open and the flock."""
+"""Maximum number of attempts to lock a lock file.
+
+An attempt fails if an exiting node removes the file between the open(2) and the flock(2).
+"""
 
 
 @dataclass(frozen=True)
@@ -47,9 +53,9 @@ class RunningNode:
 
 
 class NodeRunsError(SotbusError):
-    """Another node of this user serves this socket or this comm folder on this box; the text names it.
+    """Another node of this user on this box already serves the socket or the comm folder.
 
-    ``node`` is None where its lock file does not name it yet.
+    ``node`` describes that node. It is None if the node has not yet written its details into its lock file.
     """
 
     code = "conflict"
@@ -77,13 +83,15 @@ class NodeLock:
     def take(
         cls, socket_path: str, comm_home: str, runtime_folder: str, host: str, own_lock: str | None = None
     ) -> NodeLock:
-        """Lock both a socket and a comm folder, or neither. Create the socket's and the locks' folders if needed.
+        """Lock a socket and a comm folder for this node. If any lock fails, release the others.
+
+        The folders for the socket and the lock files are created if needed.
 
         :param comm_home: the comm folder, which must exist.
         :param runtime_folder: this user's folder for sockets on this box.
-        :param own_lock: the lock file in the comm folder itself, None where other boxes may mount the folder.
+        :param own_lock: the lock file in the comm folder itself, or None if other boxes may mount the folder.
 
-        *Errors*: :class:`NodeRunsError` naming the node that has one of them; FolderError.
+        *Errors*: :class:`NodeRunsError` naming the node that holds a lock; FolderError.
         """
         check_socket_path(socket_path)
         node = RunningNode(os.getpid(), host, os.path.realpath(comm_home), socket_path, message.stamp())
@@ -236,7 +244,10 @@ def check_unlocked(path: str, what: str) -> None:
 
 
 def _refusal(path: str, what: str) -> NodeRunsError:
-    """Build the error for a lock held by another process. Wait up to ``NAMED_WITHIN_S`` for its details."""
+    """Build the error for a lock file that another node holds.
+
+    Wait up to ``NAMED_WITHIN_S`` for that node to write its details into the file, so that the error can name it.
+    """
     deadline = time.monotonic() + NAMED_WITHIN_S
     while True:
         node = read_running(path)

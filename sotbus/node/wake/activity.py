@@ -1,4 +1,8 @@
-"""Detection of idle sessions, from the harness's own status, else the hooks' reports, else the declared work state."""
+"""Detection of whether a session is idle, and so may be woken.
+
+The sources, in order of preference, are the agent program's own status files, the reports of its hooks, and the work
+state that the agent declared in the registry.
+"""
 
 from __future__ import annotations
 
@@ -20,16 +24,19 @@ if TYPE_CHECKING:
     from sotbus.resolve.directory import RegisteredSession
 
 STOP_S = 60.0
-"""Seconds for which a registry entry's ``stop_at`` mark suppresses wakes."""
+"""Seconds for which a session is not woken after its end-of-turn hook has set ``stop_at`` in its registry entry."""
 
 TURN_S = 180.0
-"""Seconds to trust a report of work that the harness does not confirm, since the end of a turn can go unreported."""
+"""Seconds for which a hook's or agent's report that a session is busy is trusted.
+
+The limit applies if the agent program cannot confirm the report, because the end of a turn can go unreported.
+"""
 
 REASONS = {WORKING: "working", BLOCKED: "waiting for user input"}
 BUSY = "agent reports busy"
 
 SUSPENDED = "suspended"
-"""The state of a session whose process is stopped, and the reason for not waking it."""
+"""The state of a session whose process is stopped, as by Ctrl-Z. It is also shown as the reason for not waking it."""
 
 
 def declared_state(entry: Entry | None) -> str:
@@ -38,7 +45,7 @@ def declared_state(entry: Entry | None) -> str:
 
 
 class Activity:
-    """The detector of whether a session is working, blocked or idle. For worker threads.
+    """The detector of whether a session is working, blocked or idle. It reads files, so call it from worker threads.
 
     :param environ: the node's environment, used if a session's own cannot be read.
     """
@@ -110,7 +117,7 @@ class Activity:
         return session.process is not None and is_stopped(session.process.pid, self._proc)
 
     def _harness_status(self, session: RegisteredSession, record: Record | None) -> bool | None:
-        """Check whether the harness's files show the session as busy. Return None if they do not say."""
+        """Check whether the agent program's own files show a session as busy. Return None if they do not say."""
         pid = session.process.pid if session.process else 0
         for harness in self._harnesses:
             if harness.name != session.harness:

@@ -1,6 +1,7 @@
-"""The loop that wakes idle sessions with unread mail, and its stored record of each session's last wake.
+"""The loop that wakes idle sessions with unread mail, and the stored history of each session's last wake.
 
-The record keeps a restarted node from repeating a wake or forgetting a waker's pending Enter keystroke.
+The history keeps a restarted node from repeating a wake. It also shows if a waker has typed a prompt into a terminal
+and has yet to press Enter.
 """
 
 from __future__ import annotations
@@ -49,28 +50,34 @@ if TYPE_CHECKING:
 PID = "/pid"
 
 LOOK_S = 2.0
-"""Seconds between two passes that look for mail filed by other processes and retry failed wakes."""
+"""Seconds between the wake loop's full passes, which find mail that other processes wrote and retry failed wakes."""
 
 PAUSE_S = 0.02
 """Seconds to pause after a check for new mail, so that a burst of messages costs few checks."""
 
 REFUSED_PAUSE_S = 0.25
-"""Seconds before a failed wake is retried, so that a stream of mail to that session costs little."""
+"""Seconds before a failed wake is retried, so that a stream of mail to an unreachable session causes few attempts."""
 
 ENDED_S = 10.0
-"""Seconds between two sweeps for the watchers of ended sessions. Above 100 watchers it grows in proportion."""
+"""Seconds between checks for ``sotbus hook wait`` processes whose session has ended.
+
+If more than 100 such processes are waiting, the interval grows in proportion to their number.
+"""
 
 AGAIN_S = 600.0
-"""Seconds before a second wake for the same mail. Also the time limit for a waker's pending Enter keystroke."""
+"""Seconds before a session is woken a second time for the same unread mail.
+
+It is also how long a waker that has typed a prompt into a terminal may take to press Enter.
+"""
 
 WAKE_S = 30.0
 """Timeout for one call of a waker, in seconds."""
 
 REFUSED_S = 60.0
-"""Seconds of failed wakes after which the reason is logged."""
+"""Seconds for which the wakes of a session must keep failing before the reason is logged."""
 
 OBSTACLE_S = 30.0
-"""Seconds for which a waker's reason for failing is cached, because asking for it may start a process."""
+"""Seconds for which the reason why a session cannot be woken is cached. Asking a waker for it may start a process."""
 
 NO_WAKER = "no waker can reach it"
 UNREACHABLE = "nothing can wake it now", "type a prompt into it, or run 'sotbus doctor'"
@@ -85,10 +92,11 @@ BUSY_HINTS = {
 class Wake:
     """The record of one wake of a session.
 
-    :param totals: how many lines each mailbox had, by its name; and under ``PID``, the process that was woken.
-    :param at: seconds since the epoch.
-    :param is_repeat: whether it was the second one for its batch.
-    :param by: the name of the waker if it has yet to press Enter, otherwise ``""``.
+    :param totals: each mailbox's line count at the time, by mailbox name. The key ``PID`` holds the woken process's
+        pid.
+    :param at: the time of the wake, in seconds since the epoch.
+    :param is_repeat: whether this was the second wake for the same unread mail.
+    :param by: the name of the waker if it has typed its prompt but has yet to press Enter, otherwise ``""``.
     """
 
     totals: Mapping[str, int]
@@ -98,7 +106,9 @@ class Wake:
 
 
 class WakeHistory:
-    """The last wake of each session, by its ID and harness. Any thread may read; a change waits for the disk.
+    """The stored last wake of each session, keyed by :func:`key_of`.
+
+    Any thread may read it. Methods that change it block on the disk.
 
     *Durability*: a change is synced when its method returns.
     *Errors*: every method that makes a change may raise StoreError.
@@ -119,14 +129,17 @@ class WakeHistory:
         return self._last.get(session)
 
     def put(self, session: str, wake: Wake) -> None:
-        """Record a wake. It stays in memory even if the store fails, so a full disk cannot cause endless wakes."""
+        """Record a session's latest wake.
+
+        The wake is kept in memory even if saving it fails, so that a full disk cannot cause endless wakes.
+        """
         values = (session, json.dumps(wake.totals), wake.at, wake.is_repeat, wake.by)
         sql = "INSERT OR REPLACE INTO wakes (session, totals, at, is_repeat, by) VALUES (?, ?, ?, ?, ?)"
         self._last[session] = wake
         self._store.change(lambda database: database.execute(sql, values))
 
     def forget(self, session: str) -> None:
-        """Forget a session's last wake, so that its next mail counts as a new batch."""
+        """Forget a session's last wake, so that any unread mail counts as new and wakes it again."""
         if session in self._last:
 
             def work(database: sqlite3.Connection) -> None:
@@ -182,7 +195,7 @@ class WakeLoop:
         self._obstacles: dict[str, tuple[float, str, str]] = {}
 
     def filed(self, _: Outgoing, sent: Dispatch) -> None:
-        """Handle the "filed" event: schedule a check of the mailbox that got the message."""
+        """Schedule a check of the mailbox that a message was just written to, in case its session must be woken."""
         client = self._mail.clients.get(sent.kind) if sent.node == HERE else None
         if client is not None and self._changes.is_read(path := client.folder.inbox(sent.mailbox)):
             self._filed.add(path)
@@ -190,7 +203,7 @@ class WakeLoop:
             self._due.set()
 
     def look_now(self) -> None:
-        """Check the sessions without waiting for ``LOOK_S``. For the trio thread."""
+        """Make the loop check all sessions now, instead of at its next periodic pass. Call this in the trio thread."""
         self._look_at = -math.inf
         self._due.set()
 
@@ -215,7 +228,11 @@ class WakeLoop:
                     await self._due.wait()
 
     def _to_consider(self, filed: set[str], is_full: bool) -> list[RegisteredSession]:
-        """Return the live sessions that changed or got mail, and in a full pass those due for a retry. Blocks."""
+        """Return the live sessions that may need a wake, because they changed or got mail. This blocks on file I/O.
+
+        :param filed: the paths of the mailboxes that this node has written to since the last call.
+        :param is_full: also find mail that other processes wrote, and sessions whose wake is due for a retry.
+        """
         self._changed |= self._changes.since_last(filed, by_others=is_full)
         found = []
         for key in self._changed.union(self._pending.copy() if is_full else ()):
@@ -309,9 +326,9 @@ class WakeLoop:
         return await run_in_thread(partial(self._mail.waiting, session, woken, agents), self._threads)
 
     def _hold_back(self, session: RegisteredSession, waiting: Waiting, agents: Mapping[str, Any]) -> str:
-        """Return the reason why a session must not be woken now, or ``""``. Blocks.
+        """Return the reason why a session must not be woken now, or ``""`` if it may be. This blocks on file I/O.
 
-        If there is a reason, ask the session's tool hook to announce the mail instead.
+        If there is a reason, also ask the hook that runs after the session's tool calls to announce the mail.
         """
         record = self._mail.record(session)
         why = self._activity.why_busy(session, record, Entry.find(agents, session.handle))
@@ -336,7 +353,10 @@ class WakeLoop:
         return WakeOutcome.HELD
 
     async def _recipient(self, waker: Waker, session: RegisteredSession) -> tuple[dict[str, str], bool]:
-        """Build the description of a session that a waker receives, and report whether the waker added any facts."""
+        """Build the dict that describes a session to a waker.
+
+        Return it with a flag that says whether the waker found any facts of its own in the session's environment.
+        """
         process = session.process
         environ: dict[str, str] = {}
         if process is not None and not (session.shared and session.harness):  # a shared environment may be another's
@@ -378,8 +398,10 @@ class WakeLoop:
     async def explain(self, session: RegisteredSession, state: str, deadline: float) -> tuple[str, str]:
         """Explain why a live session has not read its mail. Return the reason and a hint, which may be empty.
 
-        :param state: its work state, which distinguishes a dialog from work if the harness reports both as busy.
-        :param deadline: the time on trio's clock after which the wakers are not asked for their reasons.
+        :param state: the session's work state. It tells waiting at a dialog from working, which the agent program may
+            both report as busy.
+        :param deadline: the time on trio's clock after which the wakers are not asked why they cannot reach the
+            session.
         """
         if state == SUSPENDED:
             return "its process is suspended", "run 'fg' in its terminal"
@@ -426,7 +448,7 @@ class WakeLoop:
         self._obstacles.pop(key, None)
 
     def _refused(self, session: RegisteredSession, key: str, why: str) -> None:
-        """Record why a session was not woken, and log the reason once if this has gone on for ``REFUSED_S``."""
+        """Record why a session was not woken. Log the reason once, after ``REFUSED_S`` seconds of failed wakes."""
         now = self._clock()
         since, before = self.why_not.get(key, (now, ""))
         self.why_not[key] = since, why

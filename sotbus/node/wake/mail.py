@@ -41,16 +41,16 @@ SWEEP_S = 300.0
 
 
 class Backlog(NamedTuple):
-    """A summary of the lines between a reader's cursor and the end of a mailbox.
+    """A summary of the unread part of a mailbox, from the reader's saved position (``read_to``) to the end.
 
     :param total: the number of lines in the mailbox.
     :param unread: the number of unread messages.
-    :param asking: line number and :func:`attention_deadline` of each unread message that no later one outlasts, oldest
-        first.
-    :param last: the last line, after which the next summary can continue.
+    :param asking: the line number and :func:`attention_deadline` of unread messages that warrant a wake, oldest first.
+        A message is left out if a later one has the same or a later deadline.
+    :param last: the position of the last line, so that the next summary can continue from there.
     :param oldest: the time stamp of the first unread message.
-    :param marks: the marks of the replies that were left out because ``ask`` has already shown them.
-    :param clear: the latest earlier summary without unread mail. More marks cannot change that one.
+    :param marks: identifies the replies that do not count as unread, because ``sotbus ask`` has already shown them.
+    :param clear: the latest earlier summary without unread mail. If ``marks`` changes, counting restarts from there.
     """
 
     read_to: Cursor
@@ -69,7 +69,9 @@ class Backlog(NamedTuple):
 
 
 def backlog_of(box: Mailbox, before: Backlog | None) -> Backlog:
-    """Summarize a mailbox without locking it. If ``before`` is still valid, read only the lines appended since.
+    """Summarize a mailbox's unread mail, without locking the mailbox.
+
+    If the previous summary ``before`` is still valid, read only the lines that were appended since.
 
     *Errors*: OSError, SotbusError.
     """
@@ -112,9 +114,10 @@ def _extended(before: Backlog, seen: Snapshot, key: str, marks: frozenset[bytes]
 class Waiting:
     """A summary of a session's unread mail, at least some of which warrants a wake.
 
-    :param count: the number of unread messages in all its mailboxes.
-    :param totals: how many lines each mailbox has, by its key; and under ``READS``, the unfinished reads.
-    :param is_new: whether any of it was filed after the last wake.
+    :param count: the number of unread messages in all the session's mailboxes.
+    :param totals: each mailbox's line count, by mailbox name. The key ``READS`` holds the number of reads that stopped
+        at their size limit and left mail unread.
+    :param is_new: whether any of the mail arrived after the last wake.
     """
 
     count: int
@@ -123,7 +126,9 @@ class Waiting:
 
 
 class SessionMail:
-    """The mailboxes of this node's sessions: those of a session's handles, ID and services count as one.
+    """The lookup of each session's mailboxes and unread mail.
+
+    A session can have several mailboxes, for its handles, its ID and its services. Their mail is counted together.
 
     :param clients: the folder client for each kind of mailbox.
     """
@@ -138,7 +143,7 @@ class SessionMail:
         return self._reconciler.current(session)
 
     def last_record(self, session: RegisteredSession) -> Record | None:
-        """Return a session's cached record, which may be a few seconds old. No I/O."""
+        """Return the cached contents of a session's record file, which may be a few seconds old. This does no I/O."""
         return self._reconciler.cached(session)
 
     def mailboxes(self, session: RegisteredSession, agents: Mapping[str, Any]) -> list[Mailbox]:
@@ -153,11 +158,15 @@ class SessionMail:
         return tuple(self.clients[kind].folder.inbox(key) for kind, key in self.keys(session, None))
 
     def keys(self, session: RegisteredSession, agents: Mapping[str, Any] | None) -> list[tuple[str, str]]:
-        """Return the kind and key of each of a session's mailboxes, using its cached record. No I/O."""
+        """Return the kind and key of each of a session's mailboxes. This uses cached data and does no I/O."""
         return self._list(session, self.last_record(session), self._reconciler.joined_handles(session), agents)
 
     def current_keys(self, session: RegisteredSession, agents: Mapping[str, Any]) -> list[tuple[str, str]]:
-        """Like :meth:`keys`, but read the record again and search the registry, to find what has just been joined."""
+        """Return the kind and key of each of a session's mailboxes, from fresh data.
+
+        Unlike :meth:`keys`, this reads the session's record file and searches the registry, so it finds a handle that
+        the session has just joined.
+        """
         name = str(session.instance)
         listed = [handle for handle, entry in Entry.items(agents) if entry.belongs_to(instance=name)]
         return self._list(session, self.record(session), listed, agents)
@@ -177,7 +186,7 @@ class SessionMail:
         return list_mailboxes(record, (session.handle, *handles), services, find_entry)
 
     def version(self) -> object:
-        """Return a value that changes whenever :meth:`paths` may have another result for the same session."""
+        """Return a value that changes whenever a session's mailboxes may have changed, for caching :meth:`paths`."""
         return self._services.version, self._reconciler.version
 
     def forget(self, path: str) -> None:
@@ -207,7 +216,7 @@ class SessionMail:
         return Waiting(sum(candidate.unread for candidate in found.values()), totals, is_new)
 
     def unfinished_reads(self, session: RegisteredSession) -> int:
-        """Return how many bounded reads of a session have left mail unread. No I/O."""
+        """Return how many of a session's mail reads stopped at their size limit and left mail unread. No I/O."""
         record = self.last_record(session)
         return record.unfinished_reads if record else 0
 
@@ -220,7 +229,7 @@ class SessionMail:
 
 
 def _describe(session: RegisteredSession) -> Record:
-    """Build a record from the node's own knowledge, for a session that has none."""
+    """Build a substitute for a session's record file, from what the node's own tables say about the session."""
     record = Record()
     record.instance, record.harness = str(session.instance), session.harness
     record.handles = record.left = {session.cwd: session.handle}  # it may have left, so only the registry counts
@@ -231,13 +240,16 @@ def _describe(session: RegisteredSession) -> Record:
 
 
 def holds(session: RegisteredSession, handle: str, agents: Mapping[str, Any]) -> bool:
-    """Check whether the registry lists a handle as a session's."""
+    """Check whether the registry says that a handle belongs to this session."""
     entry = Entry.find(agents, handle)
     return entry is not None and is_entry_of(_describe(session), entry)
 
 
 def request_notice(record: Record, waiting: Waiting) -> None:
-    """Make a working session's next tool hook check for mail, unless it has announced this mail. Best effort."""
+    """Make a busy session check for mail after its next tool call, unless it was already told about this mail.
+
+    This backdates the file that limits how often the session's tool hook checks. Errors are ignored.
+    """
     if record.gate and any(
         name != READS and total > record.told.get(name, 0) for name, total in waiting.totals.items()
     ):
@@ -247,9 +259,10 @@ def request_notice(record: Record, waiting: Waiting) -> None:
 
 
 class Changes:
-    """Maps mailboxes to the sessions that read them. For one worker thread at a time, except :meth:`is_read`.
+    """The detector of which sessions have got new mail or changed their mailboxes.
 
-    ``sessions`` has the sessions that have a process, by :func:`key_of`.
+    ``sessions`` holds the sessions that have a process, keyed by :func:`key_of`. Only one worker thread may use the
+    detector at a time, except for :meth:`is_read`.
     """
 
     def __init__(self, instances: Instances, mail: SessionMail) -> None:
@@ -272,7 +285,9 @@ class Changes:
         return path in self._readers or self._version != self._current_version()
 
     def since_last(self, filed: Iterable[str], *, by_others: bool) -> set[str]:
-        """Return the keys of the sessions that changed or got mail since the last call, and have any mail.
+        """Return the keys of the sessions that changed or got mail since the last call.
+
+        Sessions whose mailboxes are all empty are left out.
 
         :param filed: the paths of the mailboxes that this node has appended to.
         :param by_others: also look for what other processes have written.

@@ -1,7 +1,8 @@
-"""The two built-in wakers: a session's own watcher (``sotbus hook wait``), and the user's wake command.
+"""The two built-in ways to wake a session: its watcher process, and the user's wake command.
 
-The agent runs the watcher in the background and starts a turn when it exits with status 2, so no keystroke is needed.
-The command is any program that the user chooses, for example one that shows a desktop notification.
+The watcher is ``sotbus hook wait``. The agent runs it in the background and starts a turn when it exits with status 2,
+so no keystroke is needed. The wake command is any program that the user chooses, for example one that shows a desktop
+notification.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ WOKEN, REPLACED, ENDED = "woken", "replaced", "ended"
 """Reasons for ending a watcher's wait: mail arrived, a newer watcher replaced it, or the session or node ended."""
 
 COMMAND_TIMEOUT_S = 10.0
-"""Seconds that the program may run before it is killed, together with its process group."""
+"""Seconds that the user's wake command may run before it is killed, together with its process group."""
 
 COMMANDS_PER_MINUTE = 30
 
@@ -43,7 +44,10 @@ class _Watcher:
 
 
 class Watchers:
-    """The built-in :class:`~sotbus.plugin.protocols.Waker`, which holds at most one waiting watcher per session."""
+    """The built-in :class:`~sotbus.plugin.protocols.Waker` that wakes a session through its watcher.
+
+    A watcher is a ``sotbus hook wait`` process that waits on a request to the node. Each session has at most one.
+    """
 
     def __init__(self) -> None:
         self._waiting: dict[str, _Watcher] = {}
@@ -55,11 +59,13 @@ class Watchers:
         return len(self._waiting)
 
     async def wait(self, session: RegisteredSession, runs: Callable[[], bool]) -> Woken:
-        """Wait until the session should wake. An older watcher of the same session is ended at once.
+        """Wait, on behalf of a ``sotbus hook wait`` process, until its session should wake.
 
-        :param runs: whether the watcher's process still runs. A wake given to a killed one would be lost.
+        If an older such process is waiting for the same session, its wait ends at once.
 
-        *Cancellation*: the watcher is unregistered.
+        :param runs: returns whether the waiting process still runs. A wake given to a killed process would be lost.
+
+        *Cancellation*: the process is no longer registered as waiting.
         """
         key = watcher_key(session)
         self._end(key, REPLACED)
@@ -75,7 +81,10 @@ class Watchers:
         return {}
 
     async def wake(self, recipient: Mapping[str, str], _: int) -> WakeOutcome:
-        """End the wait of the session's watcher and return WOKEN, or return REFUSED if it has no running watcher."""
+        """Wake a session by answering its waiting ``sotbus hook wait`` process.
+
+        Return WOKEN, or REFUSED if the session has no such process.
+        """
         if not await self.check(recipient):
             return WakeOutcome.REFUSED
         self._end(recipient["watcher"], WOKEN)
@@ -87,7 +96,7 @@ class Watchers:
         return watcher is not None and watcher.runs()
 
     def end_without(self, is_live: Callable[[RegisteredSession], bool]) -> None:
-        """Drop the watchers that have ended, or whose sessions have."""
+        """End the wait of each ``sotbus hook wait`` process that has exited, or whose session is no longer live."""
         for key, watcher in tuple(self._waiting.items()):
             if not (watcher.runs() and is_live(watcher.session)):
                 self._end(key, ENDED)
@@ -106,9 +115,10 @@ class Watchers:
 
 
 def watcher_key(session: RegisteredSession) -> str:
-    """Return the key of a session's watcher.
+    """Return the key under which a session's watcher (its ``sotbus hook wait`` process) is registered.
 
-    A watcher belongs to a process and serves whichever conversation it has open. A shared process has one per session.
+    The key normally names only the agent's process, because a watcher serves whichever conversation that process has
+    open. If the process runs several sessions at once, each has its own watcher, and the key includes the session's ID.
     """
     process = f"{session.process.pid}-{session.process.start}" if session.process else ""
     return f"{process}-{session.instance}" if session.shared else process
@@ -120,7 +130,9 @@ def key_of(session: RegisteredSession) -> str:
 
 
 class CommandWaker:
-    """A waker that runs a program. The program's environment names the recipient, but never contains a message.
+    """A waker that runs the user's wake command.
+
+    The command's environment variables name the recipient, but never contain a message.
 
     :param path: the program's path.
     :param report: called with an error message, including the program's output, if the program fails.
