@@ -50,10 +50,16 @@ if TYPE_CHECKING:
     Agents = list[Agent]
 
 TOUCH_EVERY_S = 5.0
-"""Minimum seconds between updates of ``last_seen``. Each rewrites the registry and keeps the handle live for 600 s."""
+"""Minimum seconds between two updates of the handle's ``last_seen`` time in the registry.
+
+Each update rewrites the registry file, and keeps the handle live for 600 s.
+"""
 
 HEARTBEAT_S = 120.0
-"""Seconds between an idle bus's updates of ``last_seen``: well within the 600 s after which a handle goes stale."""
+"""Seconds between two updates of the handle's ``last_seen`` time in the registry while the bus is idle.
+
+This is well within the 600 s after which a handle counts as stale.
+"""
 
 NOT_TRIO = "sotbus.open_bus needs trio; use sotbus.aio.open_bus with asyncio, or sotbus.sync.open_bus without either"
 
@@ -165,7 +171,10 @@ def _request(to: str, text: str, id: str | None, key: str | None, expires_s: flo
 
 
 def _enter(client: Client, join: str | None, expertise: Sequence[str]) -> str:
-    """Prepare the comm folder, then join or find the session's handle, mark it live and return it. Blocking."""
+    """Prepare the comm folder for a new bus, and return the session's handle, marked as live. This blocks.
+
+    If ``join`` is given, join under that handle. Otherwise use the handle that the session already has.
+    """
     client.ensure()
     if join is not None:
         asked = partial(register.held_by_row, client)
@@ -227,7 +236,7 @@ class Bus(Replier):
         expires_s: float | None = None,
         quiet: bool = False,
     ) -> Sent:
-        """File a message in a session's mailbox.
+        """Send a message, by filing (storing) it in the recipient's mailbox.
 
         :param to: ``@handle``, or an address. An address, and each of the options, needs the node.
         :param id: the message's ID. A repeat with the same ID files nothing and returns the first outcome.
@@ -273,8 +282,8 @@ class Bus(Replier):
     async def ask(self, address: str, text: str, wait_s: float = math.inf) -> Message | None:
         """Send a message and return the first reply; None if there is none within ``wait_s`` seconds.
 
-        It needs the node, even for ``@handle``. :meth:`poll` and :meth:`messages` return the reply too, with
-        ``unread`` false. It no longer wakes the session or counts as unread.
+        This method needs the node, even for ``@handle``. :meth:`poll` and :meth:`messages` return the reply too, with
+        ``unread`` false. The reply no longer wakes the session or counts as unread.
 
         *Errors*: as :meth:`send`.
         *Cancellation*: a message that was sent stays sent, and its reply arrives in the mailbox.
@@ -305,7 +314,7 @@ class Bus(Replier):
         return await self._send(SendRequest("", text, re=message.id))
 
     async def ack(self, message: Message, note: str = "") -> None:
-        """Acknowledge a message. Its sender sees that in the receipt, and gets no mail.
+        """Acknowledge a message. Its sender sees the acknowledgement in the message's receipt, and gets no mail.
 
         *Durability*: on disk when this returns.
         *Errors*: BadRequest for a message without an ID; NeedsNode; Refused.
@@ -346,7 +355,9 @@ class Bus(Replier):
         return Recipient(found.kind, found.address, found.live)
 
     async def broadcast(self, text: str) -> Filings:
-        """File a copy for every other handle. Returns each handle with None, or with the error of its copy.
+        """Send a copy of a message to every other handle.
+
+        Return each recipient's handle, paired with None on success or with the error that its copy failed with.
 
         *Errors*: BadRequest, TooLarge, NotJoined: nothing was filed.
         *Cancellation*: between recipients; copies that were already filed remain.
@@ -372,12 +383,12 @@ class Bus(Replier):
 
         :param wait_s: how long to wait for a message if there is none.
 
-        The cursor moves past them when the block ends without an exception. Otherwise they are returned again, so each
-        is handled at least once.
+        The messages are marked as read when the block ends without an exception. Otherwise they are returned again, so
+        each is handled at least once.
 
         *Errors*: InboxBusy after ``inbox_read_wait_s`` (3 s): poll again; NotJoined; SotbusError if the inbox cannot
         be read or, at the end of the block, the cursor cannot be written.
-        *Cancellation*: the cursor does not move.
+        *Cancellation*: no message is marked as read.
         """
         await self._wait_for_mail(wait_s)
         async with self._polling:
@@ -412,8 +423,8 @@ class Bus(Replier):
 
         :param wait_s: end the iteration if the next message takes longer than this.
 
-        The cursor moves past a message when the next one is requested. A program that dies, raises or leaves the loop
-        while it handles a message gets that one again, and only that one: each is handled at least once.
+        A message is marked as read when the next one is requested. A program that dies, raises or leaves the loop while
+        it handles a message gets that one again, and only that one: each is handled at least once.
 
         *Errors* of an iteration: NotJoined if this session has lost its handle; SotbusError if the inbox
         cannot be read or the cursor cannot be written. The iteration may be continued after that.
@@ -464,14 +475,20 @@ class Bus(Replier):
             mail.close()
 
     async def _last_touch(self) -> None:
-        """Update ``last_seen`` on closing if the bus was just used, so that a short-lived program counts as live."""
+        """Update the handle's ``last_seen`` time when the bus closes, if the bus was used since the last update.
+
+        This makes a short-lived program count as live.
+        """
         if self._used.is_set():
             self._used = trio.Event()
             with suppress(MountHung):  # best effort
                 await self._keep_worker.run(self._keep_live_once)
 
     async def _keep_live(self, scope: trio.CancelScope) -> None:
-        """Update ``last_seen`` after each use and every ``HEARTBEAT_S``. As a system task, it must never raise."""
+        """Keep the handle live: update its ``last_seen`` time after the bus is used, and every ``HEARTBEAT_S``.
+
+        This must never raise, because it runs as a trio system task, whose exception would end the whole trio run.
+        """
         with scope:
             while True:
                 with trio.move_on_after(HEARTBEAT_S):

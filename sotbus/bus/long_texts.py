@@ -1,4 +1,7 @@
-"""References to the remainder of a message that was truncated for an agent, used by ``poll`` and the MCP tools."""
+"""Lookup of the rest of a long message, after ``poll`` or an MCP tool has truncated it for an agent.
+
+A truncated message comes with a ``rest`` reference, which the agent passes back to read the next part.
+"""
 
 from __future__ import annotations
 
@@ -21,20 +24,23 @@ if TYPE_CHECKING:
     from sotbus.comm.session.client import Client
 
 MAX_FIELD = 400
-"""Maximum characters in each field other than the text, so that oversized fields cannot crowd out the text."""
+"""Maximum characters shown of each message field other than the text, so that there is room left for the text."""
 
 REST = re.compile(r"([0-9a-f]{16})\.([0-9]{1,12})")
-"""The form of a reference: the message's fingerprint, and an offset in characters."""
+"""The pattern of a reference to the rest of a truncated message: the message's hash, a dot and a character offset."""
 
 
 def fingerprint(message: Message) -> str:
-    """Return a short hash that identifies a message, since mail to a handle has no ID."""
+    """Return a short hash that identifies a message. An ID would not do: messages sent to a plain handle have none."""
     fields = [message.ts, message.sender, message.id or message.text]
     return hashlib.sha256(json.dumps(fields).encode()).hexdigest()[:16]
 
 
 def find_rest(client: Client, rest: str) -> tuple[Message, int]:
-    """Return the message and the offset that a reference names. *Errors*: BadRequest, NotFound, SotbusError."""
+    """Look up a truncated message by its ``rest`` reference; return it and the offset at which its text continues.
+
+    *Errors*: BadRequest, NotFound, SotbusError.
+    """
     named = REST.fullmatch(rest)
     if named is None:
         raise BadRequest(f"invalid 'rest' value {quoted(rest)}", hint="pass the 'rest' value of a truncated message")
@@ -45,7 +51,10 @@ def find_rest(client: Client, rest: str) -> tuple[Message, int]:
 
 
 def find(client: Client, wanted: str) -> Message | None:
-    """Search the mailboxes of the session and its subagents for a fingerprint, newest messages first."""
+    """Return the message whose :func:`fingerprint` (a short hash) is ``wanted``, or None.
+
+    The mailboxes of the session and of its subagents are searched, newest messages first.
+    """
     boxes = own_mailboxes(client)
     boxes += subagent_mailboxes(client, boxes)
     with ExitStack() as opened:

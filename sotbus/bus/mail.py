@@ -1,4 +1,7 @@
-"""Waiting for mail: an iterator over a session's mailboxes, and a follower that leaves their cursors alone."""
+"""Two ways to wait for mail.
+
+:class:`Mail` iterates over a session's messages and marks them as read. :func:`follow` marks nothing as read.
+"""
 
 from __future__ import annotations
 
@@ -25,10 +28,10 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 IDLE_S = 1.0
-"""Seconds between :func:`follow`'s calls of ``idle`` while no mail arrives."""
+"""Seconds between two calls of the ``idle`` callback of :func:`follow`, while no mail arrives."""
 
 BUSY_PAUSE_S = 0.2
-"""Seconds before retrying an inbox whose lock timed out. Releasing a lock raises no event that could be awaited."""
+"""Seconds to sleep before retrying an inbox whose lock timed out. Polling is needed: a lock's release has no event."""
 
 
 class Mail:
@@ -88,7 +91,7 @@ class Mail:
 
 
 async def worker_of(client: Client) -> Worker:
-    """Create a worker for reading a client's mailboxes. *Errors*: OSError."""
+    """Create the worker that runs blocking reads of a client's mailboxes in a thread. *Errors*: OSError."""
     grace_s = client.settings.inbox_read_wait_s + DISK_S
     return Worker(await limiter_of(client.folder.root), grace_s, reads=True)
 
@@ -101,7 +104,7 @@ async def follow(
     idle: Callable[[], None] = lambda: None,
     worker: Worker | None = None,
 ) -> None:
-    """Call ``show`` with each stored line that arrives in these mailboxes, until cancelled. No cursor moves.
+    """Call ``show`` with each line that arrives in these mailboxes, until cancelled. Nothing is marked as read.
 
     :param unread: start with the unread lines, rather than with the next one to arrive.
     :param idle: called about once a second while nothing arrives.

@@ -24,7 +24,10 @@ T = TypeVar("T")
 
 
 class Portal:
-    """A trio thread that accepts work from other threads. ``stack`` is unwound after all work has ended."""
+    """A background thread that runs trio, and accepts async work from other threads.
+
+    ``stack`` is an exit stack that is closed after all work has ended.
+    """
 
     def __init__(self) -> None:
         self.stack = AsyncExitStack()
@@ -52,7 +55,9 @@ class Portal:
         deliver: Callable[[Future[T]], object],
         confirms: bool,
     ) -> None:
-        """Run ``work`` in ``scope``, and pass its finished future to ``deliver`` in the trio thread.
+        """Start the async function ``work`` in the trio thread, inside the cancel scope ``scope``.
+
+        When it ends, ``deliver`` is called in that thread with a future that holds the result or the exception.
 
         The caller takes no lock that the trio thread needs, so Ctrl-C cannot leave one held.
 
@@ -105,9 +110,10 @@ class Portal:
 
 
 class Handoff:
-    """A mail iterator for another thread, which may be interrupted just as a message is returned to it.
+    """A wrapper of the bus's message iterator that passes messages to another thread without losing any.
 
-    That thread sets ``received`` once it has the message. Until then, the same message is returned again.
+    The receiving thread may be interrupted, for example by Ctrl-C, just as a message is returned to it. So it sets
+    ``received`` once it has the message. Until then, the same message is returned again.
     """
 
     def __init__(self, bus: Bus, wait_s: float) -> None:

@@ -1,4 +1,6 @@
-"""The comm folder client of a Python program, which acts as the session that it runs in or under its own name.
+"""The comm folder client for a Python program that uses the bus.
+
+The program acts either as the session that it runs in, or under a name of its own.
 
 A named program is a separate session: the terminal or agent that started it keeps its own handle.
 """
@@ -26,10 +28,12 @@ if TYPE_CHECKING:
 
 
 class ProgramSession(Session):
-    """The session of a named program. It belongs to this process, and inherits no identity from the environment.
+    """The session of a Python program that opened the bus under its own name.
 
-    Its self file is keyed by the name, so a restarted program finds its handle again. The slot in its registry entry
-    includes the process, so two running programs with the same name can be told apart.
+    It belongs to this process, and inherits no identity from the environment. Its self file (the file that stores a
+    session's handle) is named after the program, so a restarted program finds its handle again. Its ``slot`` (the value
+    that identifies a session in the registry) includes the process ID and start time, so two running programs with the
+    same name can be told apart.
     """
 
     __slots__ = ()
@@ -73,7 +77,10 @@ class ProgramClient(Client):
 
 
 def self_leaf(host: str, name: str) -> str:
-    """Return the name of a program's self file. It avoids ``__``, which sot-comm reads as the start of a row ID."""
+    """Return the name of the file that stores a named program's handle (its self file).
+
+    Underscores are replaced, because sot-comm would read ``__`` in the name as the start of a row (workspace) ID.
+    """
     return f"{host}.program.{name}".replace("_", "%") + ".txt"
 
 

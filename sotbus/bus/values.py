@@ -87,7 +87,10 @@ class Message:
 
 @dataclass(frozen=True)
 class MessageReceipt:
-    """A message's delivery status: ``state`` is the summary, and ``facts`` has each state with its time and details."""
+    """The delivery status of a message.
+
+    ``state`` sums the status up. ``facts`` lists each state that the message has reached, with its time and details.
+    """
 
     id: str
     state: str
@@ -124,7 +127,9 @@ def message_of(line: bytes, handle: str) -> Message | None:
 
 
 def as_data(mail: Message, now: str, nickname: Callable[[str], str] = str) -> dict[str, Any]:
-    """Convert a message to a dict for JSON output. ``from`` is the sender that the node attested, if there is one.
+    """Convert a message to a dict for JSON output.
+
+    The key ``from`` holds the sender as verified by the node, if the node verified one.
 
     :param now: the current timestamp, to decide whether the message has expired.
     :param nickname: returns the reader's name for a node.
@@ -142,7 +147,10 @@ def as_data(mail: Message, now: str, nickname: Callable[[str], str] = str) -> di
 
 
 def agent_of(handle: str, agents: Mapping[str, Any], now_s: float) -> Agent:
-    """Describe a handle's registry entry at ``now_s`` (seconds since the epoch). An invalid entry has empty fields."""
+    """Build an :class:`Agent` from a handle's registry entry. An invalid entry results in empty fields.
+
+    :param now_s: the current time in seconds since the epoch, from which the entry's age is computed.
+    """
     entry = Entry.find_or_empty(agents, handle)
     return Agent(
         handle,

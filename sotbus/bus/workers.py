@@ -46,7 +46,13 @@ class HandleSender:
         self._asked_at = 0.0
 
     def send(self, to: str, text: str, *, broadcast: bool = False) -> tuple[Sent, NoDaemonError | None]:
-        """Append a message if this process may; see :meth:`Outbox.file_here`. *Errors*: also :class:`NotJoined`."""
+        """Append a message to the recipient's inbox, if this process is allowed to write there.
+
+        Return the result of the send, and None if the message was appended. If a daemon must append it instead, the
+        second value is the error to pass to :meth:`hand_over`.
+
+        *Errors*: those of :meth:`Outbox.file_here`, and :class:`NotJoined`.
+        """
         outbox = self._verified()
         now = self._clock()
         self.client.clock = lambda: now  # give the stored line and the result the same timestamp
@@ -61,9 +67,10 @@ class HandleSender:
         return Sent(to, message.stamp(now)), alone
 
     def recent(self, to: str, text: str, *, broadcast: bool = False) -> tuple[Sent, NoDaemonError | None] | None:
-        """Return what :meth:`send` would, if it found within ``RECENT_S`` that a daemon must file for this recipient.
+        """Return the result of :meth:`send` from a cache, if messages to this recipient must go through a daemon.
 
-        Return None otherwise. This reads no file, so it needs no worker thread.
+        Return None unless :meth:`send` has found that out within the last ``RECENT_S`` seconds. This method reads no
+        file, so it needs no worker thread.
         """
         alone = self._for_node.get((to, broadcast))
         if alone is None or time.monotonic() >= self._asked_at + RECENT_S:
@@ -72,7 +79,10 @@ class HandleSender:
         return Sent(to, message.stamp(self._clock())), alone
 
     def hand_over(self, to: str, text: str, alone: NoDaemonError, *, broadcast: bool = False) -> None:
-        """Ask a daemon to file a message, over a new connection; see :meth:`Outbox.hand_over`."""
+        """Ask a daemon, over a new connection, to append a message that this process may not append itself.
+
+        See :meth:`Outbox.hand_over`.
+        """
         self._verified().hand_over(to, text, alone, broadcast=broadcast)
 
     def others(self, text: str) -> list[str]:
@@ -81,7 +91,10 @@ class HandleSender:
         return [to for to in self._verified().agents if to != self.handle]
 
     def _verified(self) -> Outbox:
-        """Return the outbox, rebuilt if the registry has changed. *Errors*: :class:`NotJoined`."""
+        """Return the :class:`Outbox` that sends this session's messages, rebuilt if the registry has changed.
+
+        *Errors*: :class:`NotJoined` if the session no longer has this sender's handle.
+        """
         if self._registry.changed() or self._outbox is None:
             self._outbox = None
             outbox = Outbox(self.client)
@@ -97,7 +110,10 @@ def check_same_handle(now: str, handle: str) -> None:
 
 
 def keep_live(client: Client, handle: str) -> None:
-    """Update a handle's ``last_seen`` if it is still this session's. Wait at most ``touch_wait_s``; ignore errors."""
+    """Update a handle's ``last_seen`` time in the registry, if the handle still belongs to this session.
+
+    Wait at most ``touch_wait_s`` seconds for the registry's lock. Errors are ignored.
+    """
     try:
         agents = client.registry.agents()
         if client.identity(agents).handle == handle:
@@ -107,7 +123,7 @@ def keep_live(client: Client, handle: str) -> None:
 
 
 class Part(NamedTuple):
-    """A message, and the slice of the mailbox's snapshot that advances the cursor past it."""
+    """One unread message, with the range of mailbox lines (``seen``) to mark as read once it has been handled."""
 
     message: Message
     seen: Snapshot
@@ -116,8 +132,8 @@ class Part(NamedTuple):
 class MailboxReader:
     """A reader of one mailbox's new messages: all at once for a poll, or one at a time for an iterator.
 
-    ``queue`` holds the messages that were read but not yet returned. ``shown`` was returned but is not yet marked as
-    read.
+    ``queue`` holds the messages that were read but not yet returned. ``shown`` holds the message that was returned but
+    is not yet marked as read.
 
     :param owner: if given, each read checks that this is still the session's handle.
     """
@@ -133,23 +149,31 @@ class MailboxReader:
         self._read_whole: Signature | None = None  # the file's signature when a step last read it to the end
 
     def read(self) -> tuple[Snapshot, list[Message]]:
-        """Return the unread snapshot and messages; the cursor stays. *Errors*: NotJoined, InboxBusy, SotbusError."""
+        """Read the mailbox's unread lines, without marking them as read.
+
+        Return a snapshot of the lines, to pass to :meth:`advance`, and the messages in them.
+
+        *Errors*: NotJoined, InboxBusy, SotbusError.
+        """
         self._check_owner()
         seen = self._mailbox.read(self.client.notify)
         return seen, [shown for line in seen.lines if (shown := _message_in(seen, line, self.key)) is not None]
 
     def advance(self, seen: Snapshot) -> None:
-        """Move the cursor past a snapshot. *Errors*: SotbusError: its messages will be shown again."""
+        """Mark the mailbox lines in ``seen`` as read, by moving the stored read position past them.
+
+        *Errors*: SotbusError; the messages will then be shown again.
+        """
         reader.advance(self.client, self.key, seen)
 
     def confirm(self) -> None:
-        """Mark the message in ``shown`` as read. *Errors*: as :meth:`advance`."""
+        """Mark the most recently returned message (``shown``) as read. *Errors*: see :meth:`advance`."""
         if self.shown is not None:
             self.advance(self.shown.seen)
             self.shown = None
 
     def step(self) -> None:
-        """Mark the message in ``shown`` as read, and refill the queue from the mailbox if it is empty.
+        """Mark the most recently returned message as read, and refill ``queue`` from the mailbox if it is empty.
 
         *Errors*: as :meth:`read` and :meth:`advance`; the next step begins where this one failed.
         """
@@ -195,7 +219,9 @@ def _message_in(seen: Snapshot, line: bytes, handle: str) -> Message | None:
 
 
 def parts(seen: Snapshot, handle: str, *, again: bool = False) -> Iterator[Part]:
-    """Split a snapshot into one part per message. A hidden line joins the preceding message's part, or the first.
+    """Split a mailbox's unread lines into one :class:`Part` per message, so that each can be marked as read alone.
+
+    A line with no message to show goes into the part of the preceding message, or else into the first part.
 
     :param again: include the replies that ``ask`` has already returned.
     """
@@ -225,7 +251,10 @@ def parts(seen: Snapshot, handle: str, *, again: bool = False) -> Iterator[Part]
 
 
 def mark_shown(boxes: Iterable[Mailbox], reply: Message) -> Mailbox | None:
-    """Mark a reply that ``ask`` has shown, and return the mailbox that has it. *Errors*: SotbusError."""
+    """Record that ``ask`` has already shown a reply, so that the reply no longer counts as unread.
+
+    Return the mailbox that the reply was sent to, or None if it is not among ``boxes``. *Errors*: SotbusError.
+    """
     box = next((box for box in boxes if box.owner is None and box.key == reply.to and reply.id), None)
     if box is not None:
         shown_replies.add(box.client.folder, box.key, reply.id, reply.ts)
@@ -233,7 +262,9 @@ def mark_shown(boxes: Iterable[Mailbox], reply: Message) -> Mailbox | None:
 
 
 def pass_over(client: Client, line: str, child: str = "") -> None:
-    """Mark a reply that ``ask`` has shown, so that a poll skips it. Advance the cursor unless unread mail precedes it.
+    """Record that ``ask`` has already shown a reply, so that the next poll skips it.
+
+    The mailbox's read position also moves past the reply, unless unread mail precedes it.
 
     *Errors*: SotbusError.
     """
@@ -248,9 +279,9 @@ def pass_over(client: Client, line: str, child: str = "") -> None:
 
 
 class Follower:
-    """A reader of an inbox that keeps its position in memory, and never moves the cursor on disk.
+    """A reader of an inbox's new lines that marks nothing as read: it keeps its position only in memory.
 
-    :param unread: start at the cursor, rather than at the end of the inbox as of the first call.
+    :param unread: start at the first unread line, rather than at the end of the inbox as of the first call.
     :param is_ours: see :class:`Mailbox`.
     """
 

@@ -1,4 +1,7 @@
-"""Mail for an agent, in results of bounded size. The cursor moves only once a result has been written."""
+"""Reading of an agent's mail for the MCP tools, in results of limited size.
+
+Messages are marked as read only after the result has been written to the agent.
+"""
 
 from __future__ import annotations
 
@@ -23,13 +26,19 @@ if TYPE_CHECKING:
     from sotbus.comm.session.client import Client
 
 MAX_MESSAGES, MAX_CHARACTERS = 50, 30_000
-"""Limits of one result, counted after escaping. Harnesses pass on at most about 50,000 characters of a result."""
+"""Maximum number of messages, and of characters after escaping, in one tool result.
+
+Agent programs pass at most about 50,000 characters of a result on to the model.
+"""
 
 EMPTY_PAGE = {"messages": [], "more": False}
 
 
 def escaped(result: object) -> str:
-    """Serialise a result as JSON, escaped so that message text cannot close the tags that a harness puts around it."""
+    """Serialise a tool result as JSON, with ``<`` and unsafe characters escaped.
+
+    Agent programs wrap a result in XML-like tags. The escaping keeps a message's text from closing those tags.
+    """
     text = json.dumps(result, ensure_ascii=False)
     unsafe = {ord(char): json.dumps(char)[1:-1] for char in set(text) if message.shown(char) != char}
     return text.translate(unsafe).replace("<", "\\u003c")
@@ -61,15 +70,19 @@ def read(client: Client, child: str = "") -> tuple[dict[str, Any], list[Callable
 
 
 def read_rest(client: Client, rest: str) -> dict[str, Any]:
-    """Return the next part of a truncated message. No cursor moves. *Errors*: BadRequest, NotFound, SotbusError."""
+    """Return the next part of a truncated message, without marking anything as read.
+
+    *Errors*: BadRequest, NotFound, SotbusError.
+    """
     found, start = long_texts.find_rest(client, rest)
     return {**EMPTY_PAGE, "messages": [_fitted(client, found, EMPTY_PAGE, start)]}
 
 
 def with_reply(client: Client, sent: dict[str, Any], line: str) -> dict[str, Any]:
-    """Build the result of ``ask`` from the result of its send and the reply.
+    """Build the result of the ``ask`` tool, by adding the reply to the result of sending the question.
 
-    :param line: the reply from the node. That omits a very long text, so the mailbox's copy is preferred.
+    :param line: the reply as the node returned it. The node omits a very long text, so the copy in the mailbox is used
+        if there is one.
     """
     result = {**sent, "reply": None}
     if reply := message_of(line.encode(), ""):
@@ -78,7 +91,11 @@ def with_reply(client: Client, sent: dict[str, Any], line: str) -> dict[str, Any
 
 
 def _fitted(client: Client, mail: Message, result: object, start: int = 0) -> dict[str, Any]:
-    """Convert a message to a dict, with as much of its text from ``start`` on as still fits into ``result``."""
+    """Convert a message to a dict, truncating its text so that ``result`` stays within ``MAX_CHARACTERS``.
+
+    :param result: the tool result that the dict will be added to.
+    :param start: the offset in the text at which to begin.
+    """
     room = MAX_CHARACTERS - len(escaped(result))
     data = as_data(mail, message.stamp(client.clock()), Nicknames(client).of)
     data = {name: value[: long_texts.MAX_FIELD] if isinstance(value, str) else value for name, value in data.items()}

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 URI = "sotbus://inbox"
 
 RESOURCE_NOT_FOUND = -32002
-"""The error code up to protocol version 2025-11-25; later versions use "invalid params"."""
+"""The error code for an unknown resource, up to MCP version 2025-11-25. Later versions use "invalid params"."""
 
 AGAIN_S = 5.0
 """Seconds before retrying a failed mailbox watch; the session may not have joined yet."""

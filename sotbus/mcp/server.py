@@ -52,13 +52,13 @@ THREADS = 8
 """Maximum number of tool calls that run at once."""
 
 WRITTEN_S = 5.0
-"""Maximum seconds that a tool call waits for the previous result with mail to be written."""
+"""Maximum seconds that a tool call waits for an earlier call's messages to be written out and marked as read."""
 
 
 class ResponseOutput:
     """A wrapper of standard output that runs callbacks once a given response has been flushed.
 
-    :param file: of text.
+    :param file: standard output, opened in text mode.
     """
 
     def __init__(self, file: anyio.AsyncFile[str]) -> None:
@@ -140,7 +140,10 @@ class McpServer:
         return await trio.to_thread.run_sync(work, limiter=self._threads, abandon_on_cancel=True)
 
     def _after(self, call: Call) -> list[Callable[[], None]]:
-        """Return the callbacks to run after a call's response is written: cursor moves first, then deferred work."""
+        """Return the callbacks to run after the response to a tool call has been written.
+
+        They first mark the returned messages as read, and then start the call's deferred requests to the node.
+        """
         if not (call.on_written or call.later):
             return []
         shown = self._shown = trio.Event()
@@ -192,8 +195,9 @@ async def serve(open_client: OpenClient, *, reply_only: bool = False) -> None:
 def _skip_abandoned_probe(stdin: BufferedReader) -> None:
     """Wait for input, and drop a ``server/discover`` request if ``initialize`` already follows it.
 
-    A client falls back to that if the server starts slowly: Codex after 10 s. The probe would make the SDK refuse
-    ``initialize``, and a late response to it makes Codex kill the server.
+    A client gives up on ``server/discover`` and sends ``initialize`` if the server starts slowly; Codex does so after
+    10 s. The abandoned request would make the SDK refuse ``initialize``, and a late response to it makes Codex kill the
+    server.
     """
     methods = [(parse(line) or {}).get("method") for line in stdin.peek().splitlines()]
     if methods[:1] == ["server/discover"] and "initialize" in methods:
@@ -220,9 +224,10 @@ def _run(tool: Tool, new_call: Callable[[], Call]) -> tuple[dict[str, Any], Call
 
 
 def _build_call(open_client: OpenClient, given: dict[str, Any], meta: Mapping[str, object], added: object) -> Call:
-    """Build a call, using the request's metadata to identify the calling conversation and subagent.
+    """Build the :class:`Call` for a tool request, identifying the calling conversation and subagent by its metadata.
 
-    Only a harness that runs several conversations in one process may name one; other sessions are found by process.
+    The metadata selects the conversation only if the agent program runs several conversations in one process. Any other
+    session is identified by its process.
 
     :param added: the tool argument ``_meta``, which the model can write unless the harness's extension overwrites it.
     """
@@ -238,7 +243,11 @@ def _build_call(open_client: OpenClient, given: dict[str, Any], meta: Mapping[st
 def _caller(
     harness: str, meta: Mapping[str, object], added: object
 ) -> tuple[harnesses.HarnessKind | None, Mapping[str, str]]:
-    """Return the harness and the caller that a call's ``_meta`` names. Without a known harness, try each in turn."""
+    """Identify the caller of a tool from the request's ``_meta`` field.
+
+    Return the harness (the agent program) and the caller's IDs, or ``(None, {})`` if the field names no caller. If
+    ``harness`` is ``""``, the format of each known harness is tried in turn.
+    """
     for kind in (kind for kind in harnesses.known() if harness in ("", kind.name)):
         said = {**added, **meta} if harness and kind.harness.meta_argument and isinstance(added, dict) else meta
         if caller := kind.harness.mcp_caller({name: value for name, value in said.items() if isinstance(value, str)}):
@@ -247,7 +256,10 @@ def _caller(
 
 
 def _restore_environment() -> None:
-    """Copy the variables that locate mail from the parent harness, since some harnesses do not pass them on."""
+    """Copy missing ``SOT_*``, ``SOTBUS_*`` and ``XDG_*`` variables from the agent process that started this server.
+
+    These variables say where the mail is, and some agent programs do not pass them on to an MCP server.
+    """
     ancestors = ancestry(os.getpid())
     for harness in ancestors.layers()[:1]:
         if harness is ancestors.chain[0] or harnesses.is_shared(harness.harness):

@@ -27,12 +27,12 @@ ASK_S = 45
 
 @dataclass
 class Call:
-    """One tool call.
+    """The arguments and state of one MCP tool call.
 
     :param given: its arguments, named as the fields of the node's request.
     :param tool: the harness's ID for this tool call, from which the node may identify the calling subagent.
     :param thread: the calling subagent, if the harness names it.
-    :param on_written: callbacks that move cursors once the result has been written.
+    :param on_written: callbacks that mark messages as read once the result has been written.
     :param later: requests to the node that are made after those callbacks.
     :param wait_s: how long the server waits for a reply to the message that the tool sent.
     """
@@ -51,7 +51,7 @@ class Call:
 
     @property
     def child(self) -> str:
-        """The subagent to act for: the one named in the arguments, else the calling one; ``""`` if neither."""
+        """The subagent that this call acts for: the one named in the arguments, else the caller; ``""`` for neither."""
         record = load_own_record(self.client)
         thread = self.thread if record.activity else ""  # without hooks, subagents have no mailboxes
         return str(self.given.get("child") or record.tools.get(self.tool) or thread)
@@ -77,8 +77,9 @@ class Call:
 class Tool:
     """An MCP tool: an operation and the function that implements it.
 
-    A tool with ``has_mail`` returns only text. Harnesses prefer a structured result, and pass it on without the
-    escaping that keeps a message from posing as something else.
+    A tool whose result contains messages (``has_mail``) returns only text, and no structured result. Agent programs
+    would prefer the structured result, and pass it on without the escaping that keeps a message from posing as
+    something else.
     """
 
     operation: PublishedOperation

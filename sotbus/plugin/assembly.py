@@ -28,7 +28,9 @@ def assemble(
     notify: Callable[[str], None],
     kind: Callable[..., AnyClient],
 ) -> AnyClient:
-    """Build a client from the config and the environment, and register the configured plugins' harnesses.
+    """Build a comm folder client from the config and the environment.
+
+    This also registers the harnesses (adapters for agent programs) that the configured plugins provide.
 
     :param box: this machine. It is updated with the config's machine ID and the plugins' lock managers.
     :param notify: receives messages for the user, including the errors of plugins.

@@ -1,4 +1,7 @@
-"""The base class of harnesses. It imports nothing slow, because every hook loads it."""
+"""The base class of harnesses, the adapters between sotbus and agent programs such as Claude Code.
+
+It imports nothing slow, because every run of ``sotbus hook`` loads it.
+"""
 
 from __future__ import annotations
 
@@ -19,10 +22,10 @@ CALLER_FIELDS = ("session_id", "agent_id", "tool_use_id")
 
 
 class BaseHarness:
-    """A :class:`Harness` with a default for every optional member (docs/plugins.md, "Harness").
+    """A base class for the adapter of an agent program: a :class:`Harness` with a default for every optional member.
 
-    A subclass needs ``name`` and ``programs``. The defaults suit an extension that calls ``sotbus hook`` with sotbus's
-    own event and field names.
+    See docs/plugins.md, "Harness". A subclass needs ``name`` and ``programs``. The defaults suit an agent extension
+    that calls ``sotbus hook`` with sotbus's own event and field names.
     """
 
     name = ""
@@ -37,50 +40,73 @@ class BaseHarness:
     """The environment variables that hold the conversation's ID in a tool call, in order of preference."""
 
     subagent_variable = ""
-    """The variable with the calling subagent's ID, if that is not the conversation's. Needs ``one_process_each``."""
+    """The environment variable that holds the calling subagent's ID, where that differs from the conversation's ID.
+
+    It requires ``one_process_each``: each conversation must have its own process.
+    """
 
     parkable = False
     one_process_each = True
 
     daemon_argument = ""
-    """The argument that starts the agent as one daemon for all terminals. Its environment belongs to none of them.
+    """The command-line argument that starts the agent program as a single daemon for all terminals.
+
+    The daemon's environment does not describe any one of those terminals.
 
     With ``one_process_each`` it must be the first argument, and the daemon is not treated as the parent agent of the
     processes that it starts.
     """
 
     server_argument = ""
-    """The argument with which the agent's terminal starts a private server. The two processes count as one agent."""
+    """The command-line argument with which the agent's terminal interface starts a server process of its own.
+
+    The interface and its server count as one agent.
+    """
 
     ends_every_turn = False
-    """Whether a hook reports the end of every turn, even an interrupted one. If so, a prompt shows as ``working``."""
+    """Whether the agent runs a hook at the end of every turn, even an interrupted one.
+
+    If so, the session is shown as ``working`` from the moment that the user submits a prompt.
+    """
 
     has_watcher = True
-    """Whether the agent's hooks can run ``hook wait``. If not, ``sotbus doctor`` accepts that idle sessions poll."""
+    """Whether the agent's hooks can run ``sotbus hook wait``, which waits for mail and wakes an idle session.
+
+    If they cannot, ``sotbus doctor`` accepts that idle sessions get their mail only by polling.
+    """
 
     meta_argument = False
-    """Whether its extension passes an MCP call's ``_meta`` as an argument, overwriting whatever the model wrote."""
+    """Whether sotbus's extension for this agent passes an MCP call's ``_meta`` field as a tool argument.
+
+    The extension must overwrite any value that the model wrote, because ``_meta`` identifies the caller.
+    """
 
     events: Mapping[str, str] = {event: event for event in HOOK_EVENTS}
     words = READ_MAIL
 
     usage = ""
-    """Text that replaces the instructions for the mail commands in a new session's greeting."""
+    """Custom instructions for reading and sending mail, which replace the default ones shown to a new session."""
 
     identity_variables: Sequence[str] = ()
-    """Further variables that identify the session. A spawned session inherits neither these nor ``variables``."""
+    """Other environment variables that identify a session, besides those in ``variables``.
+
+    A session that ``sotbus spawn`` starts inherits neither set.
+    """
 
     settings_variables: Sequence[str] = ()
-    """The variables that relocate the agent's files. ``sotbus setup`` passes them on to the node."""
+    """The environment variables that change where the agent keeps its files.
+
+    ``sotbus setup`` passes them on to the node.
+    """
 
     @property
     def wake_words(self) -> str:
-        """The request to read mail that is used in a wake; ``words`` by default."""
+        """The phrase that asks an idle agent to read its mail when it is woken; ``words`` by default."""
         return self.words
 
     @property
     def has_own_test(self) -> bool:
-        """Whether :meth:`runs_in` is overridden, so that ``programs`` alone cannot decide."""
+        """Whether a subclass overrides :meth:`runs_in`. If so, ``programs`` alone cannot recognise its processes."""
         return type(self).runs_in is not BaseHarness.runs_in
 
     def runs_in(self, argv: Sequence[str]) -> bool:
@@ -97,7 +123,10 @@ class BaseHarness:
         return hook_input
 
     def is_interactive(self, environ: Mapping[str, str], hook_input: Mapping[str, object]) -> bool:
-        """Return False for a run that ends by itself. It is never woken, and its turns are never prolonged."""
+        """Return whether the session is interactive, rather than a batch run that exits by itself.
+
+        sotbus never wakes a batch run, and never extends its turn to make it read mail.
+        """
         return hook_input.get("interactive") is not False
 
     def answer(self, event: str, text: str) -> str:
@@ -132,18 +161,22 @@ class BaseHarness:
         return [command[0], *self.spawn_arguments(command[1:], has_task=has_task, has_node=has_node)]
 
     def unprompted_folder(self, argv: Sequence[str]) -> str | None:
-        """Return the folder of a terminal that joins only at its first prompt; None for any other command line.
+        """Return the working folder of an agent that joins the bus only at its first prompt, given its command line.
 
-        The folder may be relative to the process's working directory.
+        Return None if ``argv`` does not start such an agent. The folder may be relative to the process's working
+        directory.
         """
         return None
 
     def shell_limits(self, environ: Mapping[str, str]) -> Sequence[str]:
-        """Describe each setting that keeps its sessions from running sotbus's commands, for ``sotbus doctor``."""
+        """Describe each setting of the agent that keeps it from running sotbus's commands, for ``sotbus doctor``."""
         return ()
 
     def tools_failure(self, environ: Mapping[str, str]) -> SotbusError | None:
-        """Return an error with a remedy if its sessions start without the MCP tools, for ``sotbus doctor``."""
+        """Check whether the agent's sessions start without sotbus's MCP tools, for ``sotbus doctor``.
+
+        If they do, return an error that includes the remedy. Otherwise return None.
+        """
         return None
 
     def installer(self, environ: Mapping[str, str]) -> Installer | None:

@@ -21,7 +21,10 @@ LOCK_GROUP = "sotbus.lock_managers"
 
 
 class EntryPoint:
-    """One entry point, usable without ``importlib.metadata``, whose import takes longer than a whole send."""
+    """A plugin's entry point.
+
+    It replaces the class in ``importlib.metadata``, whose import takes longer than a whole send.
+    """
 
     def __init__(self, group: str, name: str, value: str, distribution: str, version: str) -> None:
         self.group, self.name, self.value = group, name, value
@@ -42,7 +45,7 @@ class EntryPoint:
 
 
 def entry_points() -> list[EntryPoint]:
-    """Return the entry points of all installed plugins, in both groups.
+    """Return the entry points of all installed plugins, in the groups ``sotbus`` and ``sotbus.lock_managers``.
 
     If two distributions have the same name, the first on ``sys.path`` wins, as for an import. A distribution with
     unreadable metadata is skipped, so that a broken plugin has no effect unless it is configured.
@@ -103,7 +106,10 @@ def cache_name(content: str, host: str) -> str:
 
 
 def installed_versions() -> list[tuple[str, int]]:
-    """Return the metadata folders and archives on ``sys.path``, each with its path entry's modification time."""
+    """Return a value that changes when a distribution is installed, upgraded or removed, for use in cache keys.
+
+    It lists the metadata folders and archives on ``sys.path``, each with its path entry's modification time.
+    """
     found = []
     for entry in sys.path:
         try:

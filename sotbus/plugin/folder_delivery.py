@@ -29,14 +29,19 @@ if TYPE_CHECKING:
 DELIVERED = "delivered"
 
 NODE_WRITER: ContextVar[tuple[str, Callable[..., Awaitable[Receipt]]] | None] = ContextVar("node_writer", default=None)
-"""The node's comm folder and the ``write`` method of its batching writer; set while the node calls a delivery.
+"""The node's comm folder, and the function with which the node appends messages to its mailboxes in batches.
+
+The variable is set only while the node calls a delivery.
 
 It is a context variable so that it passes through a plugin's wrapper, which knows only the ``Delivery`` protocol.
 """
 
 
 def line_of(filing: Filing, ts: str) -> bytes:
-    """Encode a filing as an inbox line. *Errors*: BadRequest for invalid Unicode or an invalid message ID."""
+    """Encode a message to be delivered as one line of an inbox file.
+
+    *Errors*: BadRequest for invalid Unicode or an invalid message ID.
+    """
     if filing.message_id is not None:
         message.check_message_id(filing.message_id)
     to = "" if filing.broadcast else filing.to
@@ -51,8 +56,9 @@ def line_of(filing: Filing, ts: str) -> bytes:
 class FolderDelivery:
     """A delivery that appends to the mailboxes of one comm folder, in a worker thread.
 
-    By itself it files one message at a time. When the folder's own node calls :meth:`deliver`, also through a subclass
-    or a wrapper, concurrent messages for a mailbox share one lock hold and one sync.
+    Used on its own, it appends one message at a time. When the folder's own node calls :meth:`deliver`, also through a
+    subclass or a wrapper, concurrent messages for a mailbox are appended together, with one lock acquisition and one
+    sync to disk.
 
     :param folder: the comm folder.
     :param node: the node that owns the mailboxes.
@@ -77,7 +83,9 @@ class FolderDelivery:
 
     @classmethod
     def of(cls, facts: BoxFacts, kind: str, topology: Topology = NO_TOPOLOGY) -> FolderDelivery | None:
-        """Return the delivery into this box's comm folder, if its lock manager's identity starts with ``kind``.
+        """Create a delivery into this box's comm folder, if the folder is on the kind of mount that a plugin handles.
+
+        The mount matches if the identity string of the folder's lock manager starts with ``kind``.
 
         Return None if the folder is on another kind of mount, or does not exist yet.
 
@@ -97,7 +105,7 @@ class FolderDelivery:
         return destination.node == self.node and handles.is_handle(destination.mailbox)
 
     async def deliver(self, filing: Filing, deadline_s: float) -> Receipt:
-        """Append the message, and return after it is synced.
+        """Append a message to the recipient's inbox, and return after it is synced to disk.
 
         A message with an ID is filed once: a repeat gets the same receipt for as long as its line is in the mailbox.
 

@@ -41,11 +41,11 @@ Inner = TypeVar("Inner")
 Answer = TypeVar("Answer")
 
 UNKNOWN = "; the outcome is unknown"
-"""The suffix of an error message if the method may have acted before it failed."""
+"""The text appended to an error message if the plugin's method may have taken effect before it failed."""
 
 
 def error_hint(error: BaseException) -> str:
-    """Return the hint of a SotbusError; ``""`` for any other exception."""
+    """Return the hint (the suggested remedy) of a SotbusError; ``""`` for any other exception."""
     return error.hint if isinstance(error, SotbusError) else ""
 
 
@@ -69,7 +69,9 @@ class _Guard(Generic[Inner]):
 
     @contextmanager
     def _naming(self, method: str, *own: type[Exception], acts: bool = False) -> Iterator[None]:
-        """Convert an exception to a PluginError that names the plugin, unless it is a SotbusError or one of ``own``.
+        """Convert an exception raised inside the ``with`` block to a PluginError that names the plugin.
+
+        A SotbusError, or an exception of one of the types in ``own``, passes through unchanged.
 
         :param acts: whether the method may have sent or filed a message before it raised, leaving the outcome unknown.
         """
@@ -85,7 +87,10 @@ class _Guard(Generic[Inner]):
         return PluginError(text + UNKNOWN * acts, hint=error_hint(error), outcome_unknown=acts)
 
     def _wrong_result(self, method: str, result: object, problem: str) -> PluginError:
-        """Return the error for a method that has already acted, but returned a value of the wrong type."""
+        """Build the error for a plugin method that returned a value of the wrong type.
+
+        The method has already run, so the error says that its outcome is unknown.
+        """
         text = f"{self.plugin}: {method} returned {bounded(repr(result))}, which is {problem}"
         return PluginError(text + UNKNOWN, outcome_unknown=True)
 
@@ -99,7 +104,7 @@ class _Guard(Generic[Inner]):
 
 
 class GuardedLockManager(_Guard[LockManager]):
-    """A wrapper that guards calls to a plugin's :class:`LockManager`."""
+    """A wrapper of a plugin's :class:`LockManager` that turns its unexpected exceptions into PluginError."""
 
     @property
     def identity(self) -> str:
@@ -138,7 +143,7 @@ class GuardedLockManager(_Guard[LockManager]):
 
 
 class GuardedDelivery(_Guard[Delivery]):
-    """A wrapper that guards calls to a plugin's :class:`Delivery`."""
+    """A wrapper of a plugin's :class:`Delivery` that turns its unexpected exceptions into PluginError."""
 
     def reaches(self, destination: Destination) -> bool:
         return self._ask("reaches", lambda: bool(self.inner.reaches(destination)), False)
@@ -156,7 +161,7 @@ class GuardedDelivery(_Guard[Delivery]):
 
 
 class GuardedTransport(_Guard[Transport]):
-    """A wrapper that guards calls to a plugin's :class:`Transport`."""
+    """A wrapper of a plugin's :class:`Transport` that turns its unexpected exceptions into PluginError."""
 
     def reaches(self, node: str) -> bool:
         return self._ask("reaches", lambda: bool(self.inner.reaches(node)), False)
@@ -194,7 +199,7 @@ class GuardedTransport(_Guard[Transport]):
 
 
 class GuardedWaker(_Guard[Waker]):
-    """A wrapper that guards calls to a plugin's :class:`Waker`."""
+    """A wrapper of a plugin's :class:`Waker` that turns its unexpected exceptions into PluginError."""
 
     def facts(self, environ: Mapping[str, str]) -> dict[str, str]:
         return self._ask("facts", lambda: dict(self.inner.facts(environ)), {})
@@ -204,7 +209,7 @@ class GuardedWaker(_Guard[Waker]):
             return WakeOutcome(await self.inner.wake(recipient, unread))
 
     async def check(self, recipient: Mapping[str, str]) -> bool | None:
-        """Return whether a wake would reach the session; None if the waker has no ``check`` method."""
+        """Return whether the waker could wake this session; None if the waker has no ``check`` method."""
         with self._naming("check"):
             return bool(await self.inner.check(recipient)) if hasattr(self.inner, "check") else None
 
@@ -214,7 +219,7 @@ def _texts(several: Iterable[object] = ()) -> tuple[str, ...]:
 
 
 class _Attribute:
-    """A descriptor that reads an attribute of the wrapped harness and converts it to the expected type.
+    """A descriptor that reads an attribute of a plugin's :class:`Harness` object and converts it to the expected type.
 
     :param convert: the conversion. Called without an argument, it returns the value to use after an error.
     """
@@ -234,7 +239,7 @@ def _attribute(convert: Callable[..., object]) -> Any:
 
 
 class GuardedHarness(_Guard[Harness], BaseHarness):
-    """A wrapper that gives a plugin's :class:`Harness` every optional member.
+    """A wrapper of a plugin's :class:`Harness` that supplies defaults for the optional members that it lacks.
 
     A member that raises, or has the wrong type, yields an empty or neutral value.
     """
@@ -245,9 +250,10 @@ class GuardedHarness(_Guard[Harness], BaseHarness):
     events = _attribute(dict)
 
     def _optional(self, name: str) -> Any:
-        """Return the plugin's member, or else the default of :class:`Harness` or of :class:`BaseHarness`.
+        """Return an optional attribute or method of the plugin's harness object, or a default if the object lacks it.
 
-        The protocol's default comes first, because released plugins rely on it.
+        The default in the :class:`Harness` protocol takes precedence over that in :class:`BaseHarness`, because
+        released plugins rely on it.
         """
         if name in ("name", "parkable", "runs_in"):
             return getattr(self.inner, name)
@@ -327,7 +333,7 @@ class GuardedHarness(_Guard[Harness], BaseHarness):
 
 
 class GuardedInstaller(_Guard["Installer"]):
-    """A wrapper that guards calls to a plugin's :class:`Installer`."""
+    """A wrapper of a plugin's :class:`Installer` that turns its unexpected exceptions into PluginError."""
 
     def all_profiles(self) -> list[GuardedInstaller]:
         with self._naming("all_profiles", OSError):

@@ -1,4 +1,7 @@
-"""Loading of the plugins' harnesses into the harness table, cached so that hooks and sends start quickly."""
+"""Loading of the harnesses (adapters for agent programs) that plugins provide.
+
+Their descriptions are cached on disk, so that hooks and sends start quickly.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,7 @@ if TYPE_CHECKING:
 
 
 def configure(plugins: Sequence[str], cache_folder: str, host: str, report: Callable[[SotbusError], object]) -> None:
-    """Make the bundled harnesses, and those of these plugins, known in this process. Never raises.
+    """Register the bundled harnesses (adapters for agent programs), and those of ``plugins``. Never raises.
 
     The plugins are imported only if the cache is outdated: the config, a distribution or a harness's file has changed.
 
@@ -57,7 +60,10 @@ def _use(document: Mapping[str, Any], report: Callable[[SotbusError], object]) -
 
 
 def _collect(others: Sequence[str]) -> tuple[dict[str, Any], bool]:
-    """Load the harnesses. Return the document to cache, and whether every plugin could be loaded."""
+    """Load the bundled harnesses (adapters for agent programs), and those of the plugins in ``others``.
+
+    Return their descriptions as a document to cache, and whether every plugin could be loaded.
+    """
     errors: list[SotbusError] = []
     bundled = [kind.harness for kind in table.bundled()]
     added = {name: harness for name in others if (harness := _load(name, errors.append)) is not None}
@@ -74,14 +80,20 @@ def _collect(others: Sequence[str]) -> tuple[dict[str, Any], bool]:
 
 
 def _plugin_modules(names: Sequence[str]) -> set[str]:
-    """Return the modules with these plugins' hooks. The cache depends on them, because an edit may add a harness."""
+    """Return the names of the modules that define these plugins' hooks.
+
+    The harness cache must be rebuilt when such a module changes, because the edit may add a harness.
+    """
     from sotbus.plugin.entry_points import entry_points
 
     return {point.module for point in entry_points() if point.name in names} if names else set()
 
 
 def _load(plugin: str, report: Callable[[SotbusError], object]) -> Any:
-    """Return a third-party plugin's guarded harness; None if the plugin has none or fails."""
+    """Load a third-party plugin, and return its harness (agent adapter) in a wrapper that catches its errors.
+
+    Return None if the plugin provides no harness, or fails.
+    """
     from sotbus.errors import PluginError
     from sotbus.plugin.manager import Plugins
 
@@ -101,7 +113,7 @@ def _version(path: str) -> str:
 
 
 def unknown(name: str) -> BaseHarness:
-    """Return a stand-in for a harness whose plugin is missing or broken."""
+    """Return a placeholder harness (agent adapter) for an agent program whose plugin is missing or broken."""
     from sotbus.plugin.base_harness import BaseHarness
 
     class Unknown(BaseHarness):
@@ -114,7 +126,7 @@ def unknown(name: str) -> BaseHarness:
 
 
 def harness_named(name: str, environ: Mapping[str, str] = os.environ) -> BaseHarness:
-    """Return the harness with this name: a bundled one, or that of a plugin in the config.
+    """Return the harness (agent adapter) with this name, from a bundled plugin or a plugin in the config.
 
     *Errors*: :class:`PluginError` if no loaded plugin has it, or a plugin cannot be loaded; :class:`ConfigError`.
     """
@@ -141,13 +153,16 @@ def harness_named(name: str, environ: Mapping[str, str] = os.environ) -> BaseHar
 
 
 def installers(environ: Mapping[str, str]) -> dict[str, Installer]:
-    """Return the installer of each known harness that has one, by harness name."""
+    """Return the installer of each known agent program that has an installer, by the name of its harness."""
     found = {kind.name: kind.harness.installer(environ) for kind in table.known()}
     return {name: installer for name, installer in found.items() if installer is not None}
 
 
 def sessions_in_all_profiles(harness: BaseHarness, environ: Mapping[str, str]) -> list[HarnessSession]:
-    """Return the live sessions that a harness shows in the environment's profile and in the connected ones."""
+    """Return the live sessions of an agent program, in all its profiles (folders of settings).
+
+    These are the profile that ``environ`` selects, and each profile that sotbus was installed into.
+    """
     from sotbus.plugin.ledger import Ledger, installer_folder
 
     try:
@@ -160,5 +175,8 @@ def sessions_in_all_profiles(harness: BaseHarness, environ: Mapping[str, str]) -
 
 
 def is_configured(name: str, config: Config) -> bool:
-    """Return whether the node loads a harness's plugin. Only a bundled harness can be known but not configured."""
+    """Return whether the config enables the plugin of the harness (agent adapter) with this name.
+
+    A third-party harness always counts as enabled, because it is known only if the config lists its plugin.
+    """
     return name in config.plugins or table.named(name) not in table.bundled()

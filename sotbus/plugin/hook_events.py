@@ -1,4 +1,4 @@
-"""The session events that a harness reports through its hooks, under sotbus's names.
+"""sotbus's names for the session events that an agent program reports through its hooks.
 
 ``tool`` comes after a tool use, ``subagent-tool`` before one, ``blocked`` when the session waits for a person, and
 ``turn-abort`` when an interrupt or an error ends a turn.

@@ -36,7 +36,9 @@ def sotbus_file_systems() -> Sequence[FileSystem] | None:
 
 @hookspec(firstresult=True)
 def sotbus_lock_manager(mount: Mount | None, machine_id: str | None) -> LockManager | None:
-    """Return a lock manager for this mount, or None if it is not supported. Called when a folder is first used.
+    """Return a lock manager, which locks inbox files, for this mount; None if the plugin does not support the mount.
+
+    Called when a comm folder is first used.
 
     :param mount: the mount of the inbox folder, or None if it is unknown.
     :param machine_id: this machine's ID, or None if it has none.
@@ -54,7 +56,9 @@ def sotbus_addresses(host: str, settings: object) -> Addresses | None:
 
 @hookspec
 def sotbus_identity(settings: object) -> Identity | None:
-    """Return the identity that names this node, or None. Called at node start, and by commands that show the name.
+    """Return this node's :class:`Identity`, if the plugin derives the node's name from a credential; otherwise None.
+
+    Called at node start, and by commands that show the node's name.
 
     :param settings: the plugin's own settings.
     """
@@ -72,7 +76,9 @@ def sotbus_server_config(box: BoxFacts, server: str, folder: str) -> str | None:
 
 @hookspec
 def sotbus_delivery(box: BoxFacts) -> Delivery | None:
-    """Return the plugin's delivery, or None. Called once at node start, and by ``sotbus serve --check``.
+    """Return the plugin's :class:`Delivery`, which gets messages to mailboxes, or None.
+
+    Called once at node start, and by ``sotbus serve --check``.
 
     :param box: facts about this box, including the plugin's settings.
     """
@@ -88,4 +94,7 @@ def sotbus_wake(box: BoxFacts) -> Waker | None:
 
 @hookspec
 def sotbus_harness() -> Harness | None:
-    """Return the plugin's harness, or None. Called at node start, and by commands, which cache the result."""
+    """Return the plugin's :class:`Harness`, the adapter for an agent program, or None.
+
+    Called at node start, and by commands, which cache the result.
+    """

@@ -1,4 +1,4 @@
-"""The base class with which a harness plugin installs sotbus into its agent, and removes it again."""
+"""The base class with which a plugin installs sotbus into an agent program, and removes it again."""
 
 from __future__ import annotations
 
@@ -31,7 +31,10 @@ SPARE_S = 5
 """How much longer than a hook's own deadline an agent should wait before it kills the hook."""
 
 NOTICE = "Written by 'sotbus setup', which overwrites any changes."
-"""A sentence that marks a file as written by sotbus, even if the installer's folder was deleted."""
+"""A sentence that marks a file as written by sotbus.
+
+It identifies the file even if the installer's folder, which holds the list of installed files, was deleted.
+"""
 
 SETUP = "run 'sotbus setup'"
 
@@ -53,7 +56,7 @@ class Rules:
 
 
 class Installer:
-    """The connection of one agent to this installation of sotbus. By default it writes and deletes :meth:`files`.
+    """An installer that connects one agent program to sotbus. By default it writes and deletes :meth:`files`.
 
     An agent may have several profiles, each a folder of settings. An instance acts on the one in ``profile_folder``,
     except that :meth:`remove` cleans them all.
@@ -69,18 +72,23 @@ class Installer:
         *("send", "ask", "reply", "ack"),
         *("list", "recipients", "resolve", "whoami", "status"),
     )
-    """The commands that a rule may allow with any arguments. None of their options runs a program or writes a named
-    file; they ignore the programs in a ``--config``, and start a node only from the recorded config.
+    """The sotbus commands that an agent's permission rules may safely allow with any arguments.
+
+    None of their options runs a program or writes to a file that the caller names. They ignore any programs named in a
+    ``--config`` file, and start a node only from the config that setup recorded.
     """
 
     MAIL_TOOLS = ("inbox", "send", "ask", "reply", "ack", "list", "message", "resolve", "node")
-    """The MCP tools that a rule may allow. They are named one by one, so that a new tool is not allowed by accident."""
+    """The MCP tools that an agent's permission rules may allow.
+
+    They are listed by name, so that a new tool is not allowed by accident.
+    """
 
     MAIL_VARIABLES = (
         *("SOTBUS_CONFIG", "SOT_COMM_HOME", "SOT_SELF_HOST", "SOT_SOCKET"),
         *("XDG_CACHE_HOME", "XDG_CONFIG_HOME", "XDG_RUNTIME_DIR", "XDG_STATE_HOME"),
     )
-    """The variables that locate the config, the mail and the node."""
+    """The environment variables that tell sotbus where to find the config, the mail and the node."""
 
     NOTICE = NOTICE
     """A sentence to put into each of :meth:`files`, so that an outdated copy is not mistaken for the user's file."""
@@ -89,7 +97,10 @@ class Installer:
     """The path, relative to a profile's folder, of a file that :meth:`install` writes or edits in every profile."""
 
     profile_folder = ""
-    """The absolute path of the profile that the environment selects; ``""`` if the agent has only one."""
+    """The absolute path of the agent's profile (folder of settings) that the environment selects.
+
+    It is ``""`` if the agent does not support several profiles.
+    """
 
     sotbus_version = __version__
 
@@ -104,7 +115,7 @@ class Installer:
         self.command = installation.command()
         """The arguments that run this installation of sotbus."""
         self.mcp_command = [*self.command, "mcp"] if find_spec("mcp") else None
-        """The arguments that start the MCP server; None without the extra ``mcp``."""
+        """The command line that starts the MCP server; None if sotbus was installed without its ``mcp`` extra."""
 
     # ---- methods for a plugin to override
 
@@ -138,7 +149,10 @@ class Installer:
         return None
 
     def install(self) -> bool:
-        """Install or update; return whether anything changed. A file of the user's is set aside until removal."""
+        """Install sotbus into the agent, or update it. Return whether anything changed.
+
+        If one of the user's files is in the way, it is renamed to a backup, which :meth:`remove` restores.
+        """
         files, ledger = self.files(), self._ledger
         outside = dict.fromkeys(self._outside(files), "")
         is_current = self.is_installed() and self.has_files(files) and outside.keys() == self._written_here()
@@ -160,9 +174,10 @@ class Installer:
         return True
 
     def remove(self) -> bool:
-        """Undo :meth:`install` in every profile; return whether anything was installed.
+        """Remove sotbus from all of the agent's profiles (folders of settings). Return whether it was installed.
 
-        The agent's program may be gone. If a profile cannot be cleaned, the others still are, and ``folder`` stays.
+        This works even if the agent's program has been uninstalled. If a profile cannot be cleaned, the others still
+        are, and ``folder`` stays.
         """
         was_installed, errors = self.is_installed(), []
         known = self._ledger.profiles()
@@ -188,14 +203,17 @@ class Installer:
             return False
 
     def disconnect(self) -> None:
-        """Undo :meth:`install` in this profile only. :meth:`remove` calls it for each."""
+        """Remove sotbus from this installer's profile (folder of settings) only. :meth:`remove` calls it for each."""
         if self.is_connected() and not self._written_here():  # the installer's folder was deleted
             files = self.files()
             self._ledger.note_files({path: "" for path in self._outside(files) if _is_ours(path, files[path])})
         self._ledger.withdraw(sorted(self._written_here()))
 
     def all_profiles(self) -> Sequence[Self]:
-        """Return an installer for this profile and for each other connected one, for setup and doctor to visit."""
+        """Return an installer for each of the agent's profiles (folders of settings) that setup and doctor must visit.
+
+        These are the current profile, and every other profile that sotbus is installed in.
+        """
         others = map(self.for_profile, self._profile_folders())
         found: dict[str, Self] = {}
         for profile in (self, *(other for other in others if other.is_connected())):
@@ -231,13 +249,13 @@ class Installer:
         return os.path.isdir(self.folder)
 
     def for_profile(self, folder: str) -> Self:
-        """Return a copy of this installer that acts on another profile."""
+        """Return a copy of this installer that acts on another of the agent's profiles (folders of settings)."""
         other = copy.copy(self)
         other.profile_folder = folder
         return other
 
     def consider_profiles(self, folders: Iterable[str]) -> None:
-        """Also look for sotbus in these profiles, which the installer's own records may lack."""
+        """Add profile folders in which to look for sotbus, because the installer's own records may not list them."""
         self._possible_profiles = [*self._possible_profiles, *folders]
 
     def files_in_the_way(self) -> dict[str, str]:
@@ -295,10 +313,13 @@ class Installer:
 
     @staticmethod
     def tool_gate(variable: str) -> str:
-        """Return a shell prefix that skips the ``tool`` hook, without starting a program, until the hook has work.
+        """Return a shell test to put before the command of the ``tool`` hook, which runs after each tool use.
 
-        The hooks set a file's modification time to when their next work is due. The prefix compares it with that of
-        ``/proc/self``, which is the shell's start time. On macOS the prefix is empty, and the hook always runs.
+        The test skips the hook while it has nothing to do, so that no program needs to start.
+
+        The hooks set a file's modification time to when their next work is due. The test compares that time with the
+        modification time of ``/proc/self``, which is the shell's start time. On macOS the result is empty, and the hook
+        always runs.
 
         :param variable: the variable that holds the conversation's ID in the hook's environment.
         """
@@ -329,25 +350,29 @@ class Installer:
 
     @staticmethod
     def edit(path: str, change: Callable[[Any], T], *, dry_run: bool = False) -> T:
-        """Call ``change`` with a file as :meth:`load` parses it, write only what it changed, and return the result."""
+        """Edit a settings file: parse it with :meth:`load`, and call ``change`` to modify the parsed data.
+
+        Only the parts that changed are rewritten. Return the result of ``change``.
+        """
         return documents.edit(path, change, dry_run=dry_run)
 
     def edit_reversibly(self, path: str, change: Callable[[Any], T], *, suffix: str = "") -> T:
-        """Edit a file like :meth:`edit`, so that deleting the additions later restores it, or deletes it if it was new.
+        """Edit a settings file like :meth:`edit`, and remember its original state so that the edit can be undone.
 
-        ``change`` may delete the tables and lists that it empties: those that the user had are put back.
+        When a later call deletes the additions, the file is restored, or deleted if it did not exist before. ``change``
+        may delete any tables and lists that it leaves empty: those that the user already had are put back.
         """
         with self._ledger.baseline(path) as baseline:
             return documents.edit(path, change, suffix=suffix, baseline=baseline)
 
     @staticmethod
     def put(settings: Any, keys: Sequence[str], value: object) -> bool:
-        """Set a nested key unless it is set; return whether it was added."""
+        """Set a nested key in parsed settings, unless it already has a value. Return whether the key was added."""
         return documents.put(settings, tuple(keys), value)
 
     @classmethod
     def delete(cls, settings: Any, keys: Sequence[str], value: object) -> None:
-        """Delete a nested key if it has this value, and the tables that this leaves empty."""
+        """Delete a nested key from parsed settings if it has this value. Also delete the tables that become empty."""
         first, *rest = keys
         if rest and first in settings:
             cls.delete(settings[first], rest, value)
@@ -356,7 +381,7 @@ class Installer:
 
     @staticmethod
     def discard(settings: Any, keys: Sequence[str]) -> None:
-        """Delete a nested key whatever its value, and the tables that this leaves empty."""
+        """Delete a nested key from parsed settings, whatever its value. Also delete the tables that become empty."""
         documents.discard(settings, keys)
 
     @property
@@ -371,7 +396,7 @@ class Installer:
         return [path for path in paths if not Path(path).is_relative_to(self.folder)]
 
     def _profile_folders(self) -> list[str]:
-        """Return every folder that may be a connected profile.
+        """Return each of the agent's profiles (folders of settings) that sotbus may be installed in.
 
         Version 0.2.0 recorded only the files that it wrote, so its profiles are derived from their paths.
         """
@@ -381,7 +406,10 @@ class Installer:
         return list(filter(None, dict.fromkeys((*known, *self._possible_profiles)))) if self.profile_folder else []
 
     def _written_here(self) -> set[str]:
-        """Return the recorded files, except those in another profile. Profile folders may be nested."""
+        """Return the paths of the installed files, except those that belong to another of the agent's profiles.
+
+        Profile folders may be nested; a file belongs to the innermost folder that contains it.
+        """
         folders = sorted(self._profile_folders(), key=len, reverse=True)
 
         def profile_of(path: str) -> str:

@@ -15,17 +15,23 @@ from sotbus.config import documents
 from sotbus.config.baseline import Baseline
 
 FILES = "files.json"
-"""The file that maps each installed path to the backup of the user's file that it replaced, or to ``""``."""
+"""The name of the JSON file that lists the installed files.
+
+It maps each path to the backup of the user's file that was replaced, or to ``""`` if none was.
+"""
 
 PROFILES = "profiles.json"
-"""The file that maps the folder of each connected profile to the folders that were created for it."""
+"""The name of the JSON file that lists the agent's profiles (folders of settings) that sotbus is installed in.
+
+It maps each profile to the folders that the installer created for it.
+"""
 
 BASELINES = "baselines.json"
-"""The file that maps each edited settings file to its :class:`Baseline`."""
+"""The name of the JSON file that stores the original state (:class:`Baseline`) of each edited settings file."""
 
 
 def installer_folder(name: str, environ: Mapping[str, str]) -> str:
-    """Return sotbus's own folder for an agent."""
+    """Return the folder in which sotbus keeps its installed files and records for the agent program ``name``."""
     home = environ.get("HOME") or os.path.expanduser("~")
     return os.path.join(environ.get("XDG_DATA_HOME") or f"{home}/.local/share", "sotbus/plugins", name)
 
@@ -49,7 +55,10 @@ class Ledger:
         return list(self._read(PROFILES, list))
 
     def note_profile(self, profile: str, paths: Iterable[str]) -> None:
-        """Record a profile, and the folders that writing ``paths`` will create."""
+        """Record that sotbus is being installed into a profile (an agent's folder of settings).
+
+        The missing parent folders of ``paths`` are recorded too, so that they can be removed again.
+        """
         profiles = self._read(PROFILES, list)
         missing = {str(folder) for path in paths for folder in Path(path).parents if not os.path.lexists(folder)}
         noted = sorted({*map(str, profiles.get(profile, ())), *missing})
@@ -64,7 +73,10 @@ class Ledger:
 
     @contextmanager
     def baseline(self, path: str) -> Iterator[Baseline]:
-        """Yield a settings file's baseline, and save any change afterwards. Profiles that link to one file share it."""
+        """Yield the recorded original state of a settings file, and save any change to that record after the block.
+
+        The record is kept under the file's real path, so all symbolic links to one file share it.
+        """
         baselines, path = self._read(BASELINES, dict), os.path.realpath(path)
         baseline = Baseline.restore(baselines.get(path))
         before = asdict(baseline)

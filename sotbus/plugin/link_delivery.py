@@ -67,7 +67,7 @@ class LinkDelivery:
         return commit
 
     async def deliver(self, filing: Filing, deadline_s: float) -> Receipt:
-        """Ask the destination node to file the message.
+        """Ask the destination node to store a message in the recipient's mailbox.
 
         *Durability*: a receipt means that the message is on that node's disk.
         *Errors*: the node's error, with its text and code; otherwise as for :meth:`ask`.
@@ -128,5 +128,5 @@ class LinkDelivery:
 
 
 def file_request(filing: Filing) -> FileRequest:
-    """Build the request that asks another node to file a message."""
+    """Build the request that asks another node to store a message in one of its mailboxes."""
     return FileRequest(filing.sender, filing.to, filing.text, filing.broadcast, filing.message_id, more=filing.more)

@@ -1,4 +1,4 @@
-"""The lock managers of the configured plugins, loaded as cheaply as possible.
+"""Loading of the configured plugins' lock managers, which lock inbox files, with as few imports as possible.
 
 Bundled plugins are called without pluggy. For a plugin in the entry-point group ``sotbus.lock_managers``, only the
 module named there is loaded. Any other plugin is loaded only if no earlier one has a lock manager for the mount.
@@ -54,7 +54,8 @@ def _bundled(package: str) -> Factory:
 def _on_demand(name: str, report: Callable[[SotbusError], None], installed: list[EntryPoint]) -> Factory:
     """Return a lock manager factory that loads its plugin on first use.
 
-    A broken plugin is reported and skipped. If it had the folder's lock manager, the lock record refuses the write.
+    A broken plugin is reported and skipped. That is safe: if the comm folder needs this plugin's locks, the folder's
+    record of its lock type will not match, and the write is refused.
     """
     loaded: list[Factory] = []
 

@@ -119,7 +119,7 @@ class Plugins:
         return plugins
 
     def read_settings(self, config: Config) -> dict[str, list[Problem]]:
-        """Read the tables of the loaded plugins into ``settings``, and return the problems of the invalid ones."""
+        """Parse each loaded plugin's table in the config into ``settings``. Return the problems found."""
         types = self.settings_types()
         problems = {}
         for plugin in self.loaded:
@@ -188,8 +188,9 @@ class Plugins:
     def lock_manager(self, mount: Mount | None, machine_id: str | None) -> LockManager | None:
         """Return the lock manager of the first plugin that has one for the mount, or None.
 
-        If the sot-comm specification defines an identity for the mount, the manager must have that identity. If it has
-        only the fallback ``none@``, the manager must not claim any identity that the specification defines.
+        A lock manager's identity is a string that names its way of locking. If the sot-comm specification defines an
+        identity for the mount, the manager must have that identity. If the mount has only the fallback identity
+        ``none@``, the manager must not claim any identity that the specification defines.
         """
         specified = identity_of(mount, machine_id)
         asked = {"mount": mount, "machine_id": machine_id}
@@ -237,7 +238,10 @@ class Plugins:
         return f"expected {' or '.join(addresses.form for addresses in known)} (supported by the loaded plugins)"
 
     def identify(self, host: str, address: str | None) -> Identity | None:
-        """Return the identity in a peer's valid address; None if the peer is identified by its public key instead."""
+        """Return the :class:`Identity` that a peer's address contains. The address must be valid.
+
+        Return None if the peer is identified by its public key instead.
+        """
         known = self.addresses(host).values()
         return next(
             (
@@ -249,7 +253,9 @@ class Plugins:
         )
 
     def identity(self) -> Identity | None:
-        """Return this node's identity from the first plugin that has one, or None.
+        """Return this node's :class:`Identity` (its name, taken from a credential), or None if no plugin provides one.
+
+        The first plugin that provides an identity wins.
 
         *Errors*: the plugin's own SotbusError; PluginError.
         """
@@ -268,7 +274,7 @@ class Plugins:
         return [str(text) for _, text in found]
 
     def deliveries(self, box: BoxFacts) -> list[tuple[str, Delivery]]:
-        """Return each plugin's name and guarded delivery, in the config's order."""
+        """Return each plugin's name and :class:`Delivery`, wrapped to catch its errors, in the config's order."""
         from sotbus.plugin.link_delivery import LinkDelivery
 
         found: list[tuple[str, Delivery]] = []
@@ -281,17 +287,20 @@ class Plugins:
         return found
 
     def wakers(self, box: BoxFacts) -> list[tuple[str, Waker]]:
-        """Return each plugin's name and guarded waker, in the config's order."""
+        """Return each plugin's name and :class:`Waker`, wrapped to catch its errors, in the config's order."""
         found = self._call_each("sotbus_wake", lambda name: {"box": self.facts_for(box, name)})
         return [(plugin.name, GuardedWaker(plugin.described, made, self._report)) for plugin, made in found]
 
     def harnesses(self) -> list[tuple[str, GuardedHarness]]:
-        """Return each plugin's name and guarded harness, in the config's order."""
+        """Return each plugin's name and :class:`Harness`, wrapped to catch its errors, in the config's order."""
         found = self._call_each("sotbus_harness", lambda _: {})
         return [(plugin.name, GuardedHarness(plugin.described, made, self._report)) for plugin, made in found]
 
     def facts_for(self, box: BoxFacts, name: str) -> BoxFacts:
-        """Return a copy of ``box`` for one plugin, with its settings and without the peers that other plugins dial."""
+        """Return the copy of ``box`` that is passed to one plugin.
+
+        The copy has that plugin's settings, and omits the peers that other plugins connect to.
+        """
         own = self.addresses(box.host).get(name)
 
         def is_for_it(peer: Peer) -> bool:

@@ -1,9 +1,9 @@
 """An installer for Claude Code's plugin format, which Codex reads too.
 
-It writes a marketplace into sotbus's own folder, with one plugin that has hooks, a skill and tools. The agent's plugin
-commands install that, but they would also reformat the settings file and fail on a read-only one. So they run in a
-temporary profile that shares only the real one's plugin folder, and the two entries that they write there are copied
-into the real settings.
+It writes a marketplace (a local catalogue of plugins) into sotbus's own folder, with one plugin that has hooks, a skill
+and tools. The agent's plugin commands can install that plugin, but they would also reformat the settings file and fail
+on a read-only one. So they run in a temporary profile (folder of settings) that shares only the real profile's plugin
+folder, and the two entries that they write there are copied into the real settings.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ class MarketplaceInstaller(Installer):
 
     MARKETPLACE_KEYS: Sequence[str]
     ENABLED_KEYS: Sequence[str]
-    """The nested keys of the two settings that the agent writes: the marketplace, and the plugin's enabled flag."""
+    """The key paths of two of the agent's settings: sotbus's marketplace, and the plugin's enabled flag."""
 
     def __init__(self, harness: BaseHarness, title: str, environ: Mapping[str, str], hooks_file: str) -> None:
         super().__init__(harness.name, title, environ)
@@ -85,7 +85,10 @@ class MarketplaceInstaller(Installer):
         return settings
 
     def share_plugins(self, temporary: str) -> Mapping[str, str]:
-        """Make a temporary profile keep its plugins in ``plugins_folder``; return any variables that this needs."""
+        """Make a temporary profile (folder of agent settings) use the real profile's ``plugins_folder`` for plugins.
+
+        Return the environment variables that the agent needs for this, if any.
+        """
         raise NotImplementedError
 
     def add_settings(self, settings: Any) -> None:
@@ -169,9 +172,10 @@ class MarketplaceInstaller(Installer):
         return self.edit_reversibly(self.settings_file, change) or not is_current
 
     def all_profiles(self) -> Sequence[Self]:
-        """Return an installer for each profile, including the default one if it uses this installation's marketplace.
+        """Return an installer for each of the agent's profiles (folders of settings) that setup and doctor must visit.
 
-        Version 0.2.0 kept no list of profiles. The default profile may belong to another installation of sotbus.
+        The default profile is added even if it is not recorded, because version 0.2.0 kept no list of profiles. It is
+        added only if it uses this installation's marketplace, since it may belong to another installation of sotbus.
         """
         with suppress(SotbusError):
             if self.for_profile(self._default_folder)._names_our_folder():
@@ -226,9 +230,10 @@ class MarketplaceInstaller(Installer):
         return f"{self.plugins_folder}/cache/{NAME}"
 
     def _run_plugin_commands(self, *commands: Sequence[str]) -> Mapping[str, Any]:
-        """Uninstall any copy, then run ``plugin`` commands; return the settings that they wrote.
+        """Run the agent's ``plugin`` subcommands in a temporary settings folder; return the settings that they wrote.
 
-        The agent would keep a cached copy of the same version number, and a marketplace in another folder.
+        sotbus's plugin and marketplace are uninstalled first. Otherwise the agent would keep a cached plugin with the
+        same version number, or a marketplace that is registered in another folder.
         """
         os.makedirs(self.plugins_folder, 0o700, exist_ok=True)
         with tempfile.TemporaryDirectory(prefix="sotbus-", ignore_cleanup_errors=True) as temporary:
@@ -240,7 +245,10 @@ class MarketplaceInstaller(Installer):
             return self.load(f"{temporary}/{self.PROFILE_FILE}")
 
     def _is_stale(self) -> bool:
-        """Return whether the settings name a missing or foreign marketplace. Codex then cannot list plugins."""
+        """Return whether the agent's settings point to a sotbus marketplace that is missing or in another folder.
+
+        Codex cannot list its plugins in that state.
+        """
         if self.setting(self.load(self.settings_file), self.MARKETPLACE_KEYS) is None:
             return False
         return not (self._names_our_folder() and os.path.exists(f"{self.folder}/{MARKETPLACE_FILE}"))
@@ -266,7 +274,10 @@ class MarketplaceInstaller(Installer):
             raise SotbusError(f"'{self.program} plugin list --json' printed unexpected output") from error
 
     def _is_current(self, listed: Mapping[str, Any]) -> bool:
-        """Return whether the marketplace is up to date, and so is the copy, often cached, that the agent loads."""
+        """Return whether the plugin's files are up to date, both in sotbus's folder and where the agent loads them.
+
+        The agent often loads a cached copy.
+        """
         cached = f"{self._cache}/{NAME}/{listed.get('version')}"
         loaded = listed.get("readFromFolder") or listed.get("installPath") or (os.path.isdir(cached) and cached)
         own = {name.removeprefix(NAME): text for name, text in self._contents().items() if name.startswith(NAME)}

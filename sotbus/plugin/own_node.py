@@ -1,4 +1,7 @@
-"""This node's name and its list of peers. Both depend on the node's identity, if a plugin provides one."""
+"""This node's name and its list of peers.
+
+Both depend on the node's identity (a name taken from a credential such as a certificate), if a plugin provides one.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,7 @@ if TYPE_CHECKING:
     from sotbus.plugin.protocols import Identity
 
 WITHOUT_IDENTITY = frozenset(BUNDLED_PLUGINS).difference(bundled_plugins("identity"))
-"""Bundled plugins that never name the node, so that a hook need not load them to find its name."""
+"""The bundled plugins that never provide the node's name. An agent's hook can find the name without loading them."""
 
 
 class OwnNode:
@@ -39,7 +42,9 @@ class OwnNode:
 
     @classmethod
     def of(cls, config: Config, declared_host: str) -> OwnNode:
-        """Return this box's node, loading the plugins only if one of them may provide an identity.
+        """Describe this box's node, given the config.
+
+        The plugins are loaded only if one of them may provide an identity (a node name taken from a credential).
 
         *Errors*: as for the class; also SotbusError for an unusable credential.
         """

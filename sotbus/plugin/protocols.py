@@ -67,9 +67,12 @@ class BoxFacts:
     key_file: str = ""
     topology: Topology = NO_TOPOLOGY
     lock_managers: Sequence[Any] | None = field(default=None, compare=False, repr=False)
-    """The configured plugins' lock managers, for ``FolderDelivery.of``; None for the bundled ones."""
+    """The configured plugins' lock manager factories, used by ``FolderDelivery.of``; None to use the bundled ones."""
     identity: Identity | None = None
-    """The node's identity, if a plugin gives it one. Its host may differ from the box's."""
+    """The node's name and owner as taken from a credential, if a plugin provides them.
+
+    The host in that name may differ from the box's host.
+    """
 
     @property
     def name(self) -> str:
@@ -109,7 +112,10 @@ class Destination:
 
 @dataclass(frozen=True)
 class Filing:
-    """One message to be filed. ``to`` is the recipient's key; with ``broadcast``, the stored ``to`` is empty.
+    """A message to be filed, that is, stored in a mailbox.
+
+    ``to`` is the key of the recipient's mailbox. If ``broadcast`` is true, the ``to`` field of the stored line is
+    empty.
 
     A message with a ``message_id`` is filed once, however often it is repeated. ``node`` is the destination node, for
     a delivery that reaches several. ``via`` is the node that forwarded the message, or ``""`` for a local sender.
@@ -136,7 +142,7 @@ class Receipt:
 
 
 class WakeOutcome(Enum):
-    """The result of a wake.
+    """The result of an attempt to wake a session, that is, to notify it of mail.
 
     ``WOKEN``: the session was notified. ``HELD``: it is busy; try again later. ``REFUSED``: this waker does not handle
     it. ``OWED``: the wake is partly done, and the same waker is called again for the next step.
@@ -164,7 +170,7 @@ class Screen:
 
 @dataclass(frozen=True)
 class Prompt:
-    """A session's input box, when it has the focus and typing into it is safe.
+    """The input box on an agent's terminal screen, at a moment when it has the focus and typing into it is safe.
 
     :param text: its content; ``""`` if it is empty. A suggestion that disappears on typing does not count.
     :param columns: the longest line that fits.
@@ -176,7 +182,7 @@ class Prompt:
 
 @dataclass(frozen=True)
 class HarnessSession:
-    """A live conversation, as recorded in its harness's own files.
+    """A running conversation, as described in the agent program's own session files.
 
     ``pid`` and ``start`` (clock ticks since boot, as digits) identify its process. ``label`` is the name that the user
     or the harness gave it, ``busy`` whether it is working (None: unknown), and ``pane`` its tmux pane, such as ``%7``.
@@ -208,7 +214,10 @@ class OutcomeUnknownError(SotbusError):
 
 
 def member(plugin: object, protocol: type, name: str) -> Any:
-    """Return an optional attribute or bound method of a plugin's object, or the protocol's default if it has none."""
+    """Return an optional attribute or bound method of a plugin's object.
+
+    If the object lacks it, return the default that the protocol class defines.
+    """
     try:
         return getattr(plugin, name)
     except AttributeError as error:
@@ -219,19 +228,19 @@ def member(plugin: object, protocol: type, name: str) -> Any:
 
 @runtime_checkable
 class Delivery(Protocol):
-    """A way for mail to reach a mailbox."""
+    """The protocol of a plugin object that gets messages into mailboxes, on this box or on another node."""
 
     def reaches(self, destination: Destination) -> bool:
         """Return whether this delivery handles the destination. No I/O."""
 
     async def deliver(self, filing: Filing, deadline_s: float) -> Receipt:
-        """File one message, and return only once it is on disk at the destination.
+        """Store one message in its mailbox, and return only once it is on disk at the destination.
 
         :param deadline_s: the timeout, in seconds.
 
         *Errors*: a :class:`SotbusError` means not filed, unless its ``outcome_unknown`` is set. Any other exception, or
         a result that is not a :class:`Receipt`, leaves the outcome unknown.
-        *Cancellation*: never leaves a partial message; a filing that has started may still complete.
+        *Cancellation*: never leaves a partial message; a write that has started may still complete.
         """
 
     async def serve(self, inbound: Inbound) -> None:
@@ -249,7 +258,10 @@ class Inbound(Protocol):
         """Report that a connection to a peer was established."""
 
     def down(self, peer: str, why: str = "") -> None:
-        """Report that a connection to a peer ended. Without ``why``, the node takes the reason from the statistics."""
+        """Report that a connection to a peer ended.
+
+        If ``why`` is not given, the node takes the reason from the transport's statistics.
+        """
 
 
 @runtime_checkable
@@ -277,7 +289,7 @@ class Transport(Protocol):
         """Handle peers' requests, sequentially or concurrently, until cancelled. It may be called again afterwards."""
 
     def prepare(self, box: BoxFacts) -> Callable[[], None]:
-        """Optional. Validate a reloaded config (SIGHUP): the peers, and the files that it names.
+        """Prepare a config reload (SIGHUP): validate the new peers, and the files that the config names. Optional.
 
         It runs in a worker thread and may read files; it changes nothing. It returns a function that applies the
         change. The node calls that on the trio thread once every plugin has accepted the config, so it must not fail or
@@ -298,13 +310,15 @@ class Waker(Protocol):
     """
 
     def facts(self, environ: Mapping[str, str]) -> dict[str, str]:
-        """Return what this waker needs from a session's environment; empty if it does not handle the session.
+        """Extract the values that this waker needs to wake a session from the session's environment variables.
+
+        Return an empty mapping if this waker does not handle the session.
 
         :param environ: the environment that the session's process was started with.
         """
 
     async def wake(self, recipient: Mapping[str, str], unread: int) -> WakeOutcome:
-        """Notify a session; return REFUSED if this waker does not handle it.
+        """Notify a session that it has unread mail. Return REFUSED if this waker does not handle the session.
 
         *Errors*: a SotbusError counts as HELD, and ``sotbus node`` shows its text as the reason.
 
@@ -329,7 +343,7 @@ class Harness(Protocol):
 
     @property
     def name(self) -> str:
-        """The harness's name, as in the ``harness`` field of a registry entry."""
+        """The name of this agent program, as stored in the ``harness`` field of a registry entry."""
 
     @property
     def parkable(self) -> bool:
@@ -342,7 +356,7 @@ class Harness(Protocol):
 
     @property
     def events(self) -> Mapping[str, str]:
-        """A map from the harness's own hook event names to :data:`HOOK_EVENTS`."""
+        """A map from the agent program's own hook event names to sotbus's names, :data:`HOOK_EVENTS`."""
         return {}
 
     @property
@@ -351,14 +365,20 @@ class Harness(Protocol):
         return READ_MAIL
 
     def runs_in(self, argv: Sequence[str]) -> bool:
-        """Return whether a process with this command line is a session of this harness."""
+        """Return whether a process with this command line is a session of this agent program."""
 
     def prompt(self, screen: Screen) -> Prompt | None:
-        """Return the input box, or None if typing now could interfere. No I/O."""
+        """Find the agent's input box on a terminal screen. No I/O.
+
+        Return None if typing now could interfere with the agent or its user.
+        """
         return None
 
     def is_free_prompt(self, screen: Screen) -> bool:
-        """Return whether the input box is empty. Typed wakes also need :meth:`prompt`, to check what was typed."""
+        """Return whether a terminal screen shows the agent's input box, and the box is empty.
+
+        To wake a session by typing into its terminal, sotbus also needs :meth:`prompt`, to check what was typed.
+        """
         found = member(self, Harness, "prompt")(screen)
         return found is not None and not found.text
 
@@ -371,14 +391,18 @@ class Harness(Protocol):
         return None
 
     def sessions(self, environ: Mapping[str, str]) -> Sequence[HarnessSession]:
-        """Return the live sessions in the harness's own files, if any. It may block, but must do no other I/O.
+        """Return the running sessions that the agent program lists in its own files, if it keeps any.
+
+        This method may block on reading those files, but must do no other I/O.
 
         A file that cannot be read, or whose process has ended, is skipped.
         """
         return ()
 
     def answer(self, event: str, text: str) -> str:
-        """Return the hook output that shows a text to the agent; ``""`` for no text, or an event that accepts none.
+        """Format a text as the output that a hook must print for the agent to see the text.
+
+        Return ``""`` if the text is empty, or if the agent accepts no text at this event.
 
         :param event: one of :data:`HOOK_EVENTS`. At ``turn-end`` the text is why the turn must continue, and at
             ``start`` and ``tool`` it is context.

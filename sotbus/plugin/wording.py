@@ -1,10 +1,14 @@
-"""Default instructions to agents about sotbus's commands and tools. A harness may replace them.
+"""Default instructions to agents about sotbus's commands and MCP tools. An agent's plugin may replace them.
 
-Each text names both, because a hook cannot tell whether its agent's shell is sandboxed or denied.
+Each text names both the command and the tool, because a hook cannot tell whether its agent's shell is sandboxed or
+denied.
 """
 
 READ_MAIL = "run sotbus poll (in a sandbox or without a shell, use the sotbus tool 'inbox')"
-"""The part of a wake, a notice or a held turn that asks the agent to read its mail."""
+"""The phrase that asks an agent to read its mail.
+
+It is used to wake an idle agent, to notify a working one, and to keep an agent from ending its turn.
+"""
 
 TOOLS = "'send', 'ask', 'inbox' to read your mail, 'reply', and 'list' for addresses"
 
@@ -13,4 +17,4 @@ USAGE = (
     "Read your mail with sotbus poll, and answer with: sotbus reply ID 'TEXT'. sotbus recipients lists addresses. "
     f"In a sandbox or without a shell, use the sotbus tools instead: {TOOLS}."
 )
-"""The greeting's instructions for reading and sending mail."""
+"""The instructions for reading and sending mail that an agent is shown when its session starts."""

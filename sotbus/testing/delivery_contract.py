@@ -1,4 +1,4 @@
-"""Contract tests for a delivery: a message with a receipt is stored, and no message is stored partially."""
+"""Contract tests for a plugin's ``Delivery``: a confirmed message is stored, and no message is stored partially."""
 
 from __future__ import annotations
 
@@ -62,12 +62,12 @@ class DeliveryContract:
 
     @pytest.fixture
     def delivery(self) -> Delivery:
-        """The delivery under test."""
+        """The ``Delivery`` implementation under test."""
         pytest.fail(f"{type(self).__name__} must define the fixture `delivery`: the delivery to test")
 
     @pytest.fixture
     def mailbox(self) -> Mailbox:
-        """An empty mailbox that the delivery can reach."""
+        """An empty mailbox that the ``Delivery`` under test can write to."""
         pytest.fail(
             f"{type(self).__name__} must define the fixture `mailbox`: an empty Mailbox that the delivery can reach"
         )

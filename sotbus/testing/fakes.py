@@ -35,7 +35,7 @@ Answer = Callable[[str, bytes], Awaitable[bytes]]
 
 
 class FakeDelivery:
-    """An in-memory delivery for every mailbox of one node.
+    """A fake ``Delivery`` that stores the messages for all mailboxes of one node in memory.
 
     :param node: the node that owns the mailboxes.
     :param outcome: the outcome in each receipt, ``delivered`` or ``queued``.
@@ -64,7 +64,7 @@ class FakeDelivery:
 
     @contextmanager
     def blocked(self) -> Iterator[None]:
-        """Block filing inside this context: ``deliver`` waits until its deadline."""
+        """Simulate an unavailable mailbox: inside the ``with`` block, ``deliver`` waits until its deadline."""
         self._gate = trio.Event()
         try:
             yield
@@ -75,7 +75,7 @@ class FakeDelivery:
         return destination.node == self.node
 
     async def deliver(self, filing: Filing, deadline_s: float) -> Receipt:
-        """File one message in memory. A repeated message ID is filed only once.
+        """Store one message in memory. A message with a repeated ID is stored only once.
 
         *Errors*: BadHandle; Conflict if the message ID belongs to another message; FilingFailed at the deadline; the
         next exception passed to :meth:`fail`. Nothing is filed after an error.
@@ -122,7 +122,9 @@ async def echo(_peer: str, request: bytes) -> bytes:
 
 
 class FakeInbound:
-    """A fake ``Inbound`` that records requests and peer changes, and answers with ``answer(peer, request)`` (an echo).
+    """A fake ``Inbound``, the node's handler for a transport's requests, that records requests and peer changes.
+
+    It responds with ``answer(peer, request)``, which echoes the request by default.
 
     ``requests`` holds (peer, request) pairs, ``changes`` holds ("up" or "down", peer) pairs, ``peers`` holds the peers
     that are up, and ``reasons`` holds why each peer last went down.
@@ -248,7 +250,7 @@ class FakeTransport:
                 far._inbound.down(self.name)
 
     def prepare(self, box: BoxFacts) -> Callable[[], None]:
-        """Return a function that stores the facts in ``self.box``."""
+        """Simulate preparing a config reload: return a function that stores ``box`` in ``self.box``."""
 
         def commit() -> None:
             self.box = box
@@ -264,7 +266,7 @@ class FakeTransport:
 
 
 class FakeWaker:
-    """A waker for sessions that have a given environment variable.
+    """A fake ``Waker`` that records its calls. It handles the sessions that have a given environment variable.
 
     :param variable: the environment variable that names the session; it is saved at join as ``fake_session``.
 
@@ -290,7 +292,10 @@ class FakeWaker:
         return {self.FACT: session} if session else {}
 
     async def wake(self, recipient: Mapping[str, str], unread: int) -> WakeOutcome:
-        """Return WOKEN or the next outcome passed to :meth:`answer`; REFUSED for a session without ``fake_session``."""
+        """Simulate waking a session. Return the next outcome that was passed to :meth:`answer`, or else WOKEN.
+
+        Return REFUSED if ``recipient`` has no ``fake_session`` value.
+        """
         await trio.lowlevel.checkpoint()
         session = recipient.get(self.FACT)
         if not session:
@@ -304,7 +309,9 @@ class FakeWaker:
 
 
 class FakeHarness:
-    """A harness that takes the conversation ID from hook input or else a variable, and whose hooks print plain text.
+    """A fake ``Harness`` (adapter for an agent program) for tests.
+
+    It takes the conversation ID from a hook's input, or else from an environment variable. Its hooks print plain text.
 
     :param name: the name of the harness and of its program.
     :param parkable: whether mail is queued for a closed conversation.
@@ -340,7 +347,10 @@ class FakeHarness:
         return bool(argv) and os.path.basename(argv[0]) == self.name
 
     def prompt(self, screen: Screen) -> Prompt | None:
-        """Return the text after ``PROMPT`` on the cursor's line; None unless the cursor is at its end."""
+        """Return the input box on a screen: the text after ``PROMPT`` on the cursor's line.
+
+        Return None unless the cursor is at the end of that text.
+        """
         if not 0 <= screen.row < len(screen.lines) or not screen.lines[screen.row].startswith(self.PROMPT.rstrip()):
             return None
         text = screen.lines[screen.row][len(self.PROMPT) :].rstrip()

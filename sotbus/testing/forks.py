@@ -16,7 +16,10 @@ ANSWER_S = 30.0
 """Seconds to wait for a value from the other process. It is long, because only a failing test reaches it."""
 
 TIMES = 5
-"""Number of consecutive checks that must find a process asleep; starting a thread also sleeps briefly."""
+"""Number of consecutive checks that must find a process asleep before it counts as blocked.
+
+One check is not enough, because a process also sleeps briefly when it starts a thread.
+"""
 
 
 class JsonChannel:
@@ -103,7 +106,7 @@ class Fork(JsonChannel):
         os.kill(self.pid, signal.SIGINT)
 
     def until_asleep(self) -> None:
-        """Wait until the child's main thread sleeps in the kernel, several times in a row.
+        """Wait until the child process is blocked: several checks in a row find its main thread asleep in the kernel.
 
         Return at once where /proc cannot be read.
         """

@@ -1,4 +1,7 @@
-"""Contract tests for a harness: process detection, screens, conversation IDs, hooks and live sessions."""
+"""Contract tests for a plugin's ``Harness``, the adapter for an agent program.
+
+They cover process detection, reading terminal screens, conversation IDs, hooks and listing live sessions.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ from sotbus.plugin.protocols import HOOK_EVENTS, Harness, HarnessSession, Prompt
 from sotbus.testing.io_watch import io_of
 
 FOREIGN_COMMANDS: Sequence[Sequence[str]] = ([], [""], ["/bin/sh"], ["-bash"], ["/usr/sbin/sshd", "-D"])
-"""Command lines that no harness may recognise as its session. An exiting process has an empty one."""
+"""Command lines that must not be recognised as any agent's session. An exiting process has an empty command line."""
 
 ODD_SCREENS = {
     "empty": Screen([], 0, 0, 0),
@@ -21,7 +24,7 @@ ODD_SCREENS = {
     "cursor right": Screen(["x"], 0, 900, 80),
     "control characters": Screen(["\x1b[31m\x00", "\ud800"], 0, 0, 80),
 }
-"""Screens on which nothing may be typed, whatever the harness."""
+"""Terminal screens on which sotbus must never type, whichever agent program is running."""
 
 ODD_VALUES = (None, "", 5, True, ["x"], {"x": "x"})
 """Invalid values that a hook's input may hold in place of an ID."""
@@ -43,11 +46,11 @@ class HarnessCall:
 class HarnessExamples:
     """Example inputs for :class:`HarnessContract`.
 
-    :param commands: command lines of its sessions.
+    :param commands: command lines that start the agent program.
     :param other_commands: similar command lines of other programs.
-    :param free: screens with an empty prompt; none if the harness does not support typed wakes.
+    :param free: terminal screens with an empty input box; none if sotbus cannot wake the agent by typing.
     :param not_free: screens on which typing would interfere, such as a running turn, a menu or a draft.
-    :param calls: example calls from its hooks and its agent.
+    :param calls: the environment and input of example calls to sotbus, by the agent or its hooks.
     :param environ: the environment of a user with live sessions, if the harness keeps session files.
     :param live: the sessions expected in that environment.
     """
@@ -69,12 +72,15 @@ class HarnessContract:
 
     @pytest.fixture
     def harness(self) -> Harness:
-        """The harness under test."""
+        """The ``Harness`` implementation (adapter for an agent program) under test."""
         pytest.fail(f"{type(self).__name__} must define the fixture `harness`: the harness to test")
 
     @pytest.fixture
     def examples(self) -> HarnessExamples:
-        """Example command lines, screens and calls of the harness."""
+        """Sample inputs for the tests, taken from the agent program.
+
+        They are its command lines, snapshots of its terminal, and the environment and input that its hooks receive.
+        """
         pytest.fail(f"{type(self).__name__} must define the fixture `examples`: a HarnessExamples")
 
     def test_it_has_the_members_of_a_harness(self, harness: Harness) -> None:
@@ -156,7 +162,10 @@ class HarnessContract:
 
 
 def _is_free(harness: Harness, screen: Screen) -> object:
-    """Return the result of ``is_free_prompt``, after checking that it agrees with ``prompt``."""
+    """Return whether a harness finds an empty input box on a terminal screen.
+
+    Assert that its methods ``is_free_prompt`` and ``prompt`` agree about that.
+    """
     found, free = member(harness, Harness, "prompt")(screen), member(harness, Harness, "is_free_prompt")(screen)
     assert found is None or (isinstance(found, Prompt) and free == (not found.text))
     return free

@@ -13,7 +13,7 @@ from sotbus.api import FlockManager
 
 @dataclass(frozen=True)
 class Hold:
-    """The arguments of one call of ``hold``."""
+    """The arguments of one call of :meth:`FakeLockManager.hold`."""
 
     path: str
     exclusive: bool
@@ -21,10 +21,10 @@ class Hold:
 
 
 class FakeLockManager:
-    """A lock manager that uses flock(2) on any file system, under an identity that the test chooses.
+    """A lock manager for tests that uses flock(2) on any file system. The test chooses its ``identity`` string.
 
     ``holds`` records every call of ``hold``, ``held`` the calls that currently hold the lock, and ``fenced`` the inode
-    of each fenced file.
+    of each file that was passed to :meth:`fence`.
     """
 
     def __init__(
@@ -67,13 +67,17 @@ class FakeLockManager:
                     self.held.remove(call)
 
     def fence(self, fd: int, bound_s: float) -> bool:
-        """Record the file's inode in ``fenced``; a local lock cannot be lost. *Errors*: OSError."""
+        """Record the file's inode in ``fenced``. *Errors*: OSError.
+
+        A real ``fence`` protects a write against a lost lock. The fake does not need to, because a local lock cannot be
+        lost.
+        """
         del bound_s
         self.fenced.append(os.fstat(fd).st_ino)
         return False
 
     @contextmanager
     def held_by_another(self, path: str, exclusive: bool = True) -> Iterator[None]:
-        """Simulate another holder inside this context: ``hold`` waits until its timeout."""
+        """Simulate another process holding the lock: inside the ``with`` block, ``hold`` waits until its timeout."""
         with self._flock.hold(path, exclusive, 0.0):
             yield

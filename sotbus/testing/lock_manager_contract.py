@@ -23,16 +23,25 @@ LONG_S = 30.0
 """A lock timeout, in seconds, that only a faulty lock manager reaches."""
 
 ROUNDS = 25
-"""Minimum number of times that each of two contenders takes the lock. Both continue until both have reached it."""
+"""Minimum number of times that each of two competing threads or processes takes the lock in a test.
+
+Both keep going until both have reached this number.
+"""
 
 INSIDE_S = 0.001
-"""Seconds for which a contender holds the lock: far longer than acquiring takes, so a broken lock shows overlaps."""
+"""Seconds for which each competing thread or process holds the lock in a test.
+
+This is far longer than acquiring the lock takes, so with a broken lock their holding times overlap.
+"""
 
 TRIES, TRY_EVERY_S = 20, 0.01
 """Number of attempts, and seconds between them, to check that a lock stays free."""
 
 Interval = tuple[int, int]
-"""The start and end of one hold, in nanoseconds of CLOCK_MONOTONIC, which all processes of a machine share."""
+"""The times at which a lock was acquired and released.
+
+They are in nanoseconds of CLOCK_MONOTONIC, which all processes of a machine share.
+"""
 
 
 class LockManagerContract:
@@ -43,7 +52,7 @@ class LockManagerContract:
     """
 
     late_s = 2.0
-    """How long after its timeout a wait may end, in seconds."""
+    """Seconds by which a wait for the lock may overrun its timeout before the test fails."""
 
     dead_holder_s = 10.0
     """How long the lock of a killed holder may remain held, in seconds."""
@@ -59,7 +68,10 @@ class LockManagerContract:
         return str(tmp_path / "contract.lock")
 
     def manager_elsewhere(self, manager: LockManager) -> LockManager:
-        """Return the manager for another process. Called in a fork of the test; by default, the same object."""
+        """Return the lock manager that a second process should use; by default, ``manager`` itself.
+
+        This is called in a forked child of the test process.
+        """
         return manager
 
     # Attributes
@@ -275,8 +287,9 @@ class LockManagerContract:
 
     @contextmanager
     def _held(self, manager: LockManager, path: str, exclusive: bool) -> Iterator[Fork]:
-        """Hold the lock in another process. When sent any value, it releases the lock, sends "released" and stays
-        alive.
+        """Start a child process that holds the lock.
+
+        When the child is sent any value, it releases the lock, replies "released" and stays alive.
         """
 
         def work(line: JsonChannel) -> None:

@@ -32,15 +32,15 @@ REQUESTS = {
 
 
 NO_PEERS = BoxFacts("near", "contract", None, "/nowhere")
-"""A box whose peers file is empty."""
+"""The ``BoxFacts`` of a box that has no peers."""
 
 
 @dataclass(frozen=True)
 class Ends:
     """Two connected ends of a transport, each with the name of the node that it serves.
 
-    ``box`` holds the facts that the near end was created from, for the reload test. Set it if the transport depends on
-    its peers or its key.
+    ``box`` holds the ``BoxFacts`` that the ``near`` end was created from, for the test of a config reload. Set it if
+    the transport depends on its peers or its key.
     """
 
     near: Transport
@@ -67,7 +67,7 @@ class TransportContract:
 
     @pytest.fixture
     def ends(self) -> Ends:
-        """The two ends under test."""
+        """The two connected instances of the transport under test."""
         pytest.fail(f"{type(self).__name__} must define the fixture `ends`: an Ends, the two ends to test")
 
     @pytest.mark.trio
@@ -257,7 +257,10 @@ async def _serving(transport: Transport, inbound: FakeInbound) -> AsyncIterator[
 async def _served(
     ends: Ends, link_s: float, far: FakeInbound | None = None
 ) -> AsyncIterator[tuple[FakeInbound, FakeInbound]]:
-    """Serve both ends, wait until each sees the other, and yield their inbounds (near, far)."""
+    """Run ``serve`` on both ends of a transport, and wait until each reports the other as connected.
+
+    Yield the two ends' fake request handlers, as (near, far).
+    """
     near, far = FakeInbound(), far or FakeInbound()
     async with _serving(ends.near, near), _serving(ends.far, far):
         await _within(link_s, near, lambda: ends.far_name in near.peers)
@@ -272,7 +275,7 @@ async def _within(seconds: float, inbound: FakeInbound, condition: Callable[[], 
 
 
 async def _never(_peer: str, _request: bytes) -> bytes:
-    """Never answer."""
+    """Handle a request by waiting forever, to simulate a peer that never answers."""
     await trio.sleep_forever()
 
 

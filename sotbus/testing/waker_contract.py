@@ -1,4 +1,7 @@
-"""Contract tests for a waker: the facts that it saves at join, and the outcomes of a wake."""
+"""Contract tests for a plugin's ``Waker``, which notifies idle sessions of mail.
+
+They cover the values that it extracts from a session's environment, and the results of ``wake``.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,7 @@ class WakerContract:
 
     @pytest.fixture
     def waker(self) -> Waker:
-        """The waker under test."""
+        """The ``Waker`` implementation under test."""
         pytest.fail(f"{type(self).__name__} must define the fixture `waker`: the waker to test")
 
     @pytest.fixture
@@ -101,7 +104,10 @@ class WakerContract:
 
 
 def _kept(waker: Waker, environ: dict[str, str]) -> dict[str, str]:
-    """Build a recipient as the registry stores it: the waker's facts after a JSON round trip, plus the handle."""
+    """Build the ``recipient`` argument for a waker's ``wake``, as it would be read from the registry.
+
+    It holds the result of ``waker.facts(environ)`` after a JSON round trip, plus the session's handle.
+    """
     facts: dict[str, str] = json.loads(json.dumps(waker.facts(environ)))
     return {**facts, "handle": HANDLE}
 

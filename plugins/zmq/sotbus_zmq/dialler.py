@@ -25,7 +25,10 @@ MAX_ADDRESSES = 4
 
 
 async def keep_dialled(serving: Serving, state: ZmqPeer) -> None:
-    """Keep a peer connected until cancelled, redialling with backoff. A request for the peer cuts the backoff short."""
+    """Keep a connection to a peer open until cancelled, reconnecting with exponential backoff.
+
+    A request that needs the peer ends the current backoff delay early.
+    """
     settings = serving.settings
     wait_s = settings.reconnect_min_s
     while True:
@@ -39,7 +42,10 @@ async def keep_dialled(serving: Serving, state: ZmqPeer) -> None:
 
 
 async def _dial(serving: Serving, state: ZmqPeer) -> ZmqLink | None:
-    """Try the peer's addresses in order. Return the link after it has ended, or None if no attempt succeeded."""
+    """Connect to a peer, trying its IP addresses in order, and serve the link until it ends.
+
+    Return the ended link, or None if no attempt succeeded.
+    """
     assert state.peer.address is not None
     endpoint = Endpoint.to_dial(state.peer.address)
     failure: Failure | None = None
@@ -61,7 +67,9 @@ async def _dial(serving: Serving, state: ZmqPeer) -> ZmqLink | None:
 
 
 async def _addresses(endpoint: Endpoint, names: trio.CapacityLimiter) -> list[Endpoint]:
-    """Resolve a host name. libzmq would do so in its I/O thread and delay all links (zeromq/libzmq#3243).
+    """Resolve an endpoint's host name to IP addresses.
+
+    This is not left to libzmq, which would do it in its I/O thread and delay all links (zeromq/libzmq#3243).
 
     :param names: limits the threads that resolve names.
 
@@ -173,7 +181,9 @@ class DialAttempt:
             self._fail(failure)
 
     def _send(self, data: bytes) -> None:
-        """Send a frame. Read the socket's events first, because a DEALER accepts frames even after a disconnect.
+        """Send a frame to the peer.
+
+        The socket's monitor events are read first, because a DEALER socket accepts frames even after a disconnect.
 
         *Errors*: ``zmq.ZMQError`` if the connection has ended, ``zmq.Again`` if its queue is full.
         """
@@ -215,5 +225,8 @@ class DialAttempt:
 
 
 def _no_socket(error: zmq.ZMQError) -> Failure:
-    """Report running out of file descriptors as a failed dial, so that the other links stay up."""
+    """Return the dial failure for a socket that could not be created because no file descriptor is left.
+
+    Treating this as a failed dial, rather than raising, keeps the other links up.
+    """
     return Failure("no socket", f"cannot open another socket: {error.strerror}")

@@ -59,7 +59,7 @@ class Reason(IntEnum):
 
     @property
     def words(self) -> str:
-        """The reason as text, worded for the node that receives the BYE."""
+        """The reason as text for the user of the node that receives the BYE frame."""
         return _WORDS[self]
 
 

@@ -14,7 +14,10 @@ def sotbus_settings() -> type:
 
 @hookimpl
 def sotbus_addresses(host: str, settings: object) -> Addresses:
-    """Declare ``tcp://`` addresses. This node's own is its listen address, with the host name for a wildcard."""
+    """Declare that this plugin supports ``tcp://`` peer addresses.
+
+    This node's own address is the one that it listens on, with a wildcard replaced by the host name.
+    """
     own = None
     if isinstance(settings, Settings) and settings.listen is not None:
         listen = Endpoint.to_listen(settings.listen)
@@ -24,7 +27,7 @@ def sotbus_addresses(host: str, settings: object) -> Addresses:
 
 @hookimpl
 def sotbus_delivery(box: BoxFacts) -> Delivery:
-    """Return the delivery that reaches this box's peers over ZeroMQ links.
+    """Return the ``Delivery`` object that sends messages to this box's peers over ZeroMQ.
 
     *Errors*: BadRequest for an unusable key file, conflicting peers, or a listener without a key or without peers.
     """

@@ -20,22 +20,30 @@ from sotbus_zmq.statistics import Counts
 log = logging.getLogger("sotbus.zmq")
 
 ANSWERING_PER_REQUEST = 4
-"""Limit on a peer's requests that are handled at once, as a multiple of ``max_in_flight``. It is above 1 because a
-request may still be running here after the peer's deadline for it. Further requests are refused.
+"""Limit on the requests from one peer that this node handles at once, as a multiple of ``max_in_flight``.
+
+Further requests are refused. The factor is above 1 because this node may still be handling a request after the peer has
+timed out and sent another.
 """
 
 MEASURE_EVERY = 5
-"""Measure the round trip once in this many heartbeats, even if the peer's own traffic makes pings unnecessary."""
+"""Number of heartbeat intervals between two measurements of the round-trip time.
+
+The ping that measures it is sent even if the peer's other traffic already shows that the peer is alive.
+"""
 
 
 class BusyError(NotSentError):
-    """Too many requests to the peer are in progress. This one was not sent, or the peer did not read it."""
+    """The error for a request that was rejected because too many requests to the peer are in progress.
+
+    The request was not sent, or the peer did not read it.
+    """
 
     code = "busy"
 
 
 class PendingRequest:
-    """A request that awaits its answer. ``done`` is set once ``answer`` or ``error`` is."""
+    """A request that awaits its answer. The event ``done`` is set when ``answer`` or ``error`` has a value."""
 
     __slots__ = ("answer", "done", "error", "number")
 
@@ -47,7 +55,10 @@ class PendingRequest:
 
 
 class Answering:
-    """The number of a peer's requests being handled now, and its limit. It spans all connections, even closed ones."""
+    """A counter of the requests from one peer that this node is handling, with its limit.
+
+    All connections to the peer share the counter, because a request's handler can outlive its connection.
+    """
 
     __slots__ = ("most", "now")
 
@@ -57,7 +68,7 @@ class Answering:
 
 
 class ZmqLink:
-    """A connection on which HELLO and WELCOME have been exchanged.
+    """An established connection to a peer node: the opening HELLO and WELCOME frames have been exchanged.
 
     :param peer: the name of the node, authenticated by its key.
     :param way: ``dialled`` or ``accepted``.
@@ -113,7 +124,9 @@ class ZmqLink:
         return not self.ended.is_set()
 
     def ask(self, body: bytes) -> PendingRequest:
-        """Send a request and return the object that will receive its answer. Pass that to :meth:`forget` when done.
+        """Send a request, and return the object that will receive its answer.
+
+        The caller must pass that object to :meth:`forget` when it stops waiting.
 
         *Errors*: NotSentError; BusyError if the connection's queue is full.
         """
@@ -234,7 +247,7 @@ class ZmqLink:
             pass  # the connection's owner ends the link
 
     def probe(self) -> None:
-        """Send a ping. A failure to send it also reveals that libzmq has dropped the connection."""
+        """Send a ping to the peer. If libzmq has dropped the connection, the send fails and so reveals the loss."""
         self._number += 1
         self._pings[self._number] = self._pinged = trio.current_time()
         self._try_put(FrameKind.PING, self._number)
@@ -274,7 +287,9 @@ class ZmqLink:
                 self.probe()
 
     def close(self, kind: str, why: str, bye: Reason | None = None) -> None:
-        """Close the link, and fail its pending requests with an unknown outcome. A second call does nothing.
+        """Close the link. A second call does nothing.
+
+        Requests that still await an answer fail, with an error which says that the peer may have acted on them.
 
         :param kind: the category under which the statistics count the cause.
         :param why: the cause as text, in which "it" is the peer.

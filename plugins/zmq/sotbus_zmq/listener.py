@@ -26,7 +26,10 @@ BYE_S = 0.05
 """Seconds between sending BYE to a refused peer and closing its connection. Its frames are dropped meanwhile."""
 
 REMEMBERED = 1024
-"""Number of refused connections to remember, so that their remaining frames are not mistaken for a HELLO."""
+"""Number of refused connections that the listener remembers.
+
+Further frames from a remembered connection are dropped, instead of being read as the start of a new connection.
+"""
 
 KEEPALIVE_S = 30
 """Idle seconds before TCP sends keep-alive probes (tcp(7)). Links have their own heartbeats; this covers connections
@@ -38,11 +41,17 @@ HELLO_S = 2 * GREETING_S
 
 
 BIND_AGAIN_S = 0.02
-"""First pause before binding again to an address that this node's listener has just released; it doubles up to 1 s."""
+"""Initial delay, in seconds, before retrying to bind an address that the previous listener has just released.
+
+The delay doubles after each attempt, up to 1 s.
+"""
 
 
 async def keep_listening(serving: Serving, listener: Listener) -> None:
-    """Listen until cancelled. A key change cancels ``serving.listener_scope``, and a new listener takes over."""
+    """Run the listener until cancelled.
+
+    When this node's key changes, ``serving.listener_scope`` is cancelled, and a listener with the new key takes over.
+    """
     while True:
         with trio.CancelScope() as serving.listener_scope:
             if listener.key is serving.key:
@@ -61,7 +70,9 @@ class Accepted(NamedTuple):
 
 
 class Listener:
-    """The ROUTER socket that accepts peers. The constructor binds it; ``key`` is this node's key at that time.
+    """The ZeroMQ ROUTER socket that accepts connections from peers.
+
+    The constructor binds the socket. ``key`` is the key that this node had at that time.
 
     :param peer_of: returns the peer that currently has a public key, or None.
 
@@ -120,14 +131,17 @@ class Listener:
                 wait_s = min(1.0, 2 * wait_s)
 
     def close(self) -> None:
-        """Release the address; the last answers are still sent, for LINGER_MS at most."""
+        """Close the socket and release its address. Queued answers are still sent, for at most ``LINGER_MS``."""
         if self._events is not None:
             self._socket.disable_monitor()
             self._events.close()
         self._socket.close()
 
     async def run(self) -> None:
-        """Accept peers until cancelled. *Cancellation*: each gets a BYE, and the address is released."""
+        """Accept and serve peers until cancelled.
+
+        *Cancellation*: each peer is sent a BYE frame, and the listen address is released.
+        """
         assert self._events is not None
         try:
             async with trio.open_nursery() as nursery:
@@ -153,13 +167,17 @@ class Listener:
             self._serving.nursery.start_soon(self._probe_closed, event.value)
 
     def _has_link(self, tcp: Tcp) -> bool:
-        """Return whether a TCP socket may carry a link. A link whose socket is unknown matches any socket."""
+        """Return whether a TCP socket may belong to an established link.
+
+        If the socket of some link is unknown, the result is true for every socket.
+        """
         return any(accepted.tcp in (tcp, None) for accepted in self._accepted.values())
 
     async def _probe_closed(self, fd: int) -> None:
-        """Ping the link that used a descriptor which has just been closed, to find out whether that link has ended.
+        """Ping each link that used a file descriptor which was reported as closed, to find out whether it has ended.
 
-        The event arrives shortly before libzmq drops the connection, and the descriptor may already have been reused.
+        The report alone is not enough: it arrives shortly before libzmq drops the connection, and a new connection may
+        already have reused the descriptor.
         """
         await trio.sleep(BYE_S)
         for accepted in tuple(self._accepted.values()):
@@ -177,7 +195,7 @@ class Listener:
             self._greet(route, parts[1:])
 
     def _greet(self, route: bytes, parts: Parts) -> None:
-        """Handle the first message of a connection, which must be a hello."""
+        """Handle the first message of a new connection, which must be a HELLO frame."""
         if not parts:
             return
         tcp = Tcp.under(parts[0])
@@ -228,7 +246,9 @@ class Listener:
         return [accepted.link for accepted in self._accepted.values()]
 
     def _send(self, route: bytes, data: bytes) -> None:
-        """Send a frame. Where that fails, the connection's last frames are read, and its link closed if it has ended.
+        """Send a frame on the connection with this routing ID.
+
+        If the send fails, read the connection's last frames, and close its link if the connection has ended.
 
         *Errors*: as :meth:`Pump.send`.
         """
@@ -262,7 +282,7 @@ class Listener:
         accepted.state.detach(link, self._serving.inbound)
 
     def _refuse(self, route: bytes, tcp: Tcp | None, why: Reason | None) -> None:
-        """Ignore a connection from now on, send a BYE, and end it."""
+        """Refuse a connection: ignore its further frames, send it a BYE frame with the reason, and close it."""
         self._refused.append(route)
         if why is not None:
             try:

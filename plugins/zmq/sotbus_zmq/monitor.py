@@ -68,9 +68,9 @@ def dial_failure(event: MonitorEvent, *, connected: bool) -> Failure | None:
 
 
 def refusal(event: MonitorEvent) -> str | None:
-    """Return the category under which a listener counts a refused connection, or None for any other event.
+    """Return the statistics category for a monitor event that reports a refused connection; None for other events.
 
-    Unknown keys are not counted here: the ZAP handler reports them to the transport.
+    Unknown keys are not counted here: the authentication (ZAP) handler reports them to the transport.
     """
     if event.event == zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL:
         return "broken off"

@@ -31,15 +31,20 @@ OWN_ENDS = frozenset(["stopped", "removed", "new key"])
 """The causes for which this node closes a link on purpose. They are not counted as failures."""
 
 GRACE_S = 1.0
-"""Maximum seconds that a request waits for a dial in progress; it also never waits more than half its timeout. This
-lets a new node's first sends succeed, while an unreachable peer does not delay a request for a whole dial.
+"""Maximum seconds that a request waits for a connection attempt that is in progress.
+
+A request also never waits for more than half of its timeout. The wait lets the first sends of a newly started node
+succeed. The limit keeps an unreachable peer from delaying a request for the whole attempt.
 """
 
 DIAL_EVERY_S = 1.0
-"""Minimum seconds between the start of a dial and another dial triggered by a request."""
+"""Minimum seconds from the start of one connection attempt until a request may trigger another."""
 
 REPLACED_TIMES, REPLACED_S = 4, 120.0
-"""If a peer's connections replace each other this often within this many seconds, two boxes share its key."""
+"""The threshold for warning that two boxes use the same key: a number of replacements, and a period in seconds.
+
+Such boxes look like one peer, so each one's connection keeps replacing the other's.
+"""
 
 
 class ZmqPeer:
@@ -76,7 +81,7 @@ class ZmqPeer:
         return tuple(self._links.values())
 
     def set_dialling(self, state: str, next_dial: float | None = None) -> None:
-        """Set the dialler's state, which is reported as the peer's state while it has no link.
+        """Set the state of the outgoing connection attempts. It is reported as the peer's state while no link is up.
 
         :param next_dial: the time of the next dial, on trio's clock.
         """
@@ -86,7 +91,7 @@ class ZmqPeer:
         self._set(UP if self._links else state)
 
     async def wait_to_dial(self, wait_s: float) -> None:
-        """Wait between two dials, until a request needs the peer or the time is over."""
+        """Sleep for ``wait_s`` seconds before the next connection attempt, or until a request needs the peer."""
         self._wanted = trio.Event()
         self.set_dialling(WAITING, trio.current_time() + wait_s)
         with trio.move_on_after(wait_s):
@@ -115,7 +120,10 @@ class ZmqPeer:
         )
 
     def _dial_early(self) -> None:
-        """Dial now because a request needs a link, unless the last dial began less than ``DIAL_EVERY_S`` ago."""
+        """Start the next connection attempt now, because a request needs the peer.
+
+        Do nothing if the last attempt began less than ``DIAL_EVERY_S`` seconds ago.
+        """
         if self._state == WAITING and trio.current_time() >= self._dialled_at + DIAL_EVERY_S:
             self.set_dialling(CONNECTING)
             self._wanted.set()
@@ -160,7 +168,9 @@ class ZmqPeer:
         self.why = failure.words
 
     async def link(self, deadline: float) -> ZmqLink:
-        """Return a link that is up, waiting briefly for a dial in progress. No checkpoint follows the choice.
+        """Return a working link to the peer, waiting briefly if a connection attempt is in progress.
+
+        No other task runs between choosing the link and returning, so the link is still up when the caller gets it.
 
         :param deadline: the request's deadline, on trio's clock.
 
@@ -178,7 +188,7 @@ class ZmqPeer:
         return next(iter(self._links.values()))
 
     def enter(self) -> None:
-        """Count one more request in flight. *Errors*: BusyError."""
+        """Count one more pending request to the peer. *Errors*: BusyError if the limit has been reached."""
         if self.in_flight >= self._max_in_flight:
             self.counts.busy += 1
             raise BusyError(f"too many requests to {self.name} are in progress ({self.in_flight}); nothing was sent")

@@ -21,8 +21,9 @@ BATCH = 64
 """Number of messages to read before letting other tasks run."""
 
 POLLIN, NOBLOCK, MORE = int(zmq.POLLIN), int(zmq.NOBLOCK), int(zmq.NOBLOCK | zmq.SNDMORE)
-"""Flags as plain integers, because an enum operation costs as much as a libzmq call. For the same reason, messages are
-sent and received part by part.
+"""ZeroMQ's flags as plain integers, because an enum operation costs as much as a call to libzmq.
+
+For the same reason, this module sends and receives multipart messages one part at a time.
 """
 
 Parts = list[zmq.Frame]
@@ -58,12 +59,12 @@ class Pump:
                 self._wake_reader()
 
     def _wake_reader(self) -> None:
-        """Wake the reader if it waits."""
+        """Wake the task that reads the socket, if it is waiting."""
         if self._waiting is not None and not self._reading:
             self._waiting.cancel()
 
     async def run(self) -> None:
-        """Read until cancelled. *Cancellation*: between two messages."""
+        """Pass the socket's messages to the handler until cancelled. *Cancellation*: takes effect between messages."""
         while True:
             with trio.CancelScope() as self._waiting:  # reused: a scope costs more than handling a message
                 while True:
@@ -118,8 +119,9 @@ def new_context() -> zmq.Context[zmq.Socket[bytes]]:
 
 
 LINGER_MS = 100
-"""Milliseconds for which a closed socket keeps sending its last answers and the BYE (ZMQ_LINGER). A healthy connection
-needs less, and a dead one delays the process's exit by no more.
+"""Milliseconds for which a closed socket keeps sending its queued answers and BYE frame (ZMQ_LINGER).
+
+A healthy connection needs less time. A dead connection delays the process's exit by at most this long.
 """
 
 TERM_S = 2.0

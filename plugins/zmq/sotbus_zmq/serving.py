@@ -27,9 +27,11 @@ SPARE_QUEUE = 64
 """Extra room in a connection's send queue for pings, pongs and refusals."""
 
 NO_RECONNECT_MS = 24 * 3600 * 1000
-"""A reconnect interval (ZMQ_RECONNECT_IVL) so long that libzmq never reconnects: the socket is closed as soon as its
-connection ends. -1 would also disable reconnecting, but loses messages that were received and not yet read, because the
-pipe is then terminated at once (libzmq 4.3.5, session_base_t::reconnect and pipe_t::terminate).
+"""A reconnect interval (ZMQ_RECONNECT_IVL) so long that libzmq never reconnects by itself.
+
+The interval never elapses, because the socket is closed as soon as its connection ends. A value of -1 would also
+disable reconnecting, but libzmq then terminates the socket's pipe at once, and loses messages that were received but
+not yet read (libzmq 4.3.5, session_base_t::reconnect and pipe_t::terminate).
 """
 
 GREETING_S = 5.0
@@ -38,7 +40,7 @@ GREETING_S = 5.0
 
 @dataclass
 class Serving:
-    """The shared state of one call of :meth:`ZmqTransport.serve`.
+    """The state that the listener and the outgoing connections share during a call of :meth:`ZmqTransport.serve`.
 
     :param nursery: runs the request handlers and the tasks of accepted connections.
     :param key: this node's key pair, replaced when it changes; None while the node has no peers.
@@ -77,5 +79,8 @@ class Serving:
     def link(
         self, state: ZmqPeer, way: str, send: Callable[[bytes], None], closed: Callable[[ZmqLink], None]
     ) -> ZmqLink:
-        """Create a link to a peer without attaching it. See :class:`ZmqLink` for the arguments."""
+        """Create a link to a peer. See :class:`ZmqLink` for the arguments.
+
+        The caller must add the link to the peer's state, with ``state.attach``.
+        """
         return ZmqLink(state.name, way, send, self.inbound, self.nursery, state.counts, state.answering, closed)

@@ -1,4 +1,4 @@
-"""The table ``[plugin.zmq]``."""
+"""The plugin's settings, read from the table ``[plugin.zmq]`` of the config file."""
 
 from __future__ import annotations
 

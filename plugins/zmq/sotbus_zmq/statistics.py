@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 SMOOTHING = 1 / 8
-"""Weight of the newest round trip in the smoothed one (RFC 6298, alpha)."""
+"""Weight of the newest measurement in the moving average of the round-trip time (RFC 6298, alpha)."""
 
 
 @dataclass

@@ -17,11 +17,17 @@ import trio
 import zmq
 
 MOST_NEWCOMERS = 4096
-"""Maximum number of new connections to watch. In a flood, the oldest are left to TCP keep-alive."""
+"""Maximum number of accepted connections to track while they have not yet sent HELLO.
+
+In a flood of connections, the oldest are no longer tracked, and only TCP keep-alive can close them.
+"""
 
 
 class Tcp(NamedTuple):
-    """A TCP socket of libzmq: its descriptor, and its inode to detect that the descriptor has been reused."""
+    """A reference to a TCP socket that libzmq owns.
+
+    It holds the socket's file descriptor, and its inode to detect that the descriptor has been reused.
+    """
 
     fd: int
     inode: int
@@ -48,7 +54,10 @@ class Tcp(NamedTuple):
             return None
 
     def hang_up(self) -> None:
-        """Shut the socket down if it is still open. Using a duplicate descriptor avoids a race with its reuse."""
+        """Shut the TCP connection down if it is still open.
+
+        This acts on a duplicate of the descriptor, because libzmq may close and reuse the original at any time.
+        """
         try:
             with _copy(self.fd) as copy:
                 if os.fstat(copy.fileno()).st_ino == self.inode:

@@ -101,7 +101,9 @@ class ZmqTransport:
         return cls(box.name, _load_key(box, settings), box.peers, settings)
 
     def prepare(self, box: BoxFacts) -> Callable[[], None]:
-        """Reload the key file and validate the box's peers. Return a function that applies both and cannot fail.
+        """Prepare a config reload: read the key file again, and validate the peers in ``box``.
+
+        Return a function that applies the new key and peers. That function cannot fail.
 
         Other settings are not reloaded. This method reads a file and may run in a worker thread; call the returned
         function in trio's thread.
@@ -180,7 +182,10 @@ class ZmqTransport:
         return pending.answer
 
     async def _send(self, state: ZmqPeer, request: bytes, deadline: float) -> tuple[ZmqLink, PendingRequest]:
-        """Send a request on the older link, or on the other if that has just closed. *Errors*: NotSentError."""
+        """Send a request to a peer, and return the link that was used and the pending request.
+
+        The older of the peer's two links is used, or the other if the older has just closed. *Errors*: NotSentError.
+        """
         while True:
             link = await state.link(deadline)
             try:
@@ -278,7 +283,7 @@ class ZmqTransport:
             self._start(state)
 
     def _switch_key(self, key: KeyPair, known: list[ZmqPeer]) -> None:
-        """Switch to a new key: restart the listener and reconnect the ``known`` peers."""
+        """Switch this node to a new key pair: restart the listener, and reconnect to the peers in ``known``."""
         serving = self._serving
         if serving is None:
             return

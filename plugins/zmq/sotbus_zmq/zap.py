@@ -68,7 +68,7 @@ class Zap:
 
 
 def _key(credentials: list[bytes]) -> str:
-    """Return a CURVE client's key in Z85, or ``""`` if the credentials are not one key."""
+    """Return the public key in a CURVE client's credentials, as Z85 text; ``""`` if they are not exactly one key."""
     if len(credentials) != 1 or len(credentials[0]) != 32:
         return ""
     return z85.encode(credentials[0]).decode("ascii")
