@@ -90,7 +90,10 @@ def run_service(given: Namespace) -> int:
 
 
 def _exec(command: list[str], environ: Mapping[str, str]) -> int:
-    """Replace this process with a command. Return an exit status only if the command cannot be run."""
+    """Replace this process with a command.
+
+    This returns only if the command cannot be run. The result is then the exit status.
+    """
     import shlex
 
     watchdog.stop()

@@ -1,6 +1,6 @@
-"""The base of the two command-line parsers: declaring arguments, and telling free text from options.
+"""The base class of the two command-line parsers. It declares arguments, and separates message text from options.
 
-:mod:`sotbus.cli.parser` builds on it with argparse, and :mod:`sotbus.cli.shortcut` without.
+:mod:`sotbus.cli.parser` builds on it with argparse. :mod:`sotbus.cli.shortcut` avoids argparse, to start faster.
 """
 
 from __future__ import annotations
@@ -14,14 +14,19 @@ if TYPE_CHECKING:
     from typing import Any
 
 LITERAL = "\0"
-"""Prefix for a word that argparse must not take for an option or for ``--``. No real argument can contain it."""
+"""Prefix that marks a command-line word as plain text, so that argparse does not read it as an option or as ``--``.
+
+It is a NUL, which no real argument can contain.
+"""
 
 
 class BaseParser:
-    """The parser of one command. A subclass provides :meth:`parse`, :meth:`note` and argparse's ``add_argument``.
+    """The base class for the parser of one command.
 
-    ``read`` turns the command's words into arguments. A command whose words argparse would misread replaces it with a
-    function that marks or reorders them and then calls :meth:`parse`.
+    A subclass provides :meth:`parse`, :meth:`note` and argparse's ``add_argument``.
+
+    The attribute ``read`` is the function that turns the command's words into arguments. If argparse would misread
+    those words, the command sets ``read`` to a function that marks or reorders them and then calls :meth:`parse`.
     """
 
     usage_status = EX_USAGE
@@ -68,7 +73,12 @@ class BaseParser:
         return name if name in self._option_string_actions else ""
 
     def split_options(self, words: list[str], *, until: str = "") -> tuple[list[str], list[str]]:
-        """Split words into the leading options, each joined with its value as ``--name=value``, and the rest."""
+        """Split command-line words into the leading options and the remaining words.
+
+        An option and its value are joined into one word, ``--name=value``.
+
+        :param until: an option at which to stop; it becomes the first of the remaining words.
+        """
         options, rest = [], list(words)
         while rest and rest[0] != until and self.option(rest[0]):
             word = rest.pop(0)
@@ -89,10 +99,14 @@ class BaseParser:
         return config + others
 
     def parse_with_text(self, head: list[str], words: list[str]) -> Namespace:
-        """Parse the options and positionals in ``head``, and ``words`` as the text and any options after it.
+        """Parse a command line that ends with free text, such as a message.
 
-        Options may follow ``-`` or a single argument with a space in it (docs/command-line.md, Message text).
-        ``--help`` may not: the command would succeed without sending the text.
+        Options may follow the text only if it is ``-`` or a single argument that contains a space
+        (docs/command-line.md, Message text). ``--help`` after the text counts as text, or the command would succeed
+        without sending anything.
+
+        :param head: the options and positional arguments before the text.
+        :param words: the text, and any options after it.
         """
         if words[:1] == ["--"]:
             return self.parse([*head, *(LITERAL + word for word in words[1:])])
@@ -109,7 +123,10 @@ class BaseParser:
 
 
 class InvalidArguments(UsageError):
-    """A usage error with the exit status of its command. ``usage`` returns a synopsis to print before it."""
+    """A usage error that carries the exit status that its command uses for such errors.
+
+    ``usage``, if given, is a function that returns a synopsis to print before the error.
+    """
 
     def __init__(self, text: str, status: int, hint: str = "", usage: Callable[[], str] | None = None) -> None:
         super().__init__(text, hint=hint)

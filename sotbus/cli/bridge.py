@@ -19,7 +19,12 @@ LOOK_S = 1.0
 
 
 def run_bridge(given: Namespace) -> int:
-    """Copy data both ways until either side closes. Failing to connect exits 1. *Errors*: ConfigError, FolderError."""
+    """Copy data between standard input and output and the node's socket, until either side closes.
+
+    The exit status is 1 if the connection cannot be made.
+
+    *Errors*: ConfigError, FolderError.
+    """
     here = this_box()
     if given.host is not None and given.host.lower() != here.declared_host.lower():
         return _failed(f"this box is {here.declared_host}, not {given.host}")

@@ -1,9 +1,10 @@
-"""The command tree: every command with its arguments and help. Parsing, ``--help``, completion and
-docs/commands.md all come from it.
+"""The declaration of every command, with its arguments and help text.
 
-A command ``NAME`` is implemented by ``run_NAME(given)`` in the module that its declaration names. Parsing builds
-only the branch that the command line selects, so each declaration imports what only it needs. That includes argparse,
-which :mod:`sotbus.cli.shortcut` does without.
+Parsing, ``--help``, shell completion and docs/commands.md are all derived from these declarations. A command ``NAME``
+is implemented by ``run_NAME(given)`` in the module that its declaration names.
+
+Only the declaration of the selected command is run. To keep start-up fast, a declaration therefore does its own
+imports. Even argparse is imported late, because :mod:`sotbus.cli.shortcut` parses most command lines without it.
 """
 
 from __future__ import annotations
@@ -38,7 +39,11 @@ COMM_COMMANDS = ("join", "leave", "send", "poll", "unread", "list", "whoami", "i
 
 
 def command(group: str, module: str, summary: str) -> Callable[[Declare], None]:
-    """Register the function ``_NAME`` as the declaration of the command ``NAME``."""
+    """Return a decorator that registers a function named ``_NAME`` as the declaration of the command ``NAME``.
+
+    :param group: the heading under which ``sotbus --help`` lists the command.
+    :param module: the module of :mod:`sotbus.cli` that implements the command.
+    """
 
     def register(declare: Declare) -> None:
         COMMANDS[declare.__name__[1:]] = Namespace(group=group, module=module, summary=summary, declare=declare)
@@ -79,9 +84,9 @@ def _root() -> Parser:
 
 
 def _menu(parser: Parser, groups: dict[str, str], notes: str = "") -> None:
-    """Declare a parser that selects a command.
+    """Set up a parser whose first argument is a command name, as for ``sotbus`` and ``sotbus comm``.
 
-    :param groups: the heading under which the help lists each command.
+    :param groups: maps each command to the heading under which the help lists it.
     """
     listing = dict.fromkeys(groups.values(), "")
     for name, group in groups.items():
@@ -152,7 +157,7 @@ def _unknown(name: str, program: str, names: list[str]) -> UsageError:
 
 
 def _checked(read: Callable[[str], object]) -> Callable[[str], object]:
-    """Return an argument type that calls ``read`` and shows the message of its error."""
+    """Wrap a conversion function for argparse's ``type``, so that the user sees the message of its ValueError."""
 
     def convert(text: str) -> object:
         try:
@@ -254,11 +259,11 @@ def _read_message(parser: Parser, words: list[str]) -> Namespace:
 
 
 def _read_send(parser: Parser, words: list[str], *, script: bool = False) -> Namespace:
-    """Parse the words of ``send``: options, a target and a text.
+    """Parse the arguments of ``sotbus send``: options, a target and a text.
 
     The target may also be ``--broadcast``, or several recipients before ``--``.
 
-    :param script: the words come from :func:`_from_comm_send`, so the user did not type their ``--``.
+    :param script: true for ``sotbus comm send``. Any ``--`` was then inserted by :func:`_from_comm_send`, not the user.
     """
     options, rest = parser.split_options(words, until="--broadcast")
     to, first = [*rest, "", ""][:2]
@@ -291,16 +296,18 @@ def _read_send(parser: Parser, words: list[str], *, script: bool = False) -> Nam
 
 
 def _check_target_first(parser: Parser, words: list[str]) -> None:
-    """Refuse ``-- TARGET TEXT``: every word after ``--`` is text, so that line has no target."""
+    """Raise a usage error for ``-- TARGET TEXT``. Every word after ``--`` is text, so such a command has no target."""
     if words[:1] == ["--"] and len(words) > 1:
         hint = f"run '{parser.prog} {words[1] if words[1].startswith('@') else 'TARGET'} -- TEXT'"
         raise _not_sent(parser, "the target must come before --, because every word after it is text", hint)
 
 
 def _with_text(parser: Parser, options: list[str], to: list[str], text: list[str], *, strict: bool) -> Namespace:
-    """Parse a message's arguments. In the result, ``text`` is one string, or None for standard input.
+    """Parse the options, recipients and text of a command that sends a message.
 
-    :param strict: refuse a text that begins with an option's name. sot-comm sends such a text.
+    In the result, ``text`` is one string, or None if the text is to be read from standard input.
+
+    :param strict: refuse a text that begins with an option's name. Otherwise it is sent, as sot-comm does.
     """
     if strict and text and (name := parser.option(text[0])):
         parser.parse([*options, "", ""])
@@ -351,10 +358,12 @@ def _read_comm_send(parser: Parser, words: list[str]) -> Namespace:
 
 
 def _from_comm_send(words: list[str]) -> list[str]:
-    """Translate the words of sot-comm's ``comm-send.sh`` into those of ``sotbus send``.
+    """Translate the arguments of sot-comm's ``comm-send.sh`` into arguments for ``sotbus send``.
 
-    ``--broadcast`` counts anywhere, a first ``@word`` is the target, and every other word is text, including ``--``.
-    Help and ``--id ID`` count if they come first: the original script sends nothing for those.
+    ``--broadcast`` is recognized anywhere. An ``@word`` before any text is the target. Every other word is text,
+    including ``--``.
+
+    ``--help`` and ``--id ID`` are recognized only as the first arguments, where the original script would send nothing.
     """
     if words[:1] in (["-h"], ["--help"]):
         return words[:1]
@@ -370,7 +379,10 @@ def _from_comm_send(words: list[str]) -> list[str]:
 
 
 def _read_comm_join(parser: Parser, words: list[str]) -> Namespace:
-    """Parse ``comm join`` as sot-comm does: the first non-option is the default for ``--name``; others are ignored."""
+    """Parse the arguments of ``sotbus comm join`` as sot-comm does.
+
+    The first positional argument is the handle, unless ``--name`` is given. Further positional arguments are ignored.
+    """
     options: list[str] = []
     names: list[str] = []
     rest = parser.config_first(words)
@@ -927,7 +939,10 @@ def _config(parser: Parser) -> None:
 
 
 class _Agents(tuple[str, ...]):
-    """Choices for help and completion. A plugin may add an agent, so the command itself checks the name."""
+    """The agent names that help and completion offer as choices. argparse accepts any other name too.
+
+    A plugin may add an agent, so the command checks the name itself.
+    """
 
     def __contains__(self, _: object) -> bool:
         return True
@@ -950,7 +965,10 @@ def _hooks(parser: Parser) -> None:
 
 
 def _peer_value(name: str) -> Callable[[str], object]:
-    """Return the argument type for a key of a peer's entry. Lists are comma-separated; ``""`` means no value."""
+    """Return the argparse ``type`` function for the option that sets the key ``name`` in the peers file.
+
+    The function splits lists at commas. An empty argument means no value.
+    """
     from sotbus.config.peers import KEYS
 
     def read(text: str) -> object:

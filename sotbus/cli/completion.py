@@ -1,7 +1,7 @@
-"""``sotbus completion``: a shell's completion script, which shtab generates from the command tree.
+"""``sotbus completion``: print a shell completion script, which the shtab library generates from the parsers.
 
-Other programs can write to the registry, so ``completion handles`` prints only valid handles, which contain no
-character that a shell would evaluate.
+The script runs ``sotbus completion handles`` to complete handles. Other programs can write to the registry, so that
+command prints only valid handles. Those contain no character that a shell would evaluate.
 """
 
 from __future__ import annotations

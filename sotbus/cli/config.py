@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from sotbus.plugin.manager import Plugins
 
 HIDDEN = "(not shown)"
-"""The placeholder for the value of a key whose name suggests a secret."""
+"""The text shown instead of a config value if the key's name suggests that it is a secret."""
 
 _PASSWORD = re.compile(r"(://[^/@:\s]*):[^/@\s]*@")
 """The password of a URL (RFC 3986, 3.2.1)."""
@@ -93,7 +93,7 @@ def run_config(given: Namespace) -> int:
 
 
 def _check(given: Namespace, here: Box) -> int:
-    """Print all problems of each file on standard error, ``FILE: ok`` for a valid one."""
+    """Validate config files. Print each problem on standard error, or ``FILE: ok`` if a file has none."""
     files = given.file or [configuration.find(os.environ, here.declared_host, given.config)]
     results: list[dict[str, object]] = []
     for file in files:
@@ -119,7 +119,12 @@ def _check(given: Namespace, here: Box) -> int:
 
 
 def _server(given: Namespace, here: Box) -> int:
-    """Print the broker config for this node and the peers in the given peers files. *Errors*: SotbusError."""
+    """Print the config of a message server, such as NATS, for this node and its peers.
+
+    The peers are read from the files on the command line, or by default from this box's peers file.
+
+    *Errors*: SotbusError.
+    """
     from sotbus.node.config import read
 
     setup = read(os.environ, given.config, [])
@@ -163,7 +168,7 @@ def _problems(file: str) -> list[Problem]:
 def _missing_extras(file: str, config: Config, plugins: Plugins) -> Iterator[Problem]:
     """Yield a problem for each optional dependency (extra) that the config needs but that is not installed.
 
-    A bundled plugin needs the extra with the plugin's name, if there is one.
+    If sotbus has an extra with the same name as a bundled plugin, the plugin needs that extra.
     """
     needs: list[tuple[str, str, tuple[str, ...]]] = [
         (item.name, f"the plugin {item.name!r}", ("plugins",))
@@ -345,10 +350,10 @@ def _path(given: Namespace, here: Box) -> int:
 
 
 def _state(file: str | None, is_first: bool, missing: bool) -> str:
-    """Return a candidate file's state for ``config path``.
+    """Return the word that ``sotbus config path`` prints for the state of a possible config file.
 
-    The selected file is ``read`` or ``missing`` (commands then fail). Any other is ``there``, ``absent`` or
-    ``unknown``. A source that names no file gives ``-``.
+    The selected file is ``read``, or ``missing``, which makes commands fail. Any other file is ``there``, ``absent`` or
+    ``unknown``. If ``file`` is None, for example because a variable is not set, the result is ``-``.
     """
     if file is None:
         return "-"

@@ -18,7 +18,7 @@ is_script = False
 """Whether the running command was called as ``sotbus comm``, whose output follows sot-comm's scripts."""
 
 box: Box | None = None
-"""The machine that the caller of ``main`` has supplied, if any."""
+"""The description of this machine that was passed to ``main``, as tests do. If None, it is detected."""
 
 
 def this_box(environ: Mapping[str, str] = os.environ) -> Box:
@@ -32,7 +32,11 @@ def _not_joined(client: Client) -> NotJoined:
 
 
 def sending_child(client: Client, named: str | None) -> str | None:
-    """Return the subagent to send as, or None. If conversations share a process, the node detects the subagent."""
+    """Return the subagent to name as a message's sender, or None to name no subagent.
+
+    ``named`` is the value of ``--as``; the default is the subagent that runs this command. There is no default if one
+    agent process runs several conversations, because the node then detects the subagent itself.
+    """
     return named or (None if client.session.conversation else client.session.subagent or None)
 
 
@@ -61,7 +65,7 @@ def open_client(*, new_config: bool = False, environ: Mapping[str, str] = os.env
 def load_client(
     notify: Callable[[str], None], *, new_config: bool = False, environ: Mapping[str, str] = os.environ
 ) -> Client:
-    """Build the client of :func:`open_client` without touching the comm folder."""
+    """Build a client from the config and the environment. Unlike :func:`open_client`, do not touch the comm folder."""
     from sotbus.comm.session.client import Client as CommClient
     from sotbus.config import loader as configuration
     from sotbus.plugin.assembly import assemble

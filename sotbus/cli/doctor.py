@@ -25,10 +25,10 @@ from sotbus.machine.box import Box
 from sotbus.plugin.lock_managers import resolve
 
 LEAST_ROOM = 20
-"""Minimum number of terminal columns beside the check names. With fewer, texts are not wrapped."""
+"""Minimum number of terminal columns that must remain beside the check names for the checks' texts to be wrapped."""
 
 WARNING = "warning"
-"""Shown in place of ``ok`` for a check that has a remedy."""
+"""The status shown instead of ``ok`` for a check that passed but suggests a remedy."""
 
 COLOURS = {OK: output.GREEN, WARNING: output.YELLOW, SKIPPED: output.DIM, FAULT: output.RED}
 
@@ -66,7 +66,10 @@ def run_doctor(given: Namespace) -> int:
 
 
 def _run_probes(proofs: Generator[Check]) -> list[Check]:
-    """Run the probes and return their results, showing progress on a terminal."""
+    """Run the active tests of ``doctor --probe`` or ``--peer``, and return their results.
+
+    Progress is shown if standard error is a terminal.
+    """
     made = []
     try:
         with closing(proofs):
@@ -95,7 +98,9 @@ def _progress(text: str) -> None:
 
 
 def place_here(box: Box | None = None) -> Place:
-    """Build the checks' input from the environment and the config. Never raises: the checks report any problem.
+    """Describe the installation that ``doctor`` examines, using the environment and the config.
+
+    An invalid config or comm folder raises no error. The problem is stored in the result, for the checks to report.
 
     :param box: this machine; detected by default.
     """

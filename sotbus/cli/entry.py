@@ -14,7 +14,7 @@ import sys
 gc.disable()  # imports leave nothing to collect; main enables it for the longer commands
 
 _HANDLED = signal.getsignal(signal.SIGINT) is not signal.SIG_IGN
-"""Whether to handle SIGINT. If the process started with it ignored, as under ``nohup``, it stays ignored."""
+"""Whether Ctrl-C (SIGINT) is handled. False if the process started with the signal ignored, as under ``nohup``."""
 
 if _HANDLED:
     signal.signal(signal.SIGINT, signal.SIG_DFL)  # an interrupted import would print a traceback
@@ -33,7 +33,10 @@ from sotbus.cli.watchdog import interrupts  # noqa: E402
 
 
 def run() -> int:
-    """Run the command in ``sys.argv``, and exit with its status or return it. Only for the console script."""
+    """Run the command in ``sys.argv``. This is the console script's entry point.
+
+    Do not call it from other code: it usually exits the process directly, instead of returning the exit status.
+    """
     if _HANDLED:
         interrupts.after = signal.SIG_IGN
         signal.signal(signal.SIGINT, signal.default_int_handler)

@@ -21,7 +21,7 @@ from sotbus.files import sync_file
 from sotbus.wire import message
 
 BACKSLASHED = re.compile(r"[\\`*\[\]{}#]|(?<![^\W_])_|_(?![^\W_])|^[-+]")
-"""Markup that every dialect lets a backslash escape. An underscore inside a word is not markup."""
+"""Markdown characters that a backslash escapes in every dialect. An underscore inside a word needs no escape."""
 
 AS_ENTITY = re.compile(r"[|~$^]|^[=:\s]")
 """Markup that is escaped as an HTML entity, because some dialects would show a backslash.
@@ -55,7 +55,10 @@ def _own_messages(client: Client, opened: ExitStack) -> Iterator[bytes]:
 
 
 def _write(path: str, parts: Iterable[bytes]) -> int:
-    """Create and sync a file, and return the number of parts. *Errors*: SotbusError; a partial file is removed."""
+    """Write ``parts`` to a new file, sync it to disk, and return the number of parts.
+
+    *Errors*: SotbusError; an incomplete file is removed.
+    """
     try:
         fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     except FileExistsError:

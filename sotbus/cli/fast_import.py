@@ -1,11 +1,11 @@
 """A faster importer for this package's modules, which saves system calls when a command starts.
 
-A command imports about 70 modules, and the standard importer takes longer for each than the module's own code
-(docs/adr/0002-cold-start.md). This reads the interpreter's own bytecode files and keeps no cache. Whatever is unusual,
-such as a missing or outdated file, is left to the standard importer.
+A command imports about 70 modules, and the standard importer spends longer on each than the module's own code takes to
+run (docs/adr/0002-cold-start.md). This importer reads Python's usual bytecode files and keeps no cache. It leaves
+unusual cases, such as a missing or outdated file, to the standard importer.
 
-Without it, ``send``, ``reply`` and ``poll`` take 6 to 12 % longer, and ``poll`` exceeds its target of 2.5 times a bare
-Python (``benchmarks.cold``: 2.54 instead of 2.29).
+Without it, ``send``, ``reply`` and ``poll`` take 6 to 12 % longer. ``poll`` then misses its target, which is 2.5 times
+the start-up time of a bare Python (``benchmarks.cold``: 2.54 instead of 2.29).
 """
 
 from __future__ import annotations
@@ -32,11 +32,17 @@ HEADER_BYTES = 16
 """Size of a bytecode file's header: the magic number, flags, and the source's mtime and size (PEP 552)."""
 
 MAX_BYTES = 120 << 10
-"""Read size for a bytecode file: larger than any of ours, but below malloc(3)'s threshold for mmap(2)."""
+"""Number of bytes to read from a bytecode file.
+
+It exceeds the size of every sotbus module, but is below the size at which malloc(3) switches to mmap(2).
+"""
 
 
 class Loader(SourceFileLoader):
-    """A loader that reads the bytecode file at ``cached`` directly if it begins with ``header``."""
+    """A module loader that reads the bytecode file at the path ``cached`` directly.
+
+    If the file does not begin with the expected ``header``, it is outdated and the standard loader is used.
+    """
 
     cached: str
     header: bytes
@@ -59,7 +65,7 @@ class Loader(SourceFileLoader):
 
 
 class Finder:
-    """An entry of ``sys.meta_path`` for the modules below ``sotbus``."""
+    """An import finder (for ``sys.meta_path``) that locates the submodules of ``sotbus``."""
 
     @staticmethod
     def find_spec(name: str, path: Sequence[str] | None, _target: object = None) -> ModuleSpec | None:
@@ -86,7 +92,10 @@ def _spec(name: str, folder: str, leaf: str, locations: list[str] | None) -> Mod
 
 
 def install() -> None:
-    """Install the finder, unless the interpreter keeps its bytecode files under other names."""
+    """Add the fast finder to ``sys.meta_path``.
+
+    Do nothing under ``-O`` or ``PYTHONPYCACHEPREFIX``, which change the paths of bytecode files.
+    """
     if not (sys.pycache_prefix or sys.flags.optimize):
         finder: Any = Finder
         sys.meta_path.insert(sys.meta_path.index(BuiltinImporter), finder)  # the hooks of a debugger stay first

@@ -1,7 +1,7 @@
-"""``sotbus hook``: the command that a harness runs when a session, a turn or a tool use begins or ends.
+"""``sotbus hook``: the command that an agent program runs when a session, a turn or a tool use begins or ends.
 
-It never fails a turn: after an error the exit status is 0, and nothing is printed that the harness would act on. The
-error is logged on standard error and in ``state/hooks.log`` in the comm folder.
+A hook never makes the agent's turn fail. After an error the exit status is 0, and nothing is printed that the agent
+program would act on. The error is logged on standard error and in ``state/hooks.log`` in the comm folder.
 """
 
 from __future__ import annotations
@@ -25,7 +25,10 @@ if TYPE_CHECKING:
 
 
 def run_hook(given: Namespace) -> int:
-    """Handle one event. The exit status is 0, except that ``wait`` returns 2 to wake the session."""
+    """Handle one hook event of a coding agent, and return the exit status.
+
+    The status is always 0, except that the event ``wait`` returns 2 to wake the session.
+    """
     if os.environ.get("SOT_COMM_HOOKS") == "off":
         return 0
     event, harness = given.event, given.harness
@@ -52,7 +55,10 @@ def run_hook(given: Namespace) -> int:
 
 
 def _read_call(event: str, name: str, box: Box, log: HookLog) -> tuple[HookCall, loader.Config]:
-    """Read the hook's input and the config, and change to the session's folder unless that was removed."""
+    """Read the hook's input and the config file, and return both.
+
+    Also change to the session's working directory, if it still exists.
+    """
     given, data = read_input(0, log)
     cache = loader.cache_folder(os.environ)
     config = loader.load(loader.find(os.environ, box.declared_host), cache)
@@ -69,7 +75,10 @@ def _read_call(event: str, name: str, box: Box, log: HookLog) -> tuple[HookCall,
 
 
 def _wait(call: HookCall, log: HookLog) -> int:
-    """Wait for mail in the background, and return 2 to wake the session. An error never wakes it."""
+    """Wait for mail as a background hook, and return the exit status.
+
+    Status 2 wakes the session. An error never results in that status.
+    """
     from sotbus.hook.watcher import wait
 
     if not call.is_interactive:

@@ -38,7 +38,10 @@ def run_hooks(given: Namespace) -> int:
 
 
 def known_installers() -> dict[str, Installer]:
-    """Return the installers of bundled and configured harnesses. A broken config only warns, so removal works."""
+    """Return the hook installer of each bundled or configured agent program, by name.
+
+    An invalid config only causes a warning, so that hooks can still be removed.
+    """
     try:
         open_client()
     except SotbusError as error:
@@ -55,7 +58,12 @@ def chosen(known: Mapping[str, Installer], name: str) -> Installer:
 
 
 def _install(installer: Installer, *, sure: bool) -> int:
-    """Show the changes, ask unless ``sure``, and install the hooks in every profile. *Errors*: SotbusError."""
+    """Install an agent's hooks in each of its profiles (settings folders).
+
+    The changes are shown first. The user is asked to confirm them, unless ``sure`` is true.
+
+    *Errors*: SotbusError.
+    """
     title = installer.title
     if not installer.is_there():
         raise SotbusError(
@@ -90,7 +98,7 @@ def _install(installer: Installer, *, sure: bool) -> int:
 
 
 def _remove(installer: Installer) -> int:
-    """Remove the hooks from every profile of an agent. *Errors*: SotbusError."""
+    """Remove an agent's hooks from each of its profiles (settings folders). *Errors*: SotbusError."""
     plan = SetupPlan()
     agent_steps.disconnect(plan, _record(), installer)
     if not plan.steps and not installer.remove():  # a plugin may keep no folder
@@ -103,7 +111,7 @@ def _remove(installer: Installer) -> int:
 
 
 def _record() -> SetupRecord:
-    """Load this box's setup record. *Errors*: ConfigError."""
+    """Load the file that lists the changes that ``sotbus setup`` has made on this box. *Errors*: ConfigError."""
     return SetupRecord.load(loader.setup_record(os.environ, this_box().declared_host))
 
 

@@ -42,7 +42,10 @@ SOTD_PATHS = (".local/share/sot/bin/sotd", ".cargo/bin/sotd", ".local/bin/sotd")
 """Paths in the home folder at which sot-comm 0.6 clients look for ``sotd``, after ``$SOTD_BIN`` and ``$PATH``."""
 
 SHIM_PATH = SOTD_PATHS[-1]
-"""Path of the script that runs ``sotbus bridge`` for sot-comm 0.6 clients, which reach a daemon only via ``sotd``."""
+"""Path, within the home folder, of the ``sotd`` replacement script that runs ``sotbus bridge``.
+
+sot-comm 0.6 clients need it, because they reach a daemon only by running ``sotd``.
+"""
 
 SHIM = """\
 #!/bin/sh
@@ -101,9 +104,10 @@ def _rename(old: str) -> None:
 
 
 def _write_record(client: Client) -> int:
-    """Write ``inbox-lock-manager`` if this box is the folder's hub, and return the exit status.
+    """Write ``inbox-lock-manager``, the file that says how inboxes are locked, and return the exit status.
 
-    A guest leaves the file alone, and prints what the hub has to do, if anything.
+    Only the box that owns the comm folder (the hub) writes the file. A box that merely mounts the folder prints what
+    the hub has to do, if anything.
     """
     folder, box, topology = client.folder, client.box, client.topology
     try:
@@ -134,7 +138,8 @@ def _write_record(client: Client) -> int:
 def _write_config(client: Client) -> None:
     """Create the config file if it is missing, and generate a machine ID if this machine has none.
 
-    The ID is written only to a file for this host, never to one that other boxes with the same home may read.
+    The ID is written only to this host's own config file. It never goes into a file that other boxes may read through a
+    shared home folder.
     """
     own = configuration.host_file(os.environ, client.box.declared_host)
     path = configuration.find(os.environ, client.box.declared_host) or own
@@ -163,13 +168,19 @@ def _write_config(client: Client) -> None:
 
 
 def _may_be_shared(path: str, own: str) -> bool:
-    """Return whether other boxes may read this config file too: it is in the config folder but is not this host's."""
+    """Return whether other boxes that share the home folder may also read the config file at ``path``.
+
+    That is assumed for every file in the config folder except ``own``, this host's config file.
+    """
     folder, leaf = os.path.split(os.path.abspath(path))
     return leaf != os.path.basename(own) and os.path.realpath(folder) == os.path.realpath(os.path.dirname(own))
 
 
 def _write_own(client: Client, new_id: str, path: str, own: str) -> None:
-    """Copy the shared config to this host's file with a new machine ID, or ask the user to if that would not work."""
+    """Copy the shared config file ``path`` to this host's config file ``own``, and add a new machine ID.
+
+    If the copy cannot be made or would not be used, ask the user to add the ID by hand instead.
+    """
     text = _with_machine_id(read_whole(path).decode("utf-8-sig"), new_id)
     if text is None or os.environ.get("SOTBUS_CONFIG") or os.path.lexists(own):
         _propose(new_id, f"other boxes may also read {path}, so add this to {own} and use that file on this box")
@@ -180,7 +191,10 @@ def _write_own(client: Client, new_id: str, path: str, own: str) -> None:
 
 
 def _with_machine_id(text: str, new_id: str) -> str | None:
-    """Return a config's text with a machine ID added and nothing else changed, or None if its layout prevents that."""
+    """Return the text of a config file with a machine ID added, and nothing else changed.
+
+    Return None if the file's layout does not allow such an edit.
+    """
     from sotbus.config import documents
 
     try:
@@ -212,7 +226,10 @@ def _write_new(path: str, text: str) -> None:
 
 
 def template(name: str) -> str:
-    """Read a file of ``conf/`` from the installation, or else the source tree. *Errors*: FolderError if missing."""
+    """Read a template from the ``conf/`` folder of the installed package, or else of the source tree.
+
+    *Errors*: FolderError if the file is missing.
+    """
     for folder in (f"{FOLDER}/conf", f"{os.path.dirname(FOLDER)}/conf"):
         try:
             with open(f"{folder}/{name}", encoding="utf-8") as file:
@@ -223,7 +240,11 @@ def template(name: str) -> str:
 
 
 def write_wrappers(client: Client) -> None:
-    """Write ``bin/comm-*.sh`` and ``VERSION``, unless another program owns them. A guest keeps existing files."""
+    """Write the wrapper scripts ``bin/comm-*.sh`` and the ``VERSION`` file in the comm folder.
+
+    Nothing is written if another program owns those files. A box that mounts another box's comm folder writes only the
+    missing files.
+    """
     folder = client.folder
     guest = gate.role_of(folder, client.box, client.topology) == GUEST
     theirs = _other_product(folder.bin, folder.root + "/VERSION")
@@ -261,7 +282,7 @@ def _other_product(folder: str, version: str) -> str:
 
 
 def _is_ours(path: str) -> bool:
-    """Return whether a file has the marker that :func:`write_wrappers` and :func:`write_shim` write."""
+    """Return whether ``sotbus init`` wrote a script, judging by the marker comment near its start."""
     try:
         return MARK.encode() in read_start(path)[:4096]
     except OSError:
@@ -293,7 +314,9 @@ def write_file(path: str, text: str, mode: int, *, replace: bool = True) -> None
 
 
 def write_shim(environ: Mapping[str, str]) -> None:
-    """Write ``~/.local/bin/sotd``, unless another program's ``sotd`` exists or there is no home folder.
+    """Write ``~/.local/bin/sotd``, the script through which sot-comm 0.6 clients reach the node.
+
+    Nothing is written if another program's ``sotd`` exists, or if there is no home folder.
 
     *Errors*: :class:`FolderError`.
     """

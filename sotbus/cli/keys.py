@@ -1,4 +1,7 @@
-"""``sotbus keys``: this node's key pair, and the peers that it trusts. The secret is written to the key file only."""
+"""``sotbus keys``: manage this node's key pair, and the peers that it trusts.
+
+The secret key is never printed. It is written only to the key file.
+"""
 
 from __future__ import annotations
 
@@ -46,7 +49,10 @@ class NodeKeyContext:
         self._plugins: Plugins | None = None
 
     def trust_words(self, public_key: str) -> list[str]:
-        """Return the command that makes another box trust this node: by this key, or by identity if it is ``""``."""
+        """Return the words of the ``sotbus keys trust`` command that makes another box trust this node.
+
+        If ``public_key`` is ``""``, the command names the node's identity, such as a SPIFFE ID, instead of a key.
+        """
         words = ["sotbus", "keys", "trust", self.name, *filter(None, [public_key])]
         if self.name.count(".") > 1:
             words += ["--user", self.user]
@@ -59,7 +65,7 @@ class NodeKeyContext:
         return words
 
     def grant_words(self) -> list[str]:
-        """Return the ``keys trust`` options that grant the rights needed to use addresses over the link."""
+        """Return the options of ``sotbus keys trust`` that allow this node to send to addresses on the other box."""
         role = self.role() or PEER
         return ["--allow", ",".join(GRANTS[role]), *{HUB: ["--default-route"], PEER: ["--no-view"]}.get(role, [])]
 
@@ -87,11 +93,18 @@ class NodeKeyContext:
         return plugins.address_problem(self.host, address)
 
     def is_identity(self, address: str | None) -> bool:
-        """Return whether an address names an identity, so its peer needs no key. *Errors*: see :meth:`plugins`."""
+        """Return whether a peer's address contains an identity, such as a SPIFFE ID. Such a peer needs no public key.
+
+        *Errors*: see :meth:`plugins`.
+        """
         return self.plugins().identify(self.host, address) is not None
 
     def role(self) -> str | None:
-        """Return this box's role, judged by its folder's mount, or None without a topology or a usable folder."""
+        """Return this box's role among the linked boxes: ``HUB``, ``LINKED`` or ``GUEST``.
+
+        The file system of the comm folder shows whether the box has its own folder (linked) or mounts the hub's
+        (guest). Return None if no topology is configured, or if the comm folder cannot be located.
+        """
         config, box = self.config, self.box
         topology = Topology.of(os.environ, config.hub, config.own_folder)
         if not topology.configured:
@@ -173,7 +186,7 @@ def _show(given: Namespace, here: NodeKeyContext) -> int:
 
 
 def _hint(here: NodeKeyContext) -> None:
-    """Print hints about anything else that prevents linking: a missing plugin or an invalid host name."""
+    """Print a hint if a missing plugin or an invalid host name would prevent this node from linking."""
     if not here.dials():
         output.err(f"hint: links need \"{DEFAULT}\" in the 'plugins' list of {here.config.path or 'a config file'}")
     try:
@@ -216,7 +229,12 @@ def _trust(given: Namespace, here: NodeKeyContext) -> int:
 
 
 def _build_peer(given: Namespace, here: NodeKeyContext, values: dict[str, Any]) -> tuple[Peer | None, Peer]:
-    """Validate the options, and return the existing peer (or None) and the new. *Errors*: BadRequest, ConfigError."""
+    """Build a peer's entry from the options of ``sotbus keys trust``, after validating them.
+
+    Return the existing entry, or None if there is none, and the new entry.
+
+    *Errors*: BadRequest, ConfigError.
+    """
     key = given.public_key
     if key is not None and not peers.is_public_key(key):
         raise BadRequest(f"invalid public key; expected {peers.EXPECTED_KEY}", hint="put the key in single quotes")

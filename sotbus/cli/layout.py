@@ -9,13 +9,16 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 FEW = 10
-"""Maximum number of entries that are not live for a human-readable list to show them by default."""
+"""Maximum number of inactive entries that a listing shows by default. If there are more, it prints only their count."""
 
 _WORD = r"\s*(?:'[^']*'\S*|\S+)"
 """Pattern for a word with its leading spaces. A quoted command counts as one word, so that it is never split."""
 
 _HEAD = r" *(?:(?:hint|note|warning): |\S.*? {2,}(?=\S))?"
-"""Pattern for a line's indentation and its label or first column. Continuation lines are indented that far."""
+"""Pattern for the start of a line: its indentation, and its label (such as ``hint:``) or first column.
+
+When the line is wrapped, the continuation lines are indented by the width of this match.
+"""
 
 
 def cells(text: str) -> int:
@@ -48,7 +51,7 @@ def omitted_note(count: int, status: str) -> str:
 
 
 def wrapped(text: str, width: int) -> str:
-    """Wrap a text to ``width`` columns, with a hanging indent. A longer word is not broken."""
+    """Wrap a text to ``width`` columns, with a hanging indent. A word that is wider than a line is not broken."""
     return "\n".join(line if cells(line) <= width else _broken(line, width) for line in text.split("\n"))
 
 

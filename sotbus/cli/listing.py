@@ -57,7 +57,10 @@ def _me(client: Client, agents: dict[str, Any]) -> str:
 
 
 def _row(client: Client, name: str, agents: dict[str, Any], me: str) -> dict[str, Any]:
-    """Return a handle's row for ``--json``. Ages are in whole seconds, or null if there is no timestamp."""
+    """Return the JSON object that ``sotbus list --json`` prints for one handle.
+
+    Ages are in whole seconds, or null if there is no timestamp.
+    """
     entry = Entry.find_or_empty(agents, name)
     now = client.clock()
     age = age_s(entry.last_seen, now)

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 
 def run_log(given: Namespace) -> int:
-    """Print a mailbox's history without moving its cursor."""
+    """Print a mailbox's past messages, without marking any as read."""
     client = open_client()
     nicknames = Nicknames(client)
     sender = given.sender and nicknames.expand(given.sender)
@@ -51,7 +51,7 @@ class MessageFilter:
         self._thread = thread
 
     def find_thread(self, histories: Sequence[History]) -> None:
-        """Correct the case of the thread ID to match the one in the mailboxes."""
+        """Correct the letter case of the filter's thread ID, so that it matches the ID stored in the mailboxes."""
         if self._thread:
             self._thread = canonical_id(
                 self._thread, lambda id_: any(_last(histories, 1, MessageFilter(None, None, "", id_)))
@@ -75,7 +75,10 @@ def _is_from(value: dict[str, Any], sender: str) -> bool:
 
 
 Shown = tuple[str, bool, bytes, "dict[str, Any]"]
-"""A message to show: its mailbox's key, whether it is new to a poll, its stored line, and its parsed value."""
+"""A message for ``sotbus log`` to show.
+
+The fields are its mailbox's key, whether the next poll would show it, its stored line, and its parsed JSON.
+"""
 
 
 def _in_order(several: Iterable[Iterable[Shown]]) -> Iterator[Shown]:

@@ -18,10 +18,16 @@ if TYPE_CHECKING:
     from sotbus.machine.box import Box
 
 UNBOUNDED = ("serve", "bridge", "hook", "mcp")
-"""Commands without the watchdog: they run indefinitely or have their own deadline. ``watch`` stops it itself."""
+"""Commands that run without the watchdog, the thread that exits the process if a file system hangs.
+
+They run indefinitely or have their own deadline. ``watch`` is not listed, because it stops the watchdog itself.
+"""
 
 BRIEF = ("send", "poll", "hook")
-"""Modules of short commands, which run without the garbage collector. They enable it before a long wait."""
+"""Modules whose commands are so short that they run without the garbage collector.
+
+Such a command enables the collector before a long wait.
+"""
 
 LOCK_WAITS = {"send": "inbox_lock_wait_s", **dict.fromkeys(("poll", "unread", "inbox"), "inbox_read_wait_s")}
 """The setting that limits each command's wait for a lock. Other commands use the registry's ``lock_wait_s``."""
@@ -53,7 +59,11 @@ def main(argv: Sequence[str] | None = None, box: Box | None = None) -> int:
 
 
 def _run(given: Namespace, box: Box | None, *, as_json: bool) -> int:
-    """Call the command under the watchdog, with ``--config`` in ``$SOTBUS_CONFIG`` for it and its children."""
+    """Import and run the parsed command, and return its exit status.
+
+    Most commands run under the watchdog, which exits the process if a file system hangs. The value of ``--config`` is
+    exported as ``$SOTBUS_CONFIG`` meanwhile, so that child processes use it too.
+    """
     name, before = given.subcommand, os.environ.get("SOTBUS_CONFIG")
     if name not in UNBOUNDED:
         from sotbus.cli import output
@@ -85,7 +95,7 @@ def _run(given: Namespace, box: Box | None, *, as_json: bool) -> int:
 
 
 def _failed(name: str, error: SotbusError | OSError, *, as_json: bool, is_script: bool) -> int:
-    """Report the error that ended a command, unless it is a broken pipe, and return the exit status."""
+    """Print the error that ended a command, and return the exit status. A broken pipe is not reported."""
     from sotbus.cli import output, sandbox
 
     shown = error if isinstance(error, SotbusError) else FolderError(f"sotbus {name}: {output.reason_of(error)}")

@@ -86,7 +86,10 @@ def run_leave(given: Namespace) -> int:
 
 
 def _is_own(client: Client, name: str) -> bool:
-    """Return whether a handle is this session's own. Leaving that one also removes the session's self files."""
+    """Return whether ``name`` is this session's own handle.
+
+    ``sotbus leave`` then also removes the files in which the session remembers its handle.
+    """
     try:
         return client.identity().handle == name.removeprefix("@")
     except SotbusError:

@@ -25,7 +25,10 @@ if TYPE_CHECKING:
 
 
 def is_there(path: str) -> bool:
-    """Return whether an inbox exists. *Errors*: FolderError if that is unknown, so that it is not shown as empty."""
+    """Return whether an inbox file exists.
+
+    *Errors*: FolderError if that cannot be determined, so that an unreadable inbox is not shown as empty.
+    """
     refresh_folder(os.path.dirname(path))
     try:
         return files.is_there(path)
@@ -34,7 +37,9 @@ def is_there(path: str) -> bool:
 
 
 def named_handle(client: Client, named: str | None) -> str:
-    """Return the handle from the command line, or by default this session's. It must be registered or have an inbox.
+    """Return the handle that was given on the command line, or by default this session's handle.
+
+    A given handle must be in the registry or have an inbox.
 
     *Errors*: NotJoined, NotHere, BadHandle, RegistryUnreadable, FolderError.
     """
@@ -59,7 +64,7 @@ def named_mailboxes(client: Client, named: str | None, *, waits: bool = False) -
 
 
 CONTINUATION = "    "
-"""The indentation of a text's later lines, which keeps them from looking like separate messages."""
+"""The indentation of every line of a message after the first, so that none looks like a separate message."""
 
 
 def as_json(line: bytes) -> str:
@@ -74,7 +79,7 @@ def as_json(line: bytes) -> str:
 
 
 OLD_S = 600
-"""Age above which a message is shown with its age."""
+"""Age in seconds above which ``poll`` prints how old a message is."""
 
 
 def is_token(message_id: str) -> bool:
@@ -102,7 +107,7 @@ class Ages:
         return f", {ago(age)}" if age is not None else ""
 
     def mark(self, ts: bytes) -> bytes:
-        """Return :meth:`of` as bytes for a timestamp in bytes, with caching."""
+        """Return the age suffix for a timestamp, like :meth:`of`, but take and return bytes. Results are cached."""
         known = self._known.get(ts)
         if known is None:
             known = self._known[ts] = self.of(ts.decode()).encode()
@@ -135,7 +140,10 @@ def as_text(value: dict[str, Any], raw: bool, ages: Ages | None = None, nickname
 
 
 def ids_of(value: dict[str, Any]) -> list[str]:
-    """Return a list with the message's ID if it was sent to an address, else an empty list."""
+    """Return the ID of a stored message as a list of one item.
+
+    The list is empty unless the message was sent to an address, that is, through a node.
+    """
     found = value["sotbus"].get("id") if message.attested_sender(value) else None
     return [found] if isinstance(found, str) else []
 

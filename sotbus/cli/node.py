@@ -117,9 +117,10 @@ def lines_of(status: NodeStatus) -> list[str]:
 
 
 def _delivery_lines(status: NodeStatus) -> list[str]:
-    """Format a line for each delivery: its address or server, its fault, its restarts and its refusals.
+    """Format a status line for each delivery plugin, which carries mail between nodes.
 
-    The statistics come from plugins, so their types are checked before use.
+    A line shows the plugin's address or server, its fault, its restarts and the connections that it refused. The
+    statistics come from plugins, so their types are checked before use.
     """
     lines = []
     restarts, statistics = status.restarts, status.deliveries
@@ -156,7 +157,10 @@ def _delivery_lines(status: NodeStatus) -> list[str]:
 
 
 def _trouble(status: NodeStatus) -> str:
-    """Format the comm folder's problem and the number of waiting requests, or return ``""`` if there is none."""
+    """Format the node's problem with the comm folder, and the number of requests in progress.
+
+    Return ``""`` if the folder has no problem.
+    """
     trouble = output.shown(status.folder_trouble)
     return trouble and f": {output.colour(trouble, output.RED)}; {status.under_way} requests in progress"
 

@@ -49,7 +49,10 @@ def explain(client: Client) -> NotJoined:
 
 
 def _elsewhere(client: Client) -> list[SelfFile]:
-    """Return this session's self files for other project folders, if their handles are still registered."""
+    """Find the handles that this session holds in other project folders, and return the files that store them.
+
+    Handles that are no longer in the registry are left out.
+    """
     session, folder = client.session, client.folder.selves
     if session.guarded or session.own_path.endswith(self_file.NOPANE):
         return []

@@ -42,7 +42,10 @@ def flush() -> None:
 
 
 def answer(text: str) -> None:
-    """Print and flush a result. Write errors are ignored, so that the exit status reflects the completed work."""
+    """Print and flush a line that reports completed work.
+
+    Write errors are ignored, so that a closed output does not make a successful command exit with a failure.
+    """
     try:
         out(text)
         flush()
@@ -58,7 +61,7 @@ def _stdout() -> TextIO:
 
 
 def silence() -> None:
-    """Redirect standard output to /dev/null, so that the interpreter's last flush does not fail again."""
+    """Redirect standard output to /dev/null after a write error, so that Python's flush at exit does not fail too."""
     devnull = os.open(os.devnull, os.O_WRONLY)
     os.dup2(devnull, 1)
     os.close(devnull)
@@ -84,7 +87,10 @@ def err(text: str) -> None:
 
 
 def prompt(question: str, command: str) -> str:
-    """Ask the user a question, and return the answer in lower case. *Errors*: UsageError without a terminal."""
+    """Ask the user a question, and return the answer in lower case.
+
+    *Errors*: UsageError if standard input is not a terminal.
+    """
     if sys.stdin is None or not sys.stdin.isatty():
         raise UsageError(
             f"sotbus {command}: cannot ask for confirmation without a terminal; nothing was changed",
@@ -105,7 +111,10 @@ def width_of(stream: int) -> int:
 
 
 def fitted(text: str, stream: int) -> str:
-    """Wrap a text to the width of the terminal on a stream. Without a terminal, return it unchanged."""
+    """Wrap a text to the terminal width of standard output (``stream`` 1) or standard error (2).
+
+    If the stream is not a terminal, the text is returned unchanged.
+    """
     width = width_of(stream)
     if not width or len(text) * 2 <= width:
         return text

@@ -1,4 +1,4 @@
-"""The argparse-based parser, extended with free text and examples. It raises errors instead of exiting."""
+"""The argparse-based command-line parser. It supports free text, and raises usage errors instead of exiting."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ class Parser(BaseParser, argparse.ArgumentParser):
         )
 
     def parse(self, words: list[str]) -> argparse.Namespace:
-        """Parse with argparse. *Errors*: UsageError; SystemExit after the help."""
+        """Parse command-line words with argparse. *Errors*: UsageError; SystemExit after printing the help."""
         words = self.config_first(words)
         end = words.index("--") + 1 if "--" in words else len(words)
         # Some versions of argparse drop the value of "--name=--", and a second "--".
@@ -53,7 +53,10 @@ class Parser(BaseParser, argparse.ArgumentParser):
         output.err(f"note: {text}")
 
     def parse_known_args(self, args: Any = None, namespace: Any = None) -> tuple[Any, list[str]]:  # noqa: ARG002
-        """Parse the words after this command's name with ``read``. argparse calls this for a subcommand."""
+        """Parse a subcommand's arguments with the function in ``self.read``.
+
+        argparse calls this method with the words that follow the subcommand's name.
+        """
         return self.read(self, list(args)), []
 
     def error(self, message: str) -> NoReturn:

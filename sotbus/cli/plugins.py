@@ -22,7 +22,10 @@ if TYPE_CHECKING:
 
 
 def _row(name: str, distribution: str = "", version: str = "", module: str = "") -> dict[str, Any]:
-    """Return a plugin's row for ``--json``. The caller fills in ``hooks`` if it loads, and ``error`` if it fails."""
+    """Return the JSON object that ``sotbus plugins --json`` prints for one plugin.
+
+    The caller fills in ``hooks`` if the plugin loads, or ``error`` if it does not.
+    """
     return {
         "name": name,
         "loaded": False,
@@ -51,7 +54,7 @@ def run_plugins(given: Namespace) -> int:
 
 
 def _load_configured(config: configuration.Config) -> tuple[list[dict[str, Any]], list[SotbusError]]:
-    """Load the configured plugins, and return a row for each and all their errors."""
+    """Load the configured plugins. Return a description of each plugin (see :func:`_row`), and a list of all errors."""
     rows: dict[str, dict[str, Any]] = {}
     errors: list[SotbusError] = []
     plugins = Plugins(errors.append)
@@ -75,13 +78,16 @@ def _load_configured(config: configuration.Config) -> tuple[list[dict[str, Any]]
 
 
 def _hooks(plugin: Loaded) -> list[str]:
-    """Return a plugin's hook names, including a lock manager hook that has its own entry point."""
+    """Return the sorted names of the hooks that a plugin implements.
+
+    The lock manager hook is declared by a separate entry point, so it is looked up separately.
+    """
     declared = offers(plugin.name, LOCK_GROUP, entry_points())
     return sorted({*plugin.hooks, *([LOCK_MANAGER_HOOK] if declared else [])})
 
 
 def _installed() -> list[dict[str, Any]]:
-    """Return a row for every installed plugin, sorted by name, without importing any."""
+    """Describe every installed plugin (see :func:`_row`), sorted by name. No plugin is imported."""
     rows = []
     installed = entry_points()
     for point in installed:

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 
 def run_poll(given: Namespace) -> int:
-    """Print the new messages, and only then move the cursor, so that a failure loses no mail."""
+    """Print the new messages, and mark them as read only afterwards, so that a failure loses no mail."""
     client = open_client()
     if given.rest is not None:
         return _show_rest(client, given)
@@ -35,7 +35,7 @@ def run_poll(given: Namespace) -> int:
 
 
 def _show_rest(client: Client, given: Namespace) -> int:
-    """Print the next part of a long text. No cursor moves."""
+    """Print the part of a long message that ``--rest`` names. Nothing is marked as read."""
     from sotbus.bus.long_texts import find_rest
 
     if given.json or given.ack or given.wait is not None:
@@ -61,7 +61,7 @@ def _show_subagent(client: Client, child: str, given: Namespace) -> int:
 
 
 def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
-    """Print the new messages in these mailboxes, then move their cursors. Return the exit status."""
+    """Print the new messages in these mailboxes, then mark them as read. Return the exit status."""
     handle = boxes[0].owner
     if given.wait is not None:
         from sotbus.cli.watch import first_mail
@@ -150,7 +150,10 @@ def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
 
 
 def _acknowledge(client: Client, message_ids: list[str]) -> None:
-    """Acknowledge the messages. *Errors*: Refused; the messages have been shown and will not be shown again."""
+    """Acknowledge the messages that ``poll --ack`` has printed.
+
+    *Errors*: Refused. The messages are already marked as read, so no later poll shows them again.
+    """
     from sotbus.comm.session.autostart import node_of
     from sotbus.wire.operations import AckRequest
 
@@ -163,7 +166,10 @@ def _acknowledge(client: Client, message_ids: list[str]) -> None:
 
 
 def _touch(client: Client, handle: str | None) -> None:
-    """Refresh ``last_seen``. The poll has already succeeded, so a failure here is not an error."""
+    """Refresh ``last_seen`` in the handle's registry entry, which keeps the handle live.
+
+    The poll has already succeeded, so a failure to do so is not an error.
+    """
     if handle is None:
         return
     watchdog.expect("the results above are still valid", "note: ", 0)
@@ -174,7 +180,10 @@ def _touch(client: Client, handle: str | None) -> None:
 
 
 def run_unread(given: Namespace) -> int:
-    """Print ``<total> <unread>`` without moving the cursor. Print nothing on standard output if counting fails."""
+    """Print ``<total> <unread>`` for a mailbox, without marking anything as read.
+
+    If counting fails, nothing is printed on standard output.
+    """
     client = open_client()
     boxes = messages.named_mailboxes(client, given.handle)
     total, count = boxes.totals(output.err)

@@ -1,7 +1,7 @@
-"""The size limit on the output of an agent's ``poll``.
+"""The size limit on the output of ``sotbus poll`` when a coding agent runs it.
 
-Harnesses truncate long output: above 30,000 characters, Claude Code shows the model only the first 2 KB. Mail beyond
-the limit therefore stays unread, and a longer text is printed in parts.
+Agent programs truncate long output: above 30,000 characters, Claude Code shows the model only the first 2 KB. Messages
+that exceed the limit therefore stay unread, and a single message that is too long is printed in parts.
 """
 
 from __future__ import annotations
@@ -27,7 +27,10 @@ MESSAGE_BYTES = MAX_BYTES - 500
 
 
 def first_page(snapshots: Sequence[Snapshot], render: Render) -> tuple[list[Snapshot], int]:
-    """Shorten snapshots to the oldest messages that fit, at least one. Also return how many lines with mail remain."""
+    """Select the oldest new messages that fit into the output of one poll. At least one is always selected.
+
+    Return the mailbox snapshots shortened to those messages, and the number of non-empty lines that were left out.
+    """
     taken: list[list[bytes]] = [[] for _ in snapshots]
     used = 0
     for index, line, value in _in_order(snapshots):
@@ -41,7 +44,10 @@ def first_page(snapshots: Sequence[Snapshot], render: Render) -> tuple[list[Snap
 
 
 def _in_order(snapshots: Sequence[Snapshot]) -> Iterator[tuple[int, bytes, dict[str, Any] | None]]:
-    """Yield each line with its snapshot's index, and its value if it is to be shown."""
+    """Yield ``(snapshot index, line, parsed message)`` for the new lines of several mailboxes, oldest first.
+
+    The parsed message is None if the line is invalid or has already been shown.
+    """
     new = [_parsed(index, seen) for index, seen in enumerate(snapshots) if seen.has_lines]
     if len(new) > 1:
         yield from merged(new, lambda item: item[2] or {})
@@ -63,7 +69,7 @@ def _size(text: str) -> int:
 
 
 def fit(line: bytes, value: dict[str, Any], render: Render) -> str:
-    """Render a stored line, or the first part of its text if it is too long."""
+    """Format a stored message for printing. If it exceeds the size limit of a poll, format only its first part."""
     text = render(value)
     if _size(text) <= MESSAGE_BYTES:
         return text
@@ -75,7 +81,10 @@ def fit(line: bytes, value: dict[str, Any], render: Render) -> str:
 
 
 def render_part(whole: Message, start: int, render: Render) -> str:
-    """Render as much of a text as fits from the character ``start`` on, and the command that prints the next part."""
+    """Format one part of a long message: as much of its text as fits into a poll, beginning at character ``start``.
+
+    If text remains, a note follows with the command that prints the next part.
+    """
     from bisect import bisect_right
 
     from sotbus.bus.long_texts import MAX_FIELD, fingerprint

@@ -1,9 +1,9 @@
-"""``sotbus prune``: removes read messages, unused registry entries, ended sessions, or every copy of one message.
+"""``sotbus prune``: remove read messages, unused registry entries, ended sessions, or every copy of one message.
 
-``--ended`` is carried out by the node or, if none runs, by this command.
+The node does the work of ``--ended``. If no node is running, this command does the work itself.
 
-``--message`` removes every copy or fails. A message that a subagent left unread exists twice: in the subagent's
-mailbox, and under another ID in its session's.
+``--message`` removes every copy of a message, or fails. There are two copies if a subagent left the message unread: one
+in the subagent's mailbox, and one under another ID in the mailbox of the subagent's session.
 """
 
 from __future__ import annotations
@@ -52,13 +52,13 @@ PROGRESS_AFTER_S = 0.5
 PROGRESS_EVERY_S = 0.1
 
 PAGE_WAIT_S = 65.0
-"""Timeout of the request for one page of results. The node's own limit is 60 s."""
+"""Timeout in seconds of each ``prune --ended`` request to the node. The node's own limit is 60 s."""
 
 NODE_WAIT_S = 20.0
-"""How long to wait for a node that holds the store to start listening or to exit."""
+"""How long to wait if a node has locked its database but is not listening, until it either listens or exits."""
 
 OFFLINE_PAUSE_S = 0.05
-"""Pause before each offline page, during which a starting node can take the store."""
+"""Pause before each batch that is pruned without a node, so that a node that is starting can lock the database."""
 
 
 def run_prune(given: Namespace) -> int:
@@ -137,7 +137,7 @@ def _prune_one(client: Client, message_id: str, *, yes: bool, as_json: bool) -> 
 
 
 def _files(client: Client) -> list[str]:
-    """Return the file names in ``inbox/``, or none if it is missing. *Errors*: OSError."""
+    """Return the file names in the comm folder's ``inbox/``, or an empty list if it is missing. *Errors*: OSError."""
     try:
         return os.listdir(client.folder.inboxes)
     except FileNotFoundError:
@@ -145,7 +145,10 @@ def _files(client: Client) -> list[str]:
 
 
 def _row(plan: Plan) -> dict[str, Any]:
-    """Return an inbox's row for ``--json``. Unless ``done`` is true, the pruned and freed amounts are a preview."""
+    """Return the JSON object that ``sotbus prune --json`` prints for one inbox.
+
+    If ``done`` is false, the pruned lines and freed bytes are only a preview.
+    """
     return {
         "handle": plan.handle,
         "done": plan.done,
@@ -192,7 +195,7 @@ class ProgressLine:
             self._write(f"@{handle}: {done * 100 // max(total, 1)}% of {total} bytes")
 
     def clear(self) -> None:
-        """Remove the line."""
+        """Erase the progress line from the terminal."""
         if self._width:
             self._write("")
 
@@ -207,7 +210,10 @@ class ProgressLine:
 
 
 def prune_rows(client: Client, older_days: float, *, yes: bool, as_json: bool) -> int:
-    """List old registry entries, and remove them if ``yes``. *Errors*: the registry's; nothing is removed then."""
+    """List the registry entries of sessions not seen for ``older_days``, and remove them if ``yes`` is true.
+
+    *Errors*: any error from reading or writing the registry; nothing is removed in that case.
+    """
     older_s = older_days * DAY_S
     report = output.answer if yes else output.out
     agents = client.entries()
@@ -225,7 +231,10 @@ def prune_rows(client: Client, older_days: float, *, yes: bool, as_json: bool) -
 
 
 def prune_ended(client: Client, older_days: float, *, unread: bool, yes: bool, as_json: bool) -> int:
-    """List ended sessions' data, and remove it if ``yes``. *Errors*: SotbusError, after reporting the progress."""
+    """List the data that ended sessions have left behind, and remove it if ``yes`` is true.
+
+    *Errors*: SotbusError. The work that was done before the error is still reported.
+    """
     if not HAS_NODE:
         raise SotbusError("FAILED: prune --ended is not supported on this system; nothing was pruned")
     watchdog.stop()  # the disk work may take long
@@ -303,11 +312,11 @@ def _mailbox_label(box: PrunedMailbox) -> str:
 def prune_message(
     client: Client, message_id: str, progress: Progress, *, yes: bool
 ) -> tuple[list[Plan], SotbusError | None]:
-    """Find every copy of a message, and remove the copies if ``yes``.
+    """Find every copy of a message, and remove the copies if ``yes`` is true.
 
-    Return the plan for each mailbox, and an error if a copy would remain readable.
+    Return the pruning plan of each mailbox, and an error object if a copy would remain readable (otherwise None).
 
-    *Errors*: SotbusError if a mailbox cannot be read or replaced; running it again removes the remaining copies.
+    *Errors*: SotbusError if a mailbox cannot be read or replaced. Another call then removes the remaining copies.
     """
     own = own_mailboxes(client)
     own.check(client.notify, has_mail=False)
@@ -332,9 +341,10 @@ def _holds(box: Mailbox, message_id: str) -> bool:
 
 
 def _copies_at_node(client: Client, message_id: str) -> dict[str, str] | None:
-    """Ask the node for the location of each readable copy, by ID. Return None if no node knows the message.
+    """Ask the node where the copies of a message are, and return a map from each copy's ID to its location.
 
-    Asking also makes the node index the message, so that receipts and replies work after its line is gone.
+    Return None if no node is running, or if the node does not know the message. The request also makes the node index
+    the message, so that receipts and replies still work after the message is pruned.
     """
     try:
         return node_of(client).call(ThreadRequest(message_id)).copies
@@ -343,7 +353,11 @@ def _copies_at_node(client: Client, message_id: str) -> dict[str, str] | None:
 
 
 def _both_ids(client: Client, children: Mailboxes, message_id: str) -> tuple[str, ...]:
-    """Return both IDs of a message to a subagent, given either one. Return none for any other message."""
+    """Return the two IDs of a message that was sent to a subagent, given either of them.
+
+    One is the original ID. The other is the ID of the copy that the session gets if the subagent leaves the message
+    unread. For any other message, the result is an empty tuple.
+    """
     with ExitStack() as opened:
         for history in children.histories(opened, client.notify):
             for line in history.forwards(0, history.end):

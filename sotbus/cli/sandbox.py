@@ -1,8 +1,8 @@
-"""Detection of an agent's sandbox, and correction of the misleading errors that it causes.
+"""Detection of a coding agent's sandbox, and correction of the misleading errors that the sandbox causes.
 
-In a sandbox the comm folder is read-only, sockets are blocked or the agent's process is hidden, which looks like a
-session that has not joined or a node that is down. The MCP server runs outside, so its tools work. Some sandboxes allow
-some commands, so detection runs only after a failure.
+In a sandbox the comm folder is read-only, sockets are blocked or the agent's process is hidden. To a command, that
+looks as if the session had not joined or the node were down. The MCP server runs outside the sandbox, so its tools
+still work. Some commands do succeed in some sandboxes, so detection runs only after a command has failed.
 """
 
 from __future__ import annotations
@@ -26,10 +26,12 @@ USE_TOOLS = f"use the sotbus tools instead: {TOOLS}; if you have none, ask your 
 
 
 def explained(error: SotbusError, cause: BaseException, *, is_script: bool) -> SotbusError:
-    """Return the error, with the right text and hint if a sandbox caused it. Its code and exit status stay.
+    """Correct an error's message and hint if an agent's sandbox caused it, and return the error.
+
+    The error code and the exit status are not changed.
 
     :param cause: the exception that was caught: the error itself, or the OSError that it describes.
-    :param is_script: whether to keep the text, as the specification of ``sotbus comm`` requires.
+    :param is_script: whether to keep the message, as the specification of ``sotbus comm`` requires.
     """
     is_misleading = isinstance(error, NotJoined | NeedsNode) or getattr(error, "unattested", False)
     if error.outcome_unknown or not (is_misleading or _was_denied(cause)) or not is_sandboxed():
@@ -43,7 +45,10 @@ def explained(error: SotbusError, cause: BaseException, *, is_script: bool) -> S
 
 
 def refuse_diagnosis() -> None:
-    """Refuse to run ``doctor`` in a sandbox, whose limits it would report as faults. *Errors*: SotbusError."""
+    """Raise SotbusError if ``sotbus doctor`` runs in an agent's sandbox.
+
+    The checks would report the sandbox's restrictions as faults.
+    """
     if is_sandboxed():
         raise SotbusError(
             "this command runs in the agent's sandbox, which hides the node and the agents; nothing was checked",
@@ -78,7 +83,11 @@ def _blocks_sockets() -> bool:
 
 
 def _hides_agent(client: Client, conversations: set[str]) -> bool:
-    """Return whether no agent process is visible, while one of these conversations runs in another pid namespace."""
+    """Return whether a sandbox hides the agent's process from this command.
+
+    That is assumed if no ancestor process is an agent, although a session's record file shows that one of
+    ``conversations`` is running in another pid namespace.
+    """
     session = client.session
     if session.ancestry.layers():
         return False

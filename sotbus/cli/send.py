@@ -1,7 +1,7 @@
-"""``sotbus send`` and ``sotbus reply``: exactly one result line per recipient, whatever interrupts them.
+"""``sotbus send`` and ``sotbus reply``. They print exactly one result line per recipient, even if interrupted.
 
-A plain send to a handle is appended by this process, without slow imports (docs/adr/0002-cold-start.md). Everything
-else goes through the node.
+For a plain send to a handle, this process appends to the inbox itself and avoids slow imports
+(docs/adr/0002-cold-start.md). Every other message goes through the node.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from sotbus.wire.results import SendResult
 
 UNKNOWN = "the outcome is unknown"
-"""The wording for a message that was submitted but got no response."""
+"""The phrase that an error uses if a message was submitted, but no result came back."""
 
 NOTHING_SENT = "nothing was sent"
 
@@ -37,7 +37,10 @@ NAMED_AT_MOST = 20
 READ_BYTES = 1 << 16
 
 COUNT_AT_MOST = 1 << 26
-"""Number of bytes after which oversized standard input is no longer counted, since it may be endless."""
+"""Number of bytes at which to stop reading standard input, which may be endless.
+
+Input that is too large for a message is read up to this limit only to report its size.
+"""
 
 
 def run_send(given: Namespace) -> int:
@@ -84,7 +87,10 @@ def _is_for_handle(given: Namespace, to: str) -> bool:
 
 
 def _is_direct(given: Namespace, to: str) -> bool:
-    """Return whether the message can be filed without the node: it is for a handle and uses no node-only option."""
+    """Return whether this process can write the message to the recipient's inbox without the node.
+
+    That requires a handle as the recipient, and no option that only the node implements.
+    """
     return _is_for_handle(given, to) and not given.quiet and {given.key, given.child, given.expires} == {None}
 
 
@@ -131,7 +137,10 @@ def _through_node(client: Client, given: Namespace, to: str, text: str) -> str:
 
 
 def send_request(client: Client, given: Namespace, to: str, text: str) -> SendResult:
-    """Have the node send the text. *Errors*: SotbusError; nothing was sent, unless ``outcome_unknown`` is set."""
+    """Ask the node to send a message or a reply, and return the node's result.
+
+    *Errors*: SotbusError. Nothing was sent, unless the error's ``outcome_unknown`` is set.
+    """
     from sotbus.comm.session.autostart import node_of
     from sotbus.wire.operations import SendRequest
 
@@ -142,7 +151,11 @@ def send_request(client: Client, given: Namespace, to: str, text: str) -> SendRe
 
 
 def _check_recipients(client: Client, given: Namespace) -> None:
-    """Check that every recipient exists, so that an unquoted text containing ``--`` is not taken for recipients."""
+    """Check that every recipient exists before anything is sent.
+
+    All words before ``--`` are recipients. Without this check, an unquoted text that contains ``--`` would be sent to
+    those of its first words that happen to be addresses.
+    """
     from sotbus.comm.session.autostart import node_of
     from sotbus.wire.operations import ResolveRequest
 
@@ -231,7 +244,7 @@ class Interrupted(SotbusError):
 
 
 class Results:
-    """The reporter of one send's results, which prints at most one line for each recipient, in order.
+    """A reporter for the results of one send command. It prints at most one line per recipient, in order.
 
     Use it as a context manager around the whole send: it reports an interrupt or error for each recipient that has no
     result yet. After the block, Ctrl-C is deferred until the command ends. ``status`` is the combined exit status.
@@ -287,7 +300,10 @@ class Results:
             interrupts.allow()
 
     def fail(self, error: SotbusError | OSError) -> int:
-        """Report the next recipient as failed, and return the exit status. An OSError means that nothing was sent."""
+        """Print a failure for the next recipient that has no result yet, and return the exit status.
+
+        An OSError is reported as "nothing was sent".
+        """
         from sotbus.cli import sandbox
 
         cause = error
@@ -310,7 +326,10 @@ class Results:
         return status
 
     def _retry_hint(self) -> str:
-        """Return advice on retrying after an unknown outcome. A broadcast gets none, since it cannot have a key."""
+        """Return advice on how to retry a send whose outcome is unknown.
+
+        Return ``""`` for a broadcast, which cannot use ``--key`` to make a retry safe.
+        """
         if self._given.id is not None or self._given.key is not None:
             return "it is safe to run the same command again: the message is filed only once"
         if getattr(self._given, "broadcast", False):
@@ -318,14 +337,17 @@ class Results:
         return "sending again may file a second copy; to make a retry safe, pass --key KEY on the first attempt"
 
     def _next(self) -> str:
-        """Remove and return the next recipient. Call this before printing its result, so that it never gets two."""
+        """Remove and return the next recipient that has no result yet.
+
+        Call this before printing the result, so that an interrupt cannot cause a second result for the same recipient.
+        """
         to = self._open.pop(0)
         self._handed_over = False
         self._expect()
         return to
 
     def _expect(self) -> None:
-        """Set what the watchdog reports if the file system hangs from here on."""
+        """Update the message that the watchdog thread prints if the file system hangs, to match the send's progress."""
         if not self._open:
             watchdog.expect("the results above are still valid", "note: ", self.status)
             return

@@ -67,9 +67,12 @@ def run_setup(given: Namespace) -> int:
 
 
 def apply(plan: SetupPlan) -> list[str]:
-    """Run and report the steps, and return the topics that failed. *Errors*: those of a step without a group.
+    """Run the steps of a setup plan, print each result, and return the topics of the steps that failed.
 
-    A failure skips the rest of its group, unless it asks for a manual edit: one run should show all such edits.
+    If a step fails, the remaining steps of its group are skipped. They still run if the step only asks the user to edit
+    a file by hand, so that one run shows all such edits.
+
+    *Errors*: the error of a failed step that belongs to no group; such a failure stops the whole plan.
     """
     failed: list[str] = []
     skipped: set[str] = set()
@@ -126,7 +129,13 @@ def _line(topic: str, text: str) -> None:
 
 
 def _confirm(record: SetupRecord, *, has_rules: bool) -> bool:
-    """Ask whether to apply the plan; the user may decline the permission rules. *Errors*: UsageError without a tty."""
+    """Ask the user whether to apply the setup plan, and return True if so.
+
+    If ``has_rules`` is true, the user may also accept the plan without the agents' permission rules. That choice is
+    stored in ``record``.
+
+    *Errors*: UsageError if standard input is not a terminal.
+    """
     choices = "[y]es, yes but [w]ithout the permission rules, [N]o:" if has_rules else "[y/N]"
     answer = output.prompt(f"Continue? {choices} ", "setup")
     if has_rules and answer in ("w", "without"):

@@ -1,8 +1,8 @@
 """A fast parser for well-formed command lines that avoids importing argparse (docs/adr/0002-cold-start.md).
 
-It runs the declarations and readers of :mod:`sotbus.cli.commands`, so the result equals that of
-:func:`sotbus.cli.commands.parse`. That function gets every line with an error, a note or help to print, and every line
-that argparse might read in a way of its own.
+It uses the command declarations in :mod:`sotbus.cli.commands`, so its result equals that of the full parser,
+:func:`sotbus.cli.commands.parse`. A command line is left to the full parser if it needs an error, a note or the help
+printed, or if argparse might interpret it differently.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ else:
 
 
 def parse(words: list[str]) -> Namespace | None:
-    """Return the parsed arguments, or None if the line needs argparse. Print nothing."""
+    """Parse a command line without argparse, and without printing anything. Return None if argparse is needed."""
     parser: Any = LeanParser()
     try:
         options, rest = parser.split_options(words)
@@ -95,7 +95,10 @@ class Group:
 
 
 class LeanParser(BaseParser):
-    """A parser for options before and after one run of positional arguments. Anything else raises NeedsArgparse."""
+    """A minimal replacement for argparse's parser.
+
+    It accepts options, then positional arguments, then more options. Any other form raises :class:`NeedsArgparse`.
+    """
 
     prog = "sotbus"
 

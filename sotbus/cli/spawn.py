@@ -18,10 +18,13 @@ from sotbus.machine import harnesses, terminals
 from sotbus.wire.operations import StatusRequest
 
 START_S = 1.0
-"""Time in seconds within which a program's exit counts as a failed start."""
+"""Time in seconds for which a spawned program must keep running for its start to count as successful."""
 
 AGENT_START_S = 10.0
-"""Time within which a coding agent's exit counts as a failed start, unless it has joined. Agents load slowly."""
+"""Time in seconds for which a spawned coding agent is watched for an early exit, unless it joins sooner.
+
+It is longer than ``START_S`` because agents load slowly.
+"""
 
 OUTPUT_LINES = 40
 """How many lines of a failed program's output are shown."""
@@ -52,7 +55,10 @@ def run_spawn(given: Namespace) -> int:
 
 
 def _start(client: Client, spawn: Spawn, program: str, command: list[str], folder: str, *, has_task: bool) -> None:
-    """Run the command in a new terminal. *Errors*: SotbusError, OSError; the program is then not running."""
+    """Start the program of a spawned session in a new tmux window or terminal.
+
+    *Errors*: SotbusError, OSError. After an error, the program is not running.
+    """
     agent = harnesses.named(harnesses.harness_of(command[:1]))
     if agent:
         command = list(agent.harness.spawn_command(command, has_task=has_task, has_node=_has_node(client)))
@@ -86,7 +92,10 @@ def _start(client: Client, spawn: Spawn, program: str, command: list[str], folde
 
 
 def _check_exit(terminal: terminals.NewTerminal, spawn: Spawn, name: str) -> None:
-    """Fail after an early exit, unless the program joined and then exited successfully. *Errors*: SotbusError."""
+    """Report a spawned program that exited right after its start: print its last output, and raise SotbusError.
+
+    Do nothing if the program joined the bus and then exited successfully.
+    """
     terminals.wait_until(lambda: terminal.status() is not None, terminals.REPORT_S)
     status = terminal.status()
     if not status and spawn.has_joined():

@@ -1,4 +1,4 @@
-"""``sotbus top`` (docs/top.md)."""
+"""``sotbus top``: show all sessions, their mail and the links, live or as a single table (docs/top.md)."""
 
 from __future__ import annotations
 

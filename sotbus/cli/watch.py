@@ -1,4 +1,4 @@
-"""Waiting for mail without moving a cursor: ``sotbus watch``, and the wait of ``poll --wait``."""
+"""Waiting for new mail without marking it as read, for ``sotbus watch`` and ``sotbus poll --wait``."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ async def _print(boxes: Sequence[Mailbox], *, unread: bool, raw: bool, as_json: 
 
 
 async def report_silence(client: Client, worker: Worker) -> None:
-    """Print a note when a read hangs, and when reads work again; never returns."""
+    """Print a note when a mailbox read hangs, and another when the file system responds again. This never returns."""
     bound_s = max(SILENT_S, client.settings.inbox_read_wait_s + DISK_S)
     begun, since, is_silent = 0, trio.current_time(), False
     while True:
@@ -77,7 +77,10 @@ async def report_silence(client: Client, worker: Worker) -> None:
 
 
 def _check_reader() -> None:
-    """Raise BrokenPipeError if standard output is a pipe whose reader has gone, without waiting for a write."""
+    """Raise BrokenPipeError if standard output is a pipe whose reader has exited.
+
+    Otherwise ``sotbus watch`` would notice that only when it prints the next message.
+    """
     try:
         fd = sys.stdout.fileno()
         piped = stat.S_ISFIFO(os.fstat(fd).st_mode)
@@ -91,7 +94,7 @@ def _check_reader() -> None:
 
 
 def first_mail(boxes: Sequence[Mailbox], wait_s: float) -> list[Snapshot] | None:
-    """Wait for a message that a poll would show, and return a snapshot of each mailbox. No cursor moves.
+    """Wait until a new message arrives, and return a snapshot of each mailbox's new lines. Nothing is marked as read.
 
     The handle is kept live meanwhile, so that mail can reach it.
 
@@ -108,7 +111,10 @@ def first_mail(boxes: Sequence[Mailbox], wait_s: float) -> list[Snapshot] | None
 
 
 async def wait_for_mail(boxes: Sequence[Mailbox], wait_s: float = math.inf) -> list[Snapshot] | None:
-    """Wait for mail asynchronously; see :func:`first_mail`. *Cancellation*: safe; the watch is closed."""
+    """Wait until a new message arrives. This is the asynchronous form of :func:`first_mail`.
+
+    *Cancellation*: safe; the watch on the mailbox files is closed.
+    """
     client, handle = boxes[0].client, boxes[0].owner
     with trio.move_on_after(wait_s):
         settings = client.settings

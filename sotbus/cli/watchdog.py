@@ -30,21 +30,33 @@ if TYPE_CHECKING:
     from sotbus.comm.settings import Settings
 
 INTERRUPTED_SAMPLES = 3
-"""Number of consecutive samples with SIGINT pending before exiting: 0.5 s, longer than a normal disk wait."""
+"""Number of consecutive checks at which the watchdog must find Ctrl-C (SIGINT) pending before it exits the process.
+
+Three checks span 0.5 s, which is longer than a normal wait for the disk.
+"""
 
 EX_INTERRUPTED = 128 + signal.SIGINT
 
 USUAL_PREFIX = "FAILED: "
-"""The default prefix of the watchdog's message. With it, Ctrl-C exits with ``EX_INTERRUPTED``, not a send's status."""
+"""The default prefix of the watchdog's message.
+
+While this prefix is in use, Ctrl-C exits with ``EX_INTERRUPTED``. A send sets its own prefix and exit status.
+"""
 
 SAMPLE_S = 0.25
-"""Interval between samples, in seconds."""
+"""Interval in seconds at which the watchdog checks whether the command's thread is blocked."""
 
 WAITING_STATES = (b"D", b"S")
-"""The states in /proc of a thread that sleeps in a system call: uninterruptibly or killably (D), or not (S)."""
+"""The state letters in /proc for a thread that sleeps in a system call.
+
+``D`` is an uninterruptible or killable sleep, and ``S`` is an interruptible sleep.
+"""
 
 WAITING_MODULES = ("threading", "sotbus.client.connection")
-"""Modules in which blocking is ignored: they wait for a lock or the node, with their own deadline."""
+"""Modules in which a blocked thread does not count as hung.
+
+They wait for a lock or the node, with their own timeout.
+"""
 
 HINT = "the disk is overloaded or the mount is hung; for a network mount, check that its server is reachable"
 
@@ -60,10 +72,13 @@ class Interrupts:
     def __init__(self) -> None:
         self._held = self._ours = self.pending = False
         self.after: Callable[[int, FrameType | None], object] | int = signal.default_int_handler
-        """The SIGINT handler after the command. ``SIG_IGN`` protects the exit status of a process about to exit."""
+        """The SIGINT handler to install when the command ends.
+
+        A process that is about to exit uses ``SIG_IGN``, so that a late Ctrl-C cannot change its exit status.
+        """
 
     def begin(self) -> None:
-        """Install the handler. Do not call this in a command that runs trio, which handles SIGINT itself."""
+        """Install this object's SIGINT handler. Do not call this in a command that runs trio, which handles SIGINT."""
         self._held = self.pending = False
         if self._is_pythons():
             try:
@@ -87,7 +102,7 @@ class Interrupts:
         self._held = True
 
     def allow(self) -> None:
-        """Stop deferring Ctrl-C. *Errors*: KeyboardInterrupt if one was deferred."""
+        """Stop deferring Ctrl-C. *Errors*: KeyboardInterrupt if a Ctrl-C arrived while it was deferred."""
         self._held = False
         if self.pending:
             self.pending = False
@@ -107,9 +122,10 @@ def _is_importing(frame: FrameType) -> bool:
 
 
 def _interrupt_importer(importing: FrameType) -> None:
-    """Raise KeyboardInterrupt in the importing code, as soon as the current import finishes.
+    """Defer a Ctrl-C that arrived during an import: raise KeyboardInterrupt in the importing code once the import ends.
 
-    Raising it now could lose it: the import system uses weakref callbacks, whose exceptions Python only prints.
+    An exception raised during the import could be lost. The import system uses weakref callbacks, and Python only
+    prints their exceptions.
     """
     frame: FrameType | None = importing
     while frame is not None and _is_importing(frame):
@@ -127,14 +143,15 @@ def _interrupt_importer(importing: FrameType) -> None:
 
 
 interrupts = Interrupts()
-"""The process-wide instance; a process runs one command at a time."""
+"""The Ctrl-C handler of this process. One is enough, because a process runs one command at a time."""
 
 
 class BlockedCall:
-    """A timer for how long the thread that created it has been blocked in one system call. Another thread samples it.
+    """A timer that measures how long a thread has been blocked in a single system call.
 
-    Between two samples the thread has made progress if its Python frame has moved, or if its user time, its state or
-    its count of reads and writes has changed (proc(5), /proc/[pid]/task/[tid]/stat and io).
+    It observes the thread that created it, and another thread calls :meth:`sample` periodically. The observed thread
+    has made progress if its Python frame has moved, or if its user time, its state or its count of reads and writes has
+    changed (proc(5), /proc/[pid]/task/[tid]/stat and io).
     """
 
     __slots__ = ("_at", "_blocked_s", "_clock", "_ident", "_last", "_task")
@@ -152,9 +169,10 @@ class BlockedCall:
         self._last = None
 
     def sample(self) -> float:
-        """Take a sample, and return how many seconds the thread has been in one call. Call it every :data:`SAMPLE_S`.
+        """Check the observed thread, and return how many seconds it has been blocked in its current system call.
 
-        A gap between samples counts for at most two intervals, because the process may have been suspended.
+        Call this every :data:`SAMPLE_S` seconds. A longer gap counts as at most two such intervals, because the process
+        may have been suspended.
         """
         now = self._clock()
         elapsed_s, self._at = now - self._at, now
@@ -167,11 +185,14 @@ class BlockedCall:
         return self._blocked_s
 
     def still(self) -> bool:
-        """Return whether the thread is still in the same call as at the last sample."""
+        """Return whether the observed thread is still blocked in the same system call as at the last :meth:`sample`."""
         return self._last is not None and self._mark() == self._last
 
     def _mark(self) -> Hashable:
-        """Return a value that changes whenever the thread makes progress; None if it runs or waits for no file."""
+        """Return a value that changes whenever the observed thread makes progress.
+
+        Return None if the thread is running, or is waiting in one of the ``WAITING_MODULES`` and so not for a file.
+        """
         frame = sys._current_frames().get(self._ident)
         if frame is not None and frame.f_globals.get("__name__") in WAITING_MODULES:
             return None
@@ -217,7 +238,9 @@ class Watchdog:
         self._printing.release()
 
     def start(self, lock_wait: str) -> None:
-        """Start watching the calling thread. If no thread can be started, the command runs without a deadline.
+        """Start a thread that exits the process if the calling thread hangs in a file system call.
+
+        If no thread can be started, the command runs without a deadline.
 
         :param lock_wait: the name of the setting that limits this command's wait for a lock.
         """
@@ -240,19 +263,22 @@ class Watchdog:
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
     def stop(self) -> None:
-        """Stop watching."""
+        """Stop the watchdog thread, so that the command runs without a deadline."""
         stopped, self._stopped = self._stopped, None
         if stopped is not None:
             stopped.release()
 
     def bound(self, settings: Settings, folder: str) -> None:
-        """Set the deadline from the settings, and the comm folder to name in the timeout message."""
+        """Compute from the settings how long a file system call may block.
+
+        :param folder: the comm folder, which the timeout message names.
+        """
         if self._stopped is not None:
             wait_s: float = getattr(settings, self._lock_wait)
             self._bound_s, self._folder = wait_s + settings.touch_wait_s + settings.mount_wait_s, folder
 
     def expect(self, outcome: str, prefix: str = USUAL_PREFIX, status: int = EX_FAILED, hint: str = "") -> None:
-        """Set the message and the exit status to use if the deadline passes from now on.
+        """Set the message and the exit status with which the watchdog ends the process if a later call hangs.
 
         :param outcome: what the user should assume about the command's work.
         :param hint: advice to add to the usual hint.
@@ -313,4 +339,4 @@ class Watchdog:
 
 
 watchdog = Watchdog()
-"""The process-wide instance; a process runs one command at a time."""
+"""The watchdog of this process. One is enough, because a process runs one command at a time."""

@@ -1,10 +1,10 @@
-"""One call of a hook: its input, its time limit and its error log.
+"""One call of an agent's hook: its input, its time limit and its error log.
 
-The harness waits for its hooks, so a slow one exits with status 0 to free the turn. A thread cannot abandon a call into
-a hung file system, so a second thread ends the process.
+The agent program waits for its hooks, so a hook that takes too long exits with status 0 to let the turn continue. A
+thread cannot abandon a call into a hung file system, so a second thread ends the process.
 
 Errors go to standard error and to ``state/hooks.log`` in the comm folder. Hooks need their own log file because they
-run without a node, and a harness does not show their standard error.
+run without a node, and agent programs do not show their standard error.
 """
 
 from __future__ import annotations
@@ -39,18 +39,21 @@ MAX_INPUT_BYTES = 16 << 20
 
 
 class HookLog:
-    """The error log of one hook call; call it to log a line. It never raises.
+    """The error log of one hook call. Call the object to log a line; doing so never raises.
 
-    Lines are written to the file only after ``folder`` has been set.
+    Lines are written to ``state/hooks.log`` only after ``folder`` has been set to the comm folder.
 
-    :param title: the event and the harness, which prefix each line in the file.
+    :param title: the names of the event and the agent program, which prefix each line in the file.
     """
 
     def __init__(self, title: str) -> None:
         self._title = title
         self.folder: Folder | None = None
         self.prints = True
-        """Whether to write to standard error too. False for a watcher, whose standard error the woken agent reads."""
+        """Whether to write log lines to standard error too.
+
+        False for the background ``wait`` hook, because its standard error is shown to the agent that it wakes.
+        """
 
     def __call__(self, text: str) -> None:
         text = shown(text)
@@ -98,7 +101,7 @@ def end_after(bound_s: float) -> Callable[[], object]:
 
 
 class HookCall:
-    """One call of a hook by a harness.
+    """The input and environment of one hook call from an agent program (the ``harness``).
 
     :param given: the JSON object from standard input; empty if the input was invalid.
     :param data: the raw input, which :meth:`restart` passes on.
@@ -122,10 +125,11 @@ class HookCall:
         self._conversation = named or (kind.conversation(environ) if kind is not None else "")
 
     def restart(self) -> None:
-        """Re-execute this command with the conversation ID in its environment.
+        """Re-execute this hook command with the conversation ID added to its environment, if that is necessary.
 
-        If one harness process runs several conversations, the node identifies a caller only by the environment that the
-        caller was started with. This method returns if no restart is needed, as in the restarted process.
+        It is necessary if one agent process runs several conversations. The node then identifies a caller only by the
+        environment that the caller was started with. If no restart is needed, as in the restarted process, this
+        returns.
 
         *Errors*: OSError.
         """
@@ -154,7 +158,10 @@ class HookCall:
 
     @property
     def key(self) -> str:
-        """The session's key in the names of its files in ``state/``. sot-comm's own hooks use the same key."""
+        """The string that identifies this session in the names of the hooks' files in ``state/``.
+
+        sot-comm's own hooks use the same string.
+        """
         transcript = os.path.basename(self.text("transcript_path")).partition(".")[0]
         named = self._conversation or self.environ.get("SOT_WORKSPACE_ID") or transcript
         return row_leaf(named or str(os.getppid()))[:128]

@@ -1,4 +1,7 @@
-"""The handling of each hook event. Harness plugins map their own event names to the ones used here."""
+"""The handling of each hook event, such as ``start``, ``tool`` and ``turn-end``.
+
+The plugin for each agent program translates that program's event names to these.
+"""
 
 from __future__ import annotations
 
@@ -25,9 +28,10 @@ if TYPE_CHECKING:
 
 
 def handle(event: str, call: HookCall, box: Box, config: Config, log: HookLog) -> str:
-    """Handle a hook event, and return the text to print on standard output for the harness.
+    """Handle a hook event, and return the text to print on standard output for the agent program.
 
     :param event: one of :data:`sotbus.plugin.hook_events.HOOK_EVENTS`.
+
     *Errors*: SotbusError, OSError.
     """
     if event == "tool" and not Presence(call.environ, call.key, time.time).is_due():
@@ -59,7 +63,10 @@ def handle(event: str, call: HookCall, box: Box, config: Config, log: HookLog) -
 
 
 def _is_orphan() -> bool:
-    """Return whether standard output has no reader: the agent has died, and joining would leave a stray handle."""
+    """Return whether the agent that started this hook has died, which shows as standard output having no reader.
+
+    Such a hook must not join the bus, because nobody would release the handle.
+    """
     import select
 
     output = select.poll()
@@ -68,7 +75,10 @@ def _is_orphan() -> bool:
 
 
 def _respond(event: str, call: HookCall, client: Client, note: Callable[[str], None]) -> str:
-    """Update the session's presence for an event, and return the text for the agent, or ``""`` if there is none."""
+    """Update the session's liveness and work state in the registry after a hook event.
+
+    Return the text to show to the agent, or ``""`` if there is none.
+    """
     presence = Presence(client.environ, call.key, client.clock)
     if event == "start":
         from sotbus.hook.session import start
@@ -92,7 +102,10 @@ def _respond(event: str, call: HookCall, client: Client, note: Callable[[str], N
 
 
 def _end_turn(call: HookCall, client: Client, presence: Presence, note: Callable[[str], None]) -> str:
-    """Return the reason why the turn must continue, or mark the session idle and return ``""``."""
+    """Handle the end of an agent's turn by checking for new mail.
+
+    If the agent must continue, return the text that tells it why. Otherwise mark the session idle and return ``""``.
+    """
     from sotbus.hook.turn_end import TurnEnd
 
     reason = ""

@@ -1,4 +1,7 @@
-"""Support for a node of release 0.1.0 that is still running after an upgrade. Imported only if one responds."""
+"""Support for a node of release 0.1.0 that is still running after an upgrade.
+
+This module is imported only when such a node responds.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,9 @@ if TYPE_CHECKING:
 
 
 def send_subagent_event(event: str, call: HookCall, client: Client) -> None:
-    """Send a subagent event to a 0.1.0 node, which does not read session records. Other events are ignored.
+    """Send a subagent's hook event directly to a node of release 0.1.0. Other events are ignored.
+
+    Newer nodes learn of subagents from the session's record file, which a 0.1.0 node does not read.
 
     *Errors*: SotbusError.
     """

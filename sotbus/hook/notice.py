@@ -1,4 +1,4 @@
-"""The notice that tells a working agent, after a tool call, that mail is waiting. Each batch is announced once."""
+"""The notice that tells a working agent, after a tool call, that mail is waiting. No mail is announced twice."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 
 def notice(client: Client, words: str) -> str:
-    """Return the notice if there is mail that has not been announced yet, else ``""``.
+    """Return a "mail is waiting" notice for the agent, or ``""`` if no new mail has arrived since the last notice.
 
     :param words: the instruction that tells this agent how to read its mail.
 

@@ -1,6 +1,7 @@
-"""The hooks' updates of a session's registry entry, which keep it live and set its work state.
+"""The updates that hooks make to a session's registry entry, to keep it live and to set its work state.
 
-Also here are tick files: small files in the comm folder's ``state/`` that carry state from one hook call to the next.
+This module also defines :class:`Tick`, a small file in the comm folder's ``state/`` that carries a value from one hook
+call to the next.
 """
 
 from __future__ import annotations
@@ -27,20 +28,32 @@ if TYPE_CHECKING:
 MAX_TICK_CHARACTERS = 4096
 
 PADDED_TICK_BYTES = 64
-"""Length to which in-place writes are padded, so that concurrent hooks cannot leave a mix of two texts."""
+"""Length to which a ``.tick`` file's text is padded when it is overwritten in place.
+
+All writes then have the same length, so concurrent hooks cannot leave a mix of two texts.
+"""
 
 REFRESH_EVERY_S = 60
 """Minimum interval between updates of a session's ``last_seen``. A handle stays live for 600 s after one."""
 
 KEPT_S = 90
-"""Age below which ``last_seen`` is left alone, because a node refreshes the sessions it watches once a minute."""
+"""Age in seconds below which a hook does not refresh a session's ``last_seen``.
+
+A node refreshes the sessions that it watches once a minute, so the hooks need not write for those.
+"""
 
 BLOCKED_WAIT_S = 1.0
-"""How long a state change waits for the registry lock. A refresh of ``last_seen`` alone does not wait."""
+"""How long a hook waits for the registry lock to change a work state.
+
+It does not wait just to refresh ``last_seen``.
+"""
 
 
 class Tick:
-    """The file ``state/NAME.tick``, which holds one short text. No method raises: a hook works without the file."""
+    """A small file, ``state/NAME.tick``, in which a hook saves a short text for later hook calls.
+
+    No method raises an error, because hooks must work without the file.
+    """
 
     __slots__ = ("_folder", "_path")
 
@@ -66,7 +79,10 @@ class Tick:
         return True
 
     def overwrite(self, text: str) -> None:
-        """Write a short text in place. This is faster than :meth:`write`, whose rename makes ext4 write to the disk."""
+        """Overwrite the file in place with a short text.
+
+        This is faster than :meth:`write`, which renames a file and thereby makes ext4 write to the disk.
+        """
         try:
             fd = open_regular(self._path, os.O_WRONLY)
             try:
@@ -95,12 +111,12 @@ def remove_old(folder: str, prefixes: tuple[str, ...], before_s: float) -> None:
 
 
 def note_event(folder: Folder, harness: str, event: str) -> None:
-    """Remember the last event of a harness, for ``sotbus hooks status``."""
+    """Save the name and time of an agent program's latest hook event, for ``sotbus hooks status``."""
     Tick(folder, f"last-{harness}").overwrite(f"{event} at {stamp(time.time())}")
 
 
 def last_event(folder: Folder, harness: str) -> str:
-    """Return a harness's last event and its time, or ``""`` if there was none."""
+    """Return the name and time of an agent program's latest hook event, or ``""`` if there was none."""
     return Tick(folder, f"last-{harness}").read()
 
 
@@ -109,10 +125,11 @@ def gate_path(environ: Mapping[str, str], key: str) -> str:
 
 
 class Presence:
-    """The hooks' updates of one session's registry entry, rate-limited by a gate file.
+    """An updater of one session's ``last_seen`` and work state in the registry, for use by hooks.
 
-    The file holds the state that the hooks last wrote. Its modification time is when the next refresh is due, so a
-    shell can check that without starting a process (:meth:`sotbus.api.Installer.tool_gate`).
+    A small cache file, the gate file, limits how often it writes. The file holds the work state that the hooks last
+    set. Its modification time is set to when the next refresh is due, so a shell can check that without starting a
+    process (:meth:`sotbus.api.Installer.tool_gate`).
 
     :param key: the session's key in file names (:attr:`sotbus.hook.call.HookCall.key`).
     :param clock: returns seconds since the epoch.
@@ -123,14 +140,17 @@ class Presence:
         self._clock = clock
 
     def is_due(self) -> bool:
-        """Return whether a refresh is due. This costs one ``stat``."""
+        """Return whether it is time to refresh the session's ``last_seen``. This costs one ``stat`` call."""
         try:
             return not 0 < os.stat(self._path).st_mtime - self._clock() <= REFRESH_EVERY_S
         except OSError:
             return True
 
     def stamp(self, client: Client) -> None:
-        """Refresh ``last_seen``, and change the state back to working if a dialog blocked it. *Errors*: NotJoined."""
+        """Refresh ``last_seen`` in the session's registry entry.
+
+        If a hook had marked the session as blocked by a dialog, also set it back to working. *Errors*: NotJoined.
+        """
         saved = self._saved_state()
         was_blocked = saved == BLOCKED
         if not was_blocked:
@@ -165,9 +185,12 @@ class Presence:
             self._save_state(WORKING)
 
     def rest(self, client: Client) -> None:
-        """Mark the session as idle at the end of a turn, if the hooks wrote its current state.
+        """Mark the session as idle at the end of a turn.
 
-        A working state with the agent's own summary is kept. *Errors*: NotJoined.
+        Only a work state that the hooks set is replaced. A state that the agent declared is kept, and so is a working
+        state to which the agent added a summary.
+
+        *Errors*: NotJoined.
         """
         saved = self._saved_state()
 
@@ -178,11 +201,11 @@ class Presence:
             self._save_state()
 
     def forget(self) -> None:
-        """Remove the gate file."""
+        """Remove the cache file that holds the hooks' last work state and the time of the next refresh."""
         remove_quietly(self._path)
 
     def _saved_state(self) -> str:
-        """Return the state that the hooks last wrote and have not ended yet, or ``""``."""
+        """Return the work state that the hooks last set for the session, or ``""`` if none is in effect."""
         try:
             with open(self._path, "rb", buffering=0) as file:
                 return file.read(len(BLOCKED)).decode("ascii")
@@ -190,9 +213,9 @@ class Presence:
             return ""
 
     def _save_state(self, state: str = "") -> None:
-        """Save the state that the hooks wrote, and when the next refresh is due. Errors are ignored.
+        """Save the work state that the hooks set, and the time of the next refresh, in the session's cache file.
 
-        After ``blocked`` a refresh is due at once, because the next event must end that state.
+        After ``blocked`` a refresh is due at once, because the next event must end that state. Errors are ignored.
         """
         due_s = self._clock() + (0 if state == BLOCKED else REFRESH_EVERY_S)
         try:
@@ -203,7 +226,10 @@ class Presence:
             return
 
     def _enter(self, client: Client, state: str, applies: Callable[[Entry], bool]) -> bool | None:
-        """Set the state if ``applies`` accepts the entry. See :meth:`_change` for the result."""
+        """Set the work state in the session's registry entry, if ``applies`` returns true for that entry.
+
+        Return whether the entry changed, or None if the registry could not be read or written.
+        """
 
         def change(entry: Entry, now: str) -> bool:
             if not applies(entry):
@@ -214,7 +240,10 @@ class Presence:
         return self._change(client, change, BLOCKED_WAIT_S)
 
     def _change(self, client: Client, change: Callable[[Entry, str], bool], wait_s: float) -> bool | None:
-        """Apply ``change`` to the entry, and return whether it changed, or None on failure. *Errors*: NotJoined."""
+        """Call ``change`` to edit the session's registry entry, waiting up to ``wait_s`` for the registry lock.
+
+        Return whether the entry changed, or None if the registry could not be read or written. *Errors*: NotJoined.
+        """
         handle = client.identity(reads=True).handle
         now = message.stamp(self._clock())
         try:

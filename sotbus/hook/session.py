@@ -1,7 +1,10 @@
-"""The hooks' updates of a session: its start, its end, and the record that every hook refreshes first.
+"""The hooks' handling of a session's start and end, and their updates of the session's record file.
 
-No hook relies on an earlier one. Whichever runs first joins, follows a change of conversation, or repeats a report that
-the node could not store. Most hooks find nothing to do, so the modules for joining are imported only when needed.
+The record file holds the session's ID, handles and activity, and the node reads it. Every hook refreshes it first.
+
+No hook relies on an earlier hook having run. Whichever runs first joins the bus, follows a change of conversation, or
+repeats an update that the node could not store. Most hooks find nothing to do, so the modules for joining are imported
+only when needed.
 """
 
 from __future__ import annotations
@@ -36,22 +39,26 @@ if TYPE_CHECKING:
 
 
 ACTIVITY = {"start": IDLE, "prompt": WORKING, "tool": WORKING, "blocked": BLOCKED, "turn-abort": IDLE}
-"""The activity that each event of the main agent implies. After ``turn-end`` it depends on whether mail waits."""
+"""The activity (idle, working or blocked) to record for each hook event of the main agent.
+
+``turn-end`` is missing, because the activity after it depends on whether mail is waiting.
+"""
 
 CONTINUING_REASONS = ("clear", "resume")
 """Reasons for an ``end`` event after which the same process continues with another conversation."""
 
 MAX_REMEMBERED = 64
-"""Maximum number of finished subagents, and of tool uses, that a record keeps."""
+"""Maximum number of finished subagents that a session's record file lists. The same limit applies to tool uses."""
 
 STATE_FILES_KEPT_S = 30 * 86400
 """How long the hooks' state files are kept after their last write."""
 
 
 def report(event: str, call: HookCall, client: Client) -> None:
-    """Update the session's record, joining if necessary.
+    """Update the session's record file after a hook event, and join the bus if the session has not joined yet.
 
-    The node reads records periodically, so it is notified only if the subagents changed or an earlier sync failed.
+    The node reads record files periodically. It is asked to read this one at once only if the subagents changed, or if
+    an earlier such request failed.
 
     *Errors*: SotbusError, OSError.
     """
@@ -99,12 +106,15 @@ def report_end(call: HookCall, client: Client) -> None:
 
 
 def _start_tick(client: Client) -> int:
-    """Return this process's start time in clock ticks, which orders hooks that run concurrently."""
+    """Return this process's start time in clock ticks. It shows which of two concurrent hooks started first."""
     return int(start_ticks(os.getpid(), client.box.proc) or 0)
 
 
 def _sync(event: str, call: HookCall, client: Client) -> None:
-    """Ask the node to apply the record; if it refuses, the next hook retries. *Errors*: SotbusError, OSError."""
+    """Ask the node to read the session's record file now. If the node refuses, the next hook asks again.
+
+    *Errors*: SotbusError, OSError.
+    """
     from sotbus.comm.session import register
     from sotbus.errors import Refused
 
@@ -122,14 +132,21 @@ def _sync(event: str, call: HookCall, client: Client) -> None:
 
 
 def note_activity(client: Client, activity: str) -> None:
-    """Store the session's activity and the current time in its record. *Errors*: GateRefused, OSError."""
+    """Store the session's activity, such as idle or working, and the current time in its record file.
+
+    *Errors*: GateRefused, OSError.
+    """
     _check_caller(client)
     with OwnRecordEditor(client) as record:
         record.activity, record.active_at = activity, float(client.clock())
 
 
 def _check_caller(client: Client) -> None:
-    """Refuse a nested agent that has inherited its parent session's pinned identity. *Errors*: GateRefused."""
+    """Check that this hook belongs to the session that its environment identifies.
+
+    An agent that another agent started inherits variables such as ``$SOT_COMM_SELF_FILE``, and must not use them to act
+    as its parent's session. *Errors*: GateRefused.
+    """
     client.session.check_named()
     if client.session.guarded:
         from sotbus.comm.session.register import own_handle
@@ -159,7 +176,9 @@ def _note_subagents(event: str, call: HookCall, record: Record) -> None:
 
 
 def establish(client: Client, record: Record, *, may_rejoin: bool) -> None:
-    """Give the calling conversation its handle and its ID. The caller must be editing the record.
+    """Ensure that the conversation that runs this hook has a handle and a session ID, joining the bus if necessary.
+
+    The caller must have the session's record file open for editing.
 
     :param may_rejoin: false for a session that has joined before; if it has no handle now, it chose to leave.
 
@@ -177,7 +196,10 @@ def establish(client: Client, record: Record, *, may_rejoin: bool) -> None:
 
 
 def _own_handle(client: Client) -> str:
-    """Return the handle that this running session has joined under, or ``""``. Ignore an ended session's handle."""
+    """Return the handle that this session has joined under, or ``""`` if it has not joined.
+
+    A handle that an earlier, ended session left behind does not count.
+    """
     try:
         handle = client.identity(reads=True).handle
     except NotJoined:
@@ -214,9 +236,10 @@ def start(call: HookCall, client: Client) -> str:
 
 
 def _join(client: Client) -> str:
-    """Join and return the handle. If another session holds ``$SOT_COMM_NAME``, join under a derived handle.
+    """Join the bus, and return the handle.
 
-    That is common: a session's child processes inherit the variable, and so do all conversations of one process.
+    If another session already holds the handle in ``$SOT_COMM_NAME``, use the default handle instead. That is common: a
+    session's child processes inherit the variable, and so do all conversations of one process.
     """
     from sotbus.comm.session import register
 

@@ -1,4 +1,7 @@
-"""The mail check at the end of a turn. New mail extends the turn, once for each batch (sot-comm v1, Waking)."""
+"""The check for new mail at the end of an agent's turn (sot-comm v1, Waking).
+
+New mail makes the agent continue its turn. The same mail does so only once.
+"""
 
 from __future__ import annotations
 
@@ -19,10 +22,16 @@ if TYPE_CHECKING:
     from sotbus.comm.session.mail import Mailbox, Mailboxes
 
 MARK_WAIT_S = 1.0
-"""How long to wait for the registry lock in order to set ``stop_at`` (sot-comm v1, The registry lock)."""
+"""How long to wait for the registry lock in order to set ``stop_at`` (sot-comm v1, The registry lock).
+
+That field tells the node and other programs not to wake the session, because its turn-end hook is handling the mail.
+"""
 
 LONG_BYTES = 256 << 10
-"""Amount of unread mail above which its end position is saved, so that later checks do not count it again."""
+"""Size of unread mail above which the turn-end check saves its position in the mailbox.
+
+Later checks start from that position, instead of counting the same lines again.
+"""
 
 
 class TurnEnd:
@@ -40,8 +49,9 @@ class TurnEnd:
     def reason(self, words: str) -> str:
         """Return the text that tells the agent why its turn must continue, or ``""`` if the turn may end.
 
-        A session without a registry entry may always end its turn; if the registry is unreadable, mail is checked
-        anyway. The turn also ends if the announcement cannot be saved, or the same mail would extend every turn.
+        A session without a registry entry may always end its turn. If the registry is unreadable, mail is checked
+        anyway. The turn also ends if the hook cannot save which mail it has announced, because the same mail would
+        otherwise extend every turn.
 
         :param words: the instruction that tells this agent how to read its mail.
         """
@@ -66,7 +76,10 @@ class TurnEnd:
             return True
 
     def _set_stop_at(self, handle: str | None, *, is_ending: bool) -> None:
-        """Set or remove the registry entry's ``stop_at``, which keeps wakers from typing. Errors are ignored."""
+        """Set ``stop_at`` in the session's registry entry if ``is_ending`` is true, or else remove it.
+
+        The field briefly keeps the node and other programs from waking the session. Errors are ignored.
+        """
         at = message.stamp(self._client.clock()) if is_ending else ""
 
         def change(entry: Entry) -> bool:
@@ -85,7 +98,11 @@ class TurnEnd:
             return
 
     def _read(self, box: Mailbox, handle: str | None, warn: Callable[[str], None], after: Hint | None) -> Snapshot:
-        """Read a mailbox. Set ``stop_at`` first only if the read must wait for the lock, since it costs two syncs."""
+        """Read a mailbox's new lines.
+
+        If the mailbox is locked, set ``stop_at`` in the registry before waiting, so that nothing wakes the session
+        meanwhile. An unlocked mailbox is read without that step, which costs two disk syncs.
+        """
         try:
             return box.read(warn, waits=False, after=after)
         except InboxBusy:
@@ -93,7 +110,10 @@ class TurnEnd:
             return box.read(warn, after=after)
 
     def _announce(self, boxes: Mailboxes, words: str) -> str:
-        """Return the text about new mail or a new lock fault, or ``""``, and save what has been announced."""
+        """Return the text that tells the agent about new mail, or about a new problem with locking its inbox.
+
+        Return ``""`` if there is nothing new. Each announcement is saved in a file, so that it is not repeated.
+        """
         faults: list[str] = []
         name = boxes[0].key
         tick = Tick(self._client.folder, f"mail-{self._key}")
@@ -125,7 +145,10 @@ class TurnEnd:
         return fault
 
     def _new_fault(self, name: str, fault: str) -> str:
-        """Return the lock fault if this session has not been shown it yet, else ``""``."""
+        """Return ``fault``, a warning about inbox locking, if this session has not seen it yet.
+
+        Otherwise return ``""``.
+        """
         tick = Tick(self._client.folder, f"lock-fault-{name}.{self._key}")
         if not fault:
             if tick.read():
@@ -135,7 +158,11 @@ class TurnEnd:
 
 
 def _parse_ends(text: str, told: dict[str, int]) -> dict[str, Hint]:
-    """Parse the saved end positions of long mailboxes, by mailbox. Drop those that disagree with the line counts."""
+    """Parse the file in which an earlier turn-end check saved its position in each long mailbox.
+
+    Return the positions by mailbox name. A position is dropped if its line count differs from the count in ``told``,
+    which holds each mailbox's number of lines at the last announcement of mail.
+    """
     try:
         rows = (line.split(" ", 5) for line in text.splitlines())
         ends = {box: Hint(int(inode), int(n), int(start), int(end), hash_) for inode, n, start, end, hash_, box in rows}
@@ -145,10 +172,10 @@ def _parse_ends(text: str, told: dict[str, int]) -> dict[str, Hint]:
 
 
 def _parse_totals(text: str, first: str) -> dict[str, int]:
-    """Parse the number of lines that each mailbox had at the last announcement, by mailbox.
+    """Parse the file that says how many lines each mailbox had when mail was last announced to the agent.
 
-    A line is ``COUNT MAILBOX``. The line for ``first``, the handle's inbox, has only the count, because other programs
-    write it that way.
+    Return the counts by mailbox name. Each line of the file is ``COUNT MAILBOX``. The line for ``first``, the handle's
+    inbox, has only the count, because other programs write it that way.
     """
     pairs = (line.partition(" ") for line in text.splitlines())
     return {

@@ -1,6 +1,6 @@
-"""``sotbus hook wait``: a background hook that waits until this box's node wakes the session.
+"""``sotbus hook wait``: a background hook (the watcher) that waits until this box's node wakes the session.
 
-When it exits with status 2, the harness starts a turn with the text that it printed on standard error.
+When the hook exits with status 2, the agent program starts a turn with the text on the hook's standard error.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from sotbus.hook.call import HookCall
 
 LINE = "[sot-comm] you have mail: "
-"""The prefix of the wake text (sot-comm v1, Waking)."""
+"""The start of the text that an agent is shown when it is woken for mail (sot-comm v1, Waking)."""
 
 WOKEN = 2
 """The exit status that wakes the session."""
@@ -38,9 +38,10 @@ LONGEST_S = 7 * 86_400.0
 
 
 def wait(call: HookCall, client: Client, note: Callable[[str], None]) -> int:
-    """Wait for mail, and return the exit status: ``WOKEN``, or 0 once the session has ended or has a newer watcher.
+    """Wait until the node reports mail for this session, and return the hook's exit status.
 
-    Other failures are retried, because an idle session runs no hook that could start another watcher.
+    The status is ``WOKEN`` if there is mail. It is 0 if the session has ended, or if a newer ``wait`` hook has replaced
+    this one. Failures are retried, because an idle session runs no hook that could start another wait.
 
     :param note: called with each new error that prevents waiting at the node.
 
@@ -85,7 +86,10 @@ def wait(call: HookCall, client: Client, note: Callable[[str], None]) -> int:
 
 
 def _take_over(call: HookCall, client: Client) -> bool:
-    """Become the session's only watcher, joining if the start hook has not yet. *Errors*: SotbusError, OSError."""
+    """Record this process as the session's only ``wait`` hook, which makes any earlier one exit.
+
+    Join the bus first if the ``start`` hook has not done so yet. *Errors*: SotbusError, OSError.
+    """
     session.report("wait", call, client)
     with OwnRecordEditor(client) as record:
         record.watcher = os.getpid()

@@ -47,23 +47,27 @@ KEYS = {
 RATES_KEPT = 300
 
 IDLE_FACTOR = 4
-"""A refresh is followed by a pause at least this many times as long, so that a slow node is not kept busy."""
+"""Minimum ratio of the pause after a screen refresh to the time that the refresh took, so that a slow node can rest."""
 
 LONGEST_PAUSE_S = 10.0
 
 WAITING_S = 6.0
-"""Seconds without a response before the screen says that it is waiting. An unresponsive peer causes less delay."""
+"""Seconds without a response before the screen says that it is waiting for the node.
+
+It is longer than the delay that an unresponsive linked node causes.
+"""
 
 PROMPT_CHARACTERS = 200
 
 LAST_SENDS_S = 5.0
-"""How long the messages that are under way may delay the exit after a signal."""
+"""How long ``sotbus top`` waits for unfinished sends before it exits after a signal."""
 
 
 class Top(App[int]):
-    """The Textual app, whose result is the exit status. ``every_s`` is the pause between refreshes.
+    """The Textual app of ``sotbus top``. Its result is the exit status.
 
-    ``sending`` holds the messages being sent, and ``failed`` those that wait to be shown in the prompt again.
+    ``every_s`` is the pause between refreshes. ``sending`` holds the messages that are being sent. ``failed`` holds the
+    messages that could not be sent, until they are put back into the input line.
     """
 
     ENABLE_COMMAND_PALETTE = False
@@ -104,7 +108,7 @@ class Top(App[int]):
         self.run_worker(self._exit_at_signal())
 
     def end(self, number: int) -> None:
-        """Quit because of a signal. It may be called before or after the app runs."""
+        """Make the app quit because signal ``number`` was received. It may be called before or after the app runs."""
         self.is_hung_up |= number == signal.SIGHUP
         self._signals.put_nowait(number)
 
@@ -204,7 +208,7 @@ class Top(App[int]):
         self._foot.show(*foot, StyledLine(keys, "reverse"))
 
     def _reveal(self) -> None:
-        """Scroll to the selection, once the page has its size."""
+        """Redraw the page and scroll to the selected item. Call this after the page has been laid out."""
         self._draw()
         self._items.move(0)
         self._note_seen()
@@ -331,7 +335,10 @@ class Top(App[int]):
             self._status = [StyledLine(where)]
 
     def _reply(self, message: PastMessage | None) -> None:
-        """Reply to the selected message. On the other pages, open the user's own mail first."""
+        """Open the input line for a reply to the selected message.
+
+        If no session's threads are open, show the user's own mail instead, so that a message can be selected.
+        """
         if self._opened is None or self._overview is None:
             if (me := self._me()) is None:
                 self._status = [StyledLine("You have no mail. Press s to write to the selected session.")]
@@ -363,7 +370,10 @@ class Top(App[int]):
             self.run_worker(self._send(prompt, prompt.deliver))
 
     async def _send(self, prompt: LineEditor, deliver: Callable[[str], Awaitable[Sent]]) -> None:
-        """Send a prompt's text. If that fails, put it back into the prompt as soon as the prompt is free."""
+        """Send the message that the user typed.
+
+        If that fails, the text is put back into the input line as soon as the user is not typing anything else.
+        """
         try:
             self._status = [StyledLine(f"{(await deliver(prompt.text)).outcome} -> {prompt.recipient}", "green")]
         except SotbusError as error:

@@ -1,6 +1,6 @@
 """Textual's terminal driver, changed to keep pastes whole and to notice that the terminal has closed.
 
-The original keeps reading at the end of its input, and blocks for ever once a write has failed.
+Textual's own driver keeps reading after the end of its input, and blocks forever once a write has failed.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ READ_BYTES = 65_536
 
 
 class HungUp(Message):
-    """The terminal has closed."""
+    """The event that tells the app that its terminal has closed."""
 
 
 class Driver(LinuxDriver):
@@ -45,7 +45,10 @@ class Driver(LinuxDriver):
                     self.process_message(event)
 
     def _bursts(self) -> Iterator[str]:
-        """Yield the input in bursts, until the driver stops or the terminal closes."""
+        """Yield the terminal's input in bursts: characters that arrive together, such as a paste, form one string.
+
+        This ends when the driver stops or the terminal closes.
+        """
         decoder = codecs.getincrementaldecoder("utf-8")("replace")
         parts: list[str] = []
         read_at = 0.0
@@ -68,7 +71,10 @@ class Driver(LinuxDriver):
 
 
 class _Output:
-    """Standard error, on which Textual draws. Errors are ignored: the input thread reports a closed terminal."""
+    """A file-like wrapper of standard error, on which Textual draws.
+
+    Write errors are ignored, because the input thread already reports a closed terminal.
+    """
 
     def write(self, text: str) -> None:
         data = text.encode("utf-8", "backslashreplace")

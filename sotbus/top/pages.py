@@ -1,4 +1,4 @@
-"""The parts of the live screen that ``--once`` does not have, as lines of plain text."""
+"""Text formatting for the parts of ``sotbus top`` that only the live screen shows, and ``--once`` does not."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ if TYPE_CHECKING:
     from sotbus.wire.results import Event, Overview, PastMessage, Session
 
 EVENT_LINES = 4
-"""Lines for recent failures below the sessions. The failures page has all of them."""
+"""Number of lines for recent failures below the list of sessions. The separate failures page shows all failures."""
 
 
 class Entry(NamedTuple):
-    """An item of the threads or the failures page."""
+    """A list item in ``sotbus top``: a message on the threads page, or a failure or link on the failures page."""
 
     key: Hashable
     lines: list[StyledLine]
@@ -62,7 +62,10 @@ def latest_failures(events: Sequence[Event], width: int) -> list[StyledLine]:
 
 
 def thread_entries(messages: Sequence[PastMessage], names: Mapping[str, str]) -> Iterator[Entry]:
-    """Yield an entry for each message. Mail to a handle has no ID, so identical messages are numbered in their keys."""
+    """Yield a list item with a unique key for each message on the threads page.
+
+    Mail to a handle has no ID, so two messages can be identical. The key therefore includes a copy number.
+    """
     copies: Counter[Hashable] = Counter()
     for message in messages:
         copies[key := (message.id, message.at, message.from_, message.text)] += 1

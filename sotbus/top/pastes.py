@@ -1,7 +1,8 @@
-"""Separates pasted text from keys in a terminal's input.
+"""Separation of pasted text from key presses in a terminal's input.
 
-Textual's parser turns parts of a bracketed paste into keys if it contains escape sequences, and knows no other kind of
-paste. A terminal that does not bracket a paste sends it as a burst: more text at once than anybody types.
+Most terminals put markers around a paste ("bracketed paste"). Textual's parser turns parts of such a paste into keys if
+it contains escape sequences, and does not recognize a paste without markers. Such a paste is detected here as a burst:
+more text at once than anybody types.
 """
 
 from __future__ import annotations
@@ -15,26 +16,29 @@ if TYPE_CHECKING:
 START, END = "\x1b[200~", "\x1b[201~"
 
 BURST_S = 0.005
-"""Input with shorter gaps than this is one burst."""
+"""Maximum gap in seconds between pieces of terminal input that count as arriving together (one burst)."""
 
 CONTINUED_S = 0.1
 """How long to wait for the rest of an escape sequence or of a long burst."""
 
 BRACKETED_S = 5.0
-"""How long to wait for the rest of a bracketed paste. If its end was lost, the keys work again after that."""
+"""How long to wait for the end marker of a bracketed paste. If the marker was lost, keys work again after this time."""
 
 LONG_BURST = 1000
-"""From this many characters on, a paste may arrive in several pieces."""
+"""Number of characters from which a burst of input may be a paste that the terminal delivers in several pieces."""
 
 MOST_TYPED = 4
-"""Maximum number of characters, without Enter, that count as typed when they arrive together, as over a slow link."""
+"""Maximum number of characters that count as typing, not as a paste, when they arrive together without Enter.
+
+Typed characters can arrive together over a slow connection.
+"""
 
 _SEQUENCE = re.compile(r"\x1b(?:\[[0-?]*[ -/]*[@-~]|O[A-Z])")
 _UNFINISHED = re.compile(r"\x1b(?:\[[0-?]*[ -/]*|O)?\Z")
 _COLOUR = re.compile(r"\x1b\[[\d;:]*m")
 _EDITING_KEY = re.compile("[\x01\x03\x05\x11\x15\x17\x7f]")
 _REPORT = re.compile(r"\x1b\[(?:[IO]|\?[\d;]*\$y|48;[\d;:]*t)")
-"""Reports of focus, modes and size, which the terminal may send at any time."""
+"""Pattern for the escape sequences that report focus, modes and window size. A terminal may send them at any time."""
 
 
 class Piece(NamedTuple):
@@ -43,14 +47,21 @@ class Piece(NamedTuple):
 
 
 def patience_s(burst: str) -> float:
-    """Return how much longer than ``BURST_S`` to wait for more of a burst."""
+    """Return how long to wait for more terminal input before treating ``burst``, the input so far, as complete.
+
+    The result is 0 unless the input may end in the middle of a paste or an escape sequence. The caller always waits at
+    least ``BURST_S``.
+    """
     if burst.rfind(START) > burst.rfind(END):
         return BRACKETED_S
     return CONTINUED_S if (len(burst) >= LONG_BURST and not burst.endswith(END)) or _UNFINISHED.search(burst) else 0
 
 
 def split(burst: str) -> Iterator[Piece]:
-    """Split a burst into pastes and runs of keys, in order. No piece is empty."""
+    """Split terminal input that arrived together into pasted text and runs of key presses, in order.
+
+    No piece is empty.
+    """
     before, _, rest = burst.partition(START)
     pasted, _, after = rest.rpartition(END) if END in rest else (rest, "", "")  # the text may contain the markers
     pieces = (*_unbracketed(before), _paste(pasted), *_unbracketed(after))

@@ -1,7 +1,7 @@
-"""A line editor without a widget of its own.
+"""The editor for the input line of ``sotbus top``. It only holds the text; the app passes it the keys and draws it.
 
-Textual's Input gets its keys through the focus, which moves asynchronously: keys that arrive together, as over ssh, can
-run as commands instead. It also drops all but the first line of a paste.
+Textual's Input widget is not used, because it gets keys only while it has the focus, which moves asynchronously. Keys
+that arrive together, as over ssh, could then run as commands. It also drops all but the first line of a paste.
 """
 
 from __future__ import annotations
@@ -22,7 +22,11 @@ CURSOR = "▏"
 
 @dataclass(eq=False)
 class LineEditor:
-    """A text that is being written: a message that ``deliver`` sends to ``recipient``, or else the filter."""
+    """The text that the user is typing, split at the cursor into ``before`` and ``after``.
+
+    The text is a message, which ``deliver`` sends to ``recipient``. If ``deliver`` is None, the text is the filter for
+    the list of sessions.
+    """
 
     question: str
     deliver: Callable[[str], Awaitable[Sent]] | None = None
@@ -39,7 +43,7 @@ class LineEditor:
         self.before += re.sub(r"\r\n?", "\n", text)
 
     def edit(self, key: str) -> None:
-        """Apply an editing key; others do nothing."""
+        """Apply an editing key, such as ``left`` or ``backspace``, to the text. Any other key is ignored."""
         before, after = self.before, self.after
         self.before, self.after = {
             "left": (before[:-1], before[-1:] + after),

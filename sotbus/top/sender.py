@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from sotbus.comm.session.client import Client
 
 MOST_NAMES = 20
-"""How many numbered handles are tried while other copies of top hold the earlier ones."""
+"""Maximum number of handles (``NAME``, ``NAME-2``, ...) to try, since other ``sotbus top`` processes may hold some."""
 
 
 def _ignore(_: object) -> None:
@@ -32,9 +32,11 @@ def _client(handle: str) -> Client:
 
 
 class UserSender:
-    """The user's session. ``handle`` is empty until it has sent something, or has resumed an earlier session.
+    """The bus session through which the user of ``sotbus top`` sends messages.
 
-    :param name: the handle to take; ``NAME-2``, ... if that is held.
+    ``handle`` is empty until the first message is sent, or until an earlier session is resumed.
+
+    :param name: the handle to take. If another session holds it, ``NAME-2``, ``NAME-3`` and so on are tried.
     """
 
     def __init__(self, name: str) -> None:
@@ -45,7 +47,10 @@ class UserSender:
         self._in_order = asyncio.Lock()
 
     async def resume(self) -> None:
-        """Continue a session of this name that ended with unread mail, if any. *Errors*: SotbusError, OSError."""
+        """Resume the session of an earlier ``sotbus top`` that had the same name and exited with unread mail, if any.
+
+        *Errors*: SotbusError, OSError.
+        """
         for instance, handle in unfinished.remembered(_client(self.name)).items():
             if handle in self._names:
                 with suppress(SlotTaken), unfinished.resuming(_client(handle), instance):
@@ -64,7 +69,10 @@ class UserSender:
             return await (await self._opened()).reply(received, text)
 
     async def mark_read(self, shown: int) -> None:
-        """Mark the user's mail as read, unless more than ``shown`` messages are unread."""
+        """Mark the user's mail as read.
+
+        ``shown`` is the number of unread messages that the user has seen. If more are unread by now, none is marked.
+        """
         try:
             async with (await self._opened()).poll() as messages:
                 if sum(message.unread for message in messages) > shown:
@@ -73,7 +81,10 @@ class UserSender:
             pass
 
     async def aclose(self, show: Callable[[Message], object] = _ignore) -> None:
-        """Close the bus. Pass unread mail to ``show`` and mark it as read unless that raises. *Errors*: SotbusError."""
+        """Pass each unread message to ``show``, mark the messages as read, and close the connection to the bus.
+
+        If ``show`` raises an exception, the messages stay unread. *Errors*: SotbusError.
+        """
         if self._bus is not None:
             async with self._bus, self._bus.poll() as messages:
                 for message in messages:
@@ -104,4 +115,4 @@ class UserSender:
 
 
 class _NotAllShown(Exception):
-    """An exception that aborts a poll, so that the cursor does not move."""
+    """An exception that aborts a poll, so that its messages stay unread."""

@@ -1,4 +1,7 @@
-"""An overview as lines of plain text. Everything that other programs wrote is escaped here."""
+"""Formatting of the sessions, links and messages of ``sotbus top`` as lines of plain text.
+
+All text that comes from other programs is escaped here, to make it safe for a terminal.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,7 @@ STATE_WIDTH = len("suspended")
 
 
 class StyledLine(NamedTuple):
-    """A line of text and its style in Rich's notation. A style never carries information that the text lacks."""
+    """A line of text and its style, in the notation of the Rich library. The text must make sense without the style."""
 
     text: str
     style: str = ""
@@ -56,7 +59,10 @@ def program_of(session: Session) -> str:
 
 
 def in_order(sessions: Iterable[Session], wanted: str = "") -> list[Session]:
-    """Return the sessions that match every word of a filter: blocked ones first, then those with unread mail."""
+    """Filter and sort sessions for display: blocked sessions come first, then those with unread mail.
+
+    A session is kept if it matches every word of ``wanted``.
+    """
     words = wanted.casefold().split()
 
     def matches(session: Session) -> bool:
@@ -97,7 +103,7 @@ def _counted(count: int, noun: str) -> str:
 
 
 class Table:
-    """The column layout of a list of sessions. ``width`` is the screen's; None clips nothing."""
+    """The column layout of a table of sessions. ``width`` is the screen width, or None to leave all names unclipped."""
 
     def __init__(self, sessions: Sequence[Session], width: int | None = None) -> None:
         self._width = width
@@ -153,7 +159,7 @@ def traffic_line(rates: Sequence[float], width: int) -> str:
 
 
 def report(overview: Overview) -> list[str]:
-    """Return the output of ``--once``: everything but the traffic, unclipped."""
+    """Return the lines that ``sotbus top --once`` prints: the sessions, links and failures, without clipping."""
     sessions, now_s = in_order(overview.sessions), time.time()
     table = Table(sessions)
     lines = [f"{shown(overview.node)}: {headline(overview)}", "", table.heading.text]
@@ -183,7 +189,9 @@ def sender_of(message: PastMessage, names: Mapping[str, str]) -> str:
 
 
 def message_lines(message: PastMessage, names: Mapping[str, str]) -> list[StyledLine]:
-    """Format a message as a heading and its text, behind a bar so that it cannot imitate a heading.
+    """Format a message as a heading line followed by its text.
+
+    Each line of the text begins with a vertical bar, so that it cannot imitate a heading.
 
     :param names: display names by address.
     """

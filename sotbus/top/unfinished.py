@@ -1,7 +1,7 @@
-"""Sessions of ``sotbus top`` that ended with unread mail, for the next run to resume.
+"""Storage for sessions of ``sotbus top`` that ended with unread mail, so that the next run can resume them.
 
-A reply goes to the ID that sent the question, so taking the same handle again would not show it. Each such session has
-a file that is named after its ID and contains its handle.
+Taking the same handle again is not enough, because a reply goes to the session ID that sent the question. Each such
+session is therefore saved as a file that is named after its ID and contains its handle.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 
 def remember(client: Client, handle: str) -> None:
-    """Keep the client's session for the next run, unless it has read all its mail. *Errors*: OSError."""
+    """Save the session's ID and handle for the next run of ``sotbus top``, if it has unread mail. *Errors*: OSError."""
     with suppress(SotbusError):  # mail that cannot be counted may be unread
         _, unread = mailboxes(client, handle).totals(client.notify)
         if not unread:
@@ -34,7 +34,7 @@ def remember(client: Client, handle: str) -> None:
 
 
 def remembered(client: Client) -> dict[str, str]:
-    """Return the handle of each remembered session, by its ID."""
+    """Return the sessions that earlier runs of ``sotbus top`` left with unread mail, as a map from ID to handle."""
     found = {}
     for path in sorted(_folder(client).glob("*")):
         with suppress(OSError, ValueError):
@@ -45,7 +45,9 @@ def remembered(client: Client) -> dict[str, str]:
 
 @contextmanager
 def resuming(client: Client, instance: str) -> Iterator[None]:
-    """Give a remembered ID to the client's session, which joins in the block. It stays remembered if that fails.
+    """Give the client the session ID of an earlier ``sotbus top``. The caller joins the bus inside the ``with`` block.
+
+    If the block succeeds, the saved ID is deleted. Otherwise the ID is kept for a later run.
 
     *Errors*: OSError.
     """

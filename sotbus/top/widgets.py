@@ -29,13 +29,13 @@ MARGIN = 2
 """Columns before each line of a list, for the selection mark."""
 
 _CONTINUED = re.compile(r"^ {0,9}(?:│ )?")
-"""The start of a line that its continuation lines repeat."""
+"""Pattern for a line's indentation and vertical bar, which are repeated on each continuation when it is wrapped."""
 
 _CONSOLE = Console()
 
 
 def wrapped(lines: Iterable[StyledLine], width: int) -> list[StyledLine]:
-    """Break lines between words, and words that are longer than a line."""
+    """Wrap styled lines to ``width`` columns. Lines break between words, and a word is split only if it is too long."""
     return [StyledLine(part, style) for text, style in lines for part in _parts(text, width)]
 
 
@@ -53,7 +53,7 @@ def _strip(text: str, style: Style, width: int) -> Strip:
 
 
 class Lines(Widget):
-    """A widget that shows a few lines, each clipped to its width. Its height follows their number."""
+    """A widget that shows a few lines of text, each clipped to its width. Its height is the number of lines."""
 
     lines: Sequence[StyledLine] = ()
 
@@ -106,7 +106,10 @@ class Items(ScrollView, Generic[T], can_focus=False):
         lines_of: Callable[[T], Sequence[StyledLine]],
         key_of: Callable[[T], Hashable],
     ) -> None:
-        """Replace the items. The selection stays on the ``chosen`` one, or else at the same height."""
+        """Replace the list's items.
+
+        The selected item stays selected if it is still in the list. Otherwise the selection stays on the same line.
+        """
         within, below_top = self._at - self._starts[self._index(self._at)], self._at - round(self.scroll_y)
         self.items, self._lines_of, self._key_of = items, lines_of, key_of
         self._starts = list(accumulate(heights, initial=0))
@@ -119,12 +122,16 @@ class Items(ScrollView, Generic[T], can_focus=False):
         self.refresh()
 
     def clear(self) -> None:
-        """Remove all items, and reset the selection to the first of the items that are shown next."""
+        """Remove all items, and reset the selection, so that the next :meth:`show` selects its first item."""
         self.items, self._starts, self._at, self.chosen = (), [0], 0, None
         self.scroll_to(y=0, animate=False, immediate=True)
 
     def move(self, lines: int) -> None:
-        """Move the selection by at least this many lines. It only stops inside an item that does not fit the screen."""
+        """Move the selection down by ``lines`` lines, or up if the number is negative.
+
+        The selection lands on the first line of an item. Only an item that is taller than the screen is scrolled line
+        by line.
+        """
         if not self.items:
             return
         line = max(0, min(self._at + lines, self._starts[-1] - 1))
