@@ -45,7 +45,9 @@ def _make_writer_gate(context: Context) -> WriterGate:
 
 
 class Context:
-    """A comm folder with this box, the settings and the clock. It is enough to read, write and prune any mailbox.
+    """The surroundings of a mailbox operation: the comm folder, this machine (``box``), the settings and the clock.
+
+    A context is enough to read, write and prune any mailbox. It does not identify the calling session.
 
     :param notify: receives notes and warnings for the user.
     :param topology: who owns the comm folder; without one this box acts as its hub.
@@ -53,7 +55,7 @@ class Context:
     """
 
     writer_gate = on_first_use(_make_writer_gate)
-    """The source of the lock manager under which this box may append to inboxes."""
+    """The check of whether this machine may append to inboxes. It returns the lock manager to use for an append."""
 
     def __init__(
         self,

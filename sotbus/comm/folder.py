@@ -58,7 +58,10 @@ class Folder:
         self.selves = f"{root}/self"
         self.state = f"{root}/state"
         self.own_manager: LockManager | None = None
-        """The fixed lock manager of a folder that only this box's node writes. Such a folder has no lock record."""
+        """The lock manager to use always, if only this machine's node writes to the folder; otherwise None.
+
+        Such a folder needs no ``inbox-lock-manager`` file to make its writers agree on a way of locking.
+        """
 
     @classmethod
     def of(cls, environ: Mapping[str, str], configured: str | None = None, trusted: str | int | None = None) -> Folder:
@@ -116,7 +119,9 @@ class Folder:
             ) from error
 
     def check_owner(self) -> None:
-        """Refuse a comm folder or an inbox folder that another user owns: a link there could lead to any file.
+        """Check that no other user owns the comm folder or its inbox folder.
+
+        That user could put a symbolic link there that redirects a write to any file.
 
         *Errors*: :class:`FolderError`, naming the owner.
         """
@@ -205,7 +210,9 @@ def create_file(path: str, flags: int = os.O_WRONLY, opener: Callable[[str, int,
 
 
 def open_regular(path: str, flags: int = os.O_RDONLY, mode: int = PRIVATE_FILE, *, follow: bool = False) -> int:
-    """Open a regular file with :func:`sotbus.files.open_regular` and its file system's own ``open``.
+    """Open a regular file, using the ``open`` function that suits its file system, and return the descriptor.
+
+    See :func:`sotbus.files.open_regular`.
 
     *Errors*: OSError.
     """
@@ -213,7 +220,7 @@ def open_regular(path: str, flags: int = os.O_RDONLY, mode: int = PRIVATE_FILE, 
 
 
 def touch_folder(path: str) -> None:
-    """Open and close a folder, so that an NFS client asks the server about its names again.
+    """Open and close a folder, so that an NFS client drops its cached listing and asks the server again.
 
     If the folder seems to be missing, refresh its parent and try again. *Errors*: OSError.
     """
@@ -226,9 +233,10 @@ def touch_folder(path: str) -> None:
 
 
 def refresh_folder(path: str) -> None:
-    """Call :func:`touch_folder` and ignore errors, which the read that follows will report.
+    """Make an NFS client drop its cached listing of a folder, like :func:`touch_folder`, but ignore errors.
 
-    Without it another box's change may not be visible for 30 s (measured on NFS v4.2; docs/topologies.md).
+    The read that follows reports any error. Without this call, another machine's change may not be visible for 30 s
+    (measured on NFS v4.2; docs/topologies.md).
     """
     try:
         touch_folder(path)
@@ -259,7 +267,9 @@ def write_whole(fd: int, data: bytes) -> None:
 
 
 def read_file(path: str, *, follow: bool = False) -> bytes:
-    """Read a regular file with :func:`sotbus.files.read_regular` and its file system's own ``open``.
+    """Return a regular file's contents, using the ``open`` function that suits its file system.
+
+    See :func:`sotbus.files.read_regular`.
 
     *Errors*: OSError.
     """
@@ -351,7 +361,9 @@ def remove_quietly(path: str) -> None:
 
 
 def remove_left_temps(written: str, start: str) -> None:
-    """Remove temp files that killed writers left: those ``LEFT_S`` older than ``written``. Errors are ignored.
+    """Remove the temp files that killed writers left behind. Errors are ignored.
+
+    A temp file counts as abandoned if it is more than ``LEFT_S`` seconds older than the file ``written``.
 
     :param written: a file that was just written.
     :param start: the temp files' path prefix, which only hexadecimal digits and dots may follow.

@@ -29,7 +29,9 @@ class LockManager(Protocol):
 
     @property
     def fences_data(self) -> bool:
-        """Whether a holder that silently lost the lock can no longer write to a descriptor passed to :meth:`fence`.
+        """Whether a writer that lost its lock without noticing is prevented from writing.
+
+        This applies to the descriptors passed to :meth:`fence`.
 
         Also true if a lock cannot be lost silently: on a local disk it lasts as long as its process.
         """

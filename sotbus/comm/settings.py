@@ -1,4 +1,4 @@
-"""A client's settings: its time and size limits, and the topology that makes its box a hub, a guest or a linked box.
+"""A client's settings: its time and size limits, and which machine owns the comm folder (the topology).
 
 For those roles, see "The lock manager" in the sot-comm specification.
 """
@@ -15,19 +15,22 @@ if TYPE_CHECKING:
 
 
 HUB = "hub"
-"""The role of the box that owns the comm folder and writes its lock record."""
+"""The role of the machine that owns the comm folder, and records how its inboxes must be locked."""
 
 GUEST = "guest"
-"""The role of a box that uses another box's comm folder. It never writes the lock record."""
+"""The role of a machine that mounts another machine's comm folder. It never writes ``inbox-lock-manager``."""
 
 LINKED = "linked"
-"""The role of a box that has its own comm folder and a link to the hub."""
+"""The role of a machine that has its own comm folder, and exchanges mail with the main machine (hub) over a link."""
 
 PEER = "peer"
 """The role of a node that is neither hub, guest nor linked box. No mail is exchanged with it."""
 
 ENDPOINT = "SOT_RELAY_ENDPOINT"
-"""The environment variable with the hub's address. Setting it implies a topology, even if no hub is named."""
+"""The environment variable with the address of the main machine (hub).
+
+Setting it means that several machines take part, even if the config names no hub.
+"""
 
 LOCK_WAIT_S = 10.0
 """How long a join, leave, spawn or work-state change waits for the registry lock (``SOT_LOCK_WAIT_SECS``)."""
@@ -53,7 +56,9 @@ WAIT_VARIABLES = {
 
 
 class Topology:
-    """The configured ownership of the comm folder. Together with the folder's mount, it determines a box's role.
+    """The configuration that says which machine (the hub) owns the comm folder.
+
+    Together with the folder's mount, it determines this machine's role.
 
     :param hub: the declared host of the box that owns the topology's comm folder, or None.
     :param own_folder: whether this box owns its comm folder whatever its mount is, as on a container's overlay.
@@ -74,7 +79,7 @@ class Topology:
 
     @property
     def configured(self) -> bool:
-        """Whether there is a topology. Without one a command acts as the hub."""
+        """Whether a hub is configured, by name or by address. If not, this machine acts as the comm folder's owner."""
         return self.hub is not None or self.relayed
 
     @property
@@ -87,7 +92,10 @@ class Topology:
         return self.hub is not None and self.hub.lower() == declared_host.lower()
 
     def role(self, identity: str | None, declared_host: str) -> str:
-        """Return ``HUB`` or ``GUEST``. In a topology, a box is a guest unless it is the named hub or owns the folder.
+        """Return ``HUB`` if this machine owns its comm folder, or ``GUEST`` if it uses another machine's.
+
+        A machine owns the folder if no hub is configured, if it is the named hub, if the folder is on its local disk,
+        or if ``own_folder`` is set.
 
         :param identity: the identity of this box's current lock manager for the inboxes; None if it is unknown.
         """

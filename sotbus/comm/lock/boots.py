@@ -28,10 +28,13 @@ if TYPE_CHECKING:
     from sotbus.machine.mounts import Mount
 
 STAMP_S = 60.0
-"""How old, in seconds, this boot's stamp may get before a registry write renews it."""
+"""How old, in seconds, this machine's stamp file may get before a registry write renews it."""
 
 ALIVE_S = 600.0
-"""How long another boot counts as running after its last stamp, in seconds. Sessions have the same limit."""
+"""How long, in seconds, another machine counts as running after it last wrote the stamp file.
+
+A session stays live for the same time.
+"""
 
 RECENT_S = 5.0
 """How long a detected clone is cached, in seconds. Checking again means creating a file on the server."""
@@ -44,11 +47,17 @@ REMEDY = (
 )
 
 _recent: dict[str, tuple[tuple[str, float], str, float]] = {}
-"""A cache by stamp path: another boot's stamp, the result of :meth:`Boots.clone`, and its monotonic time."""
+"""The last result of :meth:`Boots.clone` for each stamp file.
+
+A value holds the stamp that another boot wrote, the result, and the monotonic time of the check.
+"""
 
 
 class Boots:
-    """A detector of other machines with this host name and machine id in one comm folder."""
+    """A detector of clones: other machines that use this comm folder with the same host name and machine id.
+
+    Each machine writes its boot id to a *stamp* file, so a recent stamp with another boot id reveals a clone.
+    """
 
     __slots__ = ("box", "folder", "path")
 
@@ -59,13 +68,19 @@ class Boots:
 
     @classmethod
     def on(cls, mount: Mount | None, folder: Folder, box: Box) -> Boots | None:
-        """Return a detector for this mount; None if no other machine can write to it, or this one has no name or id."""
+        """Return a clone detector for a comm folder on this mount, or None if detection does not apply.
+
+        It applies only if several machines share the mount, reads on it are never stale, and this machine has a host
+        name, a machine id and a boot id.
+        """
         kind = mounts.of_mount(mount)
         shared = kind.fresh_reads and not kind.one_machine  # without fresh reads no holder is ever proved dead
         return cls(folder, box) if shared and box.machine_id and box.boot_id and box.declared_host else None
 
     def is_over(self, path: str, now_s: float | None = None) -> bool:
-        """Check whether a file predates this boot, which shows that the boot that wrote it has ended.
+        """Check whether a file was last written before this machine booted.
+
+        If so, its writer ran in an earlier boot, which has ended, and not on a running clone.
 
         Return False if the file or a clock cannot be read.
 
@@ -84,8 +99,9 @@ class Boots:
             return False
 
     def is_own(self, path: str, live: bool) -> bool:
-        """Check whether a stamp with this machine's id, under any host name, was written by this machine and not a
-        clone.
+        """Check whether this machine, and not a clone of it, wrote the stamp file at ``path``.
+
+        The file is named after this machine's id, possibly with another host name.
 
         :param live: whether a session of the stamp's host is live; if so, a stamp of another boot is a clone's.
         """
@@ -95,7 +111,7 @@ class Boots:
     def clone(self) -> str:
         """Describe a running clone of this machine, or return ``""`` if there is none.
 
-        That usual case costs one read.
+        Without a clone, the check costs one file read.
         """
         found = self.found()
         if found is None or found[0] == self.box.boot_id:
@@ -112,7 +128,9 @@ class Boots:
         return words
 
     def describe(self, boot: str, stamped_s: float, now_s: float) -> str:
-        """Describe the clone that wrote another boot's stamp, or return ``""`` if that boot has ended.
+        """Describe the clone that wrote boot id ``boot`` to the stamp file, for an error message.
+
+        Return ``""`` if the stamp predates this boot or is older than ``ALIVE_S``, because its writer no longer runs.
 
         :param now_s: the current time in seconds since the epoch, by the clock that gave ``stamped_s``.
 
@@ -128,13 +146,16 @@ class Boots:
         )
 
     def _began_s(self, now_s: float) -> float:
-        """Return this machine's boot time, rounded down, by the clock from which ``now_s`` was just read."""
+        """Return this machine's boot time, rounded down, as the file server's clock would show it.
+
+        ``now_s`` is the current time by that clock.
+        """
         return now_s - (time.time() - _booted_s(self.box.proc))
 
     def stamp(self) -> None:
-        """Renew the stamp if it is older than ``STAMP_S``.
+        """Write this machine's boot id to its stamp file, unless that was done in the last ``STAMP_S`` seconds.
 
-        Call it under the registry lock, after :meth:`clone` found none.
+        Call this under the registry lock, after :meth:`clone` has found no clone.
 
         *Errors*: OSError.
         """
@@ -146,7 +167,10 @@ class Boots:
         replace_file(self.path, f"{self.box.boot_id}\n".encode())
 
     def found(self) -> tuple[str, float] | None:
-        """Return the stamp's boot id and its time in seconds since the epoch, or None if it cannot be read."""
+        """Read the stamp file, and return the boot id in it and its modification time; None if it is unreadable.
+
+        The time is in seconds since the epoch.
+        """
         try:
             touch_folder(self.folder.state)
         except OSError:
@@ -166,7 +190,11 @@ def _stamp_at(path: str) -> tuple[str, float] | None:
 
 
 def clone_in(folder: Folder, box: Box, identity: str | None) -> str:
-    """Run :meth:`Boots.clone` before an append, unless the lock manager ``identity`` is unknown or for a local disk."""
+    """Describe a running clone of this machine that uses the comm folder, or return ``""`` if there is none.
+
+    Writers call this before an append. The check is skipped if ``identity``, the name of the lock manager, is None or
+    stands for a local disk.
+    """
     if identity is None or mounts.of_lock(identity).own_disk:
         return ""
     boots = Boots.on(box.mount_of(folder.root), folder, box)

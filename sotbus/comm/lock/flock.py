@@ -30,7 +30,10 @@ HELD_ERRNOS = frozenset([errno.EAGAIN, errno.EACCES])
 """Errors of flock(2) with LOCK_NB for a held lock."""
 
 _locked: dict[int, object] = {}
-"""The owner of each descriptor that holds or waits for a lock. See :func:`_close_in_child`."""
+"""The object that owns each descriptor on which this process holds or awaits a lock.
+
+A forked child closes all of these descriptors; see :func:`_close_in_child`.
+"""
 
 
 class LockTimeoutError(Exception):
@@ -99,8 +102,8 @@ def open_folder(path: str) -> FileLock:
 def fence(fd: int, bound_s: float) -> None:
     """Lock an open data file exclusively, polling for up to ``bound_s`` seconds. At least one attempt is made.
 
-    Under a lease this ties its writes to the lock. On a local disk it excludes a writer whose lock file was removed.
-    Undone by :func:`unfence`.
+    Where locks are leases that can expire, as on NFS, this makes writes to the file fail once the lock is lost. On a
+    local disk it excludes a writer whose separate lock file was removed. :func:`unfence` releases the lock.
 
     *Errors*: :class:`LockTimeoutError` past the bound; OSError.
     """
@@ -109,12 +112,14 @@ def fence(fd: int, bound_s: float) -> None:
 
 
 def close_in_children(fd: int, owner: object) -> None:
-    """Close a locked descriptor in each child that is forked before ``unfence(fd, owner)``."""
+    """Register a locked descriptor to be closed in forked children, until ``unfence(fd, owner)`` is called."""
     _locked[fd] = owner
 
 
 def unfence(fd: int, owner: object = None) -> bool:
-    """Unlock a file before it is closed: a child forked meanwhile shares it, and would leave it locked.
+    """Unlock a file that is about to be closed.
+
+    Closing is not enough: a child forked meanwhile shares the open file, and would keep it locked.
 
     :param owner: the one given to :func:`close_in_children`.
 

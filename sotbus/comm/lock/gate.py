@@ -1,6 +1,8 @@
-"""The check of whether this box may append to inboxes, based on the lock record ``inbox-lock-manager``.
+"""The check of whether this machine may append to the inboxes of a comm folder.
 
-Writers exclude each other only if they use the same lock manager, so the folder's hub records which one that is.
+Writers exclude each other only if they use the same way of locking, called a *lock manager*. The machine that owns the
+folder (the *hub*) therefore names its lock manager in the *lock record*, the file ``inbox-lock-manager``. Other
+machines (*guests*) may append only if theirs is the same.
 
 See "The lock manager" in the sot-comm specification.
 """
@@ -33,20 +35,26 @@ CREATED = "created"
 CURRENT = "current"
 REPLACED = "replaced"
 LEFT = "left"
-"""A result of :func:`establish`: nothing was done, because this box is a guest and only the hub writes the record."""
+"""The result of :func:`establish` on a machine that does not own the comm folder, and so writes no lock record."""
 
 MOUNT_ALIKE = (
     "if the folder belongs to another machine, mount it here as that machine does (same server name, export and "
     "options)"
 )
-"""The hint for a box that may not be the hub, when the record names another lock manager."""
+"""The advice in the error for a machine whose way of locking differs from the recorded one.
+
+It is given if no hub is configured, because the folder may then belong to another machine.
+"""
 
 RECENT_S = 0.2
 """How long :class:`WriterGate` reuses its result unchecked, in seconds: a tenth of the inbox lock's timeout."""
 
 
 class ManagerRecord:
-    """The lock record: a lock manager's identity, and the id of the machine that wrote it (``""`` if unknown)."""
+    """The contents of the file ``inbox-lock-manager``, which says how all writers must lock the inboxes.
+
+    ``manager`` is a lock manager's identity. ``writer`` is the id of the machine that wrote the file, or ``""``.
+    """
 
     __slots__ = ("manager", "writer")
 
@@ -56,7 +64,7 @@ class ManagerRecord:
 
 
 def read(folder: Folder) -> ManagerRecord | None:
-    """Read the lock record, or return None if there is none. *Errors*: OSError."""
+    """Read the comm folder's ``inbox-lock-manager`` file, or return None if it is missing. *Errors*: OSError."""
     try:
         touch_folder(folder.root)
         data = read_start(folder.manager_record)
@@ -67,7 +75,10 @@ def read(folder: Folder) -> ManagerRecord | None:
 
 
 def allows(record: ManagerRecord | None, own: str | None) -> bool:
-    """Check whether the lock manager ``own`` may append: it must equal the record's, and not be a bare ``none``."""
+    """Check whether a writer whose lock manager is named ``own`` may append to the inboxes.
+
+    The name must equal the one in the folder's lock record. A plain ``none``, without a machine id, never matches.
+    """
     return record is not None and own not in (None, "", NONE) and record.manager == own
 
 
@@ -78,12 +89,17 @@ def own_identity(folder: Folder, box: Box) -> str | None:
 
 
 def role_of(folder: Folder, box: Box, topology: Topology) -> str:
-    """Return this box's current role in the folder, ``HUB`` or ``GUEST``. A remount can change it."""
+    """Return ``HUB`` if this machine owns the comm folder, or ``GUEST`` if it uses another machine's.
+
+    A remount can change the result.
+    """
     return topology.role(own_identity(folder, box), box.declared_host)
 
 
 def establish(folder: Folder, box: Box, *, replace: bool, topology: Topology = NO_TOPOLOGY) -> str:
-    """Ensure that the lock record names this box's lock manager. A guest writes nothing.
+    """Ensure that the folder's ``inbox-lock-manager`` file names this machine's lock manager.
+
+    Only the folder's owner (the hub) writes the file; on any other machine this does nothing.
 
     Return ``created``, ``current``, ``replaced`` or ``left``.
 
@@ -119,7 +135,10 @@ def establish(folder: Folder, box: Box, *, replace: bool, topology: Topology = N
 
 
 def _put(folder: Folder, box: Box, own: str | None, put: Callable[[str, str], None]) -> None:
-    """Write this machine's record, sync it, and link or rename it into place. *Errors*: OSError."""
+    """Write the ``inbox-lock-manager`` file, naming the lock manager ``own`` and this machine.
+
+    A synced temp file is moved into place with ``put``, which is ``os.link`` or ``os.rename``. *Errors*: OSError.
+    """
     start = f"{folder.root}/.inbox-lock-manager."
     temp = f"{start}{box.machine_id or NONE}.{os.getpid()}.{int.from_bytes(os.urandom(4), 'big')}"
     write_synced(temp, f"{own}\n{box.machine_id or ''}\n".encode("utf-8", "surrogateescape"))
@@ -131,7 +150,7 @@ def _put(folder: Folder, box: Box, own: str | None, put: Callable[[str, str], No
 
 
 def refusal(folder: Folder, box: Box, own: str | None, record: ManagerRecord | None, role: str = HUB) -> str:
-    """Explain why this box may not append, and how to fix that."""
+    """Return a message that says why this machine may not append to the inboxes, and how to fix that."""
     path = folder.manager_record
     if role == GUEST:
         return f"a forwarded frame reached a daemon that is not its folder's hub ({box.declared_host})"
@@ -167,7 +186,9 @@ def _no_mount_reason(folder: Folder) -> str:
 
 
 def mend(topology: Topology, role: str, first: str = "") -> str:
-    """Return instructions for repairing a missing or stale lock record, which only the folder's hub may write.
+    """Return instructions for repairing a missing or outdated ``inbox-lock-manager`` file.
+
+    Only the comm folder's owner (the hub) may write the file, so other machines are told to run the steps there.
 
     :param first: a step to put before the others.
     """
@@ -178,7 +199,10 @@ def mend(topology: Topology, role: str, first: str = "") -> str:
 
 
 def guest_remedy(folder: Folder, record: ManagerRecord | None, topology: Topology) -> str:
-    """Return instructions for a guest that may not append: how to fix its mount, or where else to send from."""
+    """Return advice for a machine that uses another's comm folder (a guest) and may not append to its inboxes.
+
+    The advice says how to fix the mount, or where else to send from.
+    """
     hub = topology.hub_name
     if record is None:
         return mend(topology, GUEST)
@@ -198,7 +222,10 @@ def guest_remedy(folder: Folder, record: ManagerRecord | None, topology: Topolog
 
 
 def guest_reason(folder: Folder, own: str | None, record: ManagerRecord | None, topology: Topology) -> str:
-    """Explain why a guest with the lock manager ``own`` may not append, and what to do about it."""
+    """Explain why a machine that uses another's comm folder may not append to its inboxes, and what to do.
+
+    ``own`` is the identity of this machine's lock manager, or None if its mount is unknown.
+    """
     if own is None:
         hub = topology.hub_name
         return f"this box counts as a guest of {hub}, because {_no_mount_reason(folder)}"
@@ -212,7 +239,7 @@ def guest_reason(folder: Folder, own: str | None, record: ManagerRecord | None, 
 def writer_manager(folder: Folder, box: Box, topology: Topology) -> LockManager:
     """Return the lock manager under which this process may append to the folder's inboxes.
 
-    If there is neither a lock record nor a topology, first create the record, as a hub would.
+    If the folder has no ``inbox-lock-manager`` file and no hub is configured, this machine first creates the file.
 
     *Errors*: :class:`FilingFailed` if this process may not append; the hint says why, and how to fix it.
     """
@@ -243,7 +270,7 @@ def writer_manager(folder: Folder, box: Box, topology: Topology) -> LockManager:
 
 
 def _hub_reason(folder: Folder, box: Box, own: str | None, record: ManagerRecord | None, topology: Topology) -> str:
-    """Explain why a command on the folder's hub may not append, and what to run."""
+    """Explain why a command on the machine that owns the comm folder may not append to inboxes, and what to run."""
     if record is None and own not in (None, NONE):
         described = topology.described(own, box.declared_host)
         return f"no inbox lock record at {folder.manager_record}, and {described}; {mend(topology, HUB)}"
@@ -271,7 +298,9 @@ def reads_under_lock(folder: Folder, box: Box) -> LockManager | None:
 
 
 class WriterGate:
-    """A thread-safe cache of :func:`writer_manager`, which is consulted before each append.
+    """A thread-safe cache of whether, and with which lock manager, this machine may append to inboxes.
+
+    Every append consults it. The result comes from :func:`writer_manager`.
 
     After ``RECENT_S`` the result is revalidated. It stays valid until the lock record, the inbox folder or the mounts
     change. Polling an open mountinfo file shows a remount immediately (proc_pid_mountinfo(5)).

@@ -33,11 +33,17 @@ NAME_BYTES = frozenset("ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123
 
 TEMP_PREFIX = ".registry.lock.tmp."
 TEMP_RANDOM_PREFIX = "x"
-"""The prefix of the random part of a temp file's name, which distinguishes it from the start tick before it."""
+"""The letter that begins the random part of a temp file's name.
+
+It distinguishes that part from the process start time before it, which is also a number.
+"""
 
 
 class Holder:
-    """A lock record, which identifies a process. An unknown field is ``-`` or empty, and never proves a match."""
+    """The identity of a process, as it is recorded in the registry's lock file.
+
+    An unknown field is ``-`` or empty, and is never taken as proof that two processes match.
+    """
 
     __slots__ = ("boot", "machine", "name", "pid", "pidns", "start")
 
@@ -60,7 +66,7 @@ class Holder:
 
     @property
     def leaf(self) -> str:
-        """The record as part of a file name: ``:`` is written ``.``."""
+        """The holder's identity in a form for file names, with ``.`` in place of each ``:``."""
         return str(self).replace(":", ".")
 
     @property
@@ -70,12 +76,18 @@ class Holder:
 
     @property
     def can_prove(self) -> bool:
-        """Whether the process with this record knows enough about itself to prove that another holder is dead."""
+        """Whether this process knows its machine, boot, PID namespace or start time.
+
+        Without any of them it cannot prove that another holder of the lock is dead.
+        """
         return any(known(field) for field in (self.machine, self.boot, self.pidns, self.start))
 
     @property
     def is_one_process(self) -> bool:
-        """Whether no other process can have this record: pids and start ticks repeat in other namespaces and boots."""
+        """Whether these fields identify exactly one process.
+
+        That needs the boot and the PID namespace too, because a PID and start time can repeat in another of either.
+        """
         return known(self.boot) and known(self.pidns) and known(self.start)
 
     @property
@@ -91,7 +103,7 @@ class Holder:
 
 
 def known(field: str) -> bool:
-    """Check whether a record's field has a value."""
+    """Check whether a field of a lock holder's identity has a value, that is, is neither empty nor ``-``."""
     return field not in ("", UNKNOWN)
 
 
@@ -109,12 +121,12 @@ def parse(line: str) -> Holder | None:
 
 
 def name_in_record(host: str) -> str:
-    """Convert a host name to a record's first field, replacing characters outside ``A-Za-z0-9._-`` with ``_``."""
+    """Convert a host name to the form used in lock files, with ``_`` for characters outside ``A-Za-z0-9._-``."""
     return "".join(c if c in NAME_BYTES else "_" for c in host) or UNKNOWN
 
 
 def own_record(box: Box, *, fresh: bool) -> Holder:
-    """Build this process's lock record.
+    """Build the identity that this process writes into the registry's lock file.
 
     :param fresh: whether the mount guarantees fresh reads. If it does not, or /proc does not show this process, the
         fields that could prove its death are left unknown.
@@ -129,7 +141,10 @@ def own_record(box: Box, *, fresh: bool) -> Holder:
 
 
 def _own_start(pid: int, proc: str) -> str | None:
-    """Return this process's start tick, or None if /proc is missing or belongs to another PID namespace."""
+    """Return this process's start time in clock ticks since boot.
+
+    Return None if /proc is missing or belongs to another PID namespace.
+    """
     try:
         if not IS_MACOS:
             with open(f"{proc}/self/stat", "rb") as file:
@@ -146,7 +161,7 @@ def state_of(
     start_of: Callable[[int], str | None] = start_ticks,
     is_over: Callable[[], bool] = lambda: True,
 ) -> tuple[str, str]:
-    """Return whether a holder is ``ALIVE``, ``DEAD`` or ``UNPROVABLE``, and the reason.
+    """Return whether the process that holds a lock is ``ALIVE``, ``DEAD`` or ``UNPROVABLE``, and the reason.
 
     The first matching rule decides.
 
@@ -191,7 +206,9 @@ def _state_here(record: Holder, start_of: Callable[[int], str | None]) -> tuple[
 
 
 def link_record(target: str, folder: str, record: Holder) -> bool:
-    """Write a record to a temp file and hard-link that to ``target``. Return False if ``target`` already exists.
+    """Create the lock or marker file ``target`` atomically, with a process's identity as its contents.
+
+    The identity is written to a temp file, which is then hard-linked. Return False if ``target`` already exists.
 
     Two processes of two containers may have the same record, so the temp file's name ends in random digits. An error
     from link(2) is ignored if the link was in fact created, as happens when an NFS reply is lost.
@@ -241,12 +258,15 @@ def is_file_of(fd: int, path: str) -> bool:
 
 
 def open_record(path: str) -> int:
-    """Open a record file for reading, without following a symbolic link or blocking on a FIFO. *Errors*: OSError."""
+    """Open a lock or marker file for reading, without following a symbolic link or blocking on a FIFO.
+
+    *Errors*: OSError.
+    """
     return mounts.open_file(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
 
 
 def read_first_line(path: str) -> str:
-    """Open a record file and return its first line. *Errors*: OSError."""
+    """Return the first line of a lock or marker file, which identifies its creator. *Errors*: OSError."""
     fd = open_record(path)
     try:
         return first_line_of(fd)
@@ -255,7 +275,7 @@ def read_first_line(path: str) -> str:
 
 
 def first_line_of(fd: int) -> str:
-    """Read the first line of an open record file, up to 4 KiB. *Errors*: OSError."""
+    """Read the first line of an open lock or marker file, up to 4 KiB. *Errors*: OSError."""
     return os.read(fd, 4096).split(b"\n", 1)[0].decode("utf-8", "replace")
 
 

@@ -27,7 +27,10 @@ if TYPE_CHECKING:
     Factory = Callable[[Mount | None, str | None], LockManager | None]
 
 NONE = "none"
-"""The lock manager identity of a machine without a machine id. It matches no record, not even ``none``."""
+"""The fallback lock manager name on a machine that has no machine id.
+
+A writer with this name may never append to inboxes, even if the ``inbox-lock-manager`` file says ``none`` too.
+"""
 
 
 def acquire(
@@ -78,7 +81,10 @@ def acquire(
 
 
 def is_fallback(identity: str) -> bool:
-    """Check whether an identity is the fallback that :func:`choose` uses for a mount that no plugin handles."""
+    """Check whether a lock manager's name is ``none`` or ``none@<machine-id>``.
+
+    :func:`choose` falls back to those names for a mount that no plugin handles.
+    """
     return identity.partition("@")[0] == NONE
 
 
@@ -104,7 +110,9 @@ class FlockManager:
         return acquire(path, exclusive=exclusive, bound_s=bound_s, polling=self.polling)
 
     def fence(self, fd: int, bound_s: float) -> bool:
-        """Lock the data file too, so that writes through ``fd`` fail once a lease is lost. Returns ``leased``.
+        """Lock the open data file too, so that writes through ``fd`` fail if the lock expires on the server.
+
+        Return whether locks on this mount are leases, which can expire.
 
         *Errors*: :class:`sotbus.comm.lock.flock.LockTimeoutError` past ``bound_s`` seconds; OSError.
         """
@@ -131,9 +139,9 @@ def choose(mount: Mount | None, machine_id: str | None, factories: Sequence[Fact
 
 
 def inbox_lock_manager(inbox_folder: str, box: Box) -> LockManager | None:
-    """Return this box's current lock manager for an inbox folder, or None if the folder or its mount is not found.
+    """Return this machine's current lock manager for an inbox folder, or None if the folder or its mount is not found.
 
-    macOS and Windows have no mountinfo and are always ``none@``.
+    macOS and Windows have no mountinfo file, so they always get the fallback manager, ``none@<machine-id>``.
     """
     if sys.platform != "linux":
         return choose(None, box.machine_id, ())

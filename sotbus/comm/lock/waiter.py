@@ -66,7 +66,10 @@ class _Waiter:
         lock.release()
 
     def _next_kind(self) -> int | None:
-        """Return the lock mode that the first call wants. If the queue is empty, unregister and return None."""
+        """Return the lock mode that the first queued request wants.
+
+        If the queue is empty, unregister this waiter and return None.
+        """
         with _mutex:
             if self.calls:
                 return self.calls[0].kind
@@ -75,7 +78,10 @@ class _Waiter:
             return None
 
     def _give(self, lock: FileLock, kind: int, failure: OSError | None) -> bool:
-        """Hand the lock or the error to the first call, if it can use it. Return whether it was handed over."""
+        """Hand the acquired lock, or the error, to the first queued request. Return whether it was handed over.
+
+        A shared lock is not handed to a request for an exclusive one.
+        """
         with _mutex:
             if not self.calls or (failure is None and kind != fcntl.LOCK_EX and self.calls[0].kind != kind):
                 return False
@@ -125,7 +131,11 @@ def wait_for(lock: FileLock, path: str, kind: int, deadline: float, reopen: Call
 
 
 def _enter(call: _LockRequest, lock: FileLock, path: str, reopen: Callable[[str], FileLock]) -> _Waiter | None:
-    """Queue a call and return its waiter, which takes over ``lock``. Return None if the caller must poll instead."""
+    """Queue a lock request with the thread that waits for this lock file, starting the thread if necessary.
+
+    Return that waiter, which takes ownership of ``lock``. Return None if no thread is available; the caller must then
+    poll.
+    """
     found = os.fstat(lock.fd)
     key = found.st_dev, found.st_ino
     with _mutex:
@@ -153,7 +163,7 @@ def _enter(call: _LockRequest, lock: FileLock, path: str, reopen: Callable[[str]
 
 
 def _leave(waiter: _Waiter, call: _LockRequest) -> None:
-    """Take a call out of the queue, if it is still there."""
+    """Remove a lock request from the waiting thread's queue, if it is still there."""
     with _mutex:
         if call in waiter.calls:
             waiter.calls.remove(call)

@@ -30,7 +30,10 @@ _POSIX_START = 0xFFFFFFFF
 """The initial CRC value. zlib complements it, so the register starts at 0, as in cksum(1)."""
 
 HINT_WORTH_BYTES = 64 * 1024
-"""Minimum inbox size for writing a hint. Counting the lines of a smaller inbox is faster."""
+"""Minimum inbox size, in bytes, at which the cursor's byte offset is cached in a file.
+
+For a smaller inbox, counting the lines again is faster.
+"""
 
 
 def cksum(line: bytes) -> str:
@@ -47,7 +50,10 @@ def cksum(line: bytes) -> str:
 
 
 class Cursor:
-    """A parsed cursor file: a line ``count`` with the last line's ``hash`` (or ``""``), or a legacy ``stamp``.
+    """A reader's position in an inbox, as parsed from its cursor file.
+
+    ``count`` is the number of lines read, and ``hash`` the checksum of the last of them, or ``""``. An old cursor file
+    has a timestamp, ``stamp``, instead.
 
     A cursor with neither a count nor a timestamp points at the start of the inbox.
     """
@@ -107,7 +113,10 @@ def read(path: str, *, is_local: bool = False) -> Cursor:
 
 
 def _is_being_replaced(path: str) -> bool:
-    """Check whether a missing cursor file has reappeared, or has a recent temp file."""
+    """Check whether a cursor file that seemed missing is only being replaced.
+
+    It is if the file has reappeared, or a recent temp file for it exists.
+    """
     folder, leaf = os.path.split(path)
     try:
         names = os.listdir(folder)
@@ -130,7 +139,10 @@ def written_form(count: int, last_line: bytes) -> bytes:
 
 
 class Hint:
-    """The location of line number ``count``: bytes ``start`` to ``end`` of file ``inode``, with the line's ``hash``."""
+    """The cached location of one line of an inbox, which saves counting lines from the start.
+
+    Line number ``count`` occupies bytes ``start`` to ``end`` of the file with this ``inode``, and has this ``hash``.
+    """
 
     __slots__ = ("count", "end", "hash", "inode", "start")
 
@@ -159,7 +171,7 @@ def hint_path(folder: Folder, handle: str) -> str:
 
 
 def read_hint(folder: Folder, handle: str) -> Hint | None:
-    """Return a mailbox's offset hint, or None if it is missing, unreadable or malformed."""
+    """Return the cached byte offset of a mailbox's cursor, or None if it is missing, unreadable or malformed."""
     try:
         words = read_start(hint_path(folder, handle)).decode("ascii").split(" ")
         inode, count, start, end = (int(word) for word in words[:4])
@@ -169,7 +181,10 @@ def read_hint(folder: Folder, handle: str) -> Hint | None:
 
 
 def write_hint(folder: Folder, handle: str, hint: Hint) -> None:
-    """Save a mailbox's offset hint. Errors are ignored: without a hint, the next poll counts from the start."""
+    """Cache the byte offset of a mailbox's cursor in a file.
+
+    Errors are ignored: without the file, the next poll counts lines from the start.
+    """
     path = hint_path(folder, handle)
     text = f"{hint.inode} {hint.count} {hint.start} {hint.end} {hint.hash}"
     try:

@@ -101,7 +101,10 @@ class Inbox:
         )
 
     def _append_locked(self, line: bytes | Work, cut: list[int], deadline: float) -> None:
-        """Open and fence the inbox, truncate any incomplete last line, then write and sync. The lock must be held."""
+        """Open and lock the inbox file, truncate any incomplete last line, then write and sync.
+
+        The caller must hold the inbox's separate lock file.
+        """
         try:
             fd, leased, length = self._open_locked(deadline) if self._alone else self._open_fenced(deadline)
         except OSError as error:
@@ -126,7 +129,7 @@ class Inbox:
             self._close(fd)
 
     def _open_fenced(self, deadline: float) -> tuple[int, bool, int]:
-        """Open the inbox and lock the file itself, so that writes fail if a leased lock is lost.
+        """Open the inbox and lock the file itself, so that writes fail if the lock is a lease that expires.
 
         Return the descriptor, whether the lock is a lease, and -1 because the length has not been checked yet.
 
@@ -290,12 +293,13 @@ class Batch:
 
 
 def take_back(fd: int, length: int, blanks: int) -> None:
-    """Roll back a failed batch: truncate the file to ``length``, and leave ``blanks`` blank lines in its place.
+    """Roll back a failed append of several lines: truncate the file to ``length``, and add ``blanks`` blank lines.
 
-    ``blanks`` is one less than the number of lines in the batch. A reader without the lock may have counted some of
-    those lines. The last one that it counted is now blank and has another hash, so the reader steps back and misses no
-    later mail. The batch's last line needs no blank, because a hashed count one past the end means the end. There are
-    never more blanks than the batch wrote bytes.
+    The blank lines protect a reader without the lock, which may already have counted some of the removed lines. The
+    last line that it counted is now blank and has another hash, so the reader steps back and misses no later mail.
+
+    ``blanks`` is one less than the number of removed lines. The last needs no blank, because a cursor that has a hash
+    and is one line past the end means the end. There are never more blanks than the append wrote bytes.
 
     *Durability*: the blank lines are synced if the disk allows it.
     *Errors*: OSError, after which part of the batch may remain. A failure to write the blank lines is ignored.
@@ -316,7 +320,9 @@ def take_back(fd: int, length: int, blanks: int) -> None:
 
 
 def clear_append_flag(fd: int) -> None:
-    """Clear O_APPEND, with which Linux's pwrite(2) ignores its offset and appends (see BUGS there).
+    """Clear a descriptor's O_APPEND flag, so that it can write at an offset.
+
+    With the flag, Linux ignores the offset and appends (pwrite(2), BUGS).
 
     *Errors*: OSError.
     """

@@ -64,7 +64,7 @@ SYNC_EVERY_BYTES = 64 << 20
 
 
 class ChangedError(Exception):
-    """The inbox or its cursor has changed since the plan was made."""
+    """The inbox or its cursor changed while the pruned copy was being prepared, so the prune must start again."""
 
 
 class Plan:
@@ -204,7 +204,10 @@ def _parse_id(line: bytes) -> str | None:
 
 
 def _count_if_prunable(plan: Plan, line: bytes, oldest: str) -> bool:
-    """Count a read line in the plan, and return whether it is old enough to remove. Undated lines are kept."""
+    """Return whether a read message is older than ``oldest``, and add it to the plan's matching counter.
+
+    A line without a valid date is kept.
+    """
     ts: object = plain_lines.stamp_of(line)
     if ts is None and (value := message.parse(line)) is not None:
         ts = value.get("ts")
@@ -219,7 +222,10 @@ def _count_if_prunable(plan: Plan, line: bytes, oldest: str) -> bool:
 
 
 def check_manager(context: Context) -> None:
-    """Check that this box may replace inboxes, which needs a local disk and a matching lock record.
+    """Check that this machine may replace inbox files, as pruning does.
+
+    The inboxes must be on a local disk, and the folder's ``inbox-lock-manager`` file must not name another way of
+    locking than this machine's.
 
     *Errors*: :class:`FolderError`; nothing was changed.
     """
@@ -327,7 +333,7 @@ def _carry_out(context: Context, plan: Plan, history: History, progress: Progres
 
 
 def _write(fd: int, plan: Plan, history: History, progress: Progress | None) -> None:
-    """Write the plan's pieces. *Errors*: OSError."""
+    """Write the pruned inbox to ``fd``: blank lines for removed messages, and copies of the rest. *Errors*: OSError."""
     buffer = bytearray()
     unsynced = 0
     for blanks, start, end in plan.pieces:

@@ -125,12 +125,12 @@ class _InboxDescriptor:
 
 
 class Snapshot:
-    """The lines that followed an inbox's ``cursor`` at one moment.
+    """The unread lines of an inbox, as they were at one moment.
 
-    ``total`` counts all lines of the inbox. ``offset`` counts those before the cursor's position, which is byte
-    ``start``. ``last`` is the last line, from ``last_start`` to ``end`` in the file with this ``inode``. ``cut_back``
-    is explained in :class:`Position`, and ``before`` is the line before the position. ``marks`` identify the lines that
-    ``ask`` has already shown.
+    ``total`` counts all lines of the inbox. ``offset`` counts those before the position of the read ``cursor``, which
+    is byte ``start``. ``last`` is the last line, from ``last_start`` to ``end`` in the file with this ``inode``.
+    ``cut_back`` is explained in :class:`Position`, and ``before`` is the line before the position. ``marks`` identify
+    the lines that ``ask`` has already shown.
 
     At most one block of lines is in memory; the others are read again, since lines never change.
     """
@@ -173,11 +173,11 @@ class Snapshot:
             yield from block[:-1].split(b"\n")
 
     def was_shown(self, line: bytes) -> bool:
-        """Check whether one of the lines is a reply that ``ask`` has shown."""
+        """Check whether an unread line is a reply that ``sotbus ask`` has already printed."""
         return is_marked(line, self.marks)
 
     def new_blocks(self) -> Iterator[bytes]:
-        """Like :meth:`blocks`, with a blank line in place of each reply that ``ask`` has shown."""
+        """Yield the unread lines in blocks, with a blank line for each reply that ``ask`` has already printed."""
         for block in self.blocks():
             if self.marks:
                 yield b"\n".join(b"" if self.was_shown(line) else line for line in block.split(b"\n"))
@@ -185,7 +185,10 @@ class Snapshot:
                 yield block
 
     def head(self, lines: list[bytes]) -> Snapshot:
-        """Return a snapshot of only these first lines, which moves the cursor no further."""
+        """Return a shorter snapshot that holds only ``lines``, which must be the first lines of this snapshot.
+
+        Advancing the cursor with the result leaves the remaining lines unread.
+        """
         first = Snapshot(Position(self.offset, self.start, self.before), b"".join(line + b"\n" for line in lines))
         first.cursor, first.inode, first.marks = self.cursor, self.inode, self.marks
         return first
@@ -197,7 +200,7 @@ class Snapshot:
 
     @property
     def shrank(self) -> bool:
-        """Whether the cursor counts more lines than there are, so that all of them are shown again."""
+        """Whether the inbox now has fewer lines than the cursor counts as read. All its lines are then shown again."""
         counted = self.cursor.count if self.cursor is not None else None
         return (counted or 0) > self.total and not self.cut_back
 

@@ -34,7 +34,7 @@ OVERLAP_BYTES = 1024
 """The overlap of consecutive blocks. It exceeds the longest encoded ID, so no ID is missed at a boundary."""
 
 FEW = 8
-"""Maximum number of IDs to search for one by one. With more, it is faster to extract all IDs from each block."""
+"""Maximum number of message IDs to search for separately. With more, extracting all IDs from a block is faster."""
 
 _IDS = re.compile(rb'"sotbus":\{"id":"(?:[^"\\\n]|\\.)*"')
 
@@ -102,7 +102,10 @@ class IdSearch:
             close_quietly(fd)
 
     def under_lock(self, inbox: Inbox, fd: int, length: int, leased: bool) -> None:
-        """Search the lines appended since the unlocked search, and sync all lines found."""
+        """Search the lines that arrived since the first, unlocked search, and sync every matching line to disk.
+
+        :meth:`Inbox.append` calls this while it holds the inbox lock.
+        """
         del inbox, leased
         begin = self._end
         if not self._still_holds(fd):  # a prune replaced the file, or a writer rolled back a line
@@ -181,7 +184,9 @@ def find_lines(fd: int, message_ids: Collection[str], start: int, end: int) -> d
 
 
 def line_at(fd: int, begin: int, end: int) -> bytes:
-    """Return the line that starts at ``begin``, with its newline; ``b""`` if no complete one does before ``end``.
+    """Return the line that starts at offset ``begin``, with its newline.
+
+    Return ``b""`` if ``begin`` is not the start of a line, or the line is not complete before offset ``end``.
 
     *Errors*: OSError.
     """

@@ -1,7 +1,9 @@
-"""Marks for the replies that ``ask`` has shown while earlier mail was unread, since a cursor cannot skip a line.
+"""Marks on the replies that ``sotbus ask`` has already printed, so that a poll does not show them again.
 
-Replies are filed only in the mailboxes of the state folder. The marks are the lines of a file beside the cursor. If it
-is lost, a reply is shown twice.
+A mailbox's cursor cannot skip a line, so it cannot pass a reply while earlier mail is unread. The reply is marked
+instead, with a line in a file beside the cursor. If that file is lost, the reply is shown twice.
+
+Only the mailboxes in the node's state folder receive replies, so only they have marks.
 """
 
 from __future__ import annotations
@@ -26,12 +28,15 @@ def path_of(folder: Folder, key: str) -> str:
 
 
 def mark_for(message_id: object, ts: object) -> bytes:
-    """Build a message's mark. It includes the time, because a sender can choose an ID again after a prune."""
+    """Build the line that marks a reply as already shown.
+
+    It includes the time as well as the message ID, because a sender can reuse an ID after a prune.
+    """
     return dumps([message_id, ts]).encode()
 
 
 def is_marked(line: bytes, marks: frozenset[bytes]) -> bool:
-    """Check whether a stored line is one of the marked replies."""
+    """Check whether a mailbox line is a reply that is marked as already shown."""
     value = message.parse(line) if marks and b'"re":' in line else None
     if value is None or not isinstance(more := value.get("sotbus"), dict):
         return False
@@ -39,7 +44,7 @@ def is_marked(line: bytes, marks: frozenset[bytes]) -> bool:
 
 
 def read(folder: Folder, key: str) -> frozenset[bytes]:
-    """Read a mailbox's marks. Return an empty set if the file is missing or unreadable."""
+    """Read the marks of a mailbox's already shown replies; an empty set if their file is missing or unreadable."""
     if folder.own_manager is None:
         return frozenset()
     try:
@@ -60,7 +65,10 @@ def add(folder: Folder, key: str, message_id: str, ts: str) -> None:
 
 
 def remove_passed(folder: Folder, key: str, read_to: int) -> None:
-    """Remove the marks if the cursor, at byte ``read_to``, has passed the whole mailbox. Best effort."""
+    """Delete a mailbox's file of already shown replies, once the whole mailbox has been read. Best effort.
+
+    ``read_to`` is the cursor's byte offset.
+    """
     try:
         if os.stat(folder.inbox(key)).st_size == read_to:
             remove_quietly(path_of(folder, key))

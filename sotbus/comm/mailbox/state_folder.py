@@ -52,14 +52,20 @@ def state_path(environ: Mapping[str, str], configured: str | None) -> str:
 
 
 def announce_state(client: Located, state: str) -> None:
-    """Record the node's state folder for readers, whose environment may suggest another. *Errors*: OSError."""
+    """Write the path of the node's state folder into the comm folder, so that mail readers can find it.
+
+    A reader's own environment may point to a different folder. *Errors*: OSError.
+    """
     if state_of(client) != (state, True):
         make_folders(client.folder.state)
         replace_file(_announcement(client), os.fsencode(state))
 
 
 def state_of(client: Located) -> tuple[str, bool]:
-    """Return the state folder of this box's node, and whether a node announced it. If none has, use the config."""
+    """Return the path of the node's state folder, and whether a node has published that path in the comm folder.
+
+    If no node has, the path comes from the config and the environment.
+    """
     try:
         announced = os.fsdecode(read_file(_announcement(client)))
     except OSError:

@@ -17,7 +17,10 @@ if TYPE_CHECKING:
     from typing import Any, Protocol
 
     class Observer(Protocol):
-        """A source of process information: a ``Session`` in a command, or ``Processes`` in the node."""
+        """An object that can tell whether a local process is running.
+
+        In a command it is a ``Session``; in the node it is ``Processes``.
+        """
 
         @property
         def host(self) -> str:
@@ -28,7 +31,7 @@ if TYPE_CHECKING:
             """The observer's PID namespace; ``""`` if it is unknown."""
 
         def is_alive(self, pid: int, start: int, /) -> bool:
-            """Check whether a process with this PID and start tick runs in that namespace."""
+            """Check whether a process with this PID and start time (in clock ticks) runs in this PID namespace."""
 
 
 LIVE_S = 600
@@ -41,10 +44,16 @@ PROCESS_FIELDS = ("conversation", "pid", "pidns", "shared_pid", "shared_start", 
 """The fields that describe the session's process."""
 
 MAX_TICK_DIGITS = 20
-"""Maximum length of a 64-bit start tick. The limit matters because ``int()`` rejects very long strings."""
+"""Maximum number of digits in a process's start time, which is a 64-bit count of clock ticks.
+
+The limit matters because ``int()`` rejects very long strings.
+"""
 
 _stale_at = (-1, "")
-"""The current second and the newest timestamp that is stale in it, cached because a listing checks every handle."""
+"""A cache for :func:`is_live`: the current second, and the newest ``last_seen`` that counts as stale then.
+
+It saves formatting that timestamp again for every handle in a listing.
+"""
 
 
 class _TextField:
@@ -88,9 +97,10 @@ class Entry:
     instance = _TextField()
     """The session's ID."""
     slot = _TextField()
-    """The name of the session's self file."""
+    """The name of the session's self file, which stores its handle between commands. It identifies the entry's owner.
+    """
     conversation = _TextField()
-    """The harness's ID of the conversation, if its process runs several."""
+    """The agent program's ID for the conversation. It is set only if one process runs several conversations."""
 
     def __init__(self, fields: dict[str, Any]) -> None:
         self.fields = fields
@@ -125,7 +135,10 @@ class Entry:
 
     @property
     def has_slot(self) -> bool:
-        """Whether the entry names a self file. The entries of other sot-comm programs do not."""
+        """Whether the entry names the file in which its session stores its handle (the self file).
+
+        sotbus writes this ``slot`` field; other sot-comm programs do not.
+        """
         return "slot" in self.fields
 
     @property
@@ -147,7 +160,10 @@ class Entry:
 
     @property
     def process(self) -> ProcessId | None:
-        """The session's own or shared process; None if no valid one is recorded. Its ``boot`` is always empty."""
+        """The process that the session runs in, alone or with other conversations; None if no valid one is recorded.
+
+        The registry has no boot id, so the result's ``boot`` is always empty.
+        """
         fields = self.fields
         if "pid" in fields:
             pid, start = fields["pid"], fields.get("start")
@@ -160,13 +176,13 @@ class Entry:
         return ProcessId(pid, start, self.pidns, "")
 
     def has_process(self, pid: int, start: int | str) -> bool:
-        """Check whether the session's own or shared process has this PID and start tick."""
+        """Check whether the session runs in the process with this PID and start time (in clock ticks)."""
         process = self.process
         return process is not None and process.pid == pid and str(process.start) == str(start)
 
     @property
     def own_pid(self) -> int | None:
-        """The PID of the session's process, unless it shares that with other conversations."""
+        """The PID of the session's process, or None if other conversations run in the same process."""
         pid = self.fields.get("pid")
         return pid if type(pid) is int else None
 
@@ -182,7 +198,7 @@ class Entry:
         return Entry(dict(self.fields))
 
     def set_state(self, state: str, now: str) -> None:
-        """Set the work state, and its time and ``last_seen`` to the timestamp ``now``."""
+        """Set the session's work state, and set ``status_at`` and ``last_seen`` to the timestamp ``now``."""
         self.state, self.status_at, self.last_seen = state, now, now
 
     def remove(self, *names: str) -> None:
@@ -215,7 +231,9 @@ class Entry:
         return observer.is_alive(process.pid, process.start) or None
 
     def may_be_alive(self, observer: Observer) -> bool:
-        """Check whether a session on the observer's box may still use the entry, so that no other may take it.
+        """Check whether a session on the observer's machine may still be using this entry.
+
+        If so, no other session may take its handle.
 
         If :meth:`is_alive` cannot tell, ``last_seen`` decides. An entry that identifies no session, such as one that
         the sot-comm scripts wrote, is free.
@@ -237,11 +255,12 @@ class Entry:
         process: ProcessId | None = None,
         conversation: str | None = None,
     ) -> bool | None:
-        """Check whether the entry is a session's, given what the caller knows about that session.
+        """Check whether this entry belongs to the session that the arguments describe.
 
-        Return None if the entry has nothing to compare with. Otherwise the slot decides, because it names one session
-        in one project. Without a slot, a match of either the ID or the process is enough: after a ``/clear`` on a full
-        disk, the entry still has the process's previous ID.
+        Return None if the entry has nothing to compare with. Otherwise ``slot``, the name of the session's self file,
+        decides, because it names one session in one project. Without a slot, a match of either the session ID
+        (``instance``) or the process is enough: after a ``/clear`` on a full disk, the entry still has the process's
+        previous ID.
 
         :param process: compared by PID and start tick.
         :param conversation: the session's conversation in that process; ``""`` if the process runs only one. Without
@@ -257,7 +276,9 @@ class Entry:
 
 
 def is_live(last_seen: object, now_s: float | None = None) -> bool:
-    """Check whether a timestamp is under ``LIVE_S`` old. One in the future is live; a malformed one is not.
+    """Check whether a timestamp is less than ``LIVE_S`` seconds old.
+
+    A timestamp in the future counts as live, and a malformed one does not.
 
     :param now_s: seconds since the epoch; by default this machine's clock.
     """

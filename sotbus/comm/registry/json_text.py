@@ -155,7 +155,7 @@ class LocatedEntry:
 
 
 class RegistryBaseline:
-    """A registry's text and a copy of its entries, so that a write encodes only those that changed."""
+    """The registry as it was before an update, kept so that only the changed entries need to be encoded again."""
 
     __slots__ = ("_entries", "_text", "_top")
 
@@ -173,7 +173,7 @@ class RegistryBaseline:
     def put(self, document: dict[str, Any]) -> RegistryText:
         """Encode the changed document, reusing the text of unchanged entries if possible.
 
-        If :func:`dump` wrote the original text, the result and the errors are the same as its own.
+        If :func:`dump` wrote the original text, the result and the errors are the same as from ``dump(document)``.
         """
         return self._spliced(document) or RegistryText(dump(document), document)
 

@@ -32,17 +32,23 @@ RETRY_S = 0.05
 """The pause between attempts to take a held lock, in seconds."""
 
 SETTLE_S = 1.0
-"""How long a reclaimer waits between its marker and its second read of the lock (sot-comm v1, Reclaim)."""
+"""Seconds to wait between marking a dead process's lock for removal and reading the lock again.
+
+See "Reclaim" in sot-comm v1.
+"""
 
 STALLED_S = 3.0
-"""How long, in seconds, the comm folder stays unchanged before a waiter leaves the queue and tries the lock.
+"""Seconds without a change in the comm folder after which a queued process tries the registry lock out of turn.
 
 Each process that takes the lock changes the folder. An unchanged folder suggests that the process at the head of the
 queue is suspended (SIGSTOP).
 """
 
 CROWD_S = 600.0
-"""How long, in seconds, a call with ``queue_s`` keeps retrying after it has queued, while the holder keeps changing."""
+"""Maximum time, in seconds, to keep retrying the registry lock while it passes from one process to the next.
+
+It applies only to calls of :meth:`RegistryLock.hold` with ``queue_s``, and starts once they have left the queue.
+"""
 
 CROWD_RETRY_S = 1.0
 """Maximum pause between retries under contention. Hundreds of waiters at ``RETRY_S`` would starve the holder."""
@@ -50,12 +56,16 @@ CROWD_RETRY_S = 1.0
 NO_DESCRIPTOR = (errno.EMFILE, errno.ENFILE)
 
 _mutex = _thread.allocate_lock()
-"""The mutex among this process's threads, which have the same lock record and so cannot tell which of them holds it."""
+"""The mutex that lets only one thread of this process take the registry lock at a time.
+
+The lock file identifies only the process, so its threads could not tell from the file which of them holds it.
+"""
 
 _pin: int | None = None
-"""An open descriptor of the held lock file, kept if another process could have the same record.
+"""An open descriptor of the registry's lock file while this process holds it, or None.
 
-It prevents reuse of the inode, which then identifies the lock. Only the thread that holds ``_mutex`` changes it.
+It is kept only if another process could write the same identity into the file. An open file's inode cannot be reused,
+so the inode then identifies this process's lock. Only the thread that holds ``_mutex`` changes this variable.
 """
 
 os.register_at_fork(after_in_child=lambda: _begin_child())
@@ -91,8 +101,8 @@ class RegistryLock:
     def hold(self, bound_s: float, queue_s: float = 0) -> Lease:
         """Take the lock, and return a lease that releases it and works as a context manager.
 
-        Even with a timeout of 0, it makes one attempt and, if that fails, one reclaim step. A reclaim's pause
-        (``settle_s``) may exceed the timeout.
+        Even with a timeout of 0, this makes one attempt to take the lock and, if that fails, one to remove a dead
+        process's lock. Such a removal includes a pause of ``settle_s``, which may exceed the timeout.
 
         :param bound_s: the timeout in seconds, which includes waiting behind this machine's other threads and
             processes.
@@ -127,7 +137,10 @@ class RegistryLock:
         return queue_s + CROWD_S if mounts.of_mount(self.box.mount_of(self.folder.root)).one_machine else 0.0
 
     def _identify(self) -> bool:
-        """Build this process's lock record, and return whether only this machine writes to the folder's mount."""
+        """Work out the identity that this process writes into the lock file, and store it for the next attempt.
+
+        Return whether only this machine writes to the folder's mount.
+        """
         mount = self.box.mount_of(self.folder.root)
         self._mount_doubt = mounts.stale_read_reason(mount)
         self.boots = Boots.on(mount, self.folder, self.box)
@@ -137,7 +150,7 @@ class RegistryLock:
     def free_dead(self) -> None:
         """Remove the lock if its holder is provably dead.
 
-        Every command does this, because other machines cannot prove it.
+        Every command does this, because only the holder's own machine can prove its death.
 
         This is best effort, and waits only for a reclaim's pause (``settle_s``).
         """
@@ -160,7 +173,9 @@ class RegistryLock:
         return Reclaim(self.folder, self.box, self._me, self.boots, self._mount_doubt, self.settle_s)
 
     def _pin_lock(self) -> None:
-        """Keep the lock file open in ``_pin`` if another process could have the same record.
+        """Keep the held lock file open, if another process could write the same identity into such a file.
+
+        The file's inode then shows whether the lock is still this process's; see ``_pin``.
 
         *Errors*: :class:`RegistryLockFailed`; the lock is released then.
         """
@@ -176,7 +191,7 @@ class RegistryLock:
             ) from error
 
     def _take(self, deadline: float, turn_s: float, *, backs_off: bool) -> None:
-        """Take the lock; while it is held, read its record and retry until the deadline.
+        """Take the lock, retrying until the deadline. Remove it first if its holder is provably dead.
 
         :param turn_s: how long to wait for each new holder, even past the deadline.
         :param backs_off: with ``turn_s``, pause longer after each try.

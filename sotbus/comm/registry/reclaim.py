@@ -25,10 +25,11 @@ UNFINISHED = "its reclaim chain was still being walked at the deadline"
 
 
 class Obstacle:
-    """The reason that the registry lock could not be taken, with its holder and the process that blocks its reclaim.
+    """The reason that the registry lock could not be taken.
 
-    ``remedy`` is ``held`` if the lock has a known holder, ``by_hand`` if only the user can remove it, or ``unread`` if
-    its record could not be read.
+    ``holder`` is the process that holds the lock. ``blocker`` is the process that prevents its removal: the holder, or
+    another process that began to remove it. ``remedy`` is ``held`` if the lock has a known holder, ``by_hand`` if only
+    the user can remove it, or ``unread`` if the lock file could not be read.
     """
 
     __slots__ = ("blocker", "holder", "remedy", "why")
@@ -142,7 +143,9 @@ class Reclaim:
         return f"{self.folder.root}/.registry.lock.reclaim.{record.leaf}"
 
     def _remove(self, chain: list[Holder]) -> Obstacle:
-        """Wait for ``settle_s``, then remove the lock if it still names a member of the reclaim chain.
+        """Wait for ``settle_s``, then remove the lock if it still names one of the processes in ``chain``.
+
+        ``chain`` holds the dead holder, followed by the processes that began to remove its lock.
 
         *Errors*: :class:`GoneError` if the lock is now free.
         """
@@ -155,7 +158,10 @@ class Reclaim:
         return self._unlink(chain[0])
 
     def _unlink(self, holder: Holder) -> Obstacle:
-        """Remove a lock file that a dead holder or this process left. *Errors*: :class:`GoneError` on success."""
+        """Remove a lock file that a dead process, or this process, left behind.
+
+        Success raises :class:`GoneError`, which tells the caller to try the lock again. A failure is returned.
+        """
         try:
             os.unlink(self.path)
         except FileNotFoundError:
@@ -165,7 +171,10 @@ class Reclaim:
         raise GoneError
 
     def _read_holder(self) -> Holder | Obstacle:
-        """Read the lock's record, bypassing cached data. *Errors*: :class:`GoneError` if there is no lock file."""
+        """Read who holds the lock, bypassing cached data. Return an obstacle if the file is unreadable or invalid.
+
+        *Errors*: :class:`GoneError` if there is no lock file.
+        """
         if os.path.isdir(self.path):
             return Obstacle("by_hand", "held by an older version that records no holder")
         try:
@@ -179,7 +188,10 @@ class Reclaim:
         return record or Obstacle("by_hand", f"its record names no holder ({line or 'empty'})")
 
     def _read_record(self, path: str) -> Holder | None:
-        """Read a reclaim marker's record, bypassing cached data. Return None if it is unreadable or invalid."""
+        """Read which process created a marker file, and so began to remove a dead holder's lock.
+
+        Cached data is bypassed. Return None if the file is unreadable or invalid.
+        """
         try:
             touch_folder(self.folder.root)
             return parse(read_first_line(path))
@@ -190,7 +202,10 @@ class Reclaim:
         return self._me.can_prove and record == self._me
 
     def _state_of_last(self, chain: list[Holder]) -> tuple[str, str]:
-        """Return whether the last process of a reclaim chain is alive, dead or unprovable, and the reason."""
+        """Return whether the last process in ``chain`` is alive, dead or unprovable, and the reason.
+
+        ``chain`` holds the lock's holder, followed by the processes that began to remove its lock.
+        """
         path = self.path if len(chain) == 1 else self._marker(chain[-2])
         return state_of(
             chain[-1],

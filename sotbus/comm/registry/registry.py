@@ -48,7 +48,10 @@ READ_PAUSES_S = (0.0, 0.1, 0.1)
 """The pause before each retry of a failed read, in seconds: up to 3 retries in about 200 ms."""
 
 RACY_S = 0.1
-"""The age, in seconds, below which the registry could change again without getting a new modification time."""
+"""Minimum age, in seconds, at which the registry's modification time can be trusted to reveal the next change.
+
+A more recent file could change again and keep the same time.
+"""
 
 
 class Registry:
@@ -96,9 +99,10 @@ class Registry:
         remove_left_temps(path, f"{path}.new.")
 
     def _drop_cut_off_write(self) -> None:
-        """Remove a killed writer's temp file, which could replace a registry that is moved aside later.
+        """Remove the temp file that a killed writer of the registry left behind.
 
-        The registry lock must be held, so that no writer is active. *Errors*: OSError.
+        Otherwise, if a user later moved the registry away, the outdated temp file could be restored in its place. The
+        registry lock must be held, so that no writer is active. *Errors*: OSError.
         """
         temp = self.folder.registry + ".tmp"
         if is_there(temp) and is_there(self.folder.registry):
@@ -107,8 +111,9 @@ class Registry:
     def _is_missing(self) -> bool:
         """Check that the registry is really missing, and not just being replaced.
 
-        If another process on its box has the old file open, an NFS client first renames that to ``.nfs...``, so the
-        registry is briefly missing. The writer holds the registry lock during that time.
+        When an NFS client replaces a file that another process on its machine has open, it first renames the old file
+        to ``.nfs...``. The registry is then briefly missing. The writer holds the registry lock during that time, so
+        this check is repeated while the lock file exists.
         """
         for pause in (0.0, *READ_PAUSES_S):
             if pause:
@@ -157,13 +162,17 @@ class Registry:
         return Entry(found.entry) if found else Entry.find(text.document()["agents"], handle)
 
     def entry(self, handle: str) -> dict[str, Any] | None:
-        """Like :meth:`find`, but return the JSON object. Programs use it through ``Client.registry``."""
+        """Return a handle's entry as a plain dict, or None. This is the public form of :meth:`find`.
+
+        Programs reach it through ``Client.registry``.
+        """
         entry = self.find(handle)
         return entry.fields if entry else None
 
     def key_of(self, name: str) -> str:
-        """Return the registry key for a handle, with or without ``@``, or for an invalid name that ``sotbus list``
-        shows.
+        """Return the key under which the registry stores a name that the user typed, with or without ``@``.
+
+        The name is a valid handle, or an invalid key of the registry as ``sotbus list`` displays it.
 
         *Errors*: :class:`BadHandle` for a name that is neither; :class:`RegistryUnreadable`.
         """
@@ -224,7 +233,10 @@ class Registry:
             return self._change(self._fresh(), change)
 
     def update_entry(self, handle: str, change: Callable[[dict[str, Any]], bool], bound_s: float) -> bool:
-        """Like :meth:`edit`, but pass ``change`` the JSON object. Programs use it through ``Client.registry``."""
+        """Change one entry like :meth:`edit`, but pass it to ``change`` as a plain dict.
+
+        This is the public form, which programs reach through ``Client.registry``.
+        """
         return self.edit(handle, lambda entry: change(entry.fields), bound_s)
 
     def edit(self, handle: str, change: Callable[[Entry], bool], bound_s: float) -> bool:
@@ -265,7 +277,9 @@ class Registry:
         return True
 
     def _check_boot(self) -> None:
-        """On a shared mount, refuse to write if a clone of this machine is running; otherwise renew the boot stamp.
+        """Refuse to write the registry if a clone of this machine is using the comm folder.
+
+        Otherwise renew the stamp file by which a clone would detect this machine. This applies only to shared mounts.
 
         *Errors*: :class:`RegistryWriteFailed`.
         """
@@ -321,8 +335,9 @@ def rename_checked(temp: str, path: str) -> None:
 def _finish_cut_off_write(folder: Folder, box: Box) -> bool:
     """Restore a missing registry from a killed writer's complete temp file. Return whether a registry now exists.
 
-    Only an NFS client that is killed in the middle of a rename leaves no registry (see ``Registry._is_missing``). Where
-    a person moved the registry aside, an empty one replaces it (sot-comm v1, registry.json).
+    A writer can lose the registry only on NFS, by being killed in the middle of a rename (see
+    ``Registry._is_missing``). If a user moved the registry away instead, nothing is restored, and the caller creates an
+    empty one (sot-comm v1, registry.json).
     """
     temp = folder.registry + ".tmp"
     try:
@@ -338,10 +353,13 @@ def _finish_cut_off_write(folder: Folder, box: Box) -> bool:
 
 
 def _was_moved_aside(folder: Folder, box: Box, since_s: float) -> bool:
-    """Check whether the registry is missing because a user moved it away. *Errors*: OSError.
+    """Check whether the registry is missing because a user moved it away, and not because a writer was killed.
 
-    That is always the case on a local disk, where a rename is atomic. Elsewhere it is assumed if the folder contains an
-    unknown file that changed after ``since_s``.
+    On a local disk a rename is atomic, so a killed writer cannot lose the file, and a user must have moved it. On other
+    mounts, this looks in the comm folder for the renamed registry: a file that changed after ``since_s`` and has a name
+    that neither sot-comm programs nor the file system create.
+
+    *Errors*: OSError.
     """
     if mounts.of_mount(box.mount_of(folder.root)).coherent:
         return True

@@ -25,7 +25,10 @@ if TYPE_CHECKING:
     from sotbus.comm.session.client import Client
 
 RECORD_VERSION = 1
-"""The format version of the setup record. Release 0.2.0 wrote no version, which counts as 0."""
+"""The format version of the file in which ``sotbus setup`` records what it did.
+
+Release 0.2.0 wrote no version, which counts as 0.
+"""
 
 START_S = 10.0
 """Seconds after which clients stop waiting for a node that is still starting."""
@@ -71,9 +74,9 @@ def node_of(client: Client, name: str = "") -> NodeClient:
 
 
 def ensure_node(client: Client, wait_s: float) -> bool:
-    """Start the node unless it runs; return whether it accepts connections. Never raises.
+    """Start the node unless it is running, and return whether it accepts connections. Never raises.
 
-    Returns False at once, without looking for a node, where autostart is off. Nothing is started after ``sotbus node
+    If autostart is off, return False at once, without looking for a node. Nothing is started after ``sotbus node
     stop``, shortly after a failed start, or for a caller that uses another config or comm folder than setup did.
 
     :param wait_s: how long to wait for a starting node, in seconds; 0 starts it without waiting.
@@ -93,7 +96,10 @@ def ensure_node(client: Client, wait_s: float) -> bool:
 
 
 def read_record(path: str) -> dict[str, Any]:
-    """Read the setup record; empty if there is none. *Errors*: OSError, ValueError; ConfigError if it is too new."""
+    """Read the JSON file in which ``sotbus setup`` records what it did. Return ``{}`` if it is missing.
+
+    *Errors*: OSError, ValueError; ConfigError if a newer release wrote it.
+    """
     import json
 
     try:
@@ -117,7 +123,10 @@ def read_record(path: str) -> dict[str, Any]:
 
 
 def serves(launch: Mapping[str, Any], client: Client, config: str) -> bool:
-    """Check whether the node in the setup record is the one that a client with this config file would connect to."""
+    """Check whether the node that ``sotbus setup`` configured is the one that this client would connect to.
+
+    Both must use the same config file and comm folder, and the client must not set ``$SOT_SOCKET``.
+    """
     environ, real = launch["environ"], os.path.realpath
     return bool(
         real(config) == real(environ["SOTBUS_CONFIG"])
@@ -159,7 +168,9 @@ def is_up(client: Client) -> bool:
 
 
 def start(launch: Mapping[str, Any], client: Client, wait_s: float, *, force: bool = False) -> bool:
-    """Start the recorded node unless another process is doing so; return whether it is up within ``wait_s`` seconds.
+    """Start the node as ``sotbus setup`` configured it, unless another process is already doing so.
+
+    Return whether the node accepts connections within ``wait_s`` seconds.
 
     :param force: ignore earlier failures, and wait even for a slow start.
 

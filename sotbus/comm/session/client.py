@@ -72,9 +72,15 @@ class Client(Context):
         self.not_joined: Callable[[Client], NotJoined] = _not_joined
         """A function that builds the error for a session without a handle."""
         self.bus_name = ""
-        """The name of a Python program's bus. One process can open several, and each is a session."""
+        """The name that a Python program gave its ``Bus``, or ``""``.
+
+        One process can open several buses, and each is a separate session.
+        """
         self.edited: Record | None = None
-        """The session's record while :class:`sotbus.comm.session.record.OwnRecordEditor` holds its lock."""
+        """The session's stored state while it is being edited; otherwise None.
+
+        :class:`sotbus.comm.session.record.OwnRecordEditor` sets this while it holds the record file's lock.
+        """
         self._session: Session | None = None
         self._project: Project | None = None
 
@@ -90,7 +96,11 @@ class Client(Context):
         return self._session
 
     def _session_in(self, root: str) -> Session:
-        """Identify the calling session in a project, allowing for subagents, forks and scripts."""
+        """Identify the calling session in the project at ``root``.
+
+        A subagent counts as its parent conversation. A second process on one conversation, and a script that an agent
+        runs with its own ``$SOT_COMM_SELF_FILE``, count as separate sessions.
+        """
         session = session_here(self.folder, self.box, self.environ, root)
         if session.conversation and session.shared.pid and (parent := self._parent_of(session)):
             subagent, session = session.conversation, session_here(self.folder, self.box, self.environ, root, parent)
@@ -115,7 +125,10 @@ class Client(Context):
         return ""
 
     def _is_script(self, session: Session) -> bool:
-        """Check whether a pin belongs to a script that an agent runs: the agent then has a record under another key."""
+        """Check whether the caller is a script that an agent runs with its own ``$SOT_COMM_SELF_FILE``.
+
+        It is if the agent's hooks report to a different session record than the one for that file.
+        """
         from sotbus.comm.session import record
 
         def is_agent(found: record.Record | None) -> bool:
@@ -127,7 +140,10 @@ class Client(Context):
         return not is_agent(record.read(records.path(session.key))) and any(map(is_agent, records.live()))
 
     def _is_fork(self, session: Session) -> bool:
-        """Check whether another process owns this conversation's self file, or did when this process joined."""
+        """Check whether the caller is a fork: a second process that runs the same conversation as another.
+
+        It is if the other process owns the conversation's registry entry, or did when the caller joined.
+        """
         if os.path.lexists(session.fork_path):
             return True
         usual = self_file.read(session.own_path)
@@ -197,9 +213,10 @@ class Client(Context):
     ) -> SelfFile:
         """Return this session's handle and project, after checking that it may use them.
 
-        The handle comes from the session's own self file. An agent without one here keeps the handle of the project
-        where it joined, which becomes this client's project. Otherwise the box's shared self file applies, if it names
-        this project and no other live session holds the handle.
+        The handle comes from the session's *self file*, which stores it between commands. An agent that has no self
+        file for this project keeps the handle of the project where it joined, which becomes this client's project. The
+        last resort is the self file that all sessions of this machine share. It applies if it names this project and no
+        other live session holds the handle.
 
         :param agents: the registry's entries, if the caller has already read them.
         :param adopt: take over a dead session's handle, so that no other session does.
@@ -245,7 +262,11 @@ class Client(Context):
         raise self.not_joined(self)
 
     def _shared(self) -> SelfFile | None:
-        """Read the box's shared self file. Return None for a conversation, since another one may have written it."""
+        """Read the machine-wide self file, which holds the handle that was last joined on this machine.
+
+        Return None if the caller is one of several conversations in a process, because another of them may have written
+        the file.
+        """
         if self.session.shared_path is None or self.session.conversation:
             return None
         try:
@@ -279,7 +300,7 @@ class Client(Context):
     def _adopt(self, shared: SelfFile) -> bool:
         """Take over a dead session's handle, and return whether that succeeded.
 
-        Records this process in the registry entry and writes this session's own self file.
+        This process is recorded in the handle's registry entry, and the handle is saved in this session's self file.
         """
         from sotbus.comm.registry.entry import PROCESS_FIELDS
         from sotbus.comm.session.record import harness_instance

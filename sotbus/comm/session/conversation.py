@@ -1,6 +1,6 @@
-"""Conversation IDs, for harnesses that run several conversations in one process.
+"""Conversation IDs, for agent programs (harnesses) that run several conversations in one process.
 
-Such a harness puts the conversation's ID in the environment of each tool call. Its process cannot identify a session,
+Such a program puts the conversation's ID in the environment of each tool call. Its process cannot identify a session,
 so a call without that ID is refused.
 """
 
@@ -33,9 +33,11 @@ def conversation_of(harness: str, environ: Mapping[str, str], below: Iterable[in
 
 
 def environ_of_daemon(harness: str, pid: int, proc: str = "/proc") -> dict[str, str]:
-    """Return the initial environment of a harness's daemon; empty if the process is not one, or cannot be read.
+    """Return the initial environment of an agent program's background daemon.
 
-    The daemon inherited it from whichever terminal started it, so a pin or a row in it belongs to no conversation.
+    The result is empty if the process is not such a daemon, or cannot be read. The daemon inherited its environment
+    from whichever terminal started it, so a ``$SOT_COMM_SELF_FILE`` or ``$SOT_WORKSPACE_ID`` in it does not identify
+    any of its conversations.
     """
     try:
         arguments = arguments_of(pid, proc)
@@ -46,7 +48,7 @@ def environ_of_daemon(harness: str, pid: int, proc: str = "/proc") -> dict[str, 
 
 
 def named_above(harness: str, below: Iterable[int], proc: str = "/proc") -> str:
-    """Return the conversation ID that a harness gave to one of the caller's ancestors, or ``""``.
+    """Return the conversation ID that an agent program set in the environment of the caller's ancestors, or ``""``.
 
     The outermost process with an ID decides, because its descendants may have been given any environment. The initial
     environment is used, which setenv(3) does not change (proc_pid_environ(5)).
@@ -76,7 +78,7 @@ def environ_at_start(pid: int, proc: str) -> dict[str, str]:
 
 
 def named_in(harness: str, environ: Mapping[str, str]) -> str:
-    """Return the harness's conversation ID from an environment, or ``""``."""
+    """Return the conversation ID that the agent program ``harness`` has set in an environment, or ``""``."""
     kind = harnesses.named(harness)
     return kind.conversation(environ) if kind is not None else ""
 

@@ -24,13 +24,16 @@ if TYPE_CHECKING:
     from sotbus.machine.box import Box
 
 CONFIG_ENDINGS = (".links.json", ".peers.toml", ".toml", ".key")
-"""The suffixes of a host's config files, in the order of renaming. Those that reveal the old name come last."""
+"""The suffixes of a host's config files, in the order in which they are renamed after a change of host name.
+
+The files by which the old name is detected come last, so that an interrupted move can be repeated.
+"""
 
 COMMON_CONFIG = "config.toml"
 """The config file for hosts that have none of their own."""
 
 HOST_SEPARATOR = "__"
-"""The separator after the host name in a self file's name."""
+"""The separator after the host name in the name of a self file, which stores a session's handle."""
 
 
 def former_hosts(folder: Folder, box: Box, config_folder: str, agents: dict[str, Any]) -> list[str]:

@@ -55,7 +55,7 @@ QUEUE_S = 60.0
 """Maximum time that a join queues for the registry lock behind other processes of this machine, in seconds."""
 
 Row = tuple[str, str, str]
-"""The key of a row within a project: the ``workspace_id``, host and root of its registry entry."""
+"""The workspace ID, host and project root that identify a *row*, a session that a daemon watches."""
 
 
 def choose_handle(
@@ -63,8 +63,11 @@ def choose_handle(
 ) -> tuple[str, str]:
     """Choose the handle for a join. Call with the registry lock held.
 
-    Returns the handle, and the derived handle if that had to be left to another session (else ``""``). The order of
-    preference is ``wanted``, ``previous``, the session's self file, the box's shared self file, then a derived name.
+    The order of preference is ``wanted``, ``previous``, the handle saved in the session's self file, the one in the
+    machine-wide self file, then a name derived from the project.
+
+    Return the handle and a second string. If the derived name was taken, so that the handle got a number, that string
+    is the derived name; otherwise it is ``""``.
 
     :param rows: for each handle that the daemon has been asked about, whether one of its rows holds it.
     :param previous: the handle that a resumed conversation had, or ``""``.
@@ -110,9 +113,10 @@ def choose_handle(
 
 
 def other_spelling(agents: Mapping[str, Any], handle: str) -> str:
-    """On macOS, return the registered handle that differs from a new one only in case; otherwise return ``""``.
+    """Return the registered handle that differs from a new handle only in case, or ``""``.
 
-    The two would share an inbox, because macOS ignores case in file names.
+    The two would share an inbox on macOS, which ignores case in file names. On other systems the result is always
+    ``""``.
     """
     if not IS_MACOS or handle in agents:
         return ""
@@ -129,7 +133,10 @@ def check_spelling(agents: Mapping[str, Any], handle: str) -> None:
 
 
 def owner_before(client: Client, agents: Mapping[str, Any], handle: str) -> str | None:
-    """Return the root of the project that last held a handle: ``""`` if unknown, None if it was this project."""
+    """Return the root of the project that last held a handle.
+
+    Return None if that was the caller's project, and ``""`` if it is unknown.
+    """
     own, root = self_file.read(client.session.own_path), Entry.find_or_empty(agents, handle).root
     if root == client.project.root or (own is not None and (own.handle, own.root) == (handle, client.project.root)):
         return None
@@ -137,10 +144,10 @@ def owner_before(client: Client, agents: Mapping[str, Any], handle: str) -> str 
 
 
 def leave_others(client: Client, agents: dict[str, Any], kept: str) -> list[str]:
-    """Delete this session's entries other than ``kept``, and return their handles.
+    """Delete this session's registry entries other than the one for ``kept``, and return their handles.
 
-    A pin or a row has one handle across all projects. Any other session has one per project, so only its entries in
-    this project are deleted.
+    A session that is identified by ``$SOT_COMM_SELF_FILE`` or ``$SOT_WORKSPACE_ID`` has one handle across all projects.
+    Any other session has one per project, so only its entries in this project are deleted.
     """
     session, own = client.session, self_file.read(client.session.own_path)
     host, root, guarded = client.box.declared_host, client.project.root, session.guarded
@@ -164,13 +171,16 @@ def leave_others(client: Client, agents: dict[str, Any], kept: str) -> list[str]
 
 
 def superseded(agents: Mapping[str, Any], handle: str) -> bool:
-    """Check whether the row that held a handle has since joined under another; see :func:`moved_rows`."""
+    """Check whether a handle's entry is outdated, because its session has since joined under another handle.
+
+    See :func:`moved_rows`.
+    """
     entry = Entry.find(agents, handle)
     return entry is not None and has_moved(entry, moved_rows(agents))
 
 
 def moved_rows(agents: Mapping[str, Any]) -> dict[Row, str]:
-    """Return the time at which each row last joined through another sot-comm program.
+    """Return the time at which each daemon-watched session (row) last joined through another sot-comm program.
 
     When a session changes its handle, sotbus removes the old entry, but other programs leave it behind. Their entries
     are recognized by having no ``slot``.
@@ -184,7 +194,9 @@ def moved_rows(agents: Mapping[str, Any]) -> dict[Row, str]:
 
 
 def has_moved(entry: Entry, moved: Mapping[Row, str]) -> bool:
-    """Check whether an entry that sotbus wrote is outdated, because its row has since joined under another handle.
+    """Check whether a registry entry that sotbus wrote is outdated.
+
+    It is if the same daemon-watched session (row) has since joined under another handle, through another program.
 
     :param moved: the result of :func:`moved_rows`.
     """
@@ -196,7 +208,10 @@ def _row_key(entry: Entry) -> Row:
 
 
 def live_bare_name(client: Client, agents: dict[str, Any], handle: str) -> str:
-    """Return the project's unqualified handle if a live session of another project holds it, else ``""``."""
+    """Return the project's first-choice handle (``folder-host``) if a live session of another project holds it.
+
+    Otherwise return ``""``.
+    """
     bare = next(handles.tiers(client.project.root, client.box.raw_host))
     entry = Entry.find(agents, bare)
     if entry is None or handle == bare or entry.root == client.project.root:
@@ -266,9 +281,10 @@ def join(
     watch: Callable[[tuple[int, str]], str] | None = None,
     ask: Callable[[str], str] | None = None,
 ) -> Joined:
-    """Take a handle: write the whole entry, the self file and an empty inbox.
+    """Give the calling session a handle.
 
-    Also creates a missing lock-manager record if this box may, because other programs do not append without one.
+    This writes its registry entry, the self file that stores the handle between commands, and an empty inbox. It also
+    creates a missing ``inbox-lock-manager`` file if this machine may, because other programs do not append without one.
     The session's previous handle is released in the same registry write; its mailbox and cursor are kept.
 
     :param name: the exact handle. The default is ``$SOT_COMM_NAME``, then the handle of this session or of the resumed
@@ -312,7 +328,10 @@ def join(
     asked: dict[str, bool] = {}  # each handle that the daemon was asked about, and whether a row holds it
 
     def choose(agents: dict[str, Any]) -> tuple[str, str]:
-        """Call :func:`choose_handle`, and set ``taken["ask"]`` if the daemon must be asked about the result first."""
+        """Choose a handle with :func:`choose_handle`.
+
+        If the daemon must first confirm that the handle is free, also store it in ``taken["ask"]``.
+        """
         legacy.release_shared_entry(session, agents)
         handle, beside = choose_handle(client, agents, wanted, repin, asked, previous)
         if ask is not None and handle not in asked and not session.recorded_by(Entry.find(agents, handle)):
@@ -376,7 +395,10 @@ def join(
 
 
 def _update(client: Client, change: Callable[[dict[str, Any]], bool], unreadable: str, queue_s: float = 0) -> None:
-    """Call :meth:`Registry.update`. If the registry is unreadable, use ``unreadable``, if set, as the error message."""
+    """Apply ``change`` to the registry under its lock.
+
+    ``unreadable``, unless it is empty, replaces the error message for a registry that cannot be read.
+    """
     try:
         client.registry.update(change, client.settings.lock_wait_s, queue_s)
     except RegistryWriteFailed as error:
@@ -416,9 +438,10 @@ def _process(client: Client, pid: int) -> ProcessId:
 
 
 def _check_slot(client: Client, repin: bool) -> None:
-    """Check that the join may overwrite the session's self file.
+    """Check that a join may overwrite the session's self file, which stores its handle between commands.
 
-    *Errors*: SlotTaken if a pin's or a row's file belongs to another project; FolderError if it is not a self file.
+    *Errors*: SlotTaken if ``$SOT_COMM_SELF_FILE`` or ``$SOT_WORKSPACE_ID`` selects a file that belongs to another
+    project; FolderError if the path holds some other kind of file.
     """
     session, project = client.session, client.project
     # In the self-file folder, even a damaged file is a self file. Elsewhere, it could be anything.
@@ -441,7 +464,10 @@ def _check_slot(client: Client, repin: bool) -> None:
 
 
 def _write_identity(client: Client, identity: SelfFile) -> None:
-    """Write the self files and create the inbox, once the registry entry exists. *Errors*: FolderError."""
+    """Finish a join: save the handle in the session's self file and the machine-wide one, and create the inbox.
+
+    The registry entry must already exist. *Errors*: FolderError.
+    """
     session, folder = client.session, client.folder
     step = session.own_path
     try:
@@ -464,7 +490,9 @@ def _write_identity(client: Client, identity: SelfFile) -> None:
 
 
 def leave(client: Client, name: str | None = None) -> tuple[str, str]:
-    """Release a handle: delete its entry and, if it is this session's, its self files. The inbox and cursor are kept.
+    """Release a handle by deleting its registry entry. The inbox and cursor are kept.
+
+    If the handle is this session's, the self files that store it between commands are deleted too.
 
     :param name: another handle, as ``list`` shows it (even an invalid one); only its entry is removed.
 
@@ -506,16 +534,19 @@ def leave(client: Client, name: str | None = None) -> tuple[str, str]:
 
 
 def _record_leave(client: Client, identity: SelfFile) -> None:
-    """Note the released handle in the session's record, because the node does not read self files. Best effort."""
+    """Note in the session's record file that it has released its handle. Best effort.
+
+    The node learns of it from there, because it does not read the self files in which sessions store handles.
+    """
     if os.path.exists(own_record_path(client)):
         with suppress(OSError), OwnRecordEditor(client) as record:
             record.left[identity.root] = identity.handle
 
 
 def _drop_self_files(client: Client, identity: SelfFile) -> None:
-    """Remove the box's shared self file and then the session's own, each only if it names this handle and project.
+    """Remove the files that store a session's handle between commands, if they name this handle and project.
 
-    With this order, a leave that is interrupted between the two can be repeated.
+    The machine-wide self file is removed before the session's own, so that an interrupted leave can be repeated.
     """
     for path in filter(None, (client.session.shared_path, client.session.own_path)):
         there = self_file.read(path)

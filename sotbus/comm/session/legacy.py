@@ -39,7 +39,9 @@ def _read_note(state: str, session: Session, suffix: str) -> str:
 
 
 def release_shared_entry(session: Session, agents: Mapping[str, Any]) -> None:
-    """Detach the harness process from the entry that all its conversations shared, so that the handle can go stale.
+    """Remove an agent's process from the registry entry that an old release gave to all its conversations.
+
+    The running process then no longer keeps the entry's handle live.
 
     :param agents: the registry's entries, which are changed in place.
     """
@@ -51,7 +53,7 @@ def release_shared_entry(session: Session, agents: Mapping[str, Any]) -> None:
 
 
 def warn_of_shared_self_file(session: Session, notify: Callable[[str], None]) -> None:
-    """Warn that the old self file shared by all conversations is ignored, if it exists."""
+    """Warn if an old release left one handle file for all of this agent's conversations. That file is ignored."""
     if session.retired and os.path.lexists(session.retired):
         notify(
             f"note: {session.retired} was shared by all conversations of this {session.harness}, so it is no "
@@ -60,7 +62,10 @@ def warn_of_shared_self_file(session: Session, notify: Callable[[str], None]) ->
 
 
 def remove_shared_self_file(session: Session, notify: Callable[[str], None]) -> None:
-    """Remove the old self file shared by all conversations, if it exists, and notify the user."""
+    """Remove the handle file that an old release shared among this agent's conversations, and notify the user.
+
+    Do nothing if there is no such file.
+    """
     try:
         shared = self_file.read(session.retired) if session.retired else None
         if shared is None:

@@ -44,7 +44,7 @@ SERVICE_VARIABLE = "SOTBUS_SERVICE"
 """The variable that ``sotbus service run`` sets to the service's name, for its command and that command's children."""
 
 CLAIM_SUFFIX = ".claim"
-"""The suffix of a service's claim file."""
+"""The suffix of the file beside a service's mailbox that says which process may read it."""
 
 ULID_LENGTH = 26
 """Length of a ULID, in characters. A ULID begins with the time in milliseconds, so ULIDs sort by age."""
@@ -53,16 +53,22 @@ FOREVER = "~"
 """The expiry of a message that never expires. It sorts after every time stamp."""
 
 READS = "/reads"
-"""The extra key, in a batch's line counts, that holds the session's ``unfinished_reads``."""
+"""The key that stores the session's ``unfinished_reads`` in the dict of line counts by mailbox name.
+
+The dict is saved when the agent is notified of mail.
+"""
 
 
 def claim_path(state: str, name: str) -> str:
-    """Return the path of a service's claim file in the node's state folder."""
+    """Return the path of a service's claim file, which says which process may read the service's mailbox."""
     return f"{StateMail(state, 'service').root}/{name.lower()}{CLAIM_SUFFIX}"
 
 
 def read_claim(state: str, name: str) -> str | None:
-    """Return a service's current claim, or None if it has no claim file (older nodes write none)."""
+    """Return the line that says which process may read a service's mailbox (its claim).
+
+    Return None if the service has no claim file; older nodes write none.
+    """
     try:
         return read_whole(claim_path(state, name)).partition(b"\n")[0].decode("ascii", "replace").strip()
     except FileNotFoundError:
@@ -110,7 +116,10 @@ class Mailbox:
 
     @property
     def name(self) -> str:
-        """A name that is unique among a session's mailboxes. The key is not: a service and a handle can share one."""
+        """A name that is unique among a session's mailboxes.
+
+        ``key`` alone is not unique, because a service and a handle can have the same name.
+        """
         return (
             f"service/{self.key}" if self.owner is None and self.client.folder.root.endswith("/service") else self.key
         )
@@ -152,7 +161,10 @@ class Mailboxes(list[Mailbox]):
         return sum(seen.total for seen in snapshots), unread
 
     def histories(self, opened: ExitStack, warn: Callable[[str], None]) -> list[History]:
-        """Open the history of each existing mailbox, to be closed with ``opened``. *Errors*: see :meth:`read`."""
+        """Open each existing mailbox for reading all its lines, read or not.
+
+        The files are closed when ``opened`` exits. *Errors*: see :meth:`read`.
+        """
         from sotbus.comm.mailbox.reader import open_history
 
         found = (open_history(box.client, box.key, warn) for box in self)
@@ -161,7 +173,10 @@ class Mailboxes(list[Mailbox]):
         return histories
 
     def check(self, warn: Callable[[str], None], *, has_mail: bool) -> None:
-        """Raise ``missing`` if it is set, or only warn about it if the caller has mail to show."""
+        """Report a mailbox that could not be included, if there is one, by raising the error in ``missing``.
+
+        If the other mailboxes have mail to show (``has_mail``), only warn.
+        """
         if self.missing is not None:
             if not has_mail:
                 raise self.missing
@@ -233,7 +248,10 @@ def mailboxes(client: Client, handle: str, *, waits: bool = True) -> Mailboxes:
 
 
 def _id_mailbox(client: Client, state: str, instance: str) -> Mailbox:
-    """Return the mailbox of a session ID. It warns, and reads nothing more, if the session's ID changes."""
+    """Return the mailbox that is addressed by a session's ID.
+
+    If the session's ID changes later, the mailbox warns once and returns no more mail.
+    """
     path, was_ours = own_record_path(client), True
 
     def is_ours() -> bool:
@@ -262,9 +280,11 @@ def _service_mailbox(client: Client, state: str, name: str, claim: str) -> Mailb
 
 
 def _borrowed_id(client: Client, handle: str) -> str:
-    """Return the ID in the registry entry of a handle that was found through the shared self file.
+    """Return the session ID in a handle's registry entry, for a caller that has no ID of its own.
 
-    Returns ``""`` for an agent's entry, because an agent's ID stays with its conversation.
+    A new terminal can continue with the handle that was last joined on this machine. It then also reads the mail for
+    the ID of the session that joined. Return ``""`` if that session was an agent, because an agent's ID and its mail
+    stay with its conversation.
     """
     entry = _entry(client, handle)
     return "" if entry is None or entry.harness else entry.instance
@@ -288,7 +308,10 @@ def note_unfinished_read(client: Client) -> None:
 
 
 def filed_at(value: Mapping[str, Any]) -> str:
-    """Return a sort key for a message's filing time: its time stamp, then its node-assigned ID to break ties."""
+    """Return a key that sorts messages by the time at which they were stored.
+
+    The key is the time stamp, followed by the node-assigned message ID to break ties.
+    """
     ts, more = value.get("ts"), value.get("sotbus")
     made = more.get("id") if isinstance(more, dict) and "origin" in more else None
     if not isinstance(ts, str):
@@ -297,7 +320,7 @@ def filed_at(value: Mapping[str, Any]) -> str:
 
 
 def merged(streams: Iterable[Iterable[T]], value_of: Callable[[T], Mapping[str, Any]]) -> Iterator[T]:
-    """Merge the items of several mailboxes by filing time, preserving the order within each mailbox.
+    """Merge the items of several mailboxes by the time they were stored, preserving the order within each mailbox.
 
     :param value_of: returns the parsed message of an item.
     """
@@ -307,7 +330,7 @@ def merged(streams: Iterable[Iterable[T]], value_of: Callable[[T], Mapping[str, 
 
 
 def merged_lines(streams: Iterable[Iterable[bytes]], *, few: bool = False) -> Iterator[bytes]:
-    """Merge the raw lines (without newlines) of several mailboxes by filing time.
+    """Merge the raw lines (without newlines) of several mailboxes by the time they were stored.
 
     :param few: parse each line, because there are too few to justify compiling a regular expression.
     """
@@ -316,7 +339,7 @@ def merged_lines(streams: Iterable[Iterable[bytes]], *, few: bool = False) -> It
 
 
 def in_order(snapshots: Sequence[Snapshot]) -> Iterator[bytes]:
-    """Yield the unread lines of several snapshots in order of filing time, as blocks of newline-terminated lines.
+    """Yield the unread lines of several mailboxes, oldest first, as blocks of newline-terminated lines.
 
     A reply that ``ask`` has already shown is replaced by a blank line.
 
@@ -332,7 +355,9 @@ def in_order(snapshots: Sequence[Snapshot]) -> Iterator[bytes]:
 
 
 def has_new_batch(boxes: Sequence[Mailbox], snapshots: Sequence[Snapshot], before: Mapping[str, int]) -> bool:
-    """Check whether mail that needs attention has arrived since the previous batch. *Errors*: SotbusError.
+    """Check whether mail that should wake the session has arrived since it was last notified.
+
+    Quiet and expired messages do not count. *Errors*: SotbusError.
 
     :param before: the :func:`line_counts` at the previous batch.
     """
@@ -349,7 +374,9 @@ def line_counts(boxes: Sequence[Mailbox], snapshots: Sequence[Snapshot]) -> dict
 
 
 def needs_attention(seen: Snapshot, handle: str, now_s: float, after: int = 0) -> bool:
-    """Check whether a snapshot has an unread message that needs attention. Reading stops at the first one.
+    """Check whether any unread message should wake the session, because it is neither quiet nor expired.
+
+    Reading stops at the first such message.
 
     :param after: the number of lines to skip, counted from the start of the mailbox.
 
@@ -379,7 +406,11 @@ def _line_needs_attention(line: bytes, handle: str, now_s: float) -> bool:
 
 
 def attention_deadline(line: bytes, handle: str) -> str:
-    """Return the time stamp until which a line needs attention: its expiry, ``FOREVER``, or ``""`` for never."""
+    """Return the time stamp until which a mailbox line should wake its recipient.
+
+    That is the message's expiry, or ``FOREVER`` if it has none. It is ``""`` for a quiet message, and for a line that
+    is not mail for the handle.
+    """
     if not message.counts(line, handle):
         return ""
     more = (message.parse(line) or {}).get("sotbus")

@@ -29,7 +29,9 @@ if TYPE_CHECKING:
 
 
 class Outbox:
-    """A sender of messages to handles. It verifies the session's identity, and reads the registry, once.
+    """A sender of messages to handles.
+
+    The constructor reads the registry and verifies the session's identity; later sends reuse both results.
 
     *Errors* of the constructor: :class:`NotJoined` and GateRefused; nothing was sent.
     """
@@ -58,7 +60,7 @@ class Outbox:
             )
 
     def send(self, to: str, text: str, *, broadcast: bool = False, message_id: str | None = None) -> bool:
-        """Send a message; return True if this process filed it, or False if a daemon did.
+        """Send a message. Return True if this process wrote it to the inbox, or False if a daemon did.
 
         A daemon is used if this process may not append to the inbox, or the handle is not in this comm folder. This
         box's daemon is tried first, then the hub's (``$SOT_RELAY_ENDPOINT``). There is no retry (sot-comm v1, The
@@ -86,7 +88,7 @@ class Outbox:
         return False
 
     def broadcast(self, text: str) -> Iterator[tuple[str, SotbusError | None]]:
-        """File a copy for every other handle; yield each handle with its error, or None."""
+        """Send a copy of a message to every other handle. Yield each handle with its error, or with None on success."""
         for to in self.others():
             try:
                 self.send(to, text, broadcast=True)
@@ -98,9 +100,10 @@ class Outbox:
     def file_here(
         self, to: str, text: str, *, broadcast: bool = False, message_id: str | None = None
     ) -> NoDaemonError | None:
-        """Append the message to the inbox and return None, if this process may do so; see :meth:`send`.
+        """Try to append a message directly to the recipient's inbox, without a daemon. Return None on success.
 
-        Otherwise file nothing, and return a function that creates the error to raise if no daemon is reachable.
+        If a daemon is needed, write nothing and return a function. That function creates the error to raise if no
+        daemon is reachable. See :meth:`send` for the parameters.
         """
         client = self.client
         if to not in self._inboxes:
@@ -134,7 +137,10 @@ class Outbox:
     def hand_over(
         self, to: str, text: str, alone: NoDaemonError, *, broadcast: bool = False, message_id: str | None = None
     ) -> None:
-        """Ask a daemon to file the message. *Errors*: the daemon's, or the result of ``alone`` if none is reachable."""
+        """Ask a daemon to deliver the message: first this machine's, then the one at ``$SOT_RELAY_ENDPOINT``.
+
+        *Errors*: the daemon's error, or the one that ``alone()`` returns if no daemon is reachable.
+        """
         from sotbus.client.node import NodeClient
         from sotbus.comm.session.autostart import START_S, ensure_node, node_of
         from sotbus.wire.operations import FileRequest

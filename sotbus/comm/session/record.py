@@ -33,7 +33,10 @@ if TYPE_CHECKING:
     from sotbus.machine.box import Box
 
     class RecordOwner(Located, Protocol):
-        """The parts of a client that are needed to find its record. Its handle may not be known yet."""
+        """The attributes of a client that are needed to find its session's record file.
+
+        The session's handle may not be known yet.
+        """
 
         registry: Registry
         project: Project
@@ -50,7 +53,10 @@ ENDED_KEPT_S = 86_400
 """Seconds to keep the record of an ended conversation, so that late hooks and the node see that it has ended."""
 
 MAX_KEY_BYTES = 160
-"""Maximum length of a key in a file name. Longer keys are hashed, to leave room for a temporary file's suffix."""
+"""Maximum length, in bytes, of a session's key in the name of its record file.
+
+Longer keys are hashed, to leave room for a temporary file's suffix.
+"""
 
 
 class Record:
@@ -59,7 +65,7 @@ class Record:
     def __init__(self) -> None:
         self.harness = ""
         self.conversation = ""
-        """The harness's ID of the conversation, in lower case."""
+        """The agent program's ID for the conversation, in lower case."""
         self.native = ""
         """The conversation ID in its original case; set only if the process runs several conversations."""
         self.pid = 0
@@ -71,7 +77,10 @@ class Record:
         self.instance = ""
         """The session's ID, which also names its mailbox in the state folder."""
         self.former = ""
-        """The temporary ID that the session used until a node assigned its fork number. That mailbox is still read."""
+        """The temporary ID that the session used until a node assigned its final one. Its mailbox is still read.
+
+        This happens to a second process on one conversation, because only a node can number such forks.
+        """
         self.label = ""
         self.handle = ""
         """The handle that the session joined under most recently."""
@@ -80,7 +89,10 @@ class Record:
         self.left: dict[str, str] = {}
         """The items of ``handles`` that the session has since released, or lost to another session."""
         self.services: dict[str, str] = {}
-        """The session's claim for each service name; see :mod:`sotbus.comm.session.mail`."""
+        """The services that the session has registered: for each name, the token (claim) that lets it read the mail.
+
+        See :mod:`sotbus.comm.session.mail`.
+        """
         self.since = 0.0
         """The time at which the session last registered or ended, in seconds since the epoch."""
         self.ended = False
@@ -91,11 +103,14 @@ class Record:
         """``IDLE``, ``WORKING`` or ``BLOCKED``; empty for a session without hooks."""
         self.active_at = 0.0
         self.tick = 0
-        """Start tick of the newest hook that has reported. Background hooks can finish out of order."""
+        """The start time, in clock ticks, of the newest hook process that has reported the session's activity.
+
+        It is needed because background hooks can finish out of order.
+        """
         self.interactive = True
         self.transcript = ""
         self.running: dict[str, str] = {}
-        """The names of the subagents that are in a turn, by agent ID."""
+        """The names of the subagents that are currently working, by agent ID."""
         self.finished: dict[str, str] = {}
         """The names of the subagents that finished most recently, by agent ID."""
         self.tools: dict[str, str] = {}
@@ -103,11 +118,17 @@ class Record:
         self.watcher = 0
         """The PID of the session's current ``sotbus hook wait`` process."""
         self.gate = ""
-        """The path of a file whose modification time is when the tool hook must next run. New mail resets that time."""
+        """The path of a timer file that lets the agent's hook for tool calls skip most of its runs.
+
+        The file's modification time is when the hook must next run. New mail resets that time.
+        """
         self.told: dict[str, int] = {}
         """The line count of each mailbox when the agent was last notified of mail."""
         self.unfinished_reads = 0
-        """The number of size-limited reads that left mail unread. After each one, the rest counts as a new batch."""
+        """The number of size-limited reads that left mail unread.
+
+        After each such read, the remaining mail counts as new, so that the agent is notified again.
+        """
 
     def __repr__(self) -> str:
         return f"<Record {self.instance or 'without ID'}, @{self.handle}, pid {self.pid}>"
@@ -124,7 +145,10 @@ class Record:
         return ProcessId(self.pid, self.start, self.pidns, self.boot)
 
     def root_for(self, folder: str) -> str:
-        """Return the root of the innermost joined project that contains a folder, or else of the first one joined."""
+        """Return the root of the innermost project that contains ``folder``, among those the session has joined in.
+
+        If none contains it, return the project in which the session joined first, or ``""``.
+        """
         around = [root for root in self.handles if f"{folder}/".startswith(f"{root}/")]
         return max(around, key=len) if around else next(iter(self.handles), "")
 
@@ -144,7 +168,7 @@ class Records:
         self._box = box
 
     def path(self, key: str) -> str:
-        """Return the path of the record for a session key."""
+        """Return the path of a session's record file, given its :attr:`Session.key`."""
         if len(os.fsencode(key)) > MAX_KEY_BYTES:
             from hashlib import sha256
 
@@ -152,7 +176,7 @@ class Records:
         return f"{self.current}/{key}.json"
 
     def path_of_id(self, instance: str) -> str:
-        """Return the path of the record's copy that is stored under an agent's ID."""
+        """Return the path of the copy of a session's record that is named after its ID, and outlives its process."""
         return f"{self.by_id}/{instance}.json"
 
     def live(self) -> Iterator[Record]:
@@ -161,10 +185,10 @@ class Records:
         return (record for record in found if record is not None and not record.ended and self._runs(record))
 
     def note_takeover(self, handle: str, taker: str, wait_s: float) -> None:
-        """Mark a handle as lost in the records of the sessions that held it before. Best effort.
+        """Mark a handle as lost in the record files of the sessions that held it before. Best effort.
 
         The registry shows a takeover only until the new holder leaves. Without this mark, the earlier holders would
-        then read the mail that it left unread.
+        then read the mail that the new holder left unread.
 
         :param taker: the key of the session that holds the handle now.
         """
@@ -180,11 +204,12 @@ class Records:
                 continue
 
     def remove_old(self, before_s: float = 0) -> None:
-        """Remove obsolete records. Best effort.
+        """Remove the record files of sessions that are over. Best effort.
 
-        A record whose key names a process is removed once that process has exited. A pinned key or an ID can be reused,
-        so its record is removed only if last written before ``before_s`` (seconds since the epoch). A process with many
-        conversations may run for months, so an ended conversation's record is removed after ``ENDED_KEPT_S``.
+        A record that is named after a process is removed once that process has exited. A record named after a
+        launcher's self file or a session ID can be reused, so it is removed only if last written before ``before_s``
+        (seconds since the epoch). A process with many conversations may run for months, so an ended conversation's
+        record is removed after ``ENDED_KEPT_S``.
         """
         here = pid_namespace(os.getpid(), self._box.proc) or ""
         for path in paths_in(self.current) + (paths_in(self.by_id) if before_s else []):
@@ -211,7 +236,7 @@ def paths_in(folder: str) -> list[str]:
 
 
 def read(path: str) -> Record | None:
-    """Read a record; return None if the file is missing or damaged."""
+    """Read a session's record file. Return None if it is missing or damaged."""
     try:
         stored = Decoder(parse_constant=float).decode(read_file(path).decode("ascii"))
     except (OSError, ValueError, RecursionError):
@@ -230,7 +255,10 @@ def read(path: str) -> Record | None:
 
 
 def write(path: str, record: Record) -> None:
-    """Store a record atomically; on a full disk, overwrite it in place, which needs no new block. *Errors*: OSError."""
+    """Write a session's record file atomically.
+
+    On a full disk the file is overwritten in place instead, which needs no new block. *Errors*: OSError.
+    """
     import errno
 
     data = dumps(vars(record)).encode()
@@ -245,10 +273,12 @@ def write(path: str, record: Record) -> None:
 
 
 def lock(path: str, wait_s: float) -> flock.FileLock:
-    """Lock a record against other writers. *Errors*: OSError if the lock file cannot be opened.
+    """Lock a session's record file against other writers.
 
-    After ``wait_s`` seconds, or on a mount without locks, the caller goes ahead unlocked: the next hook repairs a lost
-    update, whereas a stopped lock holder would disable the session.
+    After ``wait_s`` seconds, or on a mount without locks, the caller goes ahead unlocked. The next hook repairs a lost
+    update, whereas waiting for a suspended lock holder would disable the session.
+
+    *Errors*: OSError if the lock file cannot be opened.
     """
     make_folders(os.path.dirname(path))
     held = flock.open_file(f"{path}.lock")
@@ -260,17 +290,19 @@ def lock(path: str, wait_s: float) -> flock.FileLock:
 
 
 def own_record_path(client: RecordOwner) -> str:
-    """Return the path of the calling session's record."""
+    """Return the path of the JSON file that stores the calling session's state."""
     return Records(client.folder, client.box).path(client.session.key)
 
 
 def load_own_record(client: RecordOwner) -> Record:
-    """Return the calling session's record; a blank one if it has never joined or registered."""
+    """Return the calling session's stored state. It is blank if the session has never joined or registered."""
     return client.edited or read(own_record_path(client)) or _rebuild(client)
 
 
 class OwnRecordEditor:
-    """A context manager that locks and loads this session's record, and stores the changes, even after an error.
+    """A context manager for editing the calling session's record file.
+
+    It locks and loads the record on entry. It saves any changes on exit, even after an error.
 
     Nested uses with one client share the record. *Errors*: OSError.
     """
@@ -303,7 +335,10 @@ class OwnRecordEditor:
 
 
 def _rebuild(client: RecordOwner) -> Record:
-    """Build a record for a session that has none on disk, from its registry entries and the files of release 0.1.0."""
+    """Reconstruct the state of a session whose record file is missing.
+
+    The sources are its registry entries and the files that release 0.1.0 wrote.
+    """
     from sotbus.comm.session import legacy
 
     session, record, state = client.session, Record(), state_of(client)[0]
@@ -325,7 +360,11 @@ def _rebuild(client: RecordOwner) -> Record:
 
 
 def describe_process(client: RecordOwner, record: Record) -> None:
-    """Store the session's process in a record, and clear the activity that a previous process reported."""
+    """Copy the calling session's agent program and process identity into ``record``, its stored state.
+
+    If an agent now runs in a different process, also reset what the old process's hooks reported: whether it was idle
+    or working, and its running subagents.
+    """
     session = client.session
     process = session.running_in
     if session.harness and not record.process.matches(process):
@@ -337,19 +376,19 @@ def describe_process(client: RecordOwner, record: Record) -> None:
 
 
 def own_conversation(client: RecordOwner) -> str:
-    """Return the harness's ID for the calling conversation, or ``""`` if the harness provides none."""
+    """Return the agent program's ID for the calling conversation, or ``""`` if the program provides none."""
     session = client.session
     return session.conversation or ("" if session.shared.pid else named_in(session.harness, client.environ))
 
 
 def harness_instance(client: RecordOwner) -> str:
-    """Return the session ID derived from the harness's conversation ID, or ``""`` if the harness provides none."""
+    """Return the session ID that corresponds to the agent program's conversation ID, or ``""`` if there is none."""
     conversation = own_conversation(client)
     return conversation and uuid_of(client.session.harness, conversation)
 
 
 def is_current(client: RecordOwner, record: Record) -> bool:
-    """Check whether a record's ID belongs to the calling conversation and process."""
+    """Check whether the session ID stored in ``record`` still belongs to the calling conversation and process."""
     session = client.session
     if not record.instance or record.ended or (session.harness and not record.process.matches(session.running_in)):
         return False
@@ -368,8 +407,8 @@ def previous_handle(client: RecordOwner) -> str:
 def choose_id(client: RecordOwner, agents: dict[str, Any]) -> str:
     """Choose the calling session's ID. A node may later assign a different one.
 
-    An ID names a mailbox, so no two running sessions may share one. A second process on a conversation therefore gets
-    a random ID: only a node can assign fork numbers.
+    An ID names a mailbox, so no two running sessions may share one. A second process that runs the same conversation
+    therefore gets a random ID, until a node assigns it a numbered variant of the conversation's ID.
 
     :param agents: the registry's entries.
     """

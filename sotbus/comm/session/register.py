@@ -1,7 +1,8 @@
 """A session's registration with this box's node, which gives it an address (docs/addressing.md).
 
-:func:`join` and :func:`leave` wrap those of :mod:`sotbus.comm.session.join` and keep the node informed. The requests
-about rows also work with another sot-comm daemon (sot-comm v1, The wire: ``agent.join``).
+:func:`join` and :func:`leave` wrap those of :mod:`sotbus.comm.session.join` and keep the node informed. A *row* is a
+session that a daemon watches. The requests about rows also work with another sot-comm daemon (sot-comm v1, The wire:
+``agent.join``).
 """
 
 from __future__ import annotations
@@ -38,10 +39,10 @@ WAIT_S = 2.0
 """Seconds that a join waits for each response from the daemon before it continues without one."""
 
 HELD_CODE = "held_by_row"
-"""The error code with which a daemon reports that one of its rows holds a handle."""
+"""The error code with which a daemon reports that a session it watches already holds a handle."""
 
 UNSUPPORTED_CODES = ("unknown_op", "unknown_workspace")
-"""The error codes of daemons that do not support asking whether a row holds a handle."""
+"""The error codes of daemons that cannot be asked whether a session they watch holds a handle."""
 
 NODE_WAIT_S = 8.0
 """Seconds that a join waits for the node to start. It is well within the deadline of the session-start hook."""
@@ -55,7 +56,9 @@ def has_socket(client: Client) -> bool:
 
 
 def held_by_row(client: Client, handle: str) -> str:
-    """Ask the daemon whether one of its rows holds a handle; return its reason if so, else ``""``.
+    """Ask the daemon whether a session that it watches (a row) already holds a handle.
+
+    Return the daemon's explanation if so, and otherwise ``""``.
 
     The request is ``agent.join`` with an empty ``workspace_id``. A failure is only a warning.
     """
@@ -75,7 +78,10 @@ def held_by_row(client: Client, handle: str) -> str:
 
 
 def watch_process(client: Client, process: tuple[int, str]) -> str:
-    """Ask the node to watch a process and keep its handle live; return the row's workspace ID, or ``""``."""
+    """Ask the node to keep a session's handle live for as long as its process runs.
+
+    Return the workspace ID under which the node watches the process, or ``""`` on failure.
+    """
     if not has_socket(client):
         return ""
     from sotbus.wire.operations import RowRequest
@@ -87,7 +93,10 @@ def watch_process(client: Client, process: tuple[int, str]) -> str:
 
 
 def declare_handle(client: Client, handle: str) -> None:
-    """Report the row's handle to the daemon. A failure is only a warning, because the join has succeeded."""
+    """Report this session's handle to the daemon that watches the session, if there is one.
+
+    A failure is only a warning, because the join has succeeded.
+    """
     if not (client.session.row and has_socket(client)):
         return
     from sotbus.wire.operations import JoinRequest
@@ -117,7 +126,7 @@ def _registration(client: Client, handle: str, conversation: str) -> RegisterReq
 
 
 def register(client: Client, handle: str) -> None:
-    """Write the record of a session that has joined, and register it with the node if one is running.
+    """Write the record file of a session that has just joined, and register it with the node if one is running.
 
     A node that starts later reads the record. The handle becomes the session's label, unless it has one. A failure is
     only a warning, because the session already has its handle.
@@ -141,7 +150,10 @@ def register(client: Client, handle: str) -> None:
 
 
 def _ask_for_id(client: Client, handle: str, proposed: str) -> str:
-    """Register with the node and return the ID that it assigns, or ``proposed`` without a node. *Errors*: Refused."""
+    """Register the session with the node, and return the session ID that the node assigns.
+
+    Return ``proposed`` if no node is running. *Errors*: Refused.
+    """
     conversation = harness_instance(client) or proposed.partition("~")[0]
     try:
         return node_of(client).call(_registration(client, handle, conversation), WAIT_S).id
@@ -150,7 +162,7 @@ def _ask_for_id(client: Client, handle: str, proposed: str) -> str:
 
 
 def sync(client: Client) -> None:
-    """Make the node read this session's record now, instead of at its next pass. *Errors*: Refused."""
+    """Make the node read this session's record file now, instead of at its next periodic scan. *Errors*: Refused."""
     if not has_socket(client):
         return
     from sotbus.wire.operations import SyncRequest
@@ -162,7 +174,10 @@ def sync(client: Client) -> None:
 
 
 def own_handle(client: Client) -> str:
-    """Return this session's handle, or ``""``. *Errors*: GateRefused if its pin or row belongs to another session."""
+    """Return this session's handle, or ``""`` if it has not joined.
+
+    *Errors*: GateRefused if ``$SOT_COMM_SELF_FILE`` or ``$SOT_WORKSPACE_ID`` was inherited from another session.
+    """
     try:
         return client.identity().handle
     except GateRefused:
@@ -225,8 +240,8 @@ def register_session(client: Client, **named: str) -> str:
 def join(client: Client, **wanted: Any) -> membership.Joined:
     """Take a handle and register with the node; see :func:`sotbus.comm.session.join.join` for parameters and errors.
 
-    If a node is running, it watches the session's process, checks that no row holds the handle, and assigns the
-    session's address. A node that does not respond causes only a warning.
+    If a node is running, it watches the session's process, checks that no other watched session holds the handle, and
+    assigns the session's address. A node that does not respond causes only a warning.
     """
     autostart.ensure_node(client, NODE_WAIT_S)
     joined = membership.join(

@@ -15,7 +15,9 @@ STATUSES = ("live", "stale", "all")
 
 
 def select(agents: Mapping[str, Any], now_s: float, status: str, name: str) -> tuple[list[str], int]:
-    """Return the matching handles, live ones first, and the number that only the status filter excluded.
+    """Return the handles that match a status and a name, live ones first.
+
+    The second result counts the handles that match the name but not the status.
 
     :param name: a substring of the handle or of its project's name; case is ignored.
 

@@ -10,14 +10,17 @@ from sotbus.errors import FolderError
 from sotbus.files import reason_of
 
 NOPANE = "__nopane.txt"
-"""The name suffix of the self file that all of a box's sessions without a row or a pin share."""
+"""The name suffix of the machine-wide self file, which stores the handle that was last joined on a machine.
+
+Sessions that set ``$SOT_COMM_SELF_FILE`` or ``$SOT_WORKSPACE_ID`` do not use that file.
+"""
 
 TEMP_BYTES = len(".tmp.") + 6
 """The number of bytes that a temporary file's name adds to the self file's name."""
 
 
 class SelfFile:
-    """The contents of a self file: a handle, and the name and root of the project in which it is valid."""
+    """A session's handle as it is saved between commands, with the name and root of the project where it is valid."""
 
     __slots__ = ("handle", "repo", "root")
 
@@ -28,7 +31,7 @@ class SelfFile:
 
 
 def read(path: str) -> SelfFile | None:
-    """Read a self file; return None if it is missing, incomplete or has no valid handle.
+    """Read a session's saved handle and project. Return None if the file is missing, incomplete or has no valid handle.
 
     *Errors*: :class:`FolderError` if the file exists but cannot be read.
     """
@@ -40,7 +43,10 @@ def read(path: str) -> SelfFile | None:
 
 
 def legacy(path: str) -> tuple[str, str]:
-    """Return the handle and repo of a self file, even an old one without ``root=``; ``""`` for a missing part."""
+    """Return the handle and project name saved in a self file, even an old file without a ``root=`` line.
+
+    A missing part is ``""``.
+    """
     lines = _lines(path)
     return lines[0].strip(), lines[1][5:] if len(lines) > 1 and lines[1].startswith("repo=") else ""
 
@@ -79,7 +85,7 @@ def _lines(path: str) -> list[str]:
 
 
 def write(path: str, identity: SelfFile) -> None:
-    """Write a self file atomically, so that no reader sees a mix of two versions.
+    """Save a session's handle and project in its self file, atomically, so that no reader sees a mix of two versions.
 
     *Durability*: not synced; after a power loss a session joins again.
     *Errors*: OSError; the old file is kept then.
@@ -88,12 +94,15 @@ def write(path: str, identity: SelfFile) -> None:
 
 
 def row_leaf(row: str) -> str:
-    """Make a row ID safe for a file name: replace bytes outside ``A-Za-z0-9._-`` with ``_``; ``nopane`` if empty."""
+    """Make a workspace ID safe for a file name, by replacing bytes outside ``A-Za-z0-9._-`` with ``_``.
+
+    An empty ID becomes ``nopane``.
+    """
     return bytes(byte if byte in HANDLE_BYTES else 0x5F for byte in os.fsencode(row)).decode("ascii") or "nopane"
 
 
 def row_of(path: str, host: str) -> str:
-    """Return the row ID in a pinned self file's name (``HOST__ROW.txt``), or ``""`` if it has none."""
+    """Return the workspace ID in a ``$SOT_COMM_SELF_FILE`` path of the form ``HOST__ID.txt``, or ``""``."""
     leaf = os.path.basename(path)
     if not leaf.endswith(".txt") or "__" not in leaf:
         return ""

@@ -34,12 +34,12 @@ if TYPE_CHECKING:
 REPIN_HINT = "unset SOT_COMM_SELF_FILE and SOT_WORKSPACE_ID, then run 'sotbus join'"
 
 ROOT_SUFFIX = len("-01234567.txt")
-"""Length of the suffix of a self file's name, which holds a checksum of the project root."""
+"""Length of the suffix, a checksum of the project root, in the name of the file that stores a session's handle."""
 
 SHARED_PID = "SOTBUS_SHARED_PID"
-"""The variable that an extension sets to its PID to declare that its process runs several conversations.
+"""The environment variable that an agent's extension sets to its PID, if that process runs several conversations.
 
-It is needed for harnesses in which only some processes do.
+It is needed for agent programs in which only some processes run several.
 """
 
 
@@ -56,7 +56,10 @@ class Project:
         self.repo = repo
 
     def check(self) -> None:
-        """Check that the path can be stored in a self file and in the registry. *Errors*: BadRequest."""
+        """Check that the project's path and name are UTF-8 without control characters, so that they can be stored.
+
+        *Errors*: BadRequest.
+        """
         for path in (self.root, self.repo):
             if any(c < " " or c == "\x7f" for c in path):
                 raise BadRequest(
@@ -146,7 +149,7 @@ class Session:
         """The process that this session shares with other conversations; the PID is 0 if there is none."""
         self.retired = retired
         self.subagent = ""
-        """The ID of the calling subagent, if the harness identifies it; else ``""``."""
+        """The ID of the calling subagent, if the agent program provides it; else ``""``."""
         self._agent_key = ""
         if harness and not self.guarded:
             pid, start = process if process[0] else shared
@@ -158,7 +161,7 @@ class Session:
         return self.box.declared_host
 
     def identify(self, pid: int, start: str) -> ProcessId:
-        """Return the identity of a process in this PID namespace, given its start tick as /proc shows it."""
+        """Return the full identity of a process in this PID namespace, given its PID and its start time from /proc."""
         return ProcessId(pid, int(start or 0), self.pidns, self.box.boot_id or "")
 
     def is_alive(self, pid: int, start: int) -> bool:
@@ -172,16 +175,22 @@ class Session:
 
     @property
     def key(self) -> str:
-        """The name under which the session's record is stored. An agent's key is the same in every directory."""
+        """The name of the session's record file, without its suffix. An agent's key is the same in every directory."""
         return self._agent_key or self.slot
 
     @property
     def fork_path(self) -> str:
-        """The self file to use if another process runs the same conversation and already owns the usual file."""
+        """The path at which to store the handle if another process runs the same conversation.
+
+        That process already owns the usual self file, so this path adds the caller's PID and start time.
+        """
         return f"{self.own_path[:-ROOT_SUFFIX]}-{self.shared.pid}-{self.shared.start}{self.own_path[-ROOT_SUFFIX:]}"
 
     def become_script(self) -> None:
-        """Identify the session as a script that lives as long as the harness's tool call, instead of as the agent."""
+        """Treat this session as a script that an agent runs, instead of as the agent itself.
+
+        The session then lasts only as long as the process of the agent's tool call.
+        """
         chain = self.ancestry.chain
         below = chain[: chain.index(self.ancestry.layers()[0])]
         pid = below[-1].pid if below else os.getpid()
@@ -189,16 +198,19 @@ class Session:
         self.harness, self.conversation, self.shared = "", "", self.identify(0, "")
 
     def become_fork(self) -> None:
-        """Switch to the self file at :attr:`fork_path`, because another process runs the same conversation."""
+        """Store this session's handle in a separate file, because another process runs the same conversation.
+
+        See :attr:`fork_path`.
+        """
         self.own_path = self.fork_path
         self._leaf = unicode_of(os.path.basename(self.own_path))
 
     @property
     def slot(self) -> str:
-        """The name of the self file, as the registry entry records it to identify its owner.
+        """The name of the file that stores this session's handle. A registry entry records it to identify its owner.
 
-        A file that is not named after this host gets its folder's inode number appended. Unlike the path, that is the
-        same through every mount.
+        If the file is not named after this host, its folder's inode number is appended. Unlike the folder's path, that
+        number is the same through every mount.
         """
         leaf = self._leaf
         if not leaf.startswith(self.box.declared_host + "__"):
@@ -210,14 +222,15 @@ class Session:
 
     @property
     def guarded(self) -> bool:
-        """True if the self file comes from a pin or a row.
+        """True if the session is identified by ``$SOT_COMM_SELF_FILE`` or ``$SOT_WORKSPACE_ID``.
 
-        Child processes inherit both, so they need extra checks: :meth:`check_gate`, and a project check at each join.
+        Child processes inherit both variables, so such a session needs extra checks: :meth:`check_gate`, and a project
+        check at each join.
         """
         return self.shared_path is None and not self.own_path.endswith(NOPANE)
 
     def entry_fields(self) -> dict[str, Any]:
-        """Return the registry fields that identify the session: its slot, its conversation and its process.
+        """Return the registry fields that identify the session: its self file's name, its conversation and its process.
 
         ``pidns`` is the PID namespace in which the PID is valid. A conversation has no ``pid`` of its own: the process
         that it shares with others is ``shared_pid``.
@@ -234,7 +247,7 @@ class Session:
         return fields
 
     def recorded_by(self, entry: Entry | None) -> bool:
-        """Check whether a registry entry is this session's in this project."""
+        """Check whether a registry entry belongs to this session in the current project."""
         if entry is None or (entry.slot and not entry.slot.startswith(self._leaf)):
             return False  # decided without self.slot, which may need a stat call
         return bool(entry.belongs_to(slot=self.slot, process=self.process))
@@ -248,7 +261,7 @@ class Session:
         return entry.slot[:-ROOT_SUFFIX] == self._leaf[:-ROOT_SUFFIX]
 
     def is_process_of(self, entry: Entry) -> bool:
-        """Check whether a registry entry is this session's, or records its process, in any project."""
+        """Check whether a registry entry belongs to this session or names the same process, in any project."""
         return self.recorded_by(entry) or (entry.is_on(self.host) and bool(entry.belongs_to(process=self.process)))
 
     def taken_by_another(self, entry: Entry | None) -> bool:
@@ -256,25 +269,30 @@ class Session:
         return entry is not None and not self.recorded_by(entry) and entry.may_be_alive(self)
 
     def may_adopt(self, entry: Entry) -> bool:
-        """Check whether this session may use a registry entry that it found through the box's shared self file.
+        """Check whether this session may continue with the handle that was last joined on this machine.
 
-        A conversation's entry is never adopted: it has its own self file, and can be resumed at any time.
+        ``entry`` is that handle's registry entry. The answer is no if another live session holds it. It is also no if
+        the entry belongs to one of several conversations in a process, because that can be resumed at any time.
         """
         return not entry.is_conversation and not self.taken_by_another(entry)
 
     def check_named(self) -> None:
-        """Check that the conversation is known, if the harness process runs several. *Errors*: GateRefused."""
+        """Check that the call identifies its conversation, if the agent's process runs several.
+
+        *Errors*: GateRefused.
+        """
         if not self.own_path:
             from sotbus.comm.session.conversation import unnamed
 
             raise unnamed(self.harness, self.shared.pid)
 
     def check_gate(self, entry: Entry | None, *, repin: bool = False) -> None:
-        """Check that this process has not merely inherited its pin or row from another agent or conversation.
+        """Check that this process has not merely inherited its identity from another agent or conversation.
 
-        At most one harness may lie between this process and the process that joined, inclusive. If that process is not
-        an ancestor, the limit applies to the whole chain of ancestors. All conversations of one process inherit its
-        environment, so a pin belongs to the conversation that joined with it.
+        This concerns identities set by ``$SOT_COMM_SELF_FILE`` (a *pin*) or ``$SOT_WORKSPACE_ID``. At most one agent
+        program may lie between this process and the process that joined, inclusive. If that process is not an ancestor,
+        the limit applies to the whole chain of ancestors. All conversations of one process inherit its environment, so
+        a pin belongs to the conversation that joined with it.
 
         :param repin: allow taking the pin over from another conversation.
 
@@ -312,7 +330,10 @@ class Session:
             )
 
     def check_names(self) -> None:
-        """Check that the self file's name is short enough for the file system. *Errors*: FolderError."""
+        """Check that the name of the file that will store the handle fits the file system's limit.
+
+        *Errors*: FolderError.
+        """
         if len(os.fsencode(os.path.basename(self.own_path))) + TEMP_BYTES > MAX_LEAF_BYTES:
             raise FolderError(
                 f"FAILED: the self file's name is too long ({self.own_path}); nothing was written",
@@ -392,7 +413,7 @@ def _conversation(harness: str, environ: Mapping[str, str], below: Sequence[int]
 
 
 def _hidden_harnesses(environ: Mapping[str, str]) -> tuple[str, str]:
-    """Identify a session by its environment alone, for when its harness may not be visible among the ancestors.
+    """Identify a session by its environment alone, when its agent program may not be visible among the ancestors.
 
     Returns the session's key, and its conversation ID if the harness process runs several. Any one ID may be inherited
     from an outer harness, so the key combines them all, which is unique to the innermost one.
@@ -438,7 +459,10 @@ def _outermost(ancestors: Ancestry) -> tuple[int, str]:
 
 
 def _session_key(environ: Mapping[str, str], ancestors: Ancestry, process: tuple[int, str], proc: str) -> str:
-    """Return the part of the self file's name that identifies a session without a pin or a row, or ``""``."""
+    """Return a name for the calling session, based on its agent process, tmux pane or terminal; ``""`` if it has none.
+
+    The name becomes part of the name of the file that stores the session's handle.
+    """
     layers = ancestors.layers()
     if layers:
         return f"{layers[0].harness}-{layers[0].pid}-{layers[0].start}"

@@ -37,7 +37,7 @@ IDENTITY_VARIABLES = ("SOT_WORKSPACE_ID", "SOT_COMM_NAME", "SOT_COMM_EXPERTISE",
 """Variables that identify the caller's session. A spawned session must not inherit them."""
 
 ANONYMOUS = "sotbus-spawn"
-"""The sender name for a task that is filed without a node by a caller that has not joined."""
+"""The sender name on a spawned session's first message, if the caller has no handle and no node delivers it."""
 
 
 class Spawn:
@@ -55,7 +55,9 @@ class Spawn:
         return f"<Spawn of @{self.handle or '?'} in {self._project.root}>"
 
     def announce(self, name: str | None) -> str:
-        """Reserve an unused handle with a provisional registry entry, and return it. It can receive mail at once.
+        """Reserve an unused handle with a provisional registry entry, and return the handle.
+
+        The handle can receive mail at once.
 
         :param name: the exact handle; by default it is derived from the project.
 
@@ -137,17 +139,26 @@ class Spawn:
         self.record(0, "")
 
     def has_joined(self) -> bool:
-        """Check whether the session has replaced its provisional entry. *Errors*: RegistryUnreadable."""
+        """Check whether the spawned session has joined, which replaces its provisional registry entry.
+
+        *Errors*: RegistryUnreadable.
+        """
         entry = self._client.registry.find(self.handle)
         return entry is None or entry.nonce != self._nonce
 
     @property
     def _slot(self) -> str:
-        """The :attr:`Session.slot` that the new session will have, so that its join takes over this entry."""
+        """The value by which the spawned session will identify its registry entry; see :attr:`Session.slot`.
+
+        The provisional entry carries the same value, so that the session's join takes it over.
+        """
         return f"{os.path.basename(self.self_file)}-{os.stat(self._client.folder.selves).st_ino}"
 
     def undo(self) -> None:
-        """Release the handle and withdraw the task, once the program no longer runs. A failure is a warning."""
+        """Revert a failed spawn: release the reserved handle and withdraw the first message.
+
+        Call this once the program no longer runs. A failure is only a warning.
+        """
         if self.handle:
             try:
                 _release(self._client, self.handle, self._slot, self.self_file)
@@ -155,7 +166,10 @@ class Spawn:
                 self._client.notify(f"note: @{self.handle} may stay in the registry for ten minutes: {error}")
 
     def record(self, pid: int, start: str) -> None:
-        """Write the spawn record, which :class:`Spawned` reads, with a PID and start tick. *Errors*: OSError."""
+        """Save the spawned session's PID, start time and task in the file that :class:`Spawned` reads.
+
+        *Errors*: OSError.
+        """
         session = self._client.session
         found = {"pid": pid, "start": start, "pidns": session.pidns, "host": session.host, "task": self._task}
         path = _record_path(self._client, self.handle)
@@ -183,12 +197,18 @@ class Spawned:
         self._self_file = str(found["self_file"])
 
     def forget(self) -> None:
-        """Release the handle and withdraw the task if it is unread. The mailbox is kept. *Errors*: registry errors."""
+        """Release the spawned session's handle, and withdraw its first message if that is unread.
+
+        The mailbox is kept. *Errors*: registry errors.
+        """
         _release(self._client, self.handle, self._slot, self._self_file)
 
 
 def _release(client: Client, handle: str, slot: str, own_file: str) -> None:
-    """Remove a spawn's entry, record and self file. Those of a later holder of the handle are kept."""
+    """Remove a spawned session's registry entry, its spawn record and the file that stores its handle.
+
+    If another session has taken the handle since, that session's entry and record are kept.
+    """
 
     def drop(document: dict[str, Any]) -> bool:
         agents: dict[str, Any] = document["agents"]
@@ -204,7 +224,10 @@ def _release(client: Client, handle: str, slot: str, own_file: str) -> None:
 
 
 def _drop_record(client: Client, handle: str) -> None:
-    """Withdraw a spawn's task and remove its record. If that fails, warn and keep the record for a retry."""
+    """Withdraw a spawned session's first message if it is unread, and remove the file that records the spawn.
+
+    If the message cannot be withdrawn, warn and keep the file for a retry.
+    """
     if task := _read_record(client, handle).get("task"):
         try:
             withdraw(client, handle, task)
@@ -250,7 +273,10 @@ class TaskOutbox(Outbox):
 
 
 def digest(sender: object, text: object) -> str:
-    """Hash a task's sender and text, or None and its message ID, to recognize it later without storing the text."""
+    """Hash a spawned session's first message, so that it can be recognized later without storing its text.
+
+    Pass the sender and the text or, for a message that has an ID, None and that ID.
+    """
     return hashlib.sha256(ascii((sender, text)).encode()).hexdigest()
 
 
@@ -262,9 +288,10 @@ def _is_task(line: bytes, task: str) -> bool:
 
 
 def withdraw(client: Client, handle: str, task: str) -> None:
-    """Mark the task with this :func:`digest` as read. All other unread mail stays unread, in order.
+    """Mark a spawned session's first message as read, so that no later holder of the handle acts on it.
 
-    A cursor cannot skip a line, so if unread mail precedes the task, the other lines are appended again first.
+    ``task`` is the message's :func:`digest`. All other unread mail stays unread, in order. A cursor cannot skip a line,
+    so if unread mail precedes the task, the other lines are appended again first.
 
     *Errors*: SotbusError, OSError.
     """

@@ -36,10 +36,10 @@ class Terminal(NamedTuple):
 
 
 def unprompted(folder: Folder, box: Box, environ: Mapping[str, str]) -> list[Terminal]:
-    """Return the terminals that will join this comm folder at their first prompt. Scans all of /proc.
+    """Return the agents that are open in a terminal but will not join until their first prompt. Scans all of /proc.
 
-    A conversation that runs in a harness's daemon does not identify its terminal, so each is matched with one terminal
-    of the same project, oldest first.
+    A conversation that runs in an agent program's daemon does not identify its terminal. Each such conversation is
+    therefore taken to belong to one terminal of the same project, oldest first.
     """
     terminals = list(_terminals(folder, box, environ))
     pids = {terminal.pid for terminal in terminals}
@@ -59,7 +59,10 @@ def unprompted(folder: Folder, box: Box, environ: Mapping[str, str]) -> list[Ter
 
 
 def first_prompt_hint(name: str, terminals: Sequence[Terminal], raw_host: str) -> str:
-    """Return a hint if an unknown recipient could be an agent that awaits its first prompt, else ``""``."""
+    """Return advice for a send that failed because the recipient may be an agent that awaits its first prompt.
+
+    Return ``""`` if none of ``terminals`` would join under this name.
+    """
     base, _, number = name.rpartition("-")
     wanted = {name, base} if number.isdigit() else {name}
     for terminal in terminals:
@@ -84,7 +87,10 @@ def _terminals(folder: Folder, box: Box, environ: Mapping[str, str]) -> Iterator
 
 
 def _terminal(pid: int, folder: Folder, box: Box, environ: Mapping[str, str]) -> Terminal | None:
-    """Describe a process if it is an agent in a terminal that joins this comm folder at its first prompt."""
+    """Describe a process if it is an agent in a terminal that joins this comm folder at its first prompt.
+
+    Otherwise return None.
+    """
     process = read_process(pid, box.proc)
     kind = harnesses.named(process.harness) if process and process.terminal and not process.wrapper else None
     start = kind.harness.unprompted_folder(arguments_of(pid, box.proc)) if kind else None
