@@ -21,7 +21,10 @@ MAX_CHILD_BYTES = 128
 """Maximum size of the subagent part of an address, in bytes of UTF-8."""
 
 MAX_NAME = 1024
-"""Maximum length of a name that is parsed, in characters. Labels, and names quoted in errors, have at most 64."""
+"""Maximum length of the recipient part of an address, in characters.
+
+It is far above the 64 characters of a sender's label, or of a name quoted in an error.
+"""
 
 RESERVED = frozenset({"anon", "sotbus", "xmsg"})
 """Names that a service cannot have, ignoring case. An anonymous sender is shown as ``anon@node``."""
@@ -32,13 +35,18 @@ PREFIXES = frozenset(
         *("opencode", "pi", "plugin", "service", "session", "svc"),
     ]
 )
-"""Prefixes that other programs put before a colon to give a recipient's kind. sotbus rejects them: treated as a name,
-such an address could be captured by a session that uses it as its label.
+"""Words that other programs put before a colon to give a recipient's kind, as in ``claude:NAME``.
+
+sotbus rejects such addresses. If they were treated as names, a session could receive their mail by choosing the same
+text as its label.
 """
 
 UUID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}", re.ASCII | re.IGNORECASE)
 FORK = re.compile(r"[2-9]|[1-9][0-9]{1,17}", re.ASCII)
-"""A fork's number: 2, 3, ... in decimal without leading zeros, at most 18 digits."""
+"""The number after ``~`` in a session ID, which tells apart the live processes of one conversation.
+
+It is 2, 3, ... in decimal without leading zeros, and has at most 18 digits.
+"""
 SERVICE = re.compile(rf"[A-Za-z0-9_-]{{1,{MAX_SERVICE}}}", re.ASCII)
 UNDASHED_UUID = re.compile(r"[0-9a-f]{32}", re.ASCII | re.IGNORECASE)
 NODE = re.compile(r"[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*", re.ASCII)
@@ -60,7 +68,11 @@ class Instance:
 
 @dataclass(frozen=True, order=True)
 class Subagent:
-    """The address of a subagent: its parent, and its bound name, its ``agent_id`` or its own session ID."""
+    """The address of a subagent, written ``parent/child``.
+
+    ``parent`` is the session that started the subagent. ``child`` is the name that the subagent was given, its
+    ``agent_id``, or its own session ID.
+    """
 
     parent: Instance
     child: str
@@ -71,7 +83,7 @@ class Subagent:
 
 @dataclass(frozen=True, order=True)
 class Name:
-    """A service's name, a handle or a session's label. Only resolving it shows which."""
+    """A recipient given by name: a service, a handle or a session's label. The syntax does not show which."""
 
     text: str
 
@@ -95,7 +107,11 @@ class Address:
 
 @dataclass(frozen=True)
 class AtHandle:
-    """A handle on any linked box, written ``@name`` and routed by sot-comm's rules. The router validates the name."""
+    """A handle written as ``@name``, which may be on any linked machine.
+
+    Its mail is routed by the rules of the sot-comm specification. The name is validated during routing, not by this
+    class.
+    """
 
     name: str
 
@@ -107,12 +123,18 @@ Target = Address | AtHandle
 
 
 def parse_target(text: str) -> Target:
-    """Parse ``@name``, an address, or a pasted ``label · id@node``. *Errors*: BadRequest."""
+    """Parse the destination of a message: ``@name``, an address, or a sender copied as ``label · id@node``.
+
+    *Errors*: BadRequest.
+    """
     return AtHandle(text[1:]) if text.startswith("@") else parse(without_label(text))
 
 
 def without_label(text: str) -> str:
-    """Extract the address from a pasted ``label · id@node``, with or without brackets. Other text is unchanged."""
+    """Return the address in a sender's name as sotbus prints it: ``label · id@node``, perhaps in brackets.
+
+    Any other text is returned unchanged.
+    """
     label, separator, address = text.partition(SEPARATOR)
     if not separator and "@" in text and text.startswith("[") and text.endswith("]"):  # a sender without a label
         return text[1:-1].replace("\\]", "]")
@@ -162,7 +184,10 @@ def _recipient(text: str, name: str) -> Recipient:
 
 
 def _parse_id(text: str, name: str) -> Instance | Subagent:
-    """Parse a name that begins with a UUID, followed by ``~``, ``/`` or nothing, as an instance or a subagent."""
+    """Parse a session's ID (``UUID`` or ``UUID~2``) or a subagent's address (``ID/NAME``).
+
+    ``name`` is the recipient part, and must begin with a UUID. ``text`` is the whole address, for error messages.
+    """
     parent, slash, child = name.partition("/")
     uuid, tilde, number = parent.partition("~")
     if tilde and not FORK.fullmatch(number):

@@ -31,7 +31,10 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 WAKE_S = 1.0
-"""Seconds between wake-ups of the loop during a call. ipykernel 7 notices "interrupt kernel" only on a wake-up."""
+"""How often the asyncio loop is woken while a call waits, in seconds.
+
+Jupyter's ipykernel 7 notices "interrupt kernel" only when the loop wakes up.
+"""
 
 
 def open_bus(
@@ -60,9 +63,9 @@ def _awaitable(
 
 
 class Bus:
-    """:class:`sotbus.Bus` for the tasks of one asyncio loop.
+    """The asyncio version of :class:`sotbus.Bus`, for the tasks of one event loop.
 
-    Cancellation ends a call at once and leaves the bus usable. A cancelled send may still be filed.
+    Cancellation ends a call at once and leaves the bus usable. A cancelled send may still deliver its message.
     """
 
     def __init__(self, opening: AbstractAsyncContextManager[native.Bus]) -> None:
@@ -174,7 +177,10 @@ class Monitor:
         return (await self._call(lambda node: node.call(HistoryRequest(address)))).messages
 
     async def _call(self, work: Callable[[NodeClient], T]) -> T:
-        """Run ``work`` in a daemon thread. The loop's executor would block the program's exit while the node hangs."""
+        """Call ``work`` with the node's client in a daemon thread, and return its result.
+
+        The loop's executor is not used, because its threads would keep the program from exiting while the node hangs.
+        """
         done: Future[T] = Future()
 
         def run() -> None:
@@ -215,5 +221,5 @@ class Mail:
         await self._bus._call(self._handoff.confirm, confirms=True)
 
     def close(self) -> None:
-        """End the iteration; an unconfirmed message will be returned again."""
+        """End the iteration. A message that was not yet marked as read stays unread, and will be returned again."""
         self._bus._portal.soon(self._handoff.close)

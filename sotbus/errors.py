@@ -65,7 +65,10 @@ class FolderError(SotbusError):
 
 
 class RegistryUnreadable(SotbusError):
-    """registry.json could not be read, even after retries. This never means that a handle is absent."""
+    """The list of handles, registry.json, could not be read, even after retries.
+
+    Callers must not conclude from this error that a handle does not exist.
+    """
 
     code = "file_failed"
 
@@ -81,26 +84,32 @@ class RegistryLockFailed(RegistryWriteFailed):
 
 
 class NotJoined(SotbusError):
-    """This session has no handle, or one that it may not use."""
+    """The calling session has not taken a handle, or is not allowed to use the handle that it has."""
 
     code = "not_joined"
 
 
 class GateRefused(NotJoined):
-    """Another agent runs between this process and the session whose identity it inherited."""
+    """A process may not act as the session whose identity it inherited, because it belongs to another agent.
+
+    That agent sits between the session and this process in the process tree, as when one agent starts another.
+    """
 
     code = "op_denied"
 
 
 class SlotTaken(SotbusError):
-    """A join would take a self file or a handle that belongs to another session; nothing was written."""
+    """A join would take another session's handle, or the file in which that session remembers its handle.
+
+    Nothing was written.
+    """
 
     code = "held_by_row"
     exit_status = EX_SLOT
 
 
 class NotHere(SotbusError):
-    """No box knows the handle."""
+    """The recipient's handle is not registered on any machine that was asked."""
 
     code = "not_here"
 
@@ -112,20 +121,25 @@ class NoLiveSession(SotbusError):
 
 
 class FilingFailed(SotbusError):
-    """The message was not filed.
+    """The message was not written to the recipient's mailbox.
 
-    With ``outcome_unknown`` it may have been: a failed write could not be rolled back, or a node did not answer.
+    If ``outcome_unknown`` is true, it may have been written after all: a failed write could not be rolled back, or a
+    node did not answer.
     """
 
     code = "file_failed"
 
 
 class CannotAppend(FilingFailed):
-    """This process may not append to mailboxes directly: the folder's lock record names another lock manager."""
+    """This process may not write to mailboxes directly, because its locks might not exclude the other writers.
+
+    The comm folder records which locking mechanism (lock manager) its writers use, and this process has a different
+    one.
+    """
 
 
 class Conflict(SotbusError):
-    """A message ID was reused with a different text or mailbox; nothing was filed."""
+    """A message ID was reused with a different text or mailbox; the new message was not stored."""
 
     code = "conflict"
 
@@ -171,7 +185,7 @@ class NoThread(Busy):
 
 
 class Refused(SotbusError):
-    """A node or daemon refused the request; the message and code are its own.
+    """A node, or another sot-comm daemon, refused the request. The error's message and code come from that daemon.
 
     ``candidates`` lists the addresses that match an ambiguous name. ``nodes`` lists the nodes that could not be asked.
     ``unattested`` is true if the node could not identify the calling session.
@@ -194,6 +208,9 @@ class NeedsNode(SotbusError):
 
 
 class PluginError(SotbusError):
-    """A plugin cannot be loaded, or raised an unexpected exception; the message names it and its distribution."""
+    """A plugin cannot be loaded, or raised an unexpected exception.
+
+    The message names the plugin and the package that installed it.
+    """
 
     code = "internal"

@@ -18,8 +18,10 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 LEASE_S = 2.0
-"""How long an open is retried while another process holds a lease, in seconds. A non-blocking open fails until the
-lease ends. An NFS server takes leases for its clients (fcntl(2), Leases; RFC 8881, 10.4).
+"""How long to retry opening a file on which another process holds a lease, in seconds.
+
+A non-blocking open fails until the lease ends. An NFS server takes leases for its clients (fcntl(2), Leases; RFC 8881,
+10.4).
 """
 
 LEASE_PAUSE_S = 0.01
@@ -114,7 +116,10 @@ def read_whole(path: str | os.PathLike[str], limit: int = MAX_FILE_BYTES) -> byt
 
 
 def read_regular(path: str, *, follow: bool = False, opener: Callable[[str, int, int], int] | None = None) -> bytes:
-    """Read a file as :func:`read_whole` does, but accept only what :func:`open_regular` opens. *Errors*: OSError."""
+    """Return the content of a regular file of at most ``MAX_FILE_BYTES``. See :func:`open_regular` for the options.
+
+    *Errors*: OSError, also for a larger file or a special file such as a FIFO.
+    """
     fd = open_regular(path, follow=follow, opener=opener)
     try:
         return read_to_end(fd, path)
@@ -123,7 +128,10 @@ def read_regular(path: str, *, follow: bool = False, opener: Callable[[str, int,
 
 
 def read_to_end(fd: int, path: str | os.PathLike[str], limit: int = MAX_FILE_BYTES) -> bytes:
-    """Read an open file as :func:`read_whole` does. ``path`` is only used in errors. *Errors*: OSError."""
+    """Read a file descriptor to its end, and return the bytes. ``path`` is only used in errors.
+
+    *Errors*: OSError; EFBIG if there are more than ``limit`` bytes.
+    """
     parts: list[bytes] = []
     size = 0
     try:

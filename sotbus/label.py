@@ -1,7 +1,7 @@
-"""Cleaning of the labels that senders choose, so that they cannot imitate an attested address (docs/addressing.md).
+"""Cleaning of senders' labels, so that a label cannot imitate a verified address (docs/addressing.md).
 
-A sender is shown as ``label · id@node``. The sender chooses the label, and the node attests the rest. No label contains
-``@`` or ``·``, so the text after the last ``·`` is always the attested part.
+A sender is shown as ``label · id@node``. The sender chooses the label, and the node verifies (attests) the rest. No
+label contains ``@`` or ``·``, so the text after the last ``·`` is always the verified part.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from typing import Any
 
 MAX_LABEL = 64
-"""Maximum length of a label, in characters. The attested address after it is never truncated."""
+"""Maximum length of a sender's label, in characters. The address shown after the label is never truncated."""
 
 REMOVED = frozenset("\"'`<>")
 IMITATING = frozenset("@·")
@@ -24,13 +24,15 @@ ANONYMOUS = "anon"
 
 
 class BadSender(SotbusError):
-    """An anonymous sender's name could be mistaken for an attested one, or is empty after cleaning."""
+    """An anonymous sender's name is unusable: it looks like a verified address, or is empty once cleaned."""
 
     code = "bad_sender"
 
 
 def clean(raw: object) -> str | None:
-    """Return a label in the form in which it is shown, listed and matched, or None if no usable label remains.
+    """Reduce a sender's self-chosen label to short, printable ASCII. Return None if no usable label remains.
+
+    Labels are shown, listed and matched in this form.
 
     A label with ``@`` or ``·`` is rejected entirely. That is checked first, since replacing non-ASCII characters would
     hide the ``·``.
@@ -43,7 +45,10 @@ def clean(raw: object) -> str | None:
 
 
 def clean_from(raw: str) -> str:
-    """Clean the name that an anonymous sender gives. *Errors*: :class:`BadSender`; the caller can choose another."""
+    """Return the name that an anonymous sender gives, cleaned as a label by :func:`clean`.
+
+    *Errors*: :class:`BadSender` if the name is unusable or contains ``:`` or ``/``. The sender can choose another name.
+    """
     label = clean(raw)
     if label is None or ":" in raw or "/" in raw:
         raise BadSender(f"invalid sender name: {quoted(raw)}", hint="use letters, digits and spaces")
@@ -60,10 +65,11 @@ def shown(label: str | None, attested: str) -> str:
 
 
 def is_from(line: Mapping[str, Any], named: str) -> bool:
-    """Return whether a parsed mailbox line is from the sender ``named``, in any form that sotbus prints.
+    """Return whether a stored message comes from the sender that ``named`` describes.
 
-    These are a handle (also ``@handle`` and ``handle:repo``), a label, an ID, a service, ``name@node`` and
-    ``label · id@node``. A line without an origin names no node, so it matches ``handle@node`` for any node.
+    ``named`` may have any form that sotbus prints: a handle (also ``@handle`` and ``handle:repo``), a label, an ID, a
+    service, ``name@node`` or ``label · id@node``. A message without an ``origin`` field does not say which node it came
+    from, so it matches ``handle@node`` for any node.
     """
     from sotbus.address import without_label  # slow to import, and a plain poll does not need it
 

@@ -1,4 +1,6 @@
-"""JSON through the interpreter's C module: importing the ``json`` package takes longer than starting Python.
+"""JSON encoding and decoding that calls the interpreter's C module ``_json`` directly.
+
+Importing the ``json`` package takes longer than starting Python.
 
 See docs/adr/0002-cold-start.md.
 """

@@ -1,6 +1,6 @@
 """The package's version, folder, bundled plugins and lazy exports.
 
-Modules import them from here, because the root imports the whole API.
+Modules import them from here instead of from ``sotbus/__init__.py``, because that file imports the whole API.
 """
 
 import os

@@ -56,9 +56,9 @@ def _blocking(method: Callable[Concatenate[native.Bus, P], Awaitable[T]]) -> Cal
 
 
 class Bus:
-    """:class:`sotbus.Bus` without ``await``. Any thread may use it.
+    """The blocking version of :class:`sotbus.Bus`, used without ``await``. Any thread may use it.
 
-    Ctrl-C interrupts a call at once and leaves the bus usable. An interrupted send may still be filed.
+    Ctrl-C interrupts a call at once and leaves the bus usable. An interrupted send may still deliver its message.
     """
 
     def __init__(self, opening: AbstractAsyncContextManager[native.Bus]) -> None:
@@ -155,5 +155,5 @@ class Mail:
         self._bus._call(self._handoff.confirm, confirms=True)
 
     def close(self) -> None:
-        """End the iteration; an unconfirmed message will be returned again."""
+        """End the iteration. A message that was not yet marked as read stays unread, and will be returned again."""
         self._bus._portal.soon(self._handoff.close)

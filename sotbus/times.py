@@ -20,7 +20,7 @@ UNITS = {
     }.items()
     for name in names.split()
 }
-"""Seconds per unit. Lower case only, because ``1M`` is a month elsewhere."""
+"""The length in seconds of each unit of a duration. Units are lower case: other programs read ``1M`` as a month."""
 
 MAX_WHOLE_S = 10**9 * DAY_S
 """The longest duration that can be sent to a node, which stores it in 64 bits."""
@@ -29,12 +29,15 @@ MAX_LENGTH = 400
 """Maximum length of a text that is matched against the duration patterns."""
 
 LAST_S = 253402300799
-"""The end of the year 9999: timestamps have four digits for the year."""
+"""The latest supported Unix time, the end of the year 9999. Timestamps have four digits for the year."""
 
 _PART = r"(\d+(?:\.\d+)?|\.\d+) *([a-z]+) *"
 _DATE = r"(\d{4}-\d\d-\d\d|(?:19|20)\d{6})(?:[T ](\d[\d:.,]*) ?(Z|[+-][\d:]+)?)?"
 _DATE_LIKE = r"\d{10,}|\d+\.\d+|0\d{5}|([0-3]\d[0-3]\d)?20[23]\d|20[23]\d(0[1-9]|1[0-2])"
-"""Numbers that are more likely a date than seconds ago: Unix time, 5.1, 050127, 05012027, 2027 and 202701."""
+"""Bare numbers that are rejected as a point in time, because they look more like a date than like seconds ago.
+
+Examples are a Unix time, 5.1, 050127, 05012027, 2027 and 202701.
+"""
 
 
 def duration_s(text: str, bare_s: int = 1) -> float:

@@ -1,1 +1,1 @@
-"""Typed calls to a node: :mod:`~sotbus.client.node` blocks, and :mod:`~sotbus.client.kept` is for trio."""
+"""Clients of a node: :mod:`~sotbus.client.node` makes blocking calls, and :mod:`~sotbus.client.kept` is for trio."""

@@ -1,4 +1,7 @@
-"""One connection to a node's socket: sending the hello and requests, and reading responses (docs/protocol.md)."""
+"""One connection to a node's socket, which sends requests and reads responses (docs/protocol.md).
+
+Each connection starts with a ``hello`` request, which names the client and its protocol version.
+"""
 
 from __future__ import annotations
 
@@ -29,10 +32,16 @@ RESPONSE_WAIT_S = 5.0
 """How long a sender waits for the response, as the sot-comm specification requires."""
 
 FEDERATED_WAIT_S = 20.0
-"""How long a sender waits for a request that may involve other nodes. The node itself allows 15 s for those."""
+"""How long a client waits for the response to a request that may involve other nodes, in seconds.
+
+It is longer than the 15 s that the node itself allows for such a request.
+"""
 
 PROTOCOL_MISMATCH = "protocol_mismatch"
-"""Older daemons refuse the hello with this code and then serve the request anyway."""
+"""The error code with which a daemon rejects the protocol version in a client's opening ``hello``.
+
+Older daemons send this error and then serve the following request anyway.
+"""
 
 HELLO_ID, FIRST_ID = 0, 1
 
@@ -42,7 +51,10 @@ NO_SIGNAL = getattr(_socket, "MSG_NOSIGNAL", 0)
 """The flag that suppresses SIGPIPE, which would kill a program that has restored the signal's default action."""
 
 CONNECT_PAUSE_S = 0.01
-"""Pause while the daemon's backlog is full; poll(2) cannot wait for that on a Unix socket."""
+"""The pause between attempts to connect while the daemon's listen backlog is full, in seconds.
+
+On a Unix socket, poll(2) cannot wait for room in the backlog.
+"""
 
 UNKNOWN = "the outcome is unknown: the node may have carried out the request"
 
@@ -54,22 +66,26 @@ class NoDaemonError(NeedsNode):
 
 
 class NoResponse(Refused):
-    """The daemon did not respond. The outcome is unknown if it may have read the whole request."""
+    """The daemon did not respond to a request.
+
+    If the whole request was sent, the daemon may have carried it out, and ``outcome_unknown`` is true.
+    """
 
 
 class ProtocolMismatch(Refused):
-    """The daemon refused the hello's protocol version, and did not respond to the request."""
+    """The daemon rejected the client's protocol version, and did not respond to the request."""
 
 
 class NodeConnection:
-    """A non-blocking connection to a daemon of this user. ``ended`` is the reason why no more responses can come.
+    """A non-blocking connection to the Unix socket of a daemon that runs as this user.
 
-    ``has_unread`` is true if the daemon closed it without reading all that was written.
+    ``ended`` is empty while responses can still arrive, and afterwards says why they cannot. ``has_unread`` is true if
+    the daemon closed the connection without reading everything that was sent.
 
-    :param hello: the frame to send before the first request.
-    :param deadline: for connecting, by ``time.monotonic``. The connection has ``ended`` if it passes.
+    :param hello: the greeting frame to send before the first request.
+    :param deadline: when to give up connecting and set ``ended``, by ``time.monotonic``.
 
-    *Errors*: :class:`NoDaemonError` if nobody listens at ``path``, or if it is not private to this user.
+    *Errors*: :class:`NoDaemonError` if nobody listens at ``path``, or if the socket is not private to this user.
     """
 
     def __init__(self, path: str, hello: bytes, deadline: float) -> None:
@@ -119,7 +135,9 @@ class NodeConnection:
     __del__ = close  # a cancelled task abandons the thread that connects
 
     def exchange(self, request: Request[R], frame: bytes, deadline: float) -> R:
-        """Send a request's frame and block for its result. Reads while it writes, so neither end waits for the other.
+        """Send an encoded request, wait for the response, and return its result.
+
+        The socket is read while the request is written, so that neither end blocks on a full buffer.
 
         *Errors*: Refused, :class:`NoResponse`.
         """
@@ -138,7 +156,7 @@ class NodeConnection:
         raise self.failure(request, written=not unsent)
 
     def greet(self, deadline: float) -> bool:
-        """Send only the hello, and return whether the daemon accepts it by the deadline."""
+        """Send the ``hello`` greeting without a request, and return whether the daemon accepts it by the deadline."""
         poll = select.poll()
         poll.register(self.sock, select.POLLIN)
         try:
@@ -203,7 +221,7 @@ class NodeConnection:
         raise error
 
     def failure(self, request: Request[Any], *, written: bool) -> Refused:
-        """Build the error for a request that got no response. ``written`` says whether all of it was sent."""
+        """Build the error for a request that got no response. ``written`` says whether the whole request was sent."""
         if self._refusal is not None:
             code, text = self._refusal.code, f"hello refused: {self._refusal.error}"
             if code == PROTOCOL_MISMATCH:

@@ -34,13 +34,19 @@ if TYPE_CHECKING:
     InThread = Callable[[Callable[[], Any]], Awaitable[Any]]
 
 CONNECT_S = 1.0
-"""How long a node may take to accept a connection; a running one does so at once."""
+"""How long a node may take to accept a connection, in seconds. A healthy node accepts at once."""
 
 LAST_READ_S = 0.05
-"""Extra wait for a response, which may have arrived while the program did not let trio run."""
+"""How long to keep reading after a request has timed out, in seconds.
+
+The response may have arrived in time, while the program was blocking trio's event loop.
+"""
 
 MAX_IN_FLIGHT = 16
-"""The number of requests that a node handles at once per connection. Further ones wait here, still cancellable."""
+"""Maximum number of requests sent at once, which is as many as a node handles at once per connection.
+
+Further requests wait in the client, where they can still be cancelled.
+"""
 
 
 class KeptConnections:
@@ -58,11 +64,15 @@ class KeptConnections:
         self._closed = False
 
     async def call(self, request: Request[R], fallback: Callable[[], object] | None = None) -> R:
-        """Send a request on the open connection. If the node has certainly not read it, retry with ``NodeClient.call``.
+        """Send a request on the connection that is kept open, and return its result.
+
+        If the connection fails and the node has certainly not read the request, it is retried with ``NodeClient.call``
+        in a thread.
 
         :param fallback: a blocking function to run instead of that retry.
 
-        *Cancellation*: once the request is sent, its response is awaited, for 5 s at most, or 20 s for an address.
+        *Cancellation*: once the request is sent, its response is still awaited, for at most 5 s, or 20 s if the request
+        may involve other nodes.
         """
         await trio.lowlevel.checkpoint_if_cancelled()  # there may be no other checkpoint before it is sent
         await enter(self._room)
@@ -99,8 +109,10 @@ class KeptConnections:
 
 
 class ReplyWaits:
-    """Waits for replies without a thread. Each wait has a connection of its own, so that it delays no send and can be
-    cancelled at once. One connection is kept for the next wait, until :meth:`close`.
+    """A helper that lets trio tasks wait for the replies to sent messages, without using a thread.
+
+    Each wait has its own connection to the node, so that it delays no send and can be cancelled at once. One idle
+    connection is kept for the next wait, until :meth:`close`.
     """
 
     def __init__(self, node: NodeClient, in_thread: InThread) -> None:
@@ -110,7 +122,10 @@ class ReplyWaits:
         self._closed = False
 
     async def first(self, message_id: str, wait_s: float) -> str | None:
-        """Wait for the first reply's line; None after ``wait_s``. See :func:`sotbus.client.waiting.reply_to`."""
+        """Wait for the first reply to a message, and return the reply as it is stored: one line of JSON.
+
+        Return None after ``wait_s`` seconds. This is the trio version of :func:`sotbus.client.waiting.reply_to`.
+        """
         receipt, hold_s = None, min(LONG_POLL_S, wait_s)
         with trio.move_on_after(wait_s):
             with suppress(SotbusError):  # an older or restarting node: poll the receipt instead
@@ -145,7 +160,10 @@ class ReplyWaits:
 
 
 async def enter(room: trio.Semaphore) -> None:
-    """Acquire without a checkpoint if possible, which saves a pass of the scheduler for each frame."""
+    """Acquire a semaphore, without yielding to trio's scheduler if it is free.
+
+    This saves one pass of the scheduler for each request.
+    """
     try:
         room.acquire_nowait()
     except trio.WouldBlock:
@@ -153,7 +171,10 @@ async def enter(room: trio.Semaphore) -> None:
 
 
 class InFlightRequest:
-    """A request in flight. Its task waits for ``wakeup`` while another task reads the responses."""
+    """The state of a request whose response is awaited on a shared connection.
+
+    While another task reads the connection, the requesting task sleeps on the event ``wakeup``.
+    """
 
     written = answered = False
     payload: object = None
@@ -164,9 +185,12 @@ class InFlightRequest:
 
 
 class Multiplexer:
-    """Shares a connection between tasks, and closes it. ``usable`` tells whether it takes another request.
+    """A connection to the node that several trio tasks share, each with a request in flight.
 
-    One of the waiting tasks reads for all of them. A reader task would wake a lone sender one scheduler pass later.
+    The multiplexer owns the connection and closes it. ``usable`` says whether it accepts another request.
+
+    One of the waiting tasks reads the responses for all of them. A dedicated reader task would cost a lone sender one
+    more pass of the scheduler.
     """
 
     def __init__(self, connection: NodeConnection) -> None:
@@ -207,7 +231,7 @@ class Multiplexer:
                 self.retire()
 
     async def _write(self, pending: InFlightRequest, frame: bytes) -> None:
-        """Write a whole frame. After a partial one, no other can follow."""
+        """Write a request's frame to the socket. If only part of it is written, the connection becomes unusable."""
         connection = self.connection
         await enter(self._writing)
         try:
@@ -227,7 +251,10 @@ class Multiplexer:
             self._writing.release()
 
     async def _read(self, pending: InFlightRequest) -> None:
-        """Wait until a written request is answered or the connection ends. A task that leaves wakes the next reader."""
+        """Wait until a sent request is answered or the connection ends.
+
+        One waiting task at a time reads the socket for all. When it stops waiting, it wakes another task to take over.
+        """
         try:
             while pending.written and not (pending.answered or self.connection.ended):
                 if self._has_reader:

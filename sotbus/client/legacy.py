@@ -1,4 +1,7 @@
-"""Support for a node of release 0.1.0 that still runs after an upgrade. It is imported only when one is suspected."""
+"""Support for a node of release 0.1.0 that still runs after an upgrade.
+
+The module is imported only when the client suspects such a node.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,7 @@ if TYPE_CHECKING:
 
 
 def filter_locally(listing: Recipients, wanted: Filter) -> Recipients:
-    """Apply a filter to a complete listing, because release 0.1.0 rejects a request that has one."""
+    """Filter a complete list of recipients in the client, because a node of release 0.1.0 rejects filters."""
     listing["recipients"], listing["omitted"] = wanted.apply(listing.recipients)
     return listing
 
@@ -24,7 +27,8 @@ def filter_locally(listing: Recipients, wanted: Filter) -> Recipients:
 def check_no_older_node(call: Callable[[Request[Status], float], Status], timeout_s: float) -> None:
     """Raise NeedsNode if a node of another version is running.
 
-    Release 0.1.0 has no ``agent.sock``, so a missing socket does not prove that a node can be started.
+    Clients start a node when its socket ``agent.sock`` is missing. Release 0.1.0 never creates that socket, so such a
+    node may be running already.
 
     :param call: the client's :meth:`~sotbus.client.node.NodeClient.call`.
     """

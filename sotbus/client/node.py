@@ -1,6 +1,7 @@
-"""The client of a node: it finds the socket, and makes one connection for each request.
+"""The blocking client of a node: it finds the node's socket, and makes one connection for each request.
 
-Operations are imported where they are used: a hook only checks that the node accepts a connection.
+Request classes are imported inside the methods that use them. That keeps agents' hooks fast, since a hook only checks
+that the node accepts a connection.
 """
 
 from __future__ import annotations
@@ -37,17 +38,20 @@ RELAY_ENDPOINT = "SOT_RELAY_ENDPOINT"
 
 
 class NodeClient:
-    """A thread-safe client of the node at ``$SOT_SOCKET``, else at ``socket``, else in the runtime folder.
+    """A thread-safe, blocking client of a node.
+
+    The node's main socket is ``$SOT_SOCKET``, else ``socket``, else the default in the user's runtime folder. Requests
+    that are not part of the sot-comm protocol mostly go to the node's second socket, ``agent.sock``.
 
     :param host: this box's declared host name.
     :param socket: ``unix:/path`` or an absolute path.
-    :param agent_socket: the path of ``agent.sock``, unless it is beside the other socket.
+    :param agent_socket: the path of ``agent.sock``, by default beside the main socket.
     :param comm_home: if no socket is named, first try the nodes whose lock files name this comm folder. A node that
-        was started without the present runtime folder listens elsewhere.
+        was started with another ``$XDG_RUNTIME_DIR`` does not listen at this process's default path.
     :param name: the caller's handle.
-    :param conversation: which session calls, if the process acts for several.
-    :param start: called with a timeout in seconds if ``agent.sock`` has no node; returns whether one runs now.
-    :param start_hint: returns the hint for a node that is still missing.
+    :param conversation: the ID of the calling conversation, if the process acts for several.
+    :param start: tries to start a node within a timeout in seconds, and returns whether a node now runs.
+    :param start_hint: returns the remedy to suggest if no node is running.
     """
 
     def __init__(
@@ -83,17 +87,28 @@ class NodeClient:
 
     @classmethod
     def relay(cls, environ: Mapping[str, str], host: str, *, name: str = "") -> NodeClient | None:
-        """Return a client of the hub's daemon at ``$SOT_RELAY_ENDPOINT``, or None if that is not set."""
+        """Return a client of the daemon at ``$SOT_RELAY_ENDPOINT``, or None if that variable is not set.
+
+        That daemon runs on the hub, the machine that forwards mail for the others.
+        """
         endpoint = environ.get(RELAY_ENDPOINT)
         return cls({**environ, SOCKET: endpoint}, host, name=name) if endpoint else None
 
     @property
     def path(self) -> str:
-        """The socket path of a node with these settings. *Errors*: NoDaemonError for an invalid endpoint."""
+        """The path of the node's main socket, as configured or by default.
+
+        *Errors*: NoDaemonError if the configured value is not a valid socket path.
+        """
         return _socket_path(self._endpoint or socket_path(self._environ))
 
     def candidates(self, for_agents: bool = False) -> list[str]:
-        """Return the sockets to try, in order. *Errors*: as :attr:`path`."""
+        """Return the socket paths at which the node may be listening, in the order in which to try them.
+
+        :param for_agents: return the paths of ``agent.sock`` instead of the main socket.
+
+        *Errors*: as :attr:`path`.
+        """
         if for_agents:
             named = self._agent_socket
             return [_socket_path(named)] if named else [agent_socket_beside(path) for path in self.candidates()]
@@ -130,10 +145,10 @@ class NodeClient:
             connection.close()
 
     def negotiate(self, for_agents: bool, deadline: float) -> bool:
-        """After a :class:`ProtocolMismatch`, switch to the newer protocol version if the daemon accepts it.
+        """Try the newer protocol version after a :class:`ProtocolMismatch`, and return whether the daemon accepts it.
 
-        Only then may the request be sent again. An older daemon serves a request even after refusing its hello, so
-        this hello goes out alone.
+        If it does, the client uses that version from now on, and the failed request may be sent again. The test sends a
+        ``hello`` without a request, because an older daemon serves a request even after refusing the ``hello``.
         """
         older, newer = PROTOCOLS
         try:
@@ -146,7 +161,7 @@ class NodeClient:
         return is_accepted
 
     def recipients(self, node: str = "", status: str = "", name: str = "") -> list[Listed]:
-        """Return the rows of :meth:`listing`."""
+        """Return the recipients that match the filters, without the other fields of :meth:`listing`."""
         return self.listing(node, status, name).recipients
 
     def listing(self, node: str = "", status: str = "", name: str = "") -> Recipients:
@@ -170,7 +185,10 @@ class NodeClient:
         return Recipients.joined(pages)
 
     def overview(self) -> Overview:
-        """Return the node's overview, joining all pages. It starts no node. *Errors*: as :meth:`call`."""
+        """Fetch the data that ``sotbus top`` shows: sessions, links and recent failures.
+
+        All pages are fetched and merged. No node is started if none is running. *Errors*: as :meth:`call`.
+        """
         from sotbus.wire.operations import OverviewRequest
 
         sessions: list[Session] = []
@@ -189,7 +207,10 @@ class NodeClient:
         return page
 
     def thread(self, message_id: str) -> list[str]:
-        """Return the stored lines of a message's thread, joining all pages. *Errors*: as :meth:`call`."""
+        """Return a message's whole thread (the message and its related replies) as stored lines of JSON.
+
+        *Errors*: as :meth:`call`.
+        """
         from sotbus.wire.operations import ThreadRequest
 
         lines: list[str] = []
@@ -242,7 +263,7 @@ class NodeClient:
 
 
 def agent_socket_beside(path: str) -> str:
-    """Return the default ``agent.sock`` of the node whose other socket is at ``path``."""
+    """Return the default path of a node's second socket, ``agent.sock``, given the path of its main socket."""
     return os.path.join(os.path.dirname(path), "agent.sock")
 
 

@@ -1,4 +1,4 @@
-"""Wait for a reply, or another state of a message: one implementation for the command line, MCP and Python."""
+"""Waiting until a sent message is shown, acknowledged or answered. The command line, MCP and Python share it."""
 
 from __future__ import annotations
 
@@ -22,10 +22,14 @@ STATES = ("shown", "acked", "replied")
 """The message states that can be awaited, in order. Each implies the earlier ones."""
 
 LONG_POLL_S = 30.0
-"""How long the node may hold one request for replies."""
+"""How long the node may keep a request open while it waits for a reply to arrive (a long poll), in seconds."""
 
 POLL_S = 0.5
-"""The polling interval for states other than ``replied``, and while the node is down, busy or of release 0.1.0."""
+"""The interval between checks of a message's receipt, in seconds.
+
+Replies are normally awaited with a long poll instead. They are polled for only while the node is down, busy or of
+release 0.1.0.
+"""
 
 
 async def until_state(
@@ -94,7 +98,10 @@ def reply_to(node: NodeClient, message_id: str, wait_s: float) -> str | None:
 
 
 def first_reply(node: NodeClient, receipt: Receipt) -> str:
-    """Return the stored line of a message's first reply; ``""`` if it was pruned. *Errors*: NeedsNode, Refused."""
+    """Fetch the first reply to a message whose receipt shows that it was answered.
+
+    Return the reply as a stored line of JSON, or ``""`` if it has been pruned. *Errors*: NeedsNode, Refused.
+    """
     by = next(fact.by for fact in receipt.facts if fact.state == "replied")
     for line in node.thread(receipt.id):
         if (message.parse(line.encode()) or {}).get("sotbus", {}).get("id") == by.partition(", kept here")[0]:

@@ -17,7 +17,9 @@ if TYPE_CHECKING:
     from typing import Any
 
 UNKNOWN = "-"
-"""The placeholder for an unreadable field in a lock record. It never equals anything (sot-comm v1, The registry lock).
+"""The placeholder that a lock file has in place of a value, such as a machine ID, that could not be read.
+
+Two such placeholders never count as equal (sot-comm v1, The registry lock).
 """
 
 UNINITIALIZED = "uninitialized"
@@ -27,8 +29,10 @@ MAX_LEAF_BYTES = 255
 """Maximum length of a file name, in bytes (Linux ``NAME_MAX``)."""
 
 MAX_HOST_BYTES = 110
-"""Maximum length of a declared host name. The names of a lock's temp file and marker contain it and some 140 bytes
-more.
+"""Maximum length of the host name that a machine declares, in bytes.
+
+The names of a lock's temporary and marker files contain the host name and some 140 bytes more, and must fit
+``MAX_LEAF_BYTES``.
 """
 
 MAX_LINE_BYTES = 8192
@@ -54,7 +58,8 @@ class Box:
     :param mountinfo_path: where the mounts are listed (proc_pid_mountinfo(5)).
     :param proc: the proc file system's mount point.
 
-    ``lock_managers`` are asked in order for a mount's lock manager; None means the bundled plugins.
+    ``lock_managers`` holds the plugin functions that choose how files on a mount are locked. They are tried in order.
+    None stands for those of the bundled plugins.
     """
 
     __slots__ = ("boot_id", "declared_host", "lock_managers", "machine_id", "mountinfo_path", "proc", "raw_host")
@@ -113,7 +118,10 @@ class Box:
 
 
 def host_problem(host: str) -> str | None:
-    """Return the reason that a declared host name cannot be used in a self file's name, or None if it can."""
+    """Return why a host name cannot be part of a file name, or None if it can.
+
+    The host name is used in the name of the file in which a session remembers its handle (the self file).
+    """
     if not host:
         return "the host name is empty"
     if "/" in host or "\\" in host:

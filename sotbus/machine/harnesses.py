@@ -1,7 +1,8 @@
-"""The table of agent harnesses, which recognises them by their command lines. The core knows none by name.
+"""The table of known agent programs (harnesses), used to recognise them by their command lines.
 
-A process has one table. The bundled harnesses are in it even if the config omits their plugins, so that sessions keep
-their identity. :mod:`sotbus.plugin.harnesses` fills the table from a cache, so most commands import no plugin.
+Plugins supply all entries; the core knows no agent program by name. A process has one table. The bundled harnesses are
+in it even if the config omits their plugins, so that sessions keep their identity. :mod:`sotbus.plugin.harnesses` fills
+the table from a cache, so most commands import no plugin.
 """
 
 from __future__ import annotations
@@ -14,10 +15,10 @@ if TYPE_CHECKING:
     from typing import Any
 
 BUNDLED = bundled_plugins("harness")
-"""The bundled harness plugins. Each has its harness in ``sotbus_NAME.harness``."""
+"""The names of the bundled plugins that support an agent program. Each has a module ``sotbus_NAME.harness``."""
 
 INTERPRETERS = ("node", "python", "bun")
-"""Interpreters that may run a harness as a script."""
+"""Interpreters that may run an agent program as a script."""
 
 INLINE_CODE = ("-c", "-e", "--eval", "-p", "--print")
 """Interpreter options that run inline code instead of a script."""
@@ -30,10 +31,10 @@ SUBCOMMANDS = ("run", "x")
 
 
 class HarnessKind:
-    """A row of the table: the data that identifies a harness's sessions.
+    """The data needed to recognise one agent program (harness) and its sessions, without importing its plugin.
 
-    :param row: the result of :func:`row_of`.
-    :param load: returns the plugin's harness object. It is called only when the row's data is not enough.
+    :param row: the harness's attributes, as returned by :func:`row_of`.
+    :param load: imports the plugin and returns its harness object. It is called only when ``row`` is not enough.
     """
 
     def __init__(self, row: Mapping[str, Any], load: Callable[[], Any]) -> None:
@@ -73,19 +74,22 @@ class HarnessKind:
         return bool(self.harness.runs_in(program.argv) if self._has_own_test else self.programs)
 
     def conversation(self, environ: Mapping[str, str]) -> str:
-        """Return the conversation ID in an environment, or ``""``."""
+        """Return the agent's conversation ID from a process's environment variables, or ``""`` if they have none."""
         if self.variables:
             return next((environ[name] for name in self.variables if environ.get(name)), "")
         return environ.get(self.variable) or self.harness.conversation(environ, {}) or ""
 
     def subagent(self, environ: Mapping[str, str]) -> str:
-        """Return the subagent ID in an environment; ``""`` if it has none, or it equals the conversation ID."""
+        """Return the subagent's ID from a process's environment variables.
+
+        Return ``""`` if they have none, or if it equals the conversation ID.
+        """
         named = environ.get(self.subagent_variable, "") if self.subagent_variable else ""
         return named if named and named != self.conversation(environ) else ""
 
 
 def row_of(harness: Any) -> dict[str, Any]:
-    """Return the attributes of a harness that the table keeps, in a form that can be cached as JSON."""
+    """Return the attributes that identify an agent program, from its plugin's harness object, as a JSON-ready dict."""
     lists = {name: list(getattr(harness, name)) for name in ("programs", "packages", "variables")}
     arguments = ("daemon_argument", "server_argument")
     values = ("name", "one_process_each", "parkable", "subagent_variable", "has_own_test", *arguments)
@@ -101,7 +105,7 @@ def _bundled_kind(row: Mapping[str, Any]) -> HarnessKind:
 
 
 def kind_of(harness: Any) -> HarnessKind:
-    """Return the table row for a harness that is already loaded."""
+    """Build the :class:`HarnessKind` for a plugin's harness object that is already loaded."""
     return HarnessKind(row_of(harness), lambda: harness)
 
 
@@ -110,9 +114,9 @@ _added: dict[str, HarnessKind] = {}
 
 
 def bundled(rows: Sequence[Mapping[str, Any]] = ()) -> list[HarnessKind]:
-    """Return the bundled harnesses.
+    """Return the agent programs that the bundled plugins support.
 
-    :param rows: their cached rows. Without these, the first call imports the harnesses.
+    :param rows: cached results of :func:`row_of`. Without them, the first call imports the plugins.
     """
     if not _bundled:
         rows = rows or [row_of(load_bundled(name)) for name in BUNDLED]
@@ -121,7 +125,7 @@ def bundled(rows: Sequence[Mapping[str, Any]] = ()) -> list[HarnessKind]:
 
 
 def register(kinds: Iterable[HarnessKind]) -> None:
-    """Add the harnesses of configured plugins. One with the name of a bundled harness takes its place."""
+    """Add the agent programs of the configured plugins to the table, replacing bundled entries of the same name."""
     global _added
     _added = {**_added, **{kind.name: kind for kind in kinds}}  # another thread may be iterating
 
@@ -135,41 +139,50 @@ def named(name: str) -> HarnessKind | None:
 
 
 def is_shared(name: str) -> bool:
-    """Return whether one process of this harness runs several conversations."""
+    """Return whether the named agent program runs several conversations in one process."""
     kind = named(name)
     return kind is not None and not kind.one_process_each
 
 
 def is_server(name: str, argv: Sequence[str]) -> bool:
-    """Return whether a command line starts the private server behind one of this harness's terminals."""
+    """Return whether a command line runs the named agent program as a private server.
+
+    Some agent programs start such a server as a child of their terminal interface.
+    """
     kind = named(name)
     return kind is not None and bool(kind.server_argument) and kind.server_argument in argv[1:]
 
 
 def is_launcher(name: str, argv: Sequence[str]) -> bool:
-    """Return whether a command line starts this harness's daemon, which spawns a process for each conversation."""
+    """Return whether a command line runs the named agent program as a daemon that spawns a process per conversation."""
     kind = named(name)
     return kind is not None and kind.one_process_each and list(argv[1:2]) == [kind.daemon_argument]
 
 
 def shared_variables() -> list[str]:
-    """Return the conversation ID variables of all harnesses that run several conversations in one process."""
+    """Return the names of the environment variables in which agent programs pass a conversation's ID.
+
+    Only programs that run several conversations in one process are included.
+    """
     return [name for kind in known() if not kind.one_process_each for name in kind.variables or [kind.variable]]
 
 
 def parkable() -> frozenset[str]:
-    """Return the names of the harnesses whose closed conversations can be resumed, so that mail for them is queued."""
+    """Return the names of the agent programs that can resume a closed conversation, whose mail is therefore queued."""
     return frozenset(kind.name for kind in known() if kind.parkable)
 
 
 def harness_of(argv: Sequence[str]) -> str:
-    """Return the name of the harness that a command line runs, or ``""``."""
+    """Return the name of the agent program (harness) that a command line runs, or ``""``."""
     program = Program(argv)
     return next((kind.name for kind in known() if kind.runs(program)), "")
 
 
 def harness_name(argv: Sequence[str]) -> str:
-    """Return the name of the harness whose ``programs`` match a command line, or ``""``. No plugin is called."""
+    """Return the name of the agent program (harness) that a command line runs, or ``""``.
+
+    Unlike :func:`harness_of`, this compares only program and package names, and calls no plugin's own test.
+    """
     kinds, program = (*bundled(), *_added.values()), Program(argv)
     return next((kind.name for kind in kinds if program.is_one_of(kind.programs, kind.packages)), "")
 
@@ -184,7 +197,7 @@ def runs_program(argv: Sequence[str], programs: Sequence[str], packages: Sequenc
 
 
 class Program:
-    """The program or script that a command line runs, parsed once for comparison with every harness."""
+    """The program or script that a command line runs, parsed once for comparison with every known agent program."""
 
     def __init__(self, argv: Sequence[str]) -> None:
         self.argv = argv
@@ -200,7 +213,10 @@ class Program:
 
 
 def _name_of_executable(path: str) -> str:
-    """Return a path's base name in lower case; NAME for ``NAME/versions/1.2.3``, the layout of a self-updater."""
+    """Return the name of the program at a path, which is normally the base name, in lower case.
+
+    A program that updates itself may be installed as ``NAME/versions/1.2.3``. For such a path, return NAME.
+    """
     *folders, name = path.lower().split("/")
     return folders[-2] if len(folders) > 1 and folders[-1] == "versions" and name[:1].isdigit() else name
 

@@ -14,7 +14,10 @@ def command() -> list[str]:
 
 
 def install_hint(extra: str) -> str:
-    """Return a shell command that installs an extra. It names the source's path or URL, as sotbus is not on PyPI."""
+    """Return a shell command that installs an optional dependency group (an extra) of sotbus.
+
+    The command names the path or URL that sotbus was installed from, because sotbus is not on PyPI.
+    """
     source, editable = _source()
     if os.path.exists(f"{sys.prefix}/uv-receipt.toml"):
         words, extra = ["uv", "tool", "install", "--reinstall"], "all"  # these two drop the extras not named

@@ -16,14 +16,17 @@ TERMINAL_VARIABLES = re.compile(
     rb"TERM|TERMCAP|TERMINFO|TERM_PROGRAM(_VERSION)?|COLORTERM|COLUMNS|LINES|TMUX(_PANE)?|STY|WINDOWID|VTE_VERSION"
     rb"|(XTERM|GNOME_TERMINAL|KONSOLE|KITTY|ALACRITTY|WEZTERM)_\w+"
 )
-"""Variables that describe a terminal. They come from the new terminal, not from the caller."""
+"""Environment variables that describe a terminal.
+
+The launched command gets them from its new terminal, and all other variables from the process that requested it.
+"""
 
 NOT_EXECUTABLE = 126
 """The exit status that shells use for a command that cannot be executed."""
 
 
 def main(path: str) -> None:
-    """Report this process's pid, receive the command, and execute it."""
+    """Connect to the Unix socket at ``path``, send this process's pid, receive a command, and execute it."""
     with socket.socket(socket.AF_UNIX) as caller:
         caller.connect(path)
         caller.sendall(b"%d" % os.getpid())

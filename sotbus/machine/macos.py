@@ -13,7 +13,10 @@ from contextlib import contextmanager
 import psutil
 
 DATA_VOLUME = "/System/Volumes/Data"
-"""Folders of this volume also appear in ``/``, through firmlinks, which realpath(3) does not resolve."""
+"""The mount point of macOS's data volume.
+
+Its folders also appear in ``/`` through firmlinks, a kind of link that realpath(3) does not resolve.
+"""
 
 HOST_UUID_WAIT_S = 5
 
@@ -85,7 +88,8 @@ def environ(pid: int) -> dict[str, str]:
 def _start(process: psutil.Process) -> int:
     """Return a process's start time as the kernel recorded it.
 
-    Recent versions of psutil shift the public value when the clock is set, so a live lock holder would look dead.
+    Recent versions of psutil shift the result of ``create_time()`` when the clock is set. A process is identified by
+    its pid and start time, so a live lock holder would then look dead.
     """
     try:
         return int(vars(process)["_proc"].create_time(monotonic=True))

@@ -24,11 +24,17 @@ BUNDLED = {name: f"sotbus_{name}" for name in bundled_plugins("file_systems", "l
 MOUNTINFO = "/proc/self/mountinfo"
 
 RECENT_S, RECENT_FOLDERS = 1.0, 64
-"""The lifetime and size of the cache of network folders, which saves :func:`open_file` a stat(2) on the server."""
+"""The lifetime in seconds and the size of the cache that remembers which folders are on a network file system.
+
+The cache saves :func:`open_file` a stat(2) on the server.
+"""
 
 
 class Mount:
-    """One line of mountinfo. ``options`` are the mount's own, ``super_options`` the file system's."""
+    """A mounted file system, as described by one line of /proc/self/mountinfo.
+
+    ``options`` are the options of this mount, and ``super_options`` those of the underlying file system.
+    """
 
     __slots__ = ("fstype", "options", "point", "source", "super_options")
 
@@ -96,13 +102,19 @@ class FileSystem:
     """The values of ``Mount.fstype`` that identify this file system."""
 
     lock_name = ""
-    """The first word of its lock manager's identities, or ``""`` if it has no lock manager."""
+    """The name of the locking mechanism for this file system, such as ``nfs4``, or ``""`` if it has none.
+
+    It is the first word of the identity string of the file system's lock manager.
+    """
 
     one_machine = False
     """Whether only this machine and its containers write to the file system."""
 
     own_disk = False
-    """Whether it is on a local disk. This machine is then the comm folder's hub and may prune inboxes."""
+    """Whether the file system is on a local disk.
+
+    This machine then owns the comm folder (it is the hub), and may prune inboxes.
+    """
 
     network = False
     """Whether it is served by or shared with other machines. If so, it cannot hold a node's database."""
@@ -111,7 +123,9 @@ class FileSystem:
     """Whether its files are lost on reboot."""
 
     fresh_reads = False
-    """Whether opening a folder and then a file in it gives current data, unless the mount has one of ``stale_options``.
+    """Whether a reader gets current data, not a cached copy, by opening a folder and then a file in it.
+
+    A mount that has one of ``stale_options`` loses this guarantee.
     """
 
     stale_options: tuple[str, ...] = ()
@@ -132,7 +146,10 @@ class FileSystem:
     """Named checks for ``sotbus doctor``. Each returns its finding, or raises SotbusError with a remedy as the hint."""
 
     shared_as = mount_options = ""
-    """How boxes that share a folder must mount it, in words and as mount options. Both are used in hints."""
+    """How machines that share a folder must mount this file system, for use in hints.
+
+    ``shared_as`` says it in words, and ``mount_options`` as options of mount(8).
+    """
 
     stale_remedy = "disable caching for this mount on both boxes"
     client_remedy = "rename one of them, then remount"
@@ -147,7 +164,10 @@ class FileSystem:
         return os.open(path, flags, mode)
 
     def client_name(self) -> str:
-        """Return the name that identifies this machine to the server, or ``""`` if such names cannot clash."""
+        """Return the name by which the file server knows this machine.
+
+        Return ``""`` if two clients of this kind of file system cannot have the same name.
+        """
         return ""
 
 
@@ -172,7 +192,11 @@ def bundled() -> list[FileSystem]:
 
 
 def known() -> list[FileSystem]:
-    """Return all descriptions by precedence. No third party can override one whose lock sot-comm specifies."""
+    """Return the descriptions of all known file systems, highest precedence first.
+
+    Third-party plugins take precedence, except over the file systems whose locking the sot-comm specification
+    prescribes.
+    """
     if not _added:
         return bundled()
     fixed, others = ([kind for kind in bundled() if bool(kind.lock_name) is has] for has in (True, False))
@@ -188,7 +212,10 @@ def of_mount(mount: Mount | None) -> FileSystem:
 
 
 def of_lock(identity: str | None) -> FileSystem:
-    """Return the file system of a lock manager's identity, which may come from a record or from another box."""
+    """Return the file system that a lock manager's identity string names in its first word, or ``UNKNOWN``.
+
+    The string may have been read from a file, or sent by another machine.
+    """
     name, space, _ = (identity or "").partition(" ")
     for kind in known() if name and space else ():
         if kind.lock_name == name:

@@ -10,8 +10,9 @@ import signal
 from sotbus.files import open_regular
 
 F_SETSIG = getattr(fcntl, "F_SETSIG", 10)
-"""The fcntl command, which some Python builds do not define. It is 10 on x86, ARM, RISC-V, POWER and s390
-(asm-generic/fcntl.h). A wrong number gives EINVAL.
+"""The fcntl command that chooses which signal a lease holder gets. Some Python builds do not define it.
+
+It is 10 on x86, ARM, RISC-V, POWER and s390 (asm-generic/fcntl.h). A wrong number gives EINVAL.
 """
 
 

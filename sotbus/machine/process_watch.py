@@ -22,22 +22,31 @@ if TYPE_CHECKING:
 
 
 PIDFD_SHARE = 8
-"""One in so many of the allowed descriptors may watch a process. Polling one takes a twentieth of a read of /proc."""
+"""The divisor of the open file limit that gives the maximum number of processes watched through pidfds.
+
+Polling a pidfd takes a twentieth of the time of reading /proc.
+"""
 
 SOL_SOCKET = 1
 SO_PEERPIDFD = 77
-"""Since Linux 6.5; not in Python's :mod:`socket` yet (include/uapi/asm-generic/socket.h)."""
+"""The socket option that returns a pidfd for the process at the other end.
+
+It exists since Linux 6.5, but is not in Python's :mod:`socket` yet (include/uapi/asm-generic/socket.h).
+"""
 
 
 def has_ended(pidfd: int) -> bool:
-    """Whether the process of a descriptor has ended, which makes it readable (pidfd_open(2))."""
+    """Return whether the process that a pidfd refers to has exited. The pidfd is then readable (pidfd_open(2))."""
     poll = select.poll()
     poll.register(pidfd, select.POLLIN)
     return bool(poll.poll(0))
 
 
 class _Pidfd:
-    """A descriptor of one process (pidfd_open(2)). The last reference closes it: no thread polls a closed one."""
+    """A file descriptor that refers to one process (pidfd_open(2)).
+
+    It is closed only when the last reference to this object is dropped, so no thread can poll a closed descriptor.
+    """
 
     __slots__ = ("fd",)
 
@@ -49,11 +58,15 @@ class _Pidfd:
 
 
 def _open(pid: int, start: int | str, proc: str = "/proc") -> _Pidfd:
-    """*Errors*: OSError if it does not run, or without pidfds: conda's Python, Linux before 5.3, a seccomp filter."""
+    """Open a pidfd for the process with this pid and start time.
+
+    *Errors*: OSError if the process is not running, or if pidfds are unavailable: with conda's Python, on Linux before
+    5.3, or under a seccomp filter.
+    """
     if not hasattr(os, "pidfd_open"):
         raise OSError(errno.ENOSYS, "this Python has no pidfd_open")
     opened = _Pidfd(os.pidfd_open(pid))
-    if not is_alive(pid, start, proc):  # after that, or its pid might be another one's by then
+    if not is_alive(pid, start, proc):  # checked after the open, since the pid may be reused until then
         raise ProcessLookupError(pid)
     return opened
 
@@ -71,7 +84,7 @@ def send_signal(pid: int, start: str, number: int) -> None:
 
 
 class Processes:
-    """The processes that can be seen from this one. Any thread may ask."""
+    """A thread-safe checker of whether local processes are running. It keeps pidfds to make repeat checks fast."""
 
     def __init__(self, box: Box) -> None:
         self.host = box.declared_host
@@ -89,15 +102,21 @@ class Processes:
         return f"<Processes of pid namespace {self.pidns or '?'}>"
 
     def named(self, pid: int, start: int) -> ProcessId:
-        """A process of this boot and pid namespace."""
+        """Return the full identity of a local process, by adding this machine's boot ID and our pid namespace."""
         return ProcessId(pid, start, self.pidns, self.boot)
 
     def runs(self, process: ProcessId) -> bool:
-        """Whether it runs now; false for one that cannot be seen from here. Asks the kernel each time."""
+        """Return whether a process is running now. The kernel is asked each time.
+
+        Return False for a process of another boot or pid namespace, which cannot be checked.
+        """
         return (process.pidns, process.boot) == (self.pidns, self.boot) and self.is_alive(process.pid, process.start)
 
     def is_alive(self, pid: object, start: object) -> bool:
-        """:func:`sotbus.machine.processes.is_alive`, faster for a process that was asked about before."""
+        """Return whether the process with this pid and start time is running.
+
+        This is like :func:`sotbus.machine.processes.is_alive`, but faster for a process that was checked before.
+        """
         if type(pid) is not int or pid <= 0:
             return False
         key = pid, str(start)
@@ -123,7 +142,10 @@ class Processes:
             return self._version
 
     def _watch(self, key: tuple[int, str]) -> _Pidfd:
-        """*Errors*: OSError, as for :func:`_open`, or if too many processes are watched."""
+        """Open and keep a pidfd for the process with this ``(pid, start time)``, so that its exit is noticed.
+
+        *Errors*: OSError, as for :func:`_open`, or if too many processes are watched.
+        """
         if len(self._watched) >= self._most:
             raise OSError(errno.EMFILE, "too many processes are watched")
         opened = _open(*key, self.proc)
@@ -136,13 +158,16 @@ class Processes:
 
 
 class CallingProcess:
-    """A process by its pid and its start in clock ticks, both as they were when the connection was accepted.
+    """The client process of a socket connection, identified by its pid and start time when it was accepted.
 
-    A connection's credentials (unix(7), SO_PEERCRED) outlive the process, whose pid may then be reused.
-    ``family`` is kept for whoever looks its ancestors up, and ``conversation`` is the one that its hello has named.
+    The pid alone is not enough: a connection's credentials (unix(7), SO_PEERCRED) outlive the process, whose pid may
+    then be reused.
 
-    :param pid: 0 where it is in a pid namespace that cannot be seen from here.
-    :param pidfd: of the process, where the kernel gives one; it is this object's from now on.
+    ``family`` caches the process's ancestors for the code that looks them up. ``conversation`` is the conversation ID
+    that the client gave in its ``hello``.
+
+    :param pid: 0 if the process is in a pid namespace that this process cannot see.
+    :param pidfd: a pidfd for the process, if the kernel provides one. This object takes ownership of it.
     """
 
     __slots__ = ("_pidfd", "_proc", "conversation", "family", "pid", "start")
@@ -160,21 +185,21 @@ class CallingProcess:
 
     @classmethod
     def of(cls, sock: Socket, pid: int, proc: str = "/proc") -> CallingProcess:
-        """The process at the other end of a connection that was accepted just now."""
+        """Identify the process at the other end of a connection that has just been accepted."""
         try:
             pidfd = sock.getsockopt(SOL_SOCKET, SO_PEERPIDFD)
-        except OSError:  # an older kernel, or it has ended
+        except OSError:  # an older kernel, or the process has exited
             pidfd = -1
         return cls(pid, pidfd, proc)
 
     def runs(self) -> bool:
-        """Whether it is still the process that connected."""
+        """Return whether the process that connected is still running. A new process with its pid does not count."""
         if self._pidfd >= 0:
             return not has_ended(self._pidfd)
         return self.start != "" and self._start() == self.start
 
     def close(self) -> None:
-        """The connection has ended."""
+        """Close the pidfd, if there is one. Call this when the connection has ended."""
         pidfd, self._pidfd = self._pidfd, -1
         if pidfd >= 0:
             os.close(pidfd)

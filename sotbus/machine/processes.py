@@ -1,4 +1,4 @@
-"""Process information from /proc: start ticks, parents, and the agent harnesses among a process's ancestors."""
+"""Process information from /proc: start times, parents, and the agent programs among a process's ancestors."""
 
 from __future__ import annotations
 
@@ -21,11 +21,16 @@ MAX_ANCESTORS = 64
 """Maximum length of a chain of ancestors. A longer chain is treated as unreadable."""
 
 INITIAL_PID_NAMESPACE = "darwin" if IS_MACOS else "4026531836"
-"""The inode of the initial pid namespace (Linux ``PROC_PID_INIT_INO``). On macOS, sot-comm uses a fixed word."""
+"""The inode number of the pid namespace outside all containers (Linux ``PROC_PID_INIT_INO``).
+
+macOS has no pid namespaces, so sot-comm uses the word ``darwin`` there.
+"""
 
 
 class ProcessId(tuple[int, int, str, str]):
-    """The identity of a process. A PID alone is not one, because it is reused after its process has exited.
+    """The identity of a process: its PID, start time, PID namespace and the kernel's boot ID.
+
+    A PID alone is not enough, because it is reused after its process has exited.
 
     Written by hand because ``NamedTuple`` is slow to import (docs/adr/0002-cold-start.md).
     """
@@ -58,7 +63,7 @@ class ProcessId(tuple[int, int, str, str]):
         return self[3]
 
     def matches(self, other: ProcessId) -> bool:
-        """Check whether both have the same PID and start tick. Unlike ``==``, it needs no namespace or boot ID."""
+        """Return whether two identities have the same PID and start time, ignoring the namespace and boot ID."""
         return self.pid > 0 and self.pid == other.pid and self.start == other.start
 
 
@@ -67,11 +72,11 @@ class Process:
 
     :param session: the pid of its session leader, or 0 if that is outside this pid namespace.
     :param start: its start time in clock ticks since boot (proc_pid_stat(5), field 22).
-    :param harness: the name of the agent harness that it runs, or ``""``.
+    :param harness: the name of the agent program that it runs, or ``""``.
     :param terminal: the device number of its controlling terminal, or 0.
-    :param wrapper: it is an interpreter that runs the harness, and may have a native child.
-    :param server: it is a private server, started by the harness's terminal process.
-    :param launcher: it is the harness's daemon, which starts a process for each conversation.
+    :param wrapper: whether it is an interpreter that runs the agent program, perhaps with a native binary as its child.
+    :param server: whether it is a private server that the agent program's terminal interface started.
+    :param launcher: whether it is the agent program's daemon, which starts a process for each conversation.
     """
 
     __slots__ = ("harness", "launcher", "parent", "pid", "server", "session", "start", "terminal", "wrapper")
@@ -172,7 +177,7 @@ def pid_namespace(pid: int | str, proc: str = "/proc") -> str | None:
 
 
 def is_alive(pid: object, start: object, proc: str = "/proc") -> bool:
-    """Return whether the process with this pid and start tick is running here; False if that is unknown."""
+    """Return whether the local process with this pid and start time is running; False if that cannot be determined."""
     if type(pid) is not int or pid <= 0 or start is None:
         return False
     try:
@@ -212,12 +217,12 @@ def read_process(pid: int, proc: str = "/proc") -> Process | None:
 class Ancestry:
     """A process's ancestors, nearest first, excluding the process itself.
 
-    ``readable`` is false if an ancestor could not be read or there are too many. ``complete`` is false in those cases,
-    and also if the walk ended at the top of a nested pid namespace, which may hide a harness outside it. ``terminal``
-    is the process's own controlling terminal.
+    ``readable`` is false if an ancestor could not be read or there are too many. ``complete`` is false in those cases
+    too, and also if the process is in a nested pid namespace, such as a container: an agent program outside it would be
+    invisible. ``terminal`` is the process's own controlling terminal.
 
-    A process hidden by ``hidepid`` ends the chain. The chain is then readable, but complete only if that process is
-    init.
+    An ancestor that /proc hides (the mount option ``hidepid``) ends the chain. The chain is then readable, but complete
+    only if the hidden process is init.
     """
 
     __slots__ = ("chain", "complete", "readable", "terminal")
@@ -229,10 +234,11 @@ class Ancestry:
         self.terminal = terminal
 
     def layers(self) -> list[Process]:
-        """Return the harness processes in the chain, nearest first, one for each agent.
+        """Return the ancestors that are agent programs, nearest first, with one process for each agent.
 
-        Three pairs count as one agent, represented by the child: a native process and the wrapper that runs it, a
-        private server and the terminal process that started it, and a conversation's process and its launcher.
+        An agent may consist of a parent and a child process, and is then represented by the child. There are three such
+        pairs: an interpreter and the native binary that it runs, a terminal interface and its private server, and a
+        daemon and the process that it started for a conversation.
         """
         found: list[Process] = []
         previous: Process | None = None
@@ -245,7 +251,7 @@ class Ancestry:
         return found
 
     def launcher_of(self, agent: Process) -> Process | None:
-        """Return the daemon that started an agent in this chain, if one did."""
+        """Return the ancestor that started ``agent`` if it is the same agent program's daemon, or else None."""
         above = next((process for process in self.chain[self.chain.index(agent) + 1 :] if process.harness), None)
         return above if above is not None and above.launcher and above.harness == agent.harness else None
 

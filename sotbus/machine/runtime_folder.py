@@ -32,7 +32,10 @@ LOCK_ENDING = ".lock"
 """The suffix of a node's lock file, which records the comm folder that the node serves and the socket it listens on."""
 
 NODE_LOCK = "sotbus-node."
-"""The name prefix of the lock files that nodes create in the ``state/`` of a comm folder on a local mount."""
+"""The name prefix of the lock files that nodes create in the comm folder's ``state/`` subfolder.
+
+They are created only if the comm folder is on a local file system.
+"""
 
 LOCK_FILE_BYTES = 1 << 16
 """Maximum number of bytes read from a node's lock file."""
@@ -41,7 +44,7 @@ RUN_USER = "/run/user"
 """The folder in which pam_systemd(8) creates each user's runtime folder."""
 
 TMP = "/tmp"
-"""The parent of the socket folder on a box that has no runtime folders."""
+"""The folder in which the socket folder is created if the user has no runtime folder, such as ``/run/user/UID``."""
 
 PRIVATE = 0o700
 OTHERS = 0o077
@@ -104,10 +107,11 @@ def socket_path(environ: Mapping[str, str]) -> str:
 
 
 def sockets_of(environ: Mapping[str, str], comm_home: str) -> Iterator[str]:
-    """Yield the socket of each node whose lock file, in any of the :func:`folders`, names this comm folder.
+    """Yield the socket paths of the nodes that serve the mail folder ``comm_home``.
 
-    A killed node leaves its lock file behind, so a socket may have no listener. Folders that are not private to this
-    user are ignored, as are invalid lock files.
+    Each node writes its mail folder and its socket path to a lock file. This function reads the lock files in all of
+    :func:`folders`, skipping invalid files and folders that are not private to this user. A killed node leaves its lock
+    file behind, so a socket may have no listener.
     """
     real = os.path.realpath(comm_home)
     found: set[str] = set()

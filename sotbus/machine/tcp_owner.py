@@ -38,7 +38,10 @@ def owner_of(sock: socket.socket) -> int:
 
 
 def _forms(host: str, port: int) -> Iterator[bytes]:
-    """Yield each form of an address and port that the tables may use: 32-bit words in native byte order, in hex."""
+    """Yield each way in which /proc/net/tcp and /proc/net/tcp6 may spell an IP address and port.
+
+    Those files show an address in hex, as 32-bit words in native byte order.
+    """
     found = ip_address(host.partition("%")[0])
     mapped = getattr(found, "ipv4_mapped", None)
     forms = [found.packed] if mapped is None else [found.packed, mapped.packed]

@@ -59,14 +59,20 @@ def wait_until(condition: Callable[[], object], wait_s: float) -> bool:
 
 
 class NewTerminal(ExitStack, ABC):
-    """A new terminal. Its output is readable until the ``with`` block ends; the program keeps running after that."""
+    """A newly opened terminal in which a program is started, used as a context manager.
+
+    Its output is readable until the ``with`` block ends. The program keeps running after that.
+    """
 
     pid = 0
     start = ""
-    """The program's pid and start tick, set by :meth:`open`."""
+    """The program's pid and its start time in clock ticks, both set by :meth:`open`."""
 
     def open(self) -> None:
-        """Open the terminal. Its process waits for :meth:`run`. *Errors*: SotbusError, OSError."""
+        """Open the terminal with a placeholder process, which waits until :meth:`run` gives it a program.
+
+        *Errors*: SotbusError, OSError.
+        """
         # TMPDIR may be too long for the path of a socket.
         self._scratch = Path(
             self.enter_context(
@@ -92,7 +98,7 @@ class NewTerminal(ExitStack, ABC):
         self.start = start_ticks(self.pid) or ""
 
     def run(self, program: str, command: Sequence[str], folder: str, environ: Mapping[str, str]) -> None:
-        """Replace the terminal's process with a program. *Errors*: OSError."""
+        """Run a program in the terminal, replacing the placeholder process from :meth:`open`. *Errors*: OSError."""
         raw = os.fsencode
         variables = {raw(name): raw(value) for name, value in environ.items()}
         self._launcher.sendall(marshal.dumps((raw(folder), raw(program), list(map(raw, command)), variables)))

@@ -1,1 +1,1 @@
-"""Worker threads, their limit per mount, timers, and mailbox watching."""
+"""Support for trio programs: worker threads limited per mounted file system, timers, and watching for new mail."""

@@ -28,10 +28,13 @@ OLDEST_TRIO = (0, 27)
 """The oldest supported trio, as in pyproject.toml. With 0.25 and 0.26, stopping a node fails with a TypeError."""
 
 THREADS_PER_MOUNT = 16
-"""Maximum number of concurrent threads for one mount. They mostly wait, but each costs a stack."""
+"""Maximum number of threads that work on one mounted file system at once.
+
+The threads mostly wait, but each costs the memory of a stack.
+"""
 
 DISK_S = 5.0
-"""The time allowed for one job's system calls on a busy disk, in seconds, excluding waits for locks."""
+"""The time allowed for the system calls of one blocking job on a busy disk, in seconds, excluding waits for locks."""
 
 _limiters: trio.lowlevel.RunVar[dict[int, trio.CapacityLimiter]] = trio.lowlevel.RunVar("sotbus mount limiters")
 
@@ -80,7 +83,7 @@ async def run_in_thread(work: Callable[[], T], limiter: trio.CapacityLimiter, *,
 def start_thread(work: Callable[[], object], done: Callable[[], object]) -> None:
     """Run ``work``, which must not raise, in a worker thread, then call ``done`` in that thread.
 
-    No task waits for the result, which makes short work a third cheaper.
+    No trio task waits for the result. For short work, this is a third cheaper than :func:`run_in_thread`.
 
     *Errors*: :class:`NoThread`; neither function is then called.
     """
@@ -103,7 +106,10 @@ def device_number(path: str) -> int:
 
 
 async def limiter_of(path: str) -> trio.CapacityLimiter:
-    """Return the thread limiter of a path's mount, which is shared by the whole trio run. *Errors*: OSError."""
+    """Return the limiter that caps the worker threads for the file system that contains ``path``.
+
+    All tasks of a trio run share one limiter for each file system. *Errors*: OSError.
+    """
     key = await run_in_thread(lambda: device_number(path), trio.CapacityLimiter(1))  # stat(2) may hang too
     try:
         limiters = _limiters.get()
@@ -172,7 +178,11 @@ class Worker:
         raise self._hung(begun=job.state != REVOKED)
 
     def _deadline(self) -> AbstractContextManager[trio.CancelScope | None]:
-        """Return a cancel scope for ``bound_s``, or none without a limit: a scope costs a tenth of a thread."""
+        """Return a cancel scope that enforces the worker's time limit, ``bound_s``.
+
+        Without a limit, return a null context instead: a cancel scope would add a tenth to the cost of running a
+        thread.
+        """
         return nullcontext() if self._bound_s == math.inf else trio.move_on_after(self._bound_s)
 
     async def _acquire(self) -> None:
@@ -199,7 +209,10 @@ class Worker:
 
 
 class _Job(Generic[T]):
-    """The state of one job, shared by the calling task and the thread. Whichever finishes last calls ``release``."""
+    """The state of one blocking job, shared by the trio task that waits for it and the thread that runs it.
+
+    ``release`` lets the worker start its next job. It is called once both the task and the thread are done.
+    """
 
     def __init__(self, work: Callable[[], T], release: Callable[[], object]) -> None:
         self._work = work
@@ -240,7 +253,10 @@ class _Job(Generic[T]):
             self._release()
 
     def revoked(self) -> bool:
-        """Cancel the job and return True if it has not started. Otherwise have ``over`` set when it ends."""
+        """Try to cancel the job, and return whether that succeeded. It succeeds only if the job has not started.
+
+        Otherwise, the event ``over`` will be set when the job ends.
+        """
         with self._lock:
             if self.state == FREE:
                 self.state = REVOKED
@@ -257,9 +273,9 @@ class _Job(Generic[T]):
         return self._value[0]
 
     def leave(self) -> bool:
-        """Detach the calling task, and return whether the thread is still running.
+        """Record that the calling task no longer waits for the job, and return whether the job is still running.
 
-        If it is, ``release`` is called when it ends; otherwise it is called now.
+        The ``release`` callback is called when a running job ends, or at once if the job is not running.
         """
         if self.state == BUSY and not self.over.is_set():
             self._left = True

@@ -1,4 +1,4 @@
-"""Timers for periodic checks, aligned to fire together because waking an idle process costs more than a check."""
+"""Timers for periodic checks. They fire at the same moments, because waking an idle process costs more than a check."""
 
 from __future__ import annotations
 
@@ -14,5 +14,5 @@ def next_tick(every_s: float) -> float:
 
 
 async def tick(every_s: float) -> None:
-    """Sleep until :func:`next_tick`: for ``every_s`` seconds at most."""
+    """Sleep until trio's clock reaches the next multiple of ``every_s`` seconds."""
     await trio.sleep_until(next_tick(every_s))

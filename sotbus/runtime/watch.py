@@ -81,7 +81,7 @@ class MailWatch:
         raise trio.ClosedResourceError("this watch is closed")
 
     async def _event(self) -> bool:
-        """Wait for an event about a mailbox (True), or until the next check is due (False)."""
+        """Wait for an inotify event about a mailbox and return True, or return False when it is time to poll."""
         assert self._next_check is not None
         with trio.move_on_at(self._next_check):
             while self._fd >= 0:
@@ -105,9 +105,9 @@ class MailWatch:
             os.close(fd)
 
     def _arm(self) -> list[Signature | None]:
-        """Renew the folder watches, then return the mailboxes' signatures. In this order, no change is missed.
+        """Renew the inotify watches on the mailboxes' folders, then return a fingerprint of each mailbox file.
 
-        This blocks, so it runs in a thread.
+        Watching first ensures that no change is missed between the two steps. This blocks, so it runs in a thread.
         """
         every_s = SLOW_POLL_S
         for at, box in enumerate(self._boxes):
@@ -147,7 +147,10 @@ class FolderWatch:
             os.close(self._fd)
 
     def written(self) -> set[str] | None:
-        """Return the paths that were written or replaced since the last call; None if any file may have been."""
+        """Return the paths in the folder that were written or replaced since the last call.
+
+        Return None if inotify cannot tell. The caller must then assume that any file has changed.
+        """
         before = self._wd
         self._fd, self._wd = _watch_folder(self._fd, before, self._folder)  # the folder may have been replaced
         if self._wd < 0:
@@ -161,9 +164,10 @@ class FolderWatch:
 
 
 def _watch_folder(fd: int, wd: int, folder: str) -> tuple[int, int]:
-    """Replace the watch ``wd`` with one on the folder now at this path. Return the inotify descriptor and the watch.
+    """Make inotify watch the folder that is now at the path ``folder``, in place of the earlier watch ``wd``.
 
-    Each is -1 if it has not been created yet or could not be created.
+    Return the inotify file descriptor, which is created if ``fd`` is -1, and the new watch descriptor. Either is -1 if
+    it could not be created.
     """
     calls = _inotify()
     if calls is not None and fd < 0:
@@ -178,7 +182,7 @@ def _watch_folder(fd: int, wd: int, folder: str) -> tuple[int, int]:
 
 
 def _events(fd: int) -> Iterator[tuple[int, int, bytes]]:
-    """Yield the watch, the mask and the file name of each queued event."""
+    """Read the pending inotify events, and yield the watch descriptor, the mask and the file name of each."""
     with contextlib.suppress(BlockingIOError):
         while True:
             data, at = os.read(fd, READ_BYTES), 0

@@ -1,1 +1,1 @@
-"""Wire formats: the message line, strict JSON, frames, and a node's requests and responses."""
+"""Data formats: a message's line in a mailbox, and the frames, requests and responses of nodes and clients."""

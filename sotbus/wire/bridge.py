@@ -12,7 +12,10 @@ import select
 import time
 
 HALF_CLOSED_S = 15.0
-"""How long responses are still copied after the input ends, in seconds. A node allows 10 s for filing a message."""
+"""How long the daemon's responses are still copied after standard input ends, in seconds.
+
+It is longer than the 10 s that a node allows for writing a message to a mailbox.
+"""
 
 READ_BYTES = 1 << 16
 
@@ -21,7 +24,9 @@ WRITE_BYTES = select.PIPE_BUF
 
 
 def join(sock: _socket.socket, source: int = 0, sink: int = 1) -> None:
-    """Copy data in both directions until the daemon closes the connection or ``sink`` has no reader.
+    """Copy data from ``source`` to a daemon's socket, and from the socket to ``sink``.
+
+    Return when the daemon closes the connection or ``sink`` has no reader.
 
     When ``source`` ends, the socket is half-closed and responses are still copied for ``HALF_CLOSED_S``. Neither
     direction waits for the other, and each buffers at most 64 KiB.

@@ -90,9 +90,12 @@ def _item(key: str, default: object) -> property:
 
 @dataclass_transform()
 class Request(Generic[R]):
-    """The base class of operations: ``class SendRequest(Request[SendResult], op="send")``, followed by its fields.
+    """The base class of the requests that a node accepts.
 
-    An operation is served on ``agent.sock`` if ``for_agents`` is true, and otherwise on the sot-comm socket.
+    A subclass names its result and operation, as in ``class SendRequest(Request[SendResult], op="send")``, and declares
+    its fields as annotations.
+
+    The request goes to the node's ``agent.sock`` if ``for_agents`` is true, and otherwise to its sot-comm socket.
     """
 
     op: ClassVar[str]

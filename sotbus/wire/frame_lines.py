@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 PROTOCOLS = (3, 4)
-"""The protocol versions accepted in a hello. Ship of Tools 0.7 sends 4; the mail operations are the same in both."""
+"""The protocol versions that a client may give in its opening ``hello`` request.
+
+Ship of Tools 0.7, another program that uses the protocol, sends 4. The mail operations are the same in both versions.
+"""
 
 MAX_FRAME_BYTES = 1 << 20
 """Maximum size of a frame, 1 MiB. The specification does not say whether that includes the line feed, so it is counted
@@ -19,10 +22,10 @@ class LineError(ValueError):
 
 
 class FrameLines:
-    """A splitter that turns a byte stream into lines and drops the blobs that follow some of them. It does no I/O.
+    """A splitter that turns the bytes received from a socket into lines, one for each frame. It does no I/O.
 
-    :meth:`feed` it the received bytes, then call :meth:`next` until it returns None. After each line, :meth:`skip` its
-    blob.
+    Pass received bytes to :meth:`feed`, then call :meth:`next` until it returns None. A line may announce raw bytes (a
+    blob) that follow it; call :meth:`skip` to drop them.
     """
 
     __slots__ = ("_buffer", "_searched", "_skip", "max_bytes")
@@ -35,11 +38,11 @@ class FrameLines:
 
     @property
     def unfinished(self) -> bool:
-        """Whether a line or a blob has been received only in part."""
+        """Whether a line, or the raw bytes that follow a line, has been received only in part."""
         return bool(self._buffer or self._skip)
 
     def feed(self, data: bytes) -> None:
-        """Add a chunk of any size. At most one chunk and one line are ever buffered."""
+        """Add received bytes, in a chunk of any size. At most one chunk and one line are ever buffered."""
         if self._skip:
             passed = min(self._skip, len(data))
             self._skip -= passed
@@ -69,7 +72,10 @@ class FrameLines:
 
 
 def blob_bytes(payload: object) -> int:
-    """Return the size of the blob that follows a frame with this payload. *Errors*: :class:`LineError` if invalid."""
+    """Return how many raw bytes follow a frame, as announced by its payload's ``blob.len``; 0 if there are none.
+
+    *Errors*: :class:`LineError` if the length is invalid.
+    """
     blob = payload.get("blob") if isinstance(payload, dict) else None
     if not isinstance(blob, dict) or "len" not in blob:
         return 0

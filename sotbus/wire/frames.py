@@ -35,7 +35,7 @@ MAX_ID = 2**64 - 1
 """The largest frame ID. IDs are unsigned 64-bit integers."""
 
 MAX_OP = 256
-"""Maximum length of an op that an error response repeats in full, in characters."""
+"""Maximum length of an operation name that an error response repeats in full, in characters."""
 
 
 class JSONError(ValueError):
@@ -110,7 +110,10 @@ class FrameError(BadRequest):
 
 @dataclass(slots=True)
 class Frame:
-    """One frame. ``kind`` is ``req``, ``res`` or ``evt``; an event without an ``id`` has 0."""
+    """One unit of the socket protocol: a request, a response or an event.
+
+    ``kind`` is ``req``, ``res`` or ``evt`` accordingly. An event that was sent without an ``id`` has the ID 0.
+    """
 
     id: int
     kind: str

@@ -1,4 +1,4 @@
-"""The public name of :mod:`sotbus.lean_json`."""
+"""A public import path for two names that :mod:`sotbus.lean_json` defines."""
 
 from sotbus.lean_json import Decoder, encode_string
 

@@ -10,7 +10,11 @@ if TYPE_CHECKING:
     from sotbus.wire.results import Listed
 
 LIVE, BUSY, PARKED, IDLE, ALL = STATUSES = ("live", "busy", "parked", "idle", "all")
-"""The statuses that a filter accepts. ``live`` includes ``busy``; ``idle`` means a subagent between turns."""
+"""The statuses by which a list of recipients can be filtered.
+
+``live`` includes ``busy``. ``parked`` is a closed conversation that can be resumed, and ``idle`` a subagent between
+turns.
+"""
 
 
 def status_of(row: Listed) -> str:
@@ -32,9 +36,10 @@ class Filter:
         self.name = name
 
     def apply(self, rows: list[Listed]) -> tuple[list[Listed], int]:
-        """Return the matching rows, live ones first, and the number of recipients excluded only by their status.
+        """Filter a list of recipients. Return the matching entries, live ones first, and a count of omitted ones.
 
-        A session and its handle have a row each, but are one recipient: both match if either does.
+        The count covers the recipients that match the name but not the status. A session and its handle are listed
+        separately but count as one recipient: both match the name if either does.
         """
         if self.name:
             wanted = self.name.removeprefix("@").casefold()
@@ -52,7 +57,10 @@ EVERYBODY = Filter()
 
 
 def live_first(rows: list[Listed]) -> list[Listed]:
-    """Sort live recipients first, then idle subagents, then parked sessions. The sort is stable."""
+    """Sort recipients: live ones first, then idle subagents, then closed sessions that can be resumed (parked).
+
+    The sort is stable.
+    """
     return sorted(rows, key=lambda row: (not row.live, row.parked))
 
 

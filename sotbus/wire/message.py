@@ -30,8 +30,10 @@ in the node's store.
 """
 
 MAX_DEPTH = 64
-"""Maximum nesting of objects and lists in a line, including the outermost. Python's own limit depends on how much of
-its stack is in use, so readers would disagree.
+"""Maximum nesting of JSON objects and lists in a stored message, including the outermost.
+
+Python's own limit depends on how much of its stack is in use. Without a fixed limit, two readers could disagree on
+whether a message is valid.
 """
 
 STAMP = "%Y-%m-%dT%H:%M:%SZ"
@@ -117,7 +119,7 @@ def _message_id(given: object) -> str:
 
 
 ORIGIN_FIELDS = ("kind", "id", "node", "label", "proof")
-"""The fields of an origin, which identifies a sender. The first three are required."""
+"""The fields of a message's ``origin`` object, which identifies the sender. The first three are required."""
 
 MAX_ORIGIN_CHARACTERS = 256
 
@@ -153,10 +155,10 @@ FIELDS: Mapping[str, Callable[[object], object]] = {
     "exp": _expiry,
     "quiet": _quiet,
 }
-"""The optional fields of a message: each key of ``sotbus``, and a function that validates its value (or raises
-BadRequest).
+"""The optional fields of a message, which are stored in its ``sotbus`` object, each with its validator.
 
-A field declared here is read from the request, forwarded with the message and stored in its line.
+A validator returns the value to keep, or raises BadRequest. A field in this table is read from the request, forwarded
+with the message and stored in the mailbox.
 """
 
 NO_FIELDS: Mapping[str, object] = {}
@@ -179,7 +181,9 @@ def encode(
     via: str = "",
     more: Mapping[str, object] = NO_FIELDS,
 ) -> bytes:
-    """Encode a message as a line with its newline: sot-comm's five keys in their order, then ``sotbus`` if needed.
+    """Encode a message as a line of JSON for a mailbox, including the newline.
+
+    The five keys that sot-comm specifies come first, in their order. Any other fields follow in a ``sotbus`` object.
 
     :param to: the recipient's handle, or ``""`` for a broadcast copy.
     :param message_id: stored as ``sotbus.id``.
@@ -253,9 +257,12 @@ def is_strange(line: bytes) -> bool:
 
 
 def counts(line: bytes, handle: str) -> bool:
-    """Return whether a stored line counts as mail for a handle: addressed to it, not sent by it, and free of NUL bytes.
+    """Return whether a line of a mailbox counts as mail for ``handle``.
 
-    :param handle: a handle, or the key of another kind of mailbox, which is compared with the message's origin.
+    It does if it is a valid message without NUL bytes, is addressed to the handle, and was not sent by it.
+
+    :param handle: the mailbox's owner: a handle, or another mailbox key such as a session ID. It is also compared with
+        the sender's ID in the message's ``origin``.
     """
     if b"\0" in line:
         return False
@@ -270,7 +277,9 @@ def counts(line: bytes, handle: str) -> bool:
 
 
 def attested_sender(value: Mapping[str, Any], nickname: Callable[[str], str] = str) -> str:
-    """Format a message's attested origin as ``label · id@node``, or return ``""`` if it has none.
+    """Format the sender that a node verified for a message as ``label · id@node``.
+
+    Return ``""`` if the message has no ``origin`` field, in which the node records that sender.
 
     :param nickname: maps a node's name to the reader's nickname for it.
     """
@@ -315,9 +324,11 @@ INVISIBLE = (
     (0x200E, 0x200F), (0x2028, 0x202E), (0x2060, 0x206F), (0x3164, 0x3164), (0xFEFF, 0xFEFF), (0xFFA0, 0xFFA0),
     (0xFFF9, 0xFFFB), (0x1BCA0, 0x1BCA3), (0x1D173, 0x1D17A), (0xE0000, 0xE0FFF),
 )  # fmt: skip
-"""Ranges of characters that are invisible or change how others are shown: line separators, bidi marks, zero widths,
-fillers, tags (Unicode's Default_Ignorable_Code_Point, less what scripts and emoji need: ZWNJ, ZWJ, the first variation
-selectors)."""
+"""Ranges of characters that are invisible, or that change how other characters are shown.
+
+They are line separators, bidi marks, zero-width characters, fillers and tags. The list follows Unicode's
+Default_Ignorable_Code_Point, but omits what scripts and emoji need: ZWNJ, ZWJ and the first variation selectors.
+"""
 
 _CONTROLS = ((0x00, 0x1F), (0x7F, 0x9F), (0xD800, 0xDFFF))
 """The C0 and C1 control characters, DEL, and lone surrogates."""

@@ -15,14 +15,17 @@ if TYPE_CHECKING:
     from typing import Any
 
 NOTICE = "agent.send"
-"""The op of a notification for people. It takes any payload and is never filed as mail."""
+"""The name of the operation that sends a notification to people. It takes any payload and is never stored as mail."""
 
 PROBE = "sotbus:probe"
-"""The label of the throwaway sessions of ``sotbus doctor --probe``, and the prefix of their ``handle``."""
+"""The label of the temporary test sessions that ``sotbus doctor --probe`` creates. Their handles begin with it too."""
 
 
 class HelloRequest(Request[results.Hello], op="hello", for_agents=False):
-    """The greeting that each end sends when a link is up. ``role`` is the role that it assigns to the other end."""
+    """The greeting that each of two linked nodes sends when their link comes up.
+
+    ``role`` is the role, such as hub, that the sending node assigns to the other node.
+    """
 
     role: str = ""
 
@@ -32,8 +35,9 @@ class FileRequest(Request[Result], op="comm.file", for_agents=False):
 
     :param broadcast: the message is a broadcast copy, stored with an empty ``to``.
     :param message_id: makes retries safe: a message with this ID is filed only once.
-    :param forwarded: another node has forwarded the message, so it is not forwarded again.
-    :param offer: a hub is asking every linked box, and each decides from its own registry only.
+    :param forwarded: another node has forwarded the message, so it must not be forwarded again.
+    :param offer: a forwarding node (the hub) is offering the message to every linked machine. Each accepts it only if
+        the handle is in its own registry.
     :param more: the message's other fields (:data:`sotbus.wire.message.FIELDS`).
     """
 
@@ -77,11 +81,12 @@ class FileRequest(Request[Result], op="comm.file", for_agents=False):
         return payload
 
     def attested_by(self, node: str | None, relays: "Callable[[str], bool]" = lambda _: False) -> "FileRequest":
-        """Return this request, without its origin if the caller cannot attest it.
+        """Return this request, dropping the sender's identity (``origin``) unless ``node`` may vouch for it.
 
-        Only a sender's own node knows who the sender is.
+        Only a sender's own node knows who the sender is. So the origin is kept only if it names ``node``, or a node for
+        which ``node`` may relay.
 
-        :param node: the node that sent the request, or None for a session.
+        :param node: the node that sent the request, or None if a session sent it.
         :param relays: returns whether ``node`` may relay messages for a given other node.
         """
         origin = self.more.get("origin")
@@ -91,9 +96,12 @@ class FileRequest(Request[Result], op="comm.file", for_agents=False):
 
 
 class JoinRequest(Request[Result], op="agent.join", for_agents=False):
-    """A request to assign a handle to a row's session or, with an empty ``workspace_id``, to check that it is free.
+    """A request to assign a handle to a session whose process the node watches (a row, in sot-comm's terms).
 
-    :param own_row: the row that the node gave the calling session. A handle held by that row does not count as taken.
+    ``workspace_id`` identifies the session. If it is empty, the node only checks that the handle is free.
+
+    :param own_row: the ``workspace_id`` that the node gave the calling session. A handle that this session holds does
+        not count as taken.
     """
 
     workspace_id: str
@@ -119,7 +127,11 @@ class JoinRequest(Request[Result], op="agent.join", for_agents=False):
 
 
 class RowRequest(Request[results.Row], op="sotbus.row", for_agents=False):
-    """A request for a row for a local process, given by pid and start tick. Its handle is live while it runs."""
+    """A request that the node watch a local process, and keep its session's handle live while the process runs.
+
+    ``start`` is the process's start time in clock ticks. The result has the ``workspace_id`` of the watched session,
+    which sot-comm calls a row.
+    """
 
     pid: int
     start: int
@@ -134,7 +146,10 @@ class WakesRequest(Request[results.Wakes], op="sotbus.wakes", for_agents=False):
 
 
 class PeersRequest(Request[results.Peers], op="sotbus.peers", for_agents=False):
-    """A request to contact every peer, or those that ``node`` selects, for ``sotbus peers``."""
+    """A request to contact the linked nodes and report their state, for ``sotbus peers``.
+
+    If ``node`` is given, only the matching nodes are contacted.
+    """
 
     node: str = ""
 
@@ -152,16 +167,17 @@ class OverviewRequest(Request[results.Overview], op="sotbus.overview", for_agent
 
 
 class HistoryRequest(Request[results.History], op="history"):
-    """A request for the latest messages to and from a local session in the overview. It marks nothing as read."""
+    """A request for the latest messages to and from a session on this machine. It marks nothing as read."""
 
     address: str
 
 
 class RegisterRequest(Request[results.Registered], op="register"):
-    """A request to register the caller's session.
+    """A request to register the caller's session with the node.
 
-    ``pid`` and ``start`` identify the process that the session lives and ends with: the caller, or its ancestor or
-    child. The default is the nearest harness above the caller. An omitted ``label`` or ``handle`` is left unchanged.
+    The session lasts as long as the process that ``pid`` and ``start`` identify, which must be the caller, or its
+    ancestor or child. The default is the nearest agent program among the caller's ancestors. An omitted ``label`` or
+    ``handle`` is left unchanged.
     """
 
     harness: str = ""
@@ -174,19 +190,22 @@ class RegisterRequest(Request[results.Registered], op="register"):
 
 
 class SyncRequest(Request[Result], op="sync"):
-    """A notification that the session record with this ``key`` has changed."""
+    """A notification to the node that a session's record file has changed. ``key`` identifies the file."""
 
     key: str
 
 
 class ReleaseRequest(Request[Result], op="release"):
-    """A request to end the caller's session for good. ``ended`` is ``released``, or ``closed`` by its harness."""
+    """A request to end the caller's session for good.
+
+    ``ended`` gives the reason: ``released``, or ``closed`` if the agent program closed the conversation.
+    """
 
     ended: str = "released"
 
 
 class EndProbeRequest(Request[Result], op="end_probe"):
-    """A request to remove the calling process's probe sessions (:data:`PROBE`) and their mail."""
+    """A request to remove the test sessions that the caller made for ``sotbus doctor --probe``, and their mail."""
 
 
 class ServiceRequest(Request[results.Services], op="service"):
@@ -213,7 +232,7 @@ class BindRequest(Request[results.Bound], op="bind"):
 class TurnRequest(Request[results.Bound], op="turn"):
     """A notification that a subagent's turn begins or ends (``action`` is ``begin`` or ``end``).
 
-    The first one also binds the subagent, as :class:`BindRequest` does.
+    The first notification for a subagent also makes it addressable, as :class:`BindRequest` does.
     """
 
     action: str
@@ -233,7 +252,7 @@ class ToolRequest(Request[Result], op="tool"):
 
 
 class SendRequest(Request[results.SendResult], op="send"):
-    """A request to send a message to an address. Retries with the same ``id`` or ``key`` file it only once.
+    """A request to send a message to an address. Retries with the same ``id`` or ``key`` deliver it only once.
 
     :param child: send as this subagent of the caller's session.
     :param tool: send as the subagent that is running the tool use with this ID.
@@ -315,9 +334,9 @@ class FirstReplyRequest(Request[results.FirstReply], op="first_reply"):
 class MailRequest(Request[results.Messages], op="mail"):
     """A request for the caller's mail, for a service that does not read its mailbox file directly.
 
-    :param after: the position of the last message received, to which the cursor moves. By default, the unread mail is
-        returned.
-    :param peek: do not move the cursor.
+    :param after: the position of the last message received. Mail up to that position is marked as read. By default,
+        the unread mail is returned.
+    :param peek: do not mark anything as read.
     """
 
     after: str = ""
@@ -325,7 +344,7 @@ class MailRequest(Request[results.Messages], op="mail"):
 
 
 class WaitRequest(Request[results.Woken], op="wait"):
-    """A request that blocks until the caller's session should wake."""
+    """A request that the node answers only when it is time to wake the caller's session."""
 
 
 class NodeRequest(Request[results.Node], op="node"):
@@ -351,7 +370,9 @@ class MuteRequest(Request[results.Mutes], op="mute"):
 
 
 class PruneRequest(Request[results.Pruned], op="prune"):
-    """A request for one page of ``sotbus prune --ended``, covering sessions not seen for ``older_s`` seconds.
+    """A request to clean up after ended sessions not seen for ``older_s`` seconds, for ``sotbus prune --ended``.
+
+    Each request handles one batch (page) of the sessions.
 
     :param folder: the caller's comm folder, which must be the same as the node's.
     :param apply: remove the sessions' data instead of only counting it.

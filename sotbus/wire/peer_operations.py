@@ -1,6 +1,7 @@
-"""The address operations that one node requests from another (docs/protocol.md). Unknown fields are ignored.
+"""The requests that one node sends to another for mail to addresses (docs/protocol.md). Unknown fields are ignored.
 
-``sotbus`` holds the fields of :data:`sotbus.wire.message.FIELDS`. Its ``origin`` identifies the original caller.
+A request's ``sotbus`` field holds the optional message fields (:data:`sotbus.wire.message.FIELDS`). Among them,
+``origin`` identifies the original caller.
 """
 
 from typing import Any
@@ -9,11 +10,16 @@ from sotbus.wire import results
 from sotbus.wire.fields import Request
 
 NOT_LIVE = "not_live"
-"""The error code for a ``live_only`` message to a parked session. It is never shown to the sender."""
+"""The error code with which a node refuses a ``live_only`` message that it would otherwise have queued.
+
+That happens for a closed conversation that can be resumed. Only the sending node sees the code, never the sender.
+"""
 
 
 class PeerSend(Request[results.SendResult], op="send", for_agents=False):
-    """A request to file a message. A reply has ``re`` in ``sotbus`` and an empty ``to``.
+    """A request that another node deliver a message.
+
+    For a reply, ``to`` is empty and ``sotbus["re"]`` is the ID of the original message.
 
     :param to: a recipient on the receiving node, or ``recipient@node`` to have the message forwarded.
     :param got: for a reply, the key of the mailbox in which the original message was received.
@@ -29,7 +35,10 @@ class PeerSend(Request[results.SendResult], op="send", for_agents=False):
 
 
 class PeerAck(Request[results.Acknowledged], op="ack", for_agents=False):
-    """A request to acknowledge the message ``sotbus.re``, which was received in the mailbox with the key ``got``."""
+    """A request that tells another node that its message was acknowledged.
+
+    ``sotbus["re"]`` is the message's ID, and ``got`` is the key of the mailbox that received it.
+    """
 
     sotbus: dict[str, "Any"]
     got: str
@@ -37,7 +46,10 @@ class PeerAck(Request[results.Acknowledged], op="ack", for_agents=False):
 
 
 class PeerMessage(Request[results.Receipt], op="message", for_agents=False):
-    """A request for the receipt of the message ``sotbus.id``, on behalf of its sender."""
+    """A request to another node for a message's delivery state, on behalf of its sender.
+
+    ``sotbus["id"]`` is the message's ID.
+    """
 
     sotbus: dict[str, "Any"]
 

@@ -1,7 +1,7 @@
-"""Bulk reading of message lines with regular expressions, six times as fast as a JSON parser.
+"""Bulk reading of a mailbox's lines with regular expressions, six times as fast as a JSON parser.
 
-It matches lines without escapes, as :func:`sotbus.wire.message.encode` writes them; :func:`sotbus.wire.message.parse`
-reads the others.
+The patterns match only simple lines, laid out as :func:`sotbus.wire.message.encode` writes them. All other lines are
+left to :func:`sotbus.wire.message.parse`.
 """
 
 from __future__ import annotations
@@ -14,7 +14,10 @@ if TYPE_CHECKING:
     from re import Pattern
 
 WORTH_BYTES = 16 * 1024
-"""Minimum block size for using a regular expression. Parsing a smaller block is faster than compiling one."""
+"""Minimum size of a block of mailbox lines for which a regular expression is used.
+
+Parsing a smaller block as JSON is faster than compiling the expression.
+"""
 
 # A group under a possessive quantifier must be atomic. Otherwise Python 3.11.2 (Debian 12) keeps the part that a
 # failed repetition consumed, and a match ends in the middle of a line.
@@ -27,24 +30,33 @@ _MORE = rb'(?>,"sotbus":\{"[a-z_]++":"%b"(?>,"[a-z_]++":"%b")*+\})?+' % (_TEXT, 
 _FIELD = rb'"[a-z_]++":(?>"%b"|true|false)' % _TEXT
 _ORIGIN = rb'"origin":\{"kind":"%b","id":"%%b%b"(?>,(?!"id")%b)*+\}' % (_TEXT, _ASCII, _FIELD)
 _ATTESTED = rb'(?>,"sotbus":\{%b(?>,(?>%b|%b))*+\})?+' % (_FIELD, _FIELD, _ORIGIN)
-"""Like ``_MORE``, but also matches the origin that a node adds. Its ``%b`` takes a condition on the sender's ID."""
+"""A pattern for a message's optional ``sotbus`` object, including the sender's ``origin`` that a node adds.
+
+The pattern is a template: its ``%b`` takes a lookahead that restricts the sender's ID.
+"""
 
 _SHOWN = rb'\{"from":"(%b)","to":"%b","repo":"(%b)","msg":"(%b)","ts":"(%b)"' % ((_ASCII,) * 5)
 _SHOWN += _MORE.replace(_TEXT, _ASCII).replace(rb'"[a-z_]++"', rb'(?!"exp")"[a-z_]++"') + rb"\}\n"
 
 _PARTS = rb'\{"from":"([^"]*+)","to":"[^"]*+","repo":"([^"]*+)","msg":"([^"]*+)","ts":"([^"]*+)".*+\n'
-"""The groups of ``_SHOWN``, for a line already known to match. Searching for one byte is faster than for a set."""
+"""A pattern that captures the sender, repo, text and timestamp of a line that is known to match ``_SHOWN``.
+
+It is faster than ``_SHOWN``, because it searches for one byte, the closing quote, instead of a set of bytes.
+"""
 
 _DAY = rb"(?:0[1-9]|1[0-2])-(?:0[1-9]|1\d|2[0-8])|(?:0[13-9]|1[0-2])-(?:29|30)|(?:0[13578]|1[02])-31"
 _TIME = rb'(?!0000)\d{4}-(?:%b)T(?:[01]\d|2[0-3]):[0-5]\d:[0-5]\dZ"' % _DAY
-"""A valid timestamp and its closing quote. It never matches 29 February."""
+"""A pattern for a valid timestamp and its closing quote. It never matches 29 February."""
 
 
 _SHOWN_WITHOUT_GROUPS = _SHOWN.replace(b"(%b)" % _ASCII, _ASCII)
 
 
 def _compiled(pattern: bytes) -> Pattern[bytes]:
-    """Compile a pattern, which ``re`` caches. The import is deferred for a cold start (docs/adr/0002-cold-start.md)."""
+    """Compile a regular expression, using the cache of ``re``.
+
+    ``re`` is imported only now, to keep the start of commands fast (docs/adr/0002-cold-start.md).
+    """
     import re
 
     return re.compile(pattern)
@@ -98,14 +110,18 @@ def _is_utf8(block: bytes) -> bool:
 
 
 def runs(block: bytes) -> Iterator[tuple[bytes, bool]]:
-    """Split a block of whole lines into ``(piece, plain)`` pairs. A plain piece has only printable ASCII messages."""
+    """Split a block of mailbox lines into pieces, separating the lines that can be shown without a JSON parser.
+
+    Yield ``(piece, plain)`` pairs. If ``plain`` is true, the piece has only messages in printable ASCII.
+    """
     return _pieces(block, _consecutive(_SHOWN_WITHOUT_GROUPS)) if len(block) >= WORTH_BYTES else iter([(block, False)])
 
 
 def by_age(block: bytes, stamp: str) -> Iterator[tuple[bytes, bool]]:
-    """Split a block of whole lines into ``(piece, older)`` pairs. An older piece has only messages before ``stamp``.
+    """Split a block of mailbox lines into pieces, separating the messages that are older than ``stamp``.
 
-    The other pieces may contain older messages too.
+    Yield ``(piece, older)`` pairs. If ``older`` is true, every message in the piece is older. The other pieces may
+    contain older messages too.
     """
     is_worth_it = len(block) >= WORTH_BYTES and _is_utf8(block)
     return _pieces(block, _older(stamp)) if is_worth_it else iter([(block, False)])
@@ -123,8 +139,9 @@ def _pieces(block: bytes, pattern: Pattern[bytes]) -> Iterator[tuple[bytes, bool
 
 
 def as_text(run: bytes, mark: Callable[[bytes], bytes]) -> bytes:
-    """Format a plain piece from :func:`runs` as a poll shows it: ``[ts] [from:repo] text``.
+    """Format mailbox lines as ``sotbus poll`` shows them: ``[ts] [from:repo] text``.
 
+    :param run: lines that :func:`runs` marked as plain.
     :param mark: returns the text to show after a given timestamp.
     """
     found = _compiled(_PARTS).findall(run)
@@ -132,6 +149,9 @@ def as_text(run: bytes, mark: Callable[[bytes], bytes]) -> bytes:
 
 
 def stamp_of(line: bytes) -> str | None:
-    """Return the ``ts`` of a plain line (see :func:`runs`), given without its newline, or None for any other line."""
+    """Return the timestamp (``ts``) of a mailbox line, given without its newline.
+
+    Return None unless the line is a simple message in printable ASCII, which :func:`runs` calls plain.
+    """
     found = _compiled(_SHOWN).fullmatch(line + b"\n")
     return found[4].decode() if found else None

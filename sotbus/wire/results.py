@@ -8,7 +8,10 @@ if TYPE_CHECKING:
 
 
 class Hello(Result):
-    """The response to a hello: the caller's ``role`` and rights, the node's name, and its name for the caller.
+    """A node's response to the greeting (``hello``) of a linked node.
+
+    ``role`` and ``allow`` are the role and the rights that the responding node gives the caller. ``node`` is its own
+    name, and ``caller`` its name for the caller.
 
     Release 0.1.0 returns only the role. ``allow`` is missing if the link does not carry messages to addresses.
     """
@@ -21,7 +24,9 @@ class Hello(Result):
 
 
 class PeerStatus(Result):
-    """A peer that was just contacted. ``allow`` is what it may do here, and ``granted`` what this node may do there.
+    """The state of a linked node (a peer) that was just contacted.
+
+    ``allow`` lists what the peer may do on this node, and ``granted`` what this node may do on the peer.
 
     ``state`` is ``up`` or ``down``. ``detail`` says why it is down, or what else is wrong with the link.
     """
@@ -120,8 +125,8 @@ class Status(Result):
 class WakeCheck(Result):
     """The result of checking whether a live agent can be woken.
 
-    It has either the ``waker`` that would be used, or a ``problem`` and a ``hint``. ``busy`` says why the agent is
-    busy.
+    If it can, ``waker`` names the method that would be used. Otherwise ``problem`` says why not, and ``hint`` gives the
+    remedy. ``busy`` says why the agent is busy.
     """
 
     id: str
@@ -177,10 +182,11 @@ class SendResult(Result):
 
 
 class Listed(Addressed):
-    """A row in a list of recipients.
+    """An entry in a list of recipients.
 
-    ``instance`` is the ID of the session that holds a handle. ``project`` names a parked session's last folder.
-    ``harness`` and ``state`` are sent only to a peer that requests them for its overview.
+    For a handle, ``instance`` is the ID of the session that holds it. For a closed conversation that can be resumed
+    (``parked``), ``project`` names its last folder. ``harness`` and ``state`` are sent only to a linked node that
+    requests them for ``sotbus top``.
     """
 
     label: str
@@ -204,7 +210,7 @@ class NodeAnswer(Result):
 
 
 class Recipients(Result):
-    """A page of recipients. If the node has peers, ``nodes`` says which ones answered.
+    """One page of a list of recipients. If there are linked nodes, ``nodes`` says which of them answered.
 
     ``omitted`` is the number of recipients that the filter left out for their status.
     """
@@ -237,7 +243,11 @@ class PrunedMailbox(Result):
 
 
 class Pruned(Result):
-    """A page of a prune's results. ``counts`` has the items to remove, by kind. ``next`` is empty on the last page."""
+    """One page of the results of ``sotbus prune --ended``.
+
+    ``counts`` has the number of items to remove, by kind. ``next`` is the value that requests the next page, and is
+    empty on the last page.
+    """
 
     counts: dict[str, int]
     mailboxes: list[PrunedMailbox]
@@ -319,9 +329,9 @@ class Messages(Result):
 
 
 class Thread(Result):
-    """A page of a thread's stored lines, in which a pruned line is empty.
+    """One page of a thread of messages, as stored lines of JSON. A pruned message is an empty line.
 
-    ``copies`` locates each copy of the message by its ID; release 0.1.0 omits it.
+    ``copies`` says where each copy of the requested message is stored, by the copy's ID. Release 0.1.0 omits it.
     """
 
     thread: str
@@ -356,10 +366,12 @@ class Node(Result):
 
 
 class Session(Result):
-    """A row of the overview. ``kind`` is ``instance``, ``service`` or ``handle``; ``box`` is a name for people.
+    """A session, service or handle as ``sotbus top`` lists it.
 
-    Only a ``local`` row has a summary and mail. ``oldest_s`` is the age of its oldest unread message, ``why`` the
-    reason that it has not read it, and ``hint`` the remedy.
+    ``kind`` is ``instance`` (a session), ``service`` or ``handle``. ``box`` is the display name of its machine.
+
+    Only a ``local`` entry has a summary and figures about mail. ``oldest_s`` is the age of the oldest unread message,
+    ``why`` is the reason that it is still unread, and ``hint`` is the remedy.
     """
 
     kind: str
@@ -379,9 +391,10 @@ class Session(Result):
 
 
 class Event(Result):
-    """A failed send with its error ``code``, or a ``notice``. It occurred ``count`` times, last at Unix time ``at``.
+    """An event that ``sotbus top`` shows: a failed send, a notification, or an ongoing problem.
 
-    An ongoing problem, with the code ``link`` or ``folder``, has no time.
+    ``code`` is the send's error code, ``notice`` for a notification, or ``link`` or ``folder`` for an ongoing problem.
+    The event occurred ``count`` times, last at the Unix time ``at``. An ongoing problem has no time.
     """
 
     code: str
@@ -393,9 +406,10 @@ class Event(Result):
 
 
 class Overview(Result):
-    """A page of the data that ``sotbus top`` shows.
+    """One page of the data that ``sotbus top`` shows.
 
-    ``messages`` only increases while the process ``pid`` runs, so the difference between two overviews is the traffic.
+    ``messages`` is a counter that only increases while the node's process, ``pid``, runs. The difference between two
+    overviews is therefore the number of messages in between.
     """
 
     node: str
@@ -410,7 +424,7 @@ class Overview(Result):
 class PastMessage(Message):
     """A message in a session's history.
 
-    ``to`` is set if the session sent it. ``sender`` is the attested address in ``from``, if there is one.
+    ``to`` is set if the session sent the message. ``sender`` is the verified address within ``from``, if it has one.
     """
 
     to: str = ""

@@ -23,7 +23,7 @@ TEXT, FLAG, DURATION = "text", "flag", "duration"
 
 @dataclass(frozen=True)
 class Argument:
-    """One argument of an operation.
+    """One argument of an MCP tool or an HTTP route.
 
     :param says: the description shown to users and agents.
     :param field: the request field that it sets; by default, the one with the argument's name.
@@ -58,7 +58,7 @@ class PublishedOperation:
     """An operation offered as an MCP tool or an HTTP route.
 
     :param says: the description shown to users and agents.
-    :param request: the op on ``agent.sock``, or ``""`` if the client combines several requests.
+    :param request: the name of the underlying node operation, or ``""`` if the client combines several requests.
     :param needs: the required arguments.
     :param result: the JSON schema of the result.
     :param errors: its error codes, besides those that any request can return.
@@ -83,7 +83,7 @@ class PublishedOperation:
 
     @property
     def schema(self) -> Schema:
-        """The JSON schema of its arguments. An optional one may be null, which is the same as leaving it out."""
+        """The JSON schema of the operation's arguments. An optional argument may be null, which means omitted."""
         properties = {name: argument.schema for name, argument in self.arguments.items()}
         for name in properties.keys() - self.needs:
             properties[name]["type"] = [properties[name]["type"], "null"]
