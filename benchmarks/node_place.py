@@ -95,7 +95,7 @@ class NodePlace:
         :param comm: its comm folder; by default this node's.
         """
         from sotbus.comm.session.client import Client
-        from sotbus.comm.session.session import project_of
+        from sotbus.comm.session.session import find_project
         from sotbus.config.loader import find, load
         from sotbus.machine.box import Box
         from sotbus.plugin.assembly import assemble
@@ -107,7 +107,7 @@ class NodePlace:
         environ = self.environ | {"SOT_COMM_HOME": str(comm), "SOT_COMM_SELF_FILE": pin}
         box = Box.here(environ)
         made = assemble(box, environ, load(find(environ, box.declared_host, None)), lambda _: None, Client)
-        made._project = project_of(str(project))
+        made._project = find_project(str(project))
         return made
 
     @contextmanager

@@ -9,7 +9,7 @@ from pathlib import Path
 from sotbus.comm.folder import Folder
 from sotbus.comm.registry.json_text import dump
 from sotbus.comm.session.client import Client
-from sotbus.comm.session.session import project_of
+from sotbus.comm.session.session import find_project
 from sotbus.comm.settings import Settings
 from sotbus.machine.box import Box
 from sotbus.wire import message
@@ -30,7 +30,7 @@ def client(base: Path, name: str) -> Client:
     project.mkdir(exist_ok=True)
     environ = {"SOT_COMM_SELF_FILE": str(base / "comm" / "self" / f"pin-{name}.txt")}
     made = Client(Folder(str(base / "comm")), box(), environ, Settings(), notify=print)
-    made._project = project_of(str(project))
+    made._project = find_project(str(project))
     return made
 
 

@@ -20,7 +20,7 @@ from sotbus.bus.portal import Handoff, Portal
 from sotbus.bus.program import client_maker
 from sotbus.bus.values import Message
 from sotbus.client.node import NodeClient
-from sotbus.comm.session.autostart import node_of
+from sotbus.comm.session.autostart import make_node_client
 from sotbus.errors import BadRequest
 from sotbus.wire.operations import HistoryRequest
 from sotbus.wire.results import Overview, PastMessage
@@ -186,7 +186,7 @@ class Monitor:
         def run() -> None:
             if done.set_running_or_notify_cancel():
                 try:
-                    self._node = self._node or node_of(self._make())
+                    self._node = self._node or make_node_client(self._make())
                     done.set_result(work(self._node))
                 except Exception as error:
                     done.set_exception(error)

@@ -194,7 +194,7 @@ def give_away(fd: int, path: str, made: os.stat_result | None = None) -> bool:
     return True
 
 
-def name_of(uid: int) -> str:
+def user_name(uid: int) -> str:
     """Format a user for a message: ``jane (uid 1000)``, or ``uid 1000`` if the user has no name here."""
     import pwd
 
@@ -204,7 +204,7 @@ def name_of(uid: int) -> str:
         return f"uid {uid}"
 
 
-def reason_of(error: OSError) -> str:
+def error_reason(error: OSError) -> str:
     """Describe an OSError. If another user's file or folder caused a permission error, name its owner."""
     text = error.strerror or str(error)
     path = error.filename
@@ -218,7 +218,7 @@ def reason_of(error: OSError) -> str:
             if path == os.path.dirname(path):
                 return text
             path = os.path.dirname(path)
-    return text if owner == os.geteuid() else f"{text}: {path} belongs to {name_of(owner)}"
+    return text if owner == os.geteuid() else f"{text}: {path} belongs to {user_name(owner)}"
 
 
 def _open_after_lease(path: str, flags: int, mode: int, opener: Callable[[str, int, int], int]) -> int:

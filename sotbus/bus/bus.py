@@ -23,17 +23,17 @@ import trio
 
 from sotbus.bus.mail import Mail
 from sotbus.bus.program import client_maker
-from sotbus.bus.values import Agent, Message, MessageReceipt, Recipient, Replier, Sent, agent_of, message_of
+from sotbus.bus.values import Agent, Message, MessageReceipt, Recipient, Replier, Sent, make_agent, parse_message
 from sotbus.bus.workers import HandleSender, MailboxReader, keep_live, mark_shown
 from sotbus.client.kept import KeptConnections, ReplyWaits
 from sotbus.comm.session import join as membership
 from sotbus.comm.session import register
-from sotbus.comm.session.autostart import node_of
+from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.mail import Mailboxes, mailboxes, merged
 from sotbus.comm.session.outbox import touch
 from sotbus.comm.session.selection import select
 from sotbus.errors import BadRequest, FolderError, MountHung, SotbusError
-from sotbus.runtime.threads import DISK_S, Worker, limiter_of, run_in_thread
+from sotbus.runtime.threads import DISK_S, Worker, mount_limiter, run_in_thread
 from sotbus.runtime.watch import MailWatch
 from sotbus.times import MAX_WHOLE_S
 from sotbus.wire.message import check_text, stamp
@@ -112,7 +112,7 @@ async def open_bus_over(
     sending, reading, keeping = clients
     folder, settings = sending.folder, sending.settings
     try:
-        limiter = await limiter_of(folder.root)
+        limiter = await mount_limiter(folder.root)
     except OSError as error:
         raise FolderError(f"the comm folder {folder.root} cannot be read: {error.strerror or error}") from error
     entering_s = settings.lock_wait_s + settings.touch_wait_s
@@ -212,7 +212,7 @@ class Bus(Replier):
             return Worker(limiter, wait_s + DISK_S, wait_s + settings.mount_wait_s)
 
         self._send_worker = worker(settings.inbox_lock_wait_s)
-        self._node = node_of(sending, handle)
+        self._node = make_node_client(sending, handle)
         self._kept = KeptConnections(self._node, self._send_worker.run)
         self._read_worker = worker(settings.inbox_read_wait_s)
         self._replies = ReplyWaits(self._node, self._read_worker.run)
@@ -293,7 +293,7 @@ class Bus(Replier):
         _check_wait(wait_s)
         sent = await self._send(SendRequest(address, text))
         line = await self._replies.first(sent.id, wait_s)
-        reply = message_of(line.encode(), "") if line else None
+        reply = parse_message(line.encode(), "") if line else None
         if reply is None:
             return None
         # If marking fails, the reply stays unread. The shield ensures that a marked reply is also returned.
@@ -458,7 +458,7 @@ class Bus(Replier):
         def entries() -> Agents:
             agents = registry.agents()
             now = clock()
-            return [agent_of(handle, agents, now) for handle in select(agents, now, status, name)[0]]
+            return [make_agent(handle, agents, now) for handle in select(agents, now, status, name)[0]]
 
         return await self._read_worker.run(entries)
 

@@ -12,7 +12,7 @@ from contextlib import ExitStack
 from itertools import zip_longest
 from typing import TYPE_CHECKING
 
-from sotbus.bus.values import message_of
+from sotbus.bus.values import parse_message
 from sotbus.comm.session.mail import own_mailboxes
 from sotbus.comm.session.subagent_mail import subagent_mailboxes
 from sotbus.errors import BadRequest
@@ -59,5 +59,5 @@ def find(client: Client, wanted: str) -> Message | None:
     boxes += subagent_mailboxes(client, boxes)
     with ExitStack() as opened:
         each = [history.backwards() for history in boxes.histories(opened, client.notify)]
-        found = (message_of(line, "") for lines in zip_longest(*each) for _, line in filter(None, lines))
+        found = (parse_message(line, "") for lines in zip_longest(*each) for _, line in filter(None, lines))
         return next((message for message in found if message and fingerprint(message) == wanted), None)

@@ -14,7 +14,7 @@ import trio
 from sotbus.bus.workers import Follower
 from sotbus.comm.session.mail import merged, merged_lines
 from sotbus.errors import InboxBusy
-from sotbus.runtime.threads import DISK_S, Worker, limiter_of
+from sotbus.runtime.threads import DISK_S, Worker, mount_limiter
 from sotbus.runtime.watch import MailWatch
 
 if TYPE_CHECKING:
@@ -90,10 +90,10 @@ class Mail:
         self._watch.close()
 
 
-async def worker_of(client: Client) -> Worker:
+async def get_worker(client: Client) -> Worker:
     """Create the worker that runs blocking reads of a client's mailboxes in a thread. *Errors*: OSError."""
     grace_s = client.settings.inbox_read_wait_s + DISK_S
-    return Worker(await limiter_of(client.folder.root), grace_s, reads=True)
+    return Worker(await mount_limiter(client.folder.root), grace_s, reads=True)
 
 
 async def follow(
@@ -113,7 +113,7 @@ async def follow(
     *Errors*: SotbusError if an inbox cannot be read; whatever ``show`` and ``idle`` raise.
     *Cancellation*: leaves nothing behind.
     """
-    worker = worker or await worker_of(boxes[0].client)
+    worker = worker or await get_worker(boxes[0].client)
     followers = [Follower(box.client, box.key, unread=unread, is_ours=box.is_ours) for box in boxes]
     watch = MailWatch(boxes, worker)
     try:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from sotbus.comm.folder import Folder
 from sotbus.comm.registry import handles
 from sotbus.comm.session.client import Client
-from sotbus.comm.session.session import Session, project_of, session_here
+from sotbus.comm.session.session import Session, find_project, session_here
 from sotbus.config import loader as configuration
 from sotbus.errors import FolderError
 from sotbus.machine.box import Box, host_problem
@@ -64,7 +64,7 @@ class ProgramClient(Client):
         self._name = name
         self.bus_name = name or ""
         if project is not None:
-            self._project = project_of(project)
+            self._project = find_project(project)
 
     @property
     def session(self) -> Session:

@@ -117,13 +117,13 @@ class Agent:
     expertise: tuple[str, ...]
 
 
-def message_of(line: bytes, handle: str) -> Message | None:
+def parse_message(line: bytes, handle: str) -> Message | None:
     """Parse a stored line of ``handle``'s mailbox; return None if it is not a message."""
     value = message.parse(line)
     if value is None:
         return None
     sender, to, repo, ts = (_plain(value.get(key)) for key in ("from", "to", "repo", "ts"))
-    return Message(sender, to, repo, _plain(message.text_of(value)), ts, message.counts(line, handle), value)
+    return Message(sender, to, repo, _plain(message.message_text(value)), ts, message.counts(line, handle), value)
 
 
 def as_data(mail: Message, now: str, nickname: Callable[[str], str] = str) -> dict[str, Any]:
@@ -146,7 +146,7 @@ def as_data(mail: Message, now: str, nickname: Callable[[str], str] = str) -> di
     return found | ({"expired": True} if message.is_expired(dict(mail.raw), now) else {})
 
 
-def agent_of(handle: str, agents: Mapping[str, Any], now_s: float) -> Agent:
+def make_agent(handle: str, agents: Mapping[str, Any], now_s: float) -> Agent:
     """Build an :class:`Agent` from a handle's registry entry. An invalid entry results in empty fields.
 
     :param now_s: the current time in seconds since the epoch, from which the entry's age is computed.

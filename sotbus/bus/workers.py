@@ -11,12 +11,12 @@ from dataclasses import replace
 from itertools import takewhile
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from sotbus.bus.values import Message, Sent, message_of
+from sotbus.bus.values import Message, Sent, parse_message
 from sotbus.comm.lock.gate import RECENT_S
 from sotbus.comm.mailbox import cursor, reader, shown_replies
-from sotbus.comm.mailbox.blocks import Signature, signature_of
+from sotbus.comm.mailbox.blocks import Signature, read_signature
 from sotbus.comm.mailbox.cursor import Cursor, Hint
-from sotbus.comm.mailbox.reader import Position, Snapshot, snapshot_of
+from sotbus.comm.mailbox.reader import Position, Snapshot, take_snapshot
 from sotbus.comm.registry.registry import RegistryFile
 from sotbus.comm.session.mail import own_mailboxes
 from sotbus.comm.session.outbox import Outbox, touch
@@ -181,7 +181,7 @@ class MailboxReader:
         if self.queue:
             return
         self._check_owner()
-        now = signature_of(self._mailbox.path)
+        now = read_signature(self._mailbox.path)
         is_absent = now is None and _is_absent(self._mailbox.path)
         if (is_absent or (now is not None and now == self._read_whole)) and self._mailbox.is_ours():
             return
@@ -214,7 +214,7 @@ def _is_absent(path: str) -> bool:
 
 
 def _message_in(seen: Snapshot, line: bytes, handle: str) -> Message | None:
-    found = message_of(line, handle)
+    found = parse_message(line, handle)
     return replace(found, unread=False) if found and seen.was_shown(line) else found
 
 
@@ -268,7 +268,7 @@ def pass_over(client: Client, line: str, child: str = "") -> None:
 
     *Errors*: SotbusError.
     """
-    reply = message_of(line.encode(), "")
+    reply = parse_message(line.encode(), "")
     if reply is None:
         return
     box = mark_shown(child_mailboxes(client, child) if child else own_mailboxes(client), reply)
@@ -308,7 +308,7 @@ class Follower:
             seen = reader.look_at(self.client, self.handle, self.client.notify)
         else:
             with reader.locked_for_reading(self.client, self.handle, self.client.notify):
-                seen = snapshot_of(self.client.folder.inbox(self.handle), before, self._hint)
+                seen = take_snapshot(self.client.folder.inbox(self.handle), before, self._hint)
         if before is None or seen.has_lines or seen.cut_back or seen.total != before.count:
             self._position = Cursor(seen.total, cursor.cksum(seen.last) if seen.total else "", "")
             self._hint = seen.hint if seen.total else None

@@ -7,15 +7,15 @@ import os
 from sotbus.cli import layout, output
 from sotbus.cli.context import open_client
 from sotbus.cli.watchdog import watchdog
-from sotbus.comm.mailbox.state_folder import state_of
-from sotbus.comm.session.autostart import node_of
+from sotbus.comm.mailbox.state_folder import find_state_folder
+from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.mail import SERVICE_VARIABLE, read_claim
 from sotbus.comm.session.record import OwnRecordEditor
 from sotbus.errors import EX_FAILED, SotbusError, UsageError
 from sotbus.lean_json import dumps
 from sotbus.machine.processes import start_ticks
 from sotbus.wire import message
-from sotbus.wire.listing import ALL, LIVE, status_of
+from sotbus.wire.listing import ALL, LIVE, recipient_status
 from sotbus.wire.operations import MuteRequest, ReleaseRequest, ResolveRequest, ServiceRequest
 from sotbus.wire.results import Listed
 
@@ -35,7 +35,7 @@ def run_register(given: Namespace) -> int:
 
 
 def run_release(given: Namespace) -> int:
-    node_of(open_client()).call(ReleaseRequest("closed" if given.closed else "released"))
+    make_node_client(open_client()).call(ReleaseRequest("closed" if given.closed else "released"))
     return 0
 
 
@@ -56,7 +56,7 @@ def run_service(given: Namespace) -> int:
             "sotbus service: --token is only valid with 'register'", hint="run 'sotbus service register NAME --token'"
         )
     client = open_client()
-    node = node_of(client)
+    node = make_node_client(client)
     if given.token:
         answer = node.call(ServiceRequest("register", given.name, token=True))
         output.out(f"{answer.address}\n{answer.token}")
@@ -84,7 +84,7 @@ def run_service(given: Namespace) -> int:
     if given.action == "run":
         return _exec(given.command, {**os.environ, SERVICE_VARIABLE: given.name})
     with OwnRecordEditor(client) as record:
-        record.services[given.name.lower()] = read_claim(state_of(client)[0], given.name) or ""
+        record.services[given.name.lower()] = read_claim(find_state_folder(client)[0], given.name) or ""
     output.out(answer.address)
     return 0
 
@@ -106,7 +106,7 @@ def _exec(command: list[str], environ: Mapping[str, str]) -> int:
 
 
 def run_recipients(given: Namespace) -> int:
-    client, status = node_of(open_client()), given.status or (ALL if given.json else LIVE)
+    client, status = make_node_client(open_client()), given.status or (ALL if given.json else LIVE)
     listing = client.listing(given.node, status, given.name)
     if not given.status and 0 < listing.omitted <= layout.FEW:
         listing = client.listing(given.node, ALL, given.name)
@@ -144,11 +144,11 @@ def _rows(found: list[Listed]) -> Iterator[str]:
         waiting = [box for box in (item, *held) if box.unread]
         since = min((box.unread_since for box in waiting), default="")
         waits = f"  ({sum(box.unread for box in waiting)} unread since {since})" if waiting else ""
-        yield f"{item.kind:<8}  {item.address:<{width}}  {status_of(item):<6}  {called}{waits}".rstrip()
+        yield f"{item.kind:<8}  {item.address:<{width}}  {recipient_status(item):<6}  {called}{waits}".rstrip()
 
 
 def run_resolve(given: Namespace) -> int:
-    found = node_of(open_client()).call(ResolveRequest(given.address)).resolution
+    found = make_node_client(open_client()).call(ResolveRequest(given.address)).resolution
     status = EX_FAILED if found.error else 0
     if given.json:
         output.out(dumps(found))
@@ -167,17 +167,17 @@ def run_resolve(given: Namespace) -> int:
 
 def run_mute(given: Namespace) -> int:
     asked = MuteRequest("add", given.address, given.for_s or 0)
-    output.out(f"muted {node_of(open_client()).call(asked).address}")
+    output.out(f"muted {make_node_client(open_client()).call(asked).address}")
     return 0
 
 
 def run_unmute(given: Namespace) -> int:
     asked = MuteRequest("remove", given.address)
-    output.out(f"unmuted {node_of(open_client()).call(asked).address}")
+    output.out(f"unmuted {make_node_client(open_client()).call(asked).address}")
     return 0
 
 
 def run_mutes(given: Namespace) -> int:
-    for mute in node_of(open_client()).call(MuteRequest("list")).muted:
+    for mute in make_node_client(open_client()).call(MuteRequest("list")).muted:
         output.out(f"{mute.address}  {'until ' + message.stamp(mute.until) if mute.until else 'until unmuted'}")
     return 0

@@ -16,7 +16,7 @@ from sotbus.config.key import OWN
 from sotbus.config.key_file import key_path
 from sotbus.config.schema import FORMER_NAMES, PLUGIN
 from sotbus.config.table import Problem, is_secret, quoted, shown
-from sotbus.config.toml_lines import line_of
+from sotbus.config.toml_lines import find_line
 from sotbus.errors import EX_FAILED, ConfigError, FolderError, PluginError, SotbusError
 from sotbus.machine import IS_MACOS, harnesses, installation
 
@@ -151,7 +151,7 @@ def _problems(file: str) -> list[Problem]:
 
     def report(error: SotbusError) -> None:
         text = f"{error}; {error.hint}" if error.hint else str(error)
-        problems.append(Problem(file, line_of(("plugins",), config.lines), text))
+        problems.append(Problem(file, find_line(("plugins",), config.lines), text))
 
     plugins = Plugins(report)
     for name in config.plugins:
@@ -182,7 +182,7 @@ def _missing_extras(file: str, config: Config, plugins: Plugins) -> Iterator[Pro
         if missing := ", ".join(installation.missing_packages(extra)):
             hint = installation.install_hint(extra)
             text = f"{setting} needs the extra {extra!r} (missing: {missing}); to install it: {hint}"
-            yield Problem(file, line_of(path, config.lines), text)
+            yield Problem(file, find_line(path, config.lines), text)
 
 
 def _show(given: Namespace, here: Box) -> int:
@@ -208,7 +208,7 @@ def _file_rows(config: Config, here: Box) -> Iterator[SettingRow]:
         row = SettingRow(key.path, getattr(config, key.attribute), DEFAULT)
         if key.attribute in config.given:
             path = path if path in config.lines else FORMER_NAMES.get(key.path, path)
-            row.source, row.where, row.line = FILE, config.path or "", line_of(path, config.lines)
+            row.source, row.where, row.line = FILE, config.path or "", find_line(path, config.lines)
         yield _with_effective_value(row, config, here)
     for plugin, table in config.plugin_tables.items():
         yield from _plugin_rows(config, (PLUGIN, plugin), table)
@@ -279,7 +279,7 @@ def _plugin_rows(config: Config, path: tuple[str, ...], table: Mapping[str, Any]
             yield from _plugin_rows(config, inner, value)
         else:
             yield SettingRow(
-                ".".join(inner), _redacted(key, value), FILE, config.path or "", line=line_of(inner, config.lines)
+                ".".join(inner), _redacted(key, value), FILE, config.path or "", line=find_line(inner, config.lines)
             )
 
 

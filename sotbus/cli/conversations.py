@@ -7,7 +7,7 @@ from sotbus.cli.context import open_client, sending_child
 from sotbus.cli.send import Results, read_text, send_request
 from sotbus.cli.watchdog import watchdog
 from sotbus.client import waiting
-from sotbus.comm.session.autostart import node_of
+from sotbus.comm.session.autostart import make_node_client
 from sotbus.config.nicknames import Nicknames
 from sotbus.errors import EX_TRY_AGAIN, Refused, SotbusError, UsageError
 from sotbus.lean_json import dumps
@@ -30,7 +30,7 @@ def run_ask(given: Namespace) -> int:
     except (SotbusError, OSError) as error:
         return Results(given).fail(error)
     watchdog.stop()  # it would mistake the wait for a hung file system
-    line = waiting.reply_to(node_of(client), sent.id, given.wait or float("inf"))
+    line = waiting.reply_to(make_node_client(client), sent.id, given.wait or float("inf"))
     if line is None:
         late = Refused(f"no reply yet; run 'sotbus message {sent.id}' to check its status", "timeout")
         output.report(late)
@@ -47,7 +47,9 @@ def run_ask(given: Namespace) -> int:
 
 def run_ack(given: Namespace) -> int:
     client = open_client()
-    node_of(client).call(AckRequest([given.id], " ".join(given.note), sending_child(client, given.child) or ""))
+    make_node_client(client).call(
+        AckRequest([given.id], " ".join(given.note), sending_child(client, given.child) or "")
+    )
     return 0
 
 
@@ -58,9 +60,9 @@ def run_message(given: Namespace) -> int:
     status = 0
     if given.wait is not None:
         watchdog.stop()
-        if waiting.wait_for(node_of(client), given.id, given.wait, given.within or float("inf")) is None:
+        if waiting.wait_for(make_node_client(client), given.id, given.wait, given.within or float("inf")) is None:
             status = EX_TRY_AGAIN
-    found = node_of(client).call(MessageRequest(given.id))
+    found = make_node_client(client).call(MessageRequest(given.id))
     if given.json:
         output.out(dumps(found))
         return status
@@ -72,7 +74,7 @@ def run_message(given: Namespace) -> int:
 
 def run_thread(given: Namespace) -> int:
     client = open_client()
-    _print(node_of(client).thread(given.id), given, client)
+    _print(make_node_client(client).thread(given.id), given, client)
     return 0
 
 

@@ -164,5 +164,5 @@ def _level(check: Check) -> str:
 
 def _wrap_indented(text: str, indent: int) -> str:
     """Wrap text to fit the terminal to the right of column ``indent``."""
-    room = output.width_of(1) - indent
+    room = output.terminal_width(1) - indent
     return layout.wrapped(text, room).replace("\n", "\n" + " " * indent) if room >= LEAST_ROOM else text

@@ -9,11 +9,11 @@ from argparse import Namespace
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack
 
-from sotbus.bus.values import message_of
+from sotbus.bus.values import parse_message
 from sotbus.cli import messages, output
 from sotbus.cli.context import open_client
 from sotbus.comm.folder import remove_quietly, sync_folder, write_whole
-from sotbus.comm.session.autostart import node_of
+from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.client import Client
 from sotbus.comm.session.mail import merged_lines, own_mailboxes
 from sotbus.errors import SotbusError
@@ -36,7 +36,7 @@ def run_export(given: Namespace) -> int:
     client = open_client()
     with ExitStack() as opened:
         if given.thread is not None:
-            lines: Iterable[bytes] = [line.encode() for line in node_of(client).thread(given.thread) if line]
+            lines: Iterable[bytes] = [line.encode() for line in make_node_client(client).thread(given.thread) if line]
         else:
             lines = _own_messages(client, opened)
         parts = map(as_markdown, lines) if given.format == "md" else (line + b"\n" for line in lines)
@@ -84,10 +84,10 @@ def _write(path: str, parts: Iterable[bytes]) -> int:
 
 def as_markdown(line: bytes) -> bytes:
     """Render a stored message as Markdown. The text is quoted, so that it cannot look like another message."""
-    parsed = message_of(line, "")
+    parsed = parse_message(line, "")
     assert parsed is not None
     sender = message.attested_sender(parsed.raw) or f"{parsed.sender}:{parsed.repo}"
-    when = ", id ".join([parsed.ts, *filter(messages.is_token, messages.ids_of(dict(parsed.raw)))])
+    when = ", id ".join([parsed.ts, *filter(messages.is_token, messages.attested_ids(dict(parsed.raw)))])
     lines = message.shown(parsed.text, newlines=True).split("\n")
     text = "\n".join(f"> {_escaped(part)}".rstrip() for part in lines)
     return f"### {_escaped(message.shown(sender))}\n\n{_escaped(message.shown(when))}\n\n{text}\n\n".encode()

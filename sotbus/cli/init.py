@@ -246,7 +246,7 @@ def write_wrappers(client: Client) -> None:
     missing files.
     """
     folder = client.folder
-    guest = gate.role_of(folder, client.box, client.topology) == GUEST
+    guest = gate.determine_role(folder, client.box, client.topology) == GUEST
     theirs = _other_product(folder.bin, folder.root + "/VERSION")
     if theirs:
         output.answer(f"wrappers skipped: {theirs} belongs to another program")

@@ -21,7 +21,7 @@ from sotbus.config.peers import Peer
 from sotbus.errors import BadRequest, FolderError, SotbusError, UsageError
 from sotbus.link.config_edit import DEFAULT
 from sotbus.link.planning import GRANTS
-from sotbus.machine.mounts import mount_of
+from sotbus.machine.mounts import find_mount
 from sotbus.plugin.own_node import OwnNode
 
 TYPE_CHECKING = False
@@ -116,7 +116,7 @@ class NodeKeyContext:
         except FolderError:
             return None
         mounts = box.mountinfo()
-        identity = identity_of(mount_of(inboxes, mounts), box.machine_id or config.machine_id) if mounts else None
+        identity = identity_of(find_mount(inboxes, mounts), box.machine_id or config.machine_id) if mounts else None
         return LINKED if topology.is_linked(identity, self.host) else GUEST
 
 
@@ -158,7 +158,8 @@ def _show(given: Namespace, here: NodeKeyContext) -> int:
             "listen": here.config.plugin_tables.get(DEFAULT, {}).get("listen"),
             "trust": words,
             "peers": [
-                {"node": peer.name, "host": peer.host, "address": None, **peers_edit.table_of(peer)} for peer in trusted
+                {"node": peer.name, "host": peer.host, "address": None, **peers_edit.peer_table(peer)}
+                for peer in trusted
             ],
         }
         say(json.dumps(document, ensure_ascii=True))
@@ -190,7 +191,7 @@ def _hint(here: NodeKeyContext) -> None:
     if not here.dials():
         output.err(f"hint: links need \"{DEFAULT}\" in the 'plugins' list of {here.config.path or 'a config file'}")
     try:
-        peers.name_of(here.name, here.user)
+        peers.split_node_name(here.name, here.user)
     except BadRequest as error:
         output.err(f"hint: {output.shown(str(error))}; set SOT_SELF_HOST to a plain host name")
 
@@ -251,7 +252,7 @@ def _build_peer(given: Namespace, here: NodeKeyContext, values: dict[str, Any]) 
         key = old.public_key if old and not by_identity else ""
         if not values or not (key or by_identity):
             raise UsageError("sotbus keys trust: expected a PUBLIC_KEY, an --address with an identity, or --remove")
-    user, host = peers.name_of(given.name, given.user or (old.user if old else None))
+    user, host = peers.split_node_name(given.name, given.user or (old.user if old else None))
     changed: dict[str, Any] = {name: None if value == "" else value for name, value in values.items()}
     changed |= {"user": user, "host": host, "public_key": key}
     peer = Peer(**(asdict(old) if old else {}) | changed)

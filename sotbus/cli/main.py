@@ -98,7 +98,9 @@ def _failed(name: str, error: SotbusError | OSError, *, as_json: bool, is_script
     """Print the error that ended a command, and return the exit status. A broken pipe is not reported."""
     from sotbus.cli import output, sandbox
 
-    shown = error if isinstance(error, SotbusError) else FolderError(f"sotbus {name}: {output.reason_of(error)}")
+    shown = (
+        error if isinstance(error, SotbusError) else FolderError(f"sotbus {name}: {output.describe_os_error(error)}")
+    )
     if isinstance(error, InboxBusy):
         shown = error.for_scripts() if is_script else error
         shown.hint = f"run 'sotbus {name}' again"

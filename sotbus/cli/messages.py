@@ -123,7 +123,7 @@ def as_text(value: dict[str, Any], raw: bool, ages: Ages | None = None, nickname
     :param ages: if given, show the message's age and whether it has expired.
     :param nickname: returns the reader's nickname for a node.
     """
-    text = _plain(message.text_of(value))
+    text = _plain(message.message_text(value))
     head = [_plain(value.get(field, "")) for field in ("ts", "from", "repo")]
     if not raw:
         text = message.shown(text, newlines=True).replace("\n", f"\n{CONTINUATION}")
@@ -135,11 +135,11 @@ def as_text(value: dict[str, Any], raw: bool, ages: Ages | None = None, nickname
         return f"[{head[0]}] [{sender or f'{head[1]}:{head[2]}'}] {text}"
     if ages is not None:
         head[0] += ages.of(value.get("ts")) + (", expired" if message.is_expired(value, ages.now) else "")
-    head[0] += "".join(f", id {message_id}" for message_id in ids_of(value) if is_token(message_id))
+    head[0] += "".join(f", id {message_id}" for message_id in attested_ids(value) if is_token(message_id))
     return f"[{head[0]}] [{sender or f'{head[1]}:{head[2]}'}] {text}"
 
 
-def ids_of(value: dict[str, Any]) -> list[str]:
+def attested_ids(value: dict[str, Any]) -> list[str]:
     """Return the ID of a stored message as a list of one item.
 
     The list is empty unless the message was sent to an address, that is, through a node.

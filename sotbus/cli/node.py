@@ -43,7 +43,7 @@ def run_node(given: Namespace) -> int:
     if given.json:
         output.out(json.dumps(status, ensure_ascii=True).replace("\x7f", "\\u007f"))
     else:
-        for line in lines_of(status):
+        for line in format_status(status):
             output.out(line)
     if problem := version_problem(response.version):
         output.report(SotbusError(problem, hint=RESTART_HINT), "warning: ")
@@ -77,7 +77,7 @@ def _control(action: str, box: Box) -> int:
     return 0
 
 
-def lines_of(status: NodeStatus) -> list[str]:
+def format_status(status: NodeStatus) -> list[str]:
     """Format the node's status as lines for the terminal."""
     shown = output.shown
     mail = status.mailboxes

@@ -102,7 +102,7 @@ def prompt(question: str, command: str) -> str:
         return ""
 
 
-def width_of(stream: int) -> int:
+def terminal_width(stream: int) -> int:
     """Return the width of the terminal on standard output (1) or error (2), or 0 if it is not a terminal."""
     try:
         return os.get_terminal_size(stream).columns
@@ -115,7 +115,7 @@ def fitted(text: str, stream: int) -> str:
 
     If the stream is not a terminal, the text is returned unchanged.
     """
-    width = width_of(stream)
+    width = terminal_width(stream)
     if not width or len(text) * 2 <= width:
         return text
     from sotbus.cli.layout import wrapped
@@ -123,7 +123,7 @@ def fitted(text: str, stream: int) -> str:
     return wrapped(text, width)
 
 
-def reason_of(error: OSError) -> str:
+def describe_os_error(error: OSError) -> str:
     """Format an OSError as its message, followed by the file name if it has one."""
     why = error.strerror or str(error)
     return f"{why}: {os.fsdecode(error.filename)}" if isinstance(error.filename, (str, bytes)) else why

@@ -18,7 +18,7 @@ class Formatter(argparse.RawDescriptionHelpFormatter):
     def __init__(self, prog: str) -> None:
         # Without a width, argparse imports shutil and three compression libraries as soon as an option is declared.
         columns = os.environ.get("COLUMNS", "")
-        super().__init__(prog, width=((columns.isdecimal() and int(columns)) or output.width_of(1) or 120) - 2)
+        super().__init__(prog, width=((columns.isdecimal() and int(columns)) or output.terminal_width(1) or 120) - 2)
 
     def _fill_text(self, text: str, width: int, indent: str) -> str:
         from sotbus.cli.layout import wrapped

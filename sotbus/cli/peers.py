@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from sotbus.cli import output
 from sotbus.cli.context import open_client
-from sotbus.comm.session.autostart import node_of
+from sotbus.comm.session.autostart import make_node_client
 from sotbus.wire.operations import NodeRequest, PeersRequest
 
 if TYPE_CHECKING:
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 def run_peers(given: Namespace) -> int:
-    node = node_of(open_client())
+    node = make_node_client(open_client())
     node.call(NodeRequest())  # starts the node if none runs
     peers = node.call(PeersRequest(given.node)).peers
     if not peers and not given.json:

@@ -100,7 +100,7 @@ def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
     if is_bounded:
         snapshots, remaining = poll_page.first_page(snapshots, render)
 
-    def text_of(line: bytes, value: dict[str, Any]) -> str:
+    def format_message(line: bytes, value: dict[str, Any]) -> str:
         if given.json:
             return messages.as_json(line)
         return poll_page.fit(line, value, render) if is_bounded else render(value)
@@ -119,8 +119,8 @@ def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
                     passed_over += message.is_strange(line)
                 else:
                     number += 1
-                    shown = text_of(line, value)
-                    seen_to += messages.ids_of(value)
+                    shown = format_message(line, value)
+                    seen_to += messages.attested_ids(value)
                     if message.is_expired(value, ages.now):
                         expired.append(shown)  # printed last, apart from current mail
                     else:
@@ -154,11 +154,11 @@ def _acknowledge(client: Client, message_ids: list[str]) -> None:
 
     *Errors*: Refused. The messages are already marked as read, so no later poll shows them again.
     """
-    from sotbus.comm.session.autostart import node_of
+    from sotbus.comm.session.autostart import make_node_client
     from sotbus.wire.operations import AckRequest
 
     try:
-        node_of(client).call(AckRequest(message_ids))
+        make_node_client(client).call(AckRequest(message_ids))
     except SotbusError as error:
         raise Refused(
             f"the messages were shown, but could not be acknowledged: {error}", error.code, hint=error.hint

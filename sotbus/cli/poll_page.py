@@ -73,9 +73,9 @@ def fit(line: bytes, value: dict[str, Any], render: Render) -> str:
     text = render(value)
     if _size(text) <= MESSAGE_BYTES:
         return text
-    from sotbus.bus.values import message_of
+    from sotbus.bus.values import parse_message
 
-    whole = message_of(line, "")
+    whole = parse_message(line, "")
     assert whole is not None
     return render_part(whole, 0, render)
 

@@ -15,14 +15,14 @@ import time
 from collections import Counter
 from contextlib import ExitStack
 
-from sotbus.bus.values import message_of
+from sotbus.bus.values import parse_message
 from sotbus.cli import layout, messages, output
 from sotbus.cli.context import open_client
 from sotbus.cli.watchdog import watchdog
 from sotbus.comm.mailbox import prune
 from sotbus.comm.registry import handles
 from sotbus.comm.session import old_rows
-from sotbus.comm.session.autostart import node_of
+from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.mail import Mailbox, own_mailboxes
 from sotbus.comm.session.subagent_mail import subagent_mailboxes
 from sotbus.doctor.check import counted
@@ -273,7 +273,7 @@ def _prune_ended_page(client: Client, request: PruneRequest) -> Pruned:
     deadline = time.monotonic() + NODE_WAIT_S
     while True:
         try:
-            return node_of(client).call(request, PAGE_WAIT_S)
+            return make_node_client(client).call(request, PAGE_WAIT_S)
         except NeedsNode:
             from sotbus.node.pruning.offline import prune_offline
             from sotbus.node.store.database import StoreHeld
@@ -347,7 +347,7 @@ def _copies_at_node(client: Client, message_id: str) -> dict[str, str] | None:
     the message, so that receipts and replies still work after the message is pruned.
     """
     try:
-        return node_of(client).call(ThreadRequest(message_id)).copies
+        return make_node_client(client).call(ThreadRequest(message_id)).copies
     except SotbusError:
         return None
 
@@ -361,7 +361,7 @@ def _both_ids(client: Client, children: Mailboxes, message_id: str) -> tuple[str
     with ExitStack() as opened:
         for history in children.histories(opened, client.notify):
             for line in history.forwards(0, history.end):
-                parsed = message_of(line, "")
+                parsed = parse_message(line, "")
                 if parsed and parsed.id and message_id in (both := (parsed.id, moved_id(history.handle, line))):
                     return both
     return ()

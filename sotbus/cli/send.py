@@ -141,13 +141,13 @@ def send_request(client: Client, given: Namespace, to: str, text: str) -> SendRe
 
     *Errors*: SotbusError. Nothing was sent, unless the error's ``outcome_unknown`` is set.
     """
-    from sotbus.comm.session.autostart import node_of
+    from sotbus.comm.session.autostart import make_node_client
     from sotbus.wire.operations import SendRequest
 
     request = SendRequest(
         to, text, given.id, given.key, child=given.child or "", expires_s=given.expires or 0, quiet=given.quiet
     )
-    return node_of(client).call(request.replace(to="", re=to) if given.subcommand == "reply" else request)
+    return make_node_client(client).call(request.replace(to="", re=to) if given.subcommand == "reply" else request)
 
 
 def _check_recipients(client: Client, given: Namespace) -> None:
@@ -156,7 +156,7 @@ def _check_recipients(client: Client, given: Namespace) -> None:
     All words before ``--`` are recipients. Without this check, an unquoted text that contains ``--`` would be sent to
     those of its first words that happen to be addresses.
     """
-    from sotbus.comm.session.autostart import node_of
+    from sotbus.comm.session.autostart import make_node_client
     from sotbus.wire.operations import ResolveRequest
 
     if given.id is not None:
@@ -164,7 +164,7 @@ def _check_recipients(client: Client, given: Namespace) -> None:
     hint = "every word before -- is a recipient; quote a text that contains --"
     for to in given.targets:
         is_listed = to.startswith("@") and to[1:] in client.entries()
-        if not is_listed and (found := node_of(client).call(ResolveRequest(to)).resolution).error:
+        if not is_listed and (found := make_node_client(client).call(ResolveRequest(to)).resolution).error:
             raise Refused(f"{found.detail}, so nothing was sent to any recipient", found.error, hint=hint)
 
 
@@ -308,7 +308,7 @@ class Results:
 
         cause = error
         if not isinstance(error, SotbusError):
-            error = SotbusError(f"{output.reason_of(error)}; {NOTHING_SENT}")
+            error = SotbusError(f"{output.describe_os_error(error)}; {NOTHING_SENT}")
         error = sandbox.explained(error, cause, is_script=self._given.script)
         with watchdog:
             status = EX_FAILED if _is_direct(self._given, self._open[0]) else error.exit_status

@@ -9,9 +9,9 @@ from sotbus.cli import output
 from sotbus.cli.context import open_client, sending_child
 from sotbus.cli.watchdog import watchdog
 from sotbus.comm.session import register
-from sotbus.comm.session.autostart import node_of
+from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.client import Client
-from sotbus.comm.session.session import project_of
+from sotbus.comm.session.session import find_project
 from sotbus.comm.session.spawn import IDENTITY_VARIABLES, Spawn, Spawned
 from sotbus.errors import SotbusError, UsageError
 from sotbus.machine import harnesses, terminals
@@ -41,7 +41,7 @@ def run_spawn(given: Namespace) -> int:
             hint="run this inside tmux, or set [spawn] terminal in the config",
         )
     program = terminals.find_program(given.command[0], folder, client.environ)
-    spawn = Spawn(client, project_of(folder))
+    spawn = Spawn(client, find_project(folder))
     try:
         spawn.announce(given.name)
         if given.task is not None:
@@ -59,7 +59,7 @@ def _start(client: Client, spawn: Spawn, program: str, command: list[str], folde
 
     *Errors*: SotbusError, OSError. After an error, the program is not running.
     """
-    agent = harnesses.named(harnesses.harness_of(command[:1]))
+    agent = harnesses.named(harnesses.recognise_harness(command[:1]))
     if agent:
         command = list(agent.harness.spawn_command(command, has_task=has_task, has_node=_has_node(client)))
     identity = set(IDENTITY_VARIABLES)
@@ -111,7 +111,7 @@ def _check_exit(terminal: terminals.NewTerminal, spawn: Spawn, name: str) -> Non
 
 def _has_node(client: Client) -> bool:
     try:
-        node_of(client).call(StatusRequest(), register.WAIT_S)
+        make_node_client(client).call(StatusRequest(), register.WAIT_S)
     except SotbusError:
         return False
     return True

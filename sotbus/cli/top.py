@@ -12,7 +12,7 @@ from sotbus.cli.context import open_client
 from sotbus.cli.watchdog import watchdog
 from sotbus.client.connection import RESPONSE_WAIT_S
 from sotbus.comm.registry import handles
-from sotbus.comm.session.autostart import ensure_node, node_of
+from sotbus.comm.session.autostart import ensure_node, make_node_client
 from sotbus.errors import EX_FAILED, SotbusError
 from sotbus.lean_json import dumps
 from sotbus.machine.installation import install_hint
@@ -27,9 +27,9 @@ def run_top(given: Namespace) -> int:
     name = handles.check(given.name or next(handles.tiers("/top", client.box.declared_host)))
     ensure_node(client, RESPONSE_WAIT_S)
     if given.json:
-        output.out(output.shown(dumps(node_of(client).overview())))
+        output.out(output.shown(dumps(make_node_client(client).overview())))
     elif given.once or not (os.isatty(0) and os.isatty(1)) or os.environ.get("TERM") == "dumb":
-        output.out("\n".join(report(node_of(client).overview())))
+        output.out("\n".join(report(make_node_client(client).overview())))
     else:
         watchdog.stop()
         return _show(name, given.every)

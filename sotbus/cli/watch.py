@@ -14,7 +14,7 @@ from functools import partial
 import trio
 
 from sotbus.bus.bus import HEARTBEAT_S
-from sotbus.bus.mail import IDLE_S, follow, read_when_free, worker_of
+from sotbus.bus.mail import IDLE_S, follow, get_worker, read_when_free
 from sotbus.bus.workers import MailboxReader, keep_live, parts
 from sotbus.cli import messages, output
 from sotbus.cli.context import open_client
@@ -23,7 +23,7 @@ from sotbus.comm.mailbox.reader import Snapshot
 from sotbus.comm.session.client import Client
 from sotbus.comm.session.mail import Mailbox
 from sotbus.config.nicknames import Nicknames
-from sotbus.runtime.threads import DISK_S, Worker, limiter_of
+from sotbus.runtime.threads import DISK_S, Worker, mount_limiter
 from sotbus.runtime.watch import MailWatch
 from sotbus.wire import message
 
@@ -52,7 +52,7 @@ async def _print(boxes: Sequence[Mailbox], *, unread: bool, raw: bool, as_json: 
             output.flush()
 
     client = boxes[0].client
-    worker = await worker_of(client)
+    worker = await get_worker(client)
     trio.lowlevel.spawn_system_task(report_silence, client, worker)  # ends with the run
     await follow(boxes, show, unread=unread, idle=_check_reader, worker=worker)
 
@@ -119,7 +119,7 @@ async def wait_for_mail(boxes: Sequence[Mailbox], wait_s: float = math.inf) -> l
     with trio.move_on_after(wait_s):
         settings = client.settings
         longest_s = max(settings.inbox_read_wait_s, settings.touch_wait_s)
-        limiter = await limiter_of(client.folder.root)
+        limiter = await mount_limiter(client.folder.root)
         worker = Worker(limiter, longest_s + DISK_S, longest_s + settings.mount_wait_s)
         readers = [MailboxReader(box, handle if box is boxes[0] else None) for box in boxes]
         watch = MailWatch(boxes, worker)

@@ -13,7 +13,7 @@ import time
 
 from sotbus import lean_json
 from sotbus.errors import BadRequest, Busy, NeedsNode, Refused, SotbusError, TooLarge
-from sotbus.machine.runtime_folder import check_private_folder, check_socket_path, peer_of
+from sotbus.machine.runtime_folder import check_private_folder, check_socket_path, peer_credentials
 from sotbus.package import __version__
 from sotbus.text import bounded
 from sotbus.wire import message
@@ -124,7 +124,7 @@ class NodeConnection:
             time.sleep(CONNECT_PAUSE_S)
         if failure:
             raise OSError(failure, os.strerror(failure))
-        peer = peer_of(self.sock)
+        peer = peer_credentials(self.sock)
         if not peer.is_this_user:
             raise SotbusError(f"the socket belongs to another user (uid {peer.uid})")
 

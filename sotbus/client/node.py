@@ -22,9 +22,9 @@ from sotbus.client.connection import (
 )
 from sotbus.client.connection import RESTART_HINT as RESTART_HINT
 from sotbus.errors import BadRequest, NeedsNode, Refused, SotbusError
-from sotbus.machine.runtime_folder import lock_path, socket_path, sockets_of
+from sotbus.machine.runtime_folder import find_node_sockets, lock_path, socket_path
 from sotbus.wire.frame_lines import PROTOCOLS
-from sotbus.wire.message import shown, unicode_of
+from sotbus.wire.message import shown, to_valid_unicode
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -73,13 +73,13 @@ class NodeClient:
         self._comm_home = comm_home
         self._start = start
         self._start_hint = start_hint
-        self._conversation = {"conversation": unicode_of(conversation)} if conversation else {}
+        self._conversation = {"conversation": to_valid_unicode(conversation)} if conversation else {}
         self._hello = {
             "client_id": "sot-comm",
             "last_seen_revision": 0,
             "protocol": PROTOCOLS[0],
             "app_version": "comm",
-            "host": unicode_of(host),
+            "host": to_valid_unicode(host),
             "os_user": f"uid:{os.geteuid()}",
             "role": "agent" if environ.get("SOT_WORKSPACE") else "cli",
             "name": name,
@@ -113,7 +113,7 @@ class NodeClient:
             named = self._agent_socket
             return [_socket_path(named)] if named else [agent_socket_beside(path) for path in self.candidates()]
         own = self.path
-        others = sockets_of(self._environ, self._comm_home) if self._comm_home and not self._endpoint else ()
+        others = find_node_sockets(self._environ, self._comm_home) if self._comm_home and not self._endpoint else ()
         return [*(path for path in others if path != own), own]
 
     def call(self, request: Request[R], timeout_s: float | None = None) -> R:

@@ -11,7 +11,7 @@ import stat
 
 from sotbus import files
 from sotbus.errors import FolderError
-from sotbus.files import name_of, reason_of, sync_file
+from sotbus.files import error_reason, sync_file, user_name
 from sotbus.machine import mounts
 from sotbus.text import quoted
 
@@ -114,7 +114,7 @@ class Folder:
             what = f"the {'comm ' if path == self.root else ''}folder {path}"
             cannot = "cannot be accessed" if _is_hidden(path) else "cannot be created"
             raise FolderError(
-                f"FAILED: {what} {cannot} ({reason_of(error)}); nothing was written",
+                f"FAILED: {what} {cannot} ({error_reason(error)}); nothing was written",
                 hint="set SOT_COMM_HOME, or comm.home in the config, to another folder",
             ) from error
 
@@ -442,7 +442,7 @@ def _check_owner(path: str, folder: Folder) -> None:
         found = os.lstat(path)
         if stat.S_ISLNK(found.st_mode):
             if (found.st_uid != uid or path != folder.root) and not _is_trusted(found.st_uid, folder):
-                raise _refusal(f"{what} is a symbolic link owned by {name_of(found.st_uid)}", found.st_uid)
+                raise _refusal(f"{what} is a symbolic link owned by {user_name(found.st_uid)}", found.st_uid)
             found = os.stat(path)
     except OSError:
         if uid != 0 or path != folder.root:
@@ -450,7 +450,7 @@ def _check_owner(path: str, folder: Folder) -> None:
         found = _nearest_above(path)
         what = f"the folder in which {path} would be created"
     if found.st_uid != uid and not _is_trusted(found.st_uid, folder):
-        raise _refusal(f"{what} belongs to {name_of(found.st_uid)}, not to {name_of(uid)}", found.st_uid)
+        raise _refusal(f"{what} belongs to {user_name(found.st_uid)}, not to {user_name(uid)}", found.st_uid)
 
 
 def _refusal(text: str, owner: int) -> FolderError:

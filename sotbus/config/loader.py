@@ -152,9 +152,9 @@ class Config:
         The numbers are computed on first use, since only errors need them.
         """
         if self._lines is None:
-            from sotbus.config.toml_lines import lines_of
+            from sotbus.config.toml_lines import key_lines
 
-            self._lines = lines_of(self._text)
+            self._lines = key_lines(self._text)
         return self._lines
 
 

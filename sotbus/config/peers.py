@@ -219,7 +219,7 @@ def clash(role: str, called: str) -> str:
     return f"the peer has the role {role} here, but gives this node the role {called}; expected {COUNTERPARTS[role][0]}"
 
 
-def name_of(node: str, user: str | None = None) -> tuple[str, str]:
+def split_node_name(node: str, user: str | None = None) -> tuple[str, str]:
     """Split a node's name into its user and its host.
 
     :param user: the user part; required if the name has more than one dot.
@@ -311,9 +311,9 @@ def validate(
     text, document = parsed
 
     def lines() -> Lines:
-        from sotbus.config.toml_lines import lines_of
+        from sotbus.config.toml_lines import key_lines
 
-        return lines_of(text)
+        return key_lines(text)
 
     reader = TableReader(path, lines)
     for key in document:
@@ -350,7 +350,7 @@ def _peer(name: str, table: Any, reader: TableReader) -> Peer | None:
         reader.wrong(at, f"{header(name)} {LACKS_KEY}")
     if isinstance(table, dict) and ("user" in values or "user" not in table):
         try:
-            values["user"], values["host"] = name_of(name, values.get("user"))
+            values["user"], values["host"] = split_node_name(name, values.get("user"))
         except BadRequest as error:
             more = '; add user = "..."' if "user" not in table and name.count(".") > 1 else ""
             reader.wrong((*at, "user") if "user" in table else at, f"{header(name)}: {error}{more}")

@@ -57,12 +57,12 @@ def _edited(text: str, old: Peer | None, new: Peer | None) -> str:
         if old is not None:
             del document[TABLE][old.name]
         if new is not None:
-            documents.put(document, (TABLE, new.name), table_of(new))
+            documents.put(document, (TABLE, new.name), peer_table(new))
 
     return documents.edit_toml(text, change)[0]
 
 
-def table_of(peer: Peer) -> dict[str, Any]:
+def peer_table(peer: Peer) -> dict[str, Any]:
     """Return a peer's TOML table. Optional keys at their default are omitted, so that older releases can read it."""
     given = {key: getattr(peer, key) for key in KEYS}
     return {

@@ -82,11 +82,11 @@ class TableReader:
 
     def wrong(self, path: Path, text: str) -> None:
         """Record a problem with the table or key at ``path``."""
-        from sotbus.config.toml_lines import line_of
+        from sotbus.config.toml_lines import find_line
 
         if self._lines is None:
             self._lines = self._lines_of()
-        self.problems.append(Problem(self._file, line_of(path, self._lines), text))
+        self.problems.append(Problem(self._file, find_line(path, self._lines), text))
 
     def by_line(self) -> list[Problem]:
         """Return the problems, sorted by line."""

@@ -25,7 +25,7 @@ _TOKEN = re.compile(
 """The tokens that determine where a statement ends: strings, comments, brackets and line feeds."""
 
 
-def lines_of(text: str) -> dict[Path, int]:
+def key_lines(text: str) -> dict[Path, int]:
     """Return the line number, starting at 1, of each table and of each key outside inline tables.
 
     A table's line is that of its own header, or else of the first key or header that implicitly creates it.
@@ -65,7 +65,7 @@ def _end_of_statement(text: str, at: int) -> tuple[int, int]:
     return len(text), 0
 
 
-def line_of(path: Path, lines: Mapping[Path, int]) -> int | None:
+def find_line(path: Path, lines: Mapping[Path, int]) -> int | None:
     """Return a key's line number. A key in an inline table gets the line of that table."""
     while path and path not in lines:
         path = path[:-1]

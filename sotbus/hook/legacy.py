@@ -5,7 +5,7 @@ This module is imported only when such a node responds.
 
 from __future__ import annotations
 
-from sotbus.comm.session.autostart import node_of
+from sotbus.comm.session.autostart import make_node_client
 from sotbus.wire.operations import ToolRequest, TurnRequest
 
 TYPE_CHECKING = False
@@ -28,4 +28,4 @@ def send_subagent_event(event: str, call: HookCall, client: Client) -> None:
         "subagent-tool": ToolRequest("begin", call.text("tool_use_id"), agent_id),
     }
     if event in requests and agent_id:
-        node_of(client).call(requests[event])
+        make_node_client(client).call(requests[event])

@@ -66,7 +66,7 @@ class TurnEnd:
         if handle is not None and not self._is_listed(handle):
             return ""
         reason = self._announce(boxes, words)
-        self._set_stop_at(handle, is_ending=bool(reason))  # stop_at prevents a wake while the turn continues
+        self._set_stop_at(handle, is_held=bool(reason))  # stop_at prevents a wake while the turn continues
         return reason
 
     def _is_listed(self, handle: str) -> bool:
@@ -75,12 +75,12 @@ class TurnEnd:
         except RegistryUnreadable:
             return True
 
-    def _set_stop_at(self, handle: str | None, *, is_ending: bool) -> None:
-        """Set ``stop_at`` in the session's registry entry if ``is_ending`` is true, or else remove it.
+    def _set_stop_at(self, handle: str | None, *, is_held: bool) -> None:
+        """Set ``stop_at`` in the session's registry entry if ``is_held`` is true, or else remove it.
 
         The field briefly keeps the node and other programs from waking the session. Errors are ignored.
         """
-        at = message.stamp(self._client.clock()) if is_ending else ""
+        at = message.stamp(self._client.clock()) if is_held else ""
 
         def change(entry: Entry) -> bool:
             if entry.stop_at == at:
@@ -106,7 +106,7 @@ class TurnEnd:
         try:
             return box.read(warn, waits=False, after=after)
         except InboxBusy:
-            self._set_stop_at(handle, is_ending=True)
+            self._set_stop_at(handle, is_held=True)
             return box.read(warn, after=after)
 
     def _announce(self, boxes: Mailboxes, words: str) -> str:

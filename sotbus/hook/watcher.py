@@ -9,7 +9,7 @@ import os
 import sys
 import time
 
-from sotbus.comm.session.autostart import node_of
+from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.outbox import touch
 from sotbus.comm.session.record import OwnRecordEditor, load_own_record
 from sotbus.errors import GateRefused, NeedsNode, SotbusError
@@ -67,7 +67,7 @@ def wait(call: HookCall, client: Client, note: Callable[[str], None]) -> int:
             noted = _note_once(note, noted, error)
         why = ""
         try:
-            why = node_of(client).call(WaitRequest(), LONGEST_S).why
+            why = make_node_client(client).call(WaitRequest(), LONGEST_S).why
         except SotbusError as error:
             if not isinstance(error, NeedsNode) and not error.outcome_unknown and is_recorded:
                 noted = _note_once(note, noted, error)

@@ -12,7 +12,7 @@ from sotbus.comm.settings import GUEST, HUB, LINKED
 from sotbus.config import peers
 from sotbus.config.key import is_dotted
 from sotbus.config.peers import Peer
-from sotbus.config.peers_edit import table_of
+from sotbus.config.peers_edit import peer_table
 from sotbus.link import endpoints
 from sotbus.wire.fields import convert
 
@@ -45,7 +45,7 @@ class Facts:
     can_file: bool = True
 
     def __post_init__(self) -> None:
-        peers.name_of(self.name, self.user)
+        peers.split_node_name(self.name, self.user)
         if not peers.is_public_key(self.public_key):
             raise ValueError("invalid public key")
         if self.hub and not is_dotted(self.hub):
@@ -102,7 +102,7 @@ class Change:
 
 def write_peers(entries: Iterable[Peer]) -> str:
     """Serialise entries as the text of a peers file, so that the receiver validates them like one."""
-    return tomlkit.dumps({peers.TABLE: {peer.name: table_of(peer) for peer in entries}})
+    return tomlkit.dumps({peers.TABLE: {peer.name: peer_table(peer) for peer in entries}})
 
 
 def read_peers(text: str) -> tuple[Peer, ...]:

@@ -274,7 +274,7 @@ class LocalBox:
         """Wait until the node reaches a peer, and return the round trip in seconds."""
         deadline = time.monotonic() + wait_s
         while True:
-            [peer] = autostart.node_of(self.node.client).call(PeersRequest(name)).peers
+            [peer] = autostart.make_node_client(self.node.client).call(PeersRequest(name)).peers
             if peer.state == "up":
                 return peer.round_trip_s or 0.0
             if time.monotonic() >= deadline:
@@ -288,7 +288,7 @@ class LocalBox:
 
     def _links_up(self) -> set[str]:
         with suppress(SotbusError):
-            if status := autostart.node_of(self.node.client).call(StatusRequest()).status:
+            if status := autostart.make_node_client(self.node.client).call(StatusRequest()).status:
                 return {link.node for link in status.links if link.up}
         return set()
 

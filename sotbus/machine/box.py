@@ -6,7 +6,7 @@ import os
 
 from sotbus.files import open_regular
 from sotbus.machine import IS_MACOS
-from sotbus.machine.mounts import Mount, mount_of
+from sotbus.machine.mounts import Mount, find_mount
 
 if IS_MACOS:
     from sotbus.machine import macos
@@ -114,7 +114,7 @@ class Box:
 
     def mount_of(self, path: str) -> Mount | None:
         """Return the mount that currently contains a path, or None if it is unknown."""
-        return mount_of(os.path.realpath(path), self.mountinfo() or "")
+        return find_mount(os.path.realpath(path), self.mountinfo() or "")
 
 
 def host_problem(host: str) -> str | None:

@@ -33,7 +33,7 @@ SUBCOMMANDS = ("run", "x")
 class HarnessKind:
     """The data needed to recognise one agent program (harness) and its sessions, without importing its plugin.
 
-    :param row: the harness's attributes, as returned by :func:`row_of`.
+    :param row: the harness's attributes, as returned by :func:`describe_harness`.
     :param load: imports the plugin and returns its harness object. It is called only when ``row`` is not enough.
     """
 
@@ -88,7 +88,7 @@ class HarnessKind:
         return named if named and named != self.conversation(environ) else ""
 
 
-def row_of(harness: Any) -> dict[str, Any]:
+def describe_harness(harness: Any) -> dict[str, Any]:
     """Return the attributes that identify an agent program, from its plugin's harness object, as a JSON-ready dict."""
     lists = {name: list(getattr(harness, name)) for name in ("programs", "packages", "variables")}
     arguments = ("daemon_argument", "server_argument")
@@ -104,9 +104,9 @@ def _bundled_kind(row: Mapping[str, Any]) -> HarnessKind:
     return HarnessKind(row, lambda: load_bundled(row["name"]))
 
 
-def kind_of(harness: Any) -> HarnessKind:
+def make_harness_kind(harness: Any) -> HarnessKind:
     """Build the :class:`HarnessKind` for a plugin's harness object that is already loaded."""
-    return HarnessKind(row_of(harness), lambda: harness)
+    return HarnessKind(describe_harness(harness), lambda: harness)
 
 
 _bundled: list[HarnessKind] = []
@@ -116,10 +116,10 @@ _added: dict[str, HarnessKind] = {}
 def bundled(rows: Sequence[Mapping[str, Any]] = ()) -> list[HarnessKind]:
     """Return the agent programs that the bundled plugins support.
 
-    :param rows: cached results of :func:`row_of`. Without them, the first call imports the plugins.
+    :param rows: cached results of :func:`describe_harness`. Without them, the first call imports the plugins.
     """
     if not _bundled:
-        rows = rows or [row_of(load_bundled(name)) for name in BUNDLED]
+        rows = rows or [describe_harness(load_bundled(name)) for name in BUNDLED]
         _bundled[:] = list(map(_bundled_kind, rows))
     return _bundled
 
@@ -172,7 +172,7 @@ def parkable() -> frozenset[str]:
     return frozenset(kind.name for kind in known() if kind.parkable)
 
 
-def harness_of(argv: Sequence[str]) -> str:
+def recognise_harness(argv: Sequence[str]) -> str:
     """Return the name of the agent program (harness) that a command line runs, or ``""``."""
     program = Program(argv)
     return next((kind.name for kind in known() if kind.runs(program)), "")
@@ -181,7 +181,7 @@ def harness_of(argv: Sequence[str]) -> str:
 def harness_name(argv: Sequence[str]) -> str:
     """Return the name of the agent program (harness) that a command line runs, or ``""``.
 
-    Unlike :func:`harness_of`, this compares only program and package names, and calls no plugin's own test.
+    Unlike :func:`recognise_harness`, this compares only program and package names, and calls no plugin's own test.
     """
     kinds, program = (*bundled(), *_added.values()), Program(argv)
     return next((kind.name for kind in kinds if program.is_one_of(kind.programs, kind.packages)), "")

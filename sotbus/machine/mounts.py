@@ -78,7 +78,7 @@ def parse_line(line: str) -> Mount | None:
     )
 
 
-def mount_of(path: str, mountinfo: str) -> Mount | None:
+def find_mount(path: str, mountinfo: str) -> Mount | None:
     """Return the mount that contains the canonical ``path``: the deepest one, and among equals the last listed."""
     best: Mount | None = None
     depth = -1

@@ -6,7 +6,7 @@ import errno
 import os
 
 from sotbus.machine import IS_MACOS
-from sotbus.machine.harnesses import harness_of, is_interpreter, is_launcher, is_server
+from sotbus.machine.harnesses import is_interpreter, is_launcher, is_server, recognise_harness
 
 if IS_MACOS:
     from sotbus.machine import macos
@@ -207,7 +207,7 @@ def read_process(pid: int, proc: str = "/proc") -> Process | None:
         argv = arguments_of(pid, proc, 4096)
     except (FileNotFoundError, ProcessLookupError):
         return None
-    name = harness_of(argv)
+    name = recognise_harness(argv)
     wrapper, server = bool(name) and is_interpreter(argv), bool(name) and is_server(name, argv)
     launcher = bool(name) and is_launcher(name, argv)
     parent, session, terminal = int(fields[1]), int(fields[3]), int(fields[4])

@@ -106,7 +106,7 @@ def socket_path(environ: Mapping[str, str]) -> str:
     return os.path.join(runtime_folder(environ), SOCKET)
 
 
-def sockets_of(environ: Mapping[str, str], comm_home: str) -> Iterator[str]:
+def find_node_sockets(environ: Mapping[str, str], comm_home: str) -> Iterator[str]:
     """Yield the socket paths of the nodes that serve the mail folder ``comm_home``.
 
     Each node writes its mail folder and its socket path to a lock file. This function reads the lock files in all of
@@ -201,7 +201,7 @@ def check_socket_path(path: str) -> None:
         raise FolderError(f"{path!r} is not an absolute socket path")
 
 
-def peer_of(sock: HasOptions) -> PeerProcess:
+def peer_credentials(sock: HasOptions) -> PeerProcess:
     """Return the credentials of the process at the other end of a connected Unix socket.
 
     *Errors*: :class:`FolderError` on a system other than Linux and macOS; OSError.

@@ -14,7 +14,7 @@ TABLES = ("/proc/net/tcp", "/proc/net/tcp6")
 """The kernel's connection tables. Both are searched, since a client may use an IPv6 socket for an IPv4 address."""
 
 
-def owner_of(sock: socket.socket) -> int:
+def find_peer_uid(sock: socket.socket) -> int:
     """Return the uid that owns the client's end of an accepted connection, or -1 if it is remote or not visible.
 
     An end that the client has closed also gives -1: the kernel lists it as owned by root, without an inode.

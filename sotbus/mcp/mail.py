@@ -11,7 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from sotbus.bus import long_texts
-from sotbus.bus.values import as_data, message_of
+from sotbus.bus.values import as_data, parse_message
 from sotbus.bus.workers import parts
 from sotbus.comm.mailbox import reader
 from sotbus.comm.session.mail import merged, note_unfinished_read, own_mailboxes
@@ -85,7 +85,7 @@ def with_reply(client: Client, sent: dict[str, Any], line: str) -> dict[str, Any
         if there is one.
     """
     result = {**sent, "reply": None}
-    if reply := message_of(line.encode(), ""):
+    if reply := parse_message(line.encode(), ""):
         result["reply"] = _fitted(client, long_texts.find(client, long_texts.fingerprint(reply)) or reply, result)
     return result
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from sotbus.bus.workers import pass_over
-from sotbus.comm.session.autostart import node_of
+from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.outbox import Outbox, touch
 from sotbus.comm.session.record import load_own_record
 from sotbus.machine import HAS_NODE
@@ -47,7 +47,7 @@ class Call:
 
     @property
     def node(self) -> NodeClient:
-        return node_of(self.client)
+        return make_node_client(self.client)
 
     @property
     def child(self) -> str:

@@ -27,7 +27,7 @@ from sotbus.node.handlers.inbound import NodeInbound
 from sotbus.node.handlers.table import NodeService
 from sotbus.node.peers.links import OFFER_MORE_S, Links
 from sotbus.node.peers.reloading import Reloading
-from sotbus.node.peers.status import links_of, statistics_of
+from sotbus.node.peers.status import link_statistics, link_statuses
 from sotbus.node.process import release_free_pages
 from sotbus.node.send.admission import Rates
 from sotbus.node.send.first_prompts import FirstPrompts
@@ -41,7 +41,7 @@ from sotbus.node.standstill import Standstill
 from sotbus.node.store.store import Store
 from sotbus.node.wiring import AddressParts
 from sotbus.package import __version__
-from sotbus.runtime.threads import Worker, limiter_of, run_in_thread
+from sotbus.runtime.threads import Worker, mount_limiter, run_in_thread
 from sotbus.wire.results import NodeStatus
 
 if TYPE_CHECKING:
@@ -142,7 +142,7 @@ class Node:
             try:
                 self.addresses = AddressParts(setup, self.store)
                 self.rows = Rows(setup.box, self.store, self.addresses.instances.processes)
-                limiter = await limiter_of(root)
+                limiter = await mount_limiter(root)
                 await Worker(limiter, START_END_S).run(lambda: self._begin(client))
                 await steps.run(lambda: self.addresses.load(client, self.log))
                 before = len(setup.troubles)
@@ -178,7 +178,7 @@ class Node:
                 FirstPrompts(client),
             )
             folder = FolderWriter(self._folder, self._workers(limiter))
-            on_state = await limiter_of(os.path.dirname(setup.store))
+            on_state = await mount_limiter(os.path.dirname(setup.store))
             agents = self.addresses.open(router, folder, lambda: self._workers(on_state), self.log)
             for writer in self.addresses.writers.values():
                 await background.start(writer.run)
@@ -272,9 +272,9 @@ class Node:
             "mailboxes": asdict(total),
             "mailbox": {handle: asdict(counts) for handle, counts in each.items() if counts.depth},
             "store": asdict(self.store.statistics()),
-            "links": links_of(self.links),
+            "links": link_statuses(self.links),
             "inbound": dict(self.inbound.counts),
-            "deliveries": {name: statistics_of(delivery) for name, delivery in self.links.deliveries.items()},
+            "deliveries": {name: link_statistics(delivery) for name, delivery in self.links.deliveries.items()},
             "restarts": dict(self.restarts),
             "log": self.log.statistics(),
         }

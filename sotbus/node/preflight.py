@@ -26,7 +26,7 @@ from sotbus.config.loader import config_folder
 from sotbus.config.peers import BOTH_LINKED
 from sotbus.errors import FolderError, RegistryUnreadable, SotbusError
 from sotbus.files import is_there, open_regular
-from sotbus.machine.runtime_folder import check_private_folder, check_socket_path, lock_path, sockets_of
+from sotbus.machine.runtime_folder import check_private_folder, check_socket_path, find_node_sockets, lock_path
 from sotbus.node.config import own_lock, read
 from sotbus.node.http.settings import check_http
 from sotbus.node.sockets.listener import LOOK_S, check_listener, is_left_over, is_listening
@@ -345,7 +345,7 @@ def _own_node(setup: Setup, client: Client) -> RunningNode | None:
     ``serve --check`` does not report that node's locks as faults.
     """
     root = os.path.realpath(client.folder.root)
-    for path in (setup.socket, *sockets_of(setup.environ, root)):
+    for path in (setup.socket, *find_node_sockets(setup.environ, root)):
         running = running_node(path)
         if running is not None and running.comm_home == root:
             return running

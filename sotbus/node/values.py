@@ -15,7 +15,7 @@ from sotbus.errors import MountHung
 from sotbus.label import ANONYMOUS as ANON
 from sotbus.label import clean, shown
 from sotbus.plugin.protocols import Filing
-from sotbus.resolve.local import HERE, INSTANCE, SUBAGENT, for_parent, header_of
+from sotbus.resolve.local import HERE, INSTANCE, SUBAGENT, for_parent, subagent_header
 from sotbus.runtime.threads import run_in_thread
 from sotbus.text import bounded, seconds
 from sotbus.wire.message import stamp
@@ -243,7 +243,7 @@ class Dispatch(NamedTuple):
 
     @classmethod
     def to(cls, found: ResolvedTarget, message_id: str, name: str) -> Dispatch:
-        header = header_of(found.child) if found.child is not None and found.kind != SUBAGENT else ""
+        header = subagent_header(found.child) if found.child is not None and found.kind != SUBAGENT else ""
         return cls(message_id, found.kind, found.mailbox, str(found.address), found.waits, name, header, found.node)
 
     def result(self, unreachable: Sequence[str] = ()) -> SendResult:

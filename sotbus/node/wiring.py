@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from sotbus.comm.mailbox.state_folder import FOLDERS, StateMail, announce_state, state_of
+from sotbus.comm.mailbox.state_folder import FOLDERS, StateMail, announce_state, find_state_folder
 from sotbus.comm.settings import Settings
 from sotbus.errors import SotbusError
-from sotbus.machine.harnesses import kind_of, register
+from sotbus.machine.harnesses import make_harness_kind, register
 from sotbus.machine.process_watch import Processes
 from sotbus.node.filing.batch import WriteTarget
 from sotbus.node.filing.settling import settle_open
@@ -88,7 +88,7 @@ class AddressParts:
         self.services = ServiceTable(processes, store, time.time, os.path.dirname(setup.store))
         self.children = Children(self.instances, store, time.time)
         harnesses = [harness for _, harness in setup.plugins.harnesses()]
-        register(map(kind_of, harnesses))
+        register(map(make_harness_kind, harnesses))
         self._activity = Activity(harnesses, setup.environ, setup.box.proc)
         self.recipients = LocalRecipients(
             setup.own.user,
@@ -141,7 +141,7 @@ class AddressParts:
 
     def _recover(self, client: Client, state: str, log: EventLog) -> None:
         """Recover sessions and services from disk, and warn of lost state. *Errors*: StoreError, OSError."""
-        before, has_run = state_of(client)
+        before, has_run = find_state_folder(client)
         self._reconciler.recover(self._targets[INSTANCE].folder.root, time.time() - self._remember_s)
         self.services.recover(is_new_store=self._store.is_new)
         if has_run and os.path.realpath(before) != os.path.realpath(state) and os.path.isdir(before):

@@ -73,8 +73,8 @@ def _collect(others: Sequence[str]) -> tuple[dict[str, Any], bool]:
     files = [getattr(sys.modules.get(name), "__file__", None) for name in sorted(modules)]
     document = {
         "sources": {path: _version(path) for path in files if path},
-        "bundled": list(map(table.row_of, bundled)),
-        "others": {name: table.row_of(harness) for name, harness in added.items()},
+        "bundled": list(map(table.describe_harness, bundled)),
+        "others": {name: table.describe_harness(harness) for name, harness in added.items()},
     }
     return document, not errors
 

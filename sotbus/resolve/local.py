@@ -335,7 +335,7 @@ It also matches such text after leading backslashes.
 """
 
 
-def header_of(child: Child) -> str:
+def subagent_header(child: Child) -> str:
     """Return the header line that tells a parent session which of its subagents a message was sent to.
 
     The header uses the subagent's name if it has one.

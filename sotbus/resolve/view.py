@@ -45,7 +45,7 @@ def looked_up(wanted: Recipient) -> Instance | Name:
     return wanted.parent if isinstance(wanted, Subagent) else wanted
 
 
-def address_of(claim: Claim, wanted: Recipient) -> Address:
+def claim_address(claim: Claim, wanted: Recipient) -> Address:
     """Build the full address, with ``@node``, of the chosen candidate, or of its subagent if one is ``wanted``."""
     if isinstance(wanted, Subagent) and isinstance(claim.recipient, Instance):
         return Address(Subagent(claim.recipient, wanted.child), claim.node)
@@ -107,12 +107,12 @@ def _rank(wanted: Recipient, answers: Sequence[Answer]) -> tuple[str, list[Claim
 
 
 def _ambiguous(text: str, wanted: Recipient, claims: Sequence[Claim]) -> Ambiguous:
-    return Ambiguous(text, dict.fromkeys(address_of(claim, wanted) for claim in claims))
+    return Ambiguous(text, dict.fromkeys(claim_address(claim, wanted) for claim in claims))
 
 
 def _unavailable(wanted: Recipient, failed: Sequence[Answer], best: Sequence[Claim]) -> Unavailable:
     why = "; ".join(f"cannot query {answer.node} ({answer.failure})" for answer in failed)
-    if known := [str(address_of(claim, wanted)) for claim in best if claim.live or claim.parked]:
+    if known := [str(claim_address(claim, wanted)) for claim in best if claim.live or claim.parked]:
         hint = f"add the node: {' or '.join(dict.fromkeys(known))}"
     else:
         hint = f"use {Address(wanted, failed[0].node)} if it is there; no reachable node has it"

@@ -105,7 +105,7 @@ def device_number(path: str) -> int:
             here = os.path.dirname(here)
 
 
-async def limiter_of(path: str) -> trio.CapacityLimiter:
+async def mount_limiter(path: str) -> trio.CapacityLimiter:
     """Return the limiter that caps the worker threads for the file system that contains ``path``.
 
     All tasks of a trio run share one limiter for each file system. *Errors*: OSError.

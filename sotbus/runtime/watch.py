@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from sotbus.comm.mailbox.blocks import Signature, signature_of
+from sotbus.comm.mailbox.blocks import Signature, read_signature
 from sotbus.machine import mounts
 
 if TYPE_CHECKING:
@@ -119,7 +119,7 @@ class MailWatch:
             if wd < 0:
                 every_s = min(every_s, kind.watch_interval_s)
         self._every_s = every_s
-        return [signature_of(box.path) for box in self._boxes]
+        return [read_signature(box.path) for box in self._boxes]
 
     def _drain(self) -> bool:
         """Read all queued events, and return whether any of them may concern a mailbox."""

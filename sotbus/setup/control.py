@@ -15,7 +15,7 @@ from sotbus.comm.session.client import Client
 from sotbus.config import loader
 from sotbus.errors import SotbusError
 from sotbus.machine.box import Box
-from sotbus.machine.runtime_folder import lock_path, peer_of
+from sotbus.machine.runtime_folder import lock_path, peer_credentials
 from sotbus.machine.terminals import wait_until
 from sotbus.node.sockets.node_lock import is_locked, read_running
 from sotbus.plugin.assembly import assemble
@@ -66,7 +66,7 @@ class NodeControl:
         daemon = NodeClient(environ, self.box.declared_host, socket=self.config.node_socket, comm_home=home)
         try:
             with closing(daemon.connect()) as connection:
-                pid = peer_of(connection.sock).pid
+                pid = peer_credentials(connection.sock).pid
         except NoDaemonError:
             return None
         node = read_running(lock_path(connection.path))

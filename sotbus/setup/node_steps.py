@@ -17,7 +17,7 @@ from sotbus.config import documents, loader
 from sotbus.config.node_name import own_user
 from sotbus.errors import ConfigError
 from sotbus.machine import HAS_NODE, NO_NODE
-from sotbus.machine.mounts import mount_of, of_mount
+from sotbus.machine.mounts import find_mount, of_mount
 from sotbus.node.config import DATABASE
 from sotbus.node.store.database import check_folder, make_folder, network_mount
 from sotbus.plugin.harnesses import is_configured
@@ -242,5 +242,5 @@ def _propose_state(user: str, mountinfo: str | None) -> str:
 
 def _is_durable(path: str, mountinfo: str | None) -> bool:
     """Return whether a path is neither on a network mount nor in memory."""
-    kind = of_mount(mount_of(os.path.realpath(path), mountinfo or ""))
+    kind = of_mount(find_mount(os.path.realpath(path), mountinfo or ""))
     return not (kind.network or kind.volatile)

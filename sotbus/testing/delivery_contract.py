@@ -13,7 +13,7 @@ import trio
 from sotbus.errors import SotbusError
 from sotbus.plugin.protocols import Delivery, Destination, Filing, Receipt
 from sotbus.testing.fakes import FakeInbound
-from sotbus.testing.io_watch import io_of
+from sotbus.testing.io_watch import record_io
 
 LONG_S = 20.0
 """A deadline, in seconds, that only a faulty delivery reaches."""
@@ -79,8 +79,8 @@ class DeliveryContract:
     @pytest.mark.trio
     async def test_it_says_without_io_whether_it_reaches_a_mailbox(self, delivery: Delivery, mailbox: Mailbox) -> None:
         elsewhere = replace(mailbox.destination, node="no-such-node.contract")
-        assert io_of(lambda: delivery.reaches(mailbox.destination)) == (True, [])
-        assert io_of(lambda: delivery.reaches(elsewhere)) == (False, [])
+        assert record_io(lambda: delivery.reaches(mailbox.destination)) == (True, [])
+        assert record_io(lambda: delivery.reaches(elsewhere)) == (False, [])
 
     @pytest.mark.trio
     async def test_a_receipt_says_what_became_of_a_message_and_where(

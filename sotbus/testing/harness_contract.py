@@ -12,7 +12,7 @@ from functools import partial
 import pytest
 
 from sotbus.plugin.protocols import HOOK_EVENTS, Harness, HarnessSession, Prompt, Screen, member
-from sotbus.testing.io_watch import io_of
+from sotbus.testing.io_watch import record_io
 
 FOREIGN_COMMANDS: Sequence[Sequence[str]] = ([], [""], ["/bin/sh"], ["-bash"], ["/usr/sbin/sshd", "-D"])
 """Command lines that must not be recognised as any agent's session. An exiting process has an empty command line."""
@@ -107,20 +107,20 @@ class HarnessContract:
     def test_it_knows_its_sessions_by_their_command_lines(self, harness: Harness, examples: HarnessExamples) -> None:
         assert examples.commands
         for argv in examples.commands:
-            assert io_of(partial(harness.runs_in, argv)) == (True, []), argv
+            assert record_io(partial(harness.runs_in, argv)) == (True, []), argv
 
     def test_it_takes_no_other_process_for_one(self, harness: Harness, examples: HarnessExamples) -> None:
         for argv in [*FOREIGN_COMMANDS, *examples.other_commands]:
-            assert io_of(partial(harness.runs_in, argv)) == (False, []), argv
+            assert record_io(partial(harness.runs_in, argv)) == (False, []), argv
 
     def test_it_knows_its_free_prompt(self, harness: Harness, examples: HarnessExamples) -> None:
         for screen in examples.free:
-            assert io_of(partial(_is_free, harness, screen)) == (True, []), screen
+            assert record_io(partial(_is_free, harness, screen)) == (True, []), screen
 
     def test_it_takes_no_other_screen_for_one(self, harness: Harness, examples: HarnessExamples) -> None:
         assert examples.not_free
         for screen in examples.not_free:
-            assert io_of(partial(_is_free, harness, screen)) == (False, []), screen
+            assert record_io(partial(_is_free, harness, screen)) == (False, []), screen
 
     @pytest.mark.parametrize("screen", ODD_SCREENS.values(), ids=ODD_SCREENS)
     def test_an_odd_screen_is_no_free_prompt(self, harness: Harness, screen: Screen) -> None:
@@ -138,7 +138,7 @@ class HarnessContract:
                 assert member(harness, Harness, "conversation")({}, {key: value}) is None, (key, value)
 
     def test_it_shows_its_live_sessions(self, harness: Harness, examples: HarnessExamples) -> None:
-        found, io = io_of(partial(member(harness, Harness, "sessions"), examples.environ))
+        found, io = record_io(partial(member(harness, Harness, "sessions"), examples.environ))
         assert list(found) == list(examples.live)  # type: ignore[call-overload]
         assert [name for name in io if name.startswith(OTHER_PROGRAMS)] == []
 

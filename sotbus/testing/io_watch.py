@@ -14,7 +14,7 @@ HARMLESS = frozenset(["fspath", "getpid", "_path_normpath", "_path_splitroot_ex"
 """The functions in ``IO_MODULES`` that do no I/O."""
 
 
-def io_of(call: Callable[[], object]) -> tuple[object, list[str]]:
+def record_io(call: Callable[[], object]) -> tuple[object, list[str]]:
     """Run ``call``. Return its result and the names of the I/O functions that it called in this thread."""
     seen: list[str] = []
 

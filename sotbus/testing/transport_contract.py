@@ -12,7 +12,7 @@ import trio
 
 from sotbus.plugin.protocols import BoxFacts, NotSentError, OutcomeUnknownError, Transport, member
 from sotbus.testing.fakes import Answer, FakeInbound
-from sotbus.testing.io_watch import io_of
+from sotbus.testing.io_watch import record_io
 
 LONG_S = 30.0
 """A deadline, in seconds, that only a faulty transport reaches."""
@@ -77,9 +77,9 @@ class TransportContract:
 
     @pytest.mark.trio
     async def test_it_says_without_io_whether_it_reaches_a_node(self, ends: Ends) -> None:
-        assert io_of(lambda: ends.near.reaches(ends.far_name)) == (True, [])
-        assert io_of(lambda: ends.far.reaches(ends.near_name)) == (True, [])
-        assert io_of(lambda: ends.near.reaches("no-such-node.contract")) == (False, [])
+        assert record_io(lambda: ends.near.reaches(ends.far_name)) == (True, [])
+        assert record_io(lambda: ends.far.reaches(ends.near_name)) == (True, [])
+        assert record_io(lambda: ends.near.reaches("no-such-node.contract")) == (False, [])
 
     @pytest.mark.trio
     async def test_a_request_is_answered_by_the_other_end(self, ends: Ends) -> None:

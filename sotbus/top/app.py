@@ -19,7 +19,7 @@ from sotbus.top import pages, tables
 from sotbus.top.driver import Driver
 from sotbus.top.pages import Entry, error_lines
 from sotbus.top.prompt import LineEditor
-from sotbus.top.tables import StyledLine, name_of
+from sotbus.top.tables import StyledLine, display_name
 from sotbus.top.widgets import MARGIN, Items, Lines, wrapped
 from sotbus.wire.message import shown
 from sotbus.wire.results import PastMessage, Session
@@ -249,7 +249,7 @@ class Top(App[int]):
         count = "loading" if self._messages is None else f"latest {len(messages)}" if messages else "no messages"
         if unread := sum(message.unread for message in messages):
             count += f", {unread} unread" + ("" if self._is_me(self._opened) else "; reading here leaves them unread")
-        return StyledLine(f"Threads of {name_of(self._opened)} ({count})", "bold"), []
+        return StyledLine(f"Threads of {display_name(self._opened)} ({count})", "bold"), []
 
     def _names(self, overview: Overview) -> dict[str, str]:
         mentioned = {address for message in self._messages or () for address in (message.to, message.sender)}
@@ -331,7 +331,9 @@ class Top(App[int]):
             self._items.move(0)
             self._turn_to(THREADS, session)
         else:
-            where = f"The mail of {name_of(session)} is on {shown(session.box)}; run 'sotbus top' there to read it."
+            where = (
+                f"The mail of {display_name(session)} is on {shown(session.box)}; run 'sotbus top' there to read it."
+            )
             self._status = [StyledLine(where)]
 
     def _reply(self, message: PastMessage | None) -> None:
@@ -349,7 +351,7 @@ class Top(App[int]):
                 StyledLine("Select a message that this session received, or press s to write to the session.")
             ]
         else:
-            name = tables.sender_of(message, self._names(self._overview))
+            name = tables.sender_name(message, self._names(self._overview))
             if message.id and self._is_me(self._opened):
                 self._prompt = LineEditor(f"Reply to {name}:", partial(self._sender.reply, message.id), name)
             else:  # only its recipient may add to a thread

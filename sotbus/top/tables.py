@@ -50,11 +50,11 @@ def age(seconds: float) -> str:
     )
 
 
-def name_of(session: Session) -> str:
+def display_name(session: Session) -> str:
     return shown(f"@{session.handle}" if session.handle else session.label or session.id[:SHORT_ID])
 
 
-def program_of(session: Session) -> str:
+def program_name(session: Session) -> str:
     return shown(session.harness or ("service" if session.kind == "service" else "-"))
 
 
@@ -70,7 +70,7 @@ def in_order(sessions: Iterable[Session], wanted: str = "") -> list[Session]:
             f"@{session.handle}" * bool(session.handle),
             session.label,
             session.box,
-            program_of(session),
+            program_name(session),
             session.state,
             session.summary,
         )
@@ -107,8 +107,8 @@ class Table:
 
     def __init__(self, sessions: Sequence[Session], width: int | None = None) -> None:
         self._width = width
-        columns = [{"NAME", *map(name_of, sessions)}, {"BOX", *(shown(session.box) for session in sessions)}]
-        columns += ({"HARNESS", *map(program_of, sessions)},)
+        columns = [{"NAME", *map(display_name, sessions)}, {"BOX", *(shown(session.box) for session in sessions)}]
+        columns += ({"HARNESS", *map(program_name, sessions)},)
         widths = [max(map(cells, column)) + 1 for column in columns]
         if width is not None:
             widths = list(map(min, widths, (max(8, width // 4), max(4, width // 8), 11)))
@@ -119,7 +119,7 @@ class Table:
         """Return a session's row, and a second line if there is a reason why its mail is unread."""
         unread = str(session.unread) if session.local else "?"
         oldest = "" if session.oldest_s is None else age(session.oldest_s)
-        names = (name_of(session), shown(session.box), program_of(session))
+        names = (display_name(session), shown(session.box), program_name(session))
         row = StyledLine(
             self._row(names, shown(session.state), unread, oldest, shown(session.summary)),
             STATE_STYLES.get(session.state, ""),
@@ -181,10 +181,10 @@ def in_threads(messages: Iterable[PastMessage]) -> list[PastMessage]:
 
 def names_by_address(sessions: Iterable[Session]) -> dict[str, str]:
     """Return each session's display name (``NAME on BOX``), by address."""
-    return {session.address: f"{name_of(session)} on {shown(session.box)}" for session in sessions}
+    return {session.address: f"{display_name(session)} on {shown(session.box)}" for session in sessions}
 
 
-def sender_of(message: PastMessage, names: Mapping[str, str]) -> str:
+def sender_name(message: PastMessage, names: Mapping[str, str]) -> str:
     return names.get(message.sender) or shown(message.from_)
 
 
@@ -195,7 +195,7 @@ def message_lines(message: PastMessage, names: Mapping[str, str]) -> list[Styled
 
     :param names: display names by address.
     """
-    who = f"to {names.get(message.to, message.to)}" if message.to else f"from {sender_of(message, names)}"
+    who = f"to {names.get(message.to, message.to)}" if message.to else f"from {sender_name(message, names)}"
     marks = "".join(f" [{mark}]" for mark in ("unread", "expired") if message.get(mark))
     indent = "  " if message.re else ""
     heading = StyledLine(shown(f"{indent}{message.at} {'reply ' * bool(message.re)}{who}{marks}"), "bold")

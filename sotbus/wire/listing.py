@@ -17,7 +17,7 @@ turns.
 """
 
 
-def status_of(row: Listed) -> str:
+def recipient_status(row: Listed) -> str:
     return (BUSY if row.busy else LIVE) if row.live else PARKED if row.parked else IDLE
 
 
@@ -48,7 +48,7 @@ class Filter:
         omitted = 0
         if self.status:
             before = set(map(_owner, rows))
-            rows = [row for row in rows if status_of(row) == self.status or (row.live and self.status == LIVE)]
+            rows = [row for row in rows if recipient_status(row) == self.status or (row.live and self.status == LIVE)]
             omitted = len(before - set(map(_owner, rows)))
         return live_first(rows), omitted
 

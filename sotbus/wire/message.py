@@ -300,7 +300,7 @@ def is_expired(value: dict[str, Any], now: str) -> bool:
     return isinstance(expires, str) and is_stamp(expires) and expires <= now
 
 
-def text_of(value: dict[str, Any]) -> Any:
+def message_text(value: dict[str, Any]) -> Any:
     """Return a message's text: the first of ``msg``, ``message`` and ``text`` that is neither null nor false."""
     for key in ("msg", "message", "text"):
         found = value.get(key)
@@ -309,7 +309,7 @@ def text_of(value: dict[str, Any]) -> Any:
     return ""
 
 
-def unicode_of(text: str) -> str:
+def to_valid_unicode(text: str) -> str:
     """Convert text such as a file name to valid Unicode. Bytes that are not UTF-8 become U+FFFD."""
     if text.isascii():
         return text

@@ -148,7 +148,7 @@ def as_text(run: bytes, mark: Callable[[bytes], bytes]) -> bytes:
     return b"".join([b"[%b%b] [%b:%b] %b\n" % (ts, mark(ts), sender, repo, text) for sender, repo, text, ts in found])
 
 
-def stamp_of(line: bytes) -> str | None:
+def parse_stamp(line: bytes) -> str | None:
     """Return the timestamp (``ts``) of a mailbox line, given without its newline.
 
     Return None unless the line is a simple message in printable ASCII, which :func:`runs` calls plain.

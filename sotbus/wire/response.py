@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from sotbus.errors import Refused
 from sotbus.text import quoted
-from sotbus.wire.message import unicode_of
+from sotbus.wire.message import to_valid_unicode
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -88,13 +88,13 @@ def read_response(payload: object, who: str) -> Response:
 
 def refusal_payload(error: SotbusError) -> dict[str, Any]:
     """Convert an error to a payload that can always be sent: its texts are truncated and made valid Unicode."""
-    payload: dict[str, Any] = {"error": error_text(unicode_of(str(error))), "code": error.code}
+    payload: dict[str, Any] = {"error": error_text(to_valid_unicode(str(error))), "code": error.code}
     if error.outcome_unknown:
         payload["outcome_unknown"] = True
     if getattr(error, "unattested", False):
         payload["unattested"] = True
     if error.hint:
-        payload["hint"] = error_text(unicode_of(error.hint))
+        payload["hint"] = error_text(to_valid_unicode(error.hint))
     if retry_after_s := getattr(error, "retry_after_s", 0):
         payload["retry_after_s"] = retry_after_s
     return payload | {name: list(found) for name in ("candidates", "nodes") if (found := getattr(error, name, ()))}

@@ -130,20 +130,20 @@ _BETWEEN_NODES = {(results.Listed, "harness"), (results.Listed, "state")}
 """Fields that only nodes exchange, and that clients never receive."""
 
 
-def schema_of(kind: Any) -> Schema:
+def json_schema(kind: Any) -> Schema:
     """Return the JSON schema of a result class or of a field's type."""
     if kind in _TYPES:
         return {"type": _TYPES[kind]}
     if inner := get_args(kind):
-        return {"type": "array", "items": schema_of(inner[0])} if get_origin(kind) is list else schema_of(inner[0])
+        return {"type": "array", "items": json_schema(inner[0])} if get_origin(kind) is list else json_schema(inner[0])
     fields = {name: field for name, field in kind.fields.items() if (kind, name) not in _BETWEEN_NODES}
-    properties = {name: schema_of(field) | _DETAILS.get(name, {}) for name, field in fields.items()}
+    properties = {name: json_schema(field) | _DETAILS.get(name, {}) for name, field in fields.items()}
     required = [name for name in properties if name not in kind.defaults]
     return {"type": "object", "properties": properties, "required": required}
 
 
-SENT, MESSAGE, MESSAGES = map(schema_of, (results.SendResult, results.Message, results.Messages))
-ACKNOWLEDGED = {"type": "object", "properties": {"acknowledged": schema_of(str)}, "required": ["acknowledged"]}
+SENT, MESSAGE, MESSAGES = map(json_schema, (results.SendResult, results.Message, results.Messages))
+ACKNOWLEDGED = {"type": "object", "properties": {"acknowledged": json_schema(str)}, "required": ["acknowledged"]}
 
 ID = Argument("the message ID, as returned by inbox or send", longest=MAX_ID_BYTES)
 WORDS = Argument("the message; keep to one subject, and quote paths, commands and errors exactly")
@@ -175,7 +175,7 @@ OPERATIONS: dict[str, PublishedOperation] = {
                 "node": Argument("only recipients on this node (name, nickname or host)"),
             },
             (),
-            schema_of(results.Recipients),
+            json_schema(results.Recipients),
             ("unknown_node",),
             changes=False,
         ),
@@ -242,7 +242,7 @@ OPERATIONS: dict[str, PublishedOperation] = {
             operations.MessageRequest.op,
             {"id": ID},
             ("id",),
-            schema_of(results.Receipt),
+            json_schema(results.Receipt),
             ("not_recipient", "not_found", "op_denied"),
             changes=False,
         ),
@@ -252,7 +252,7 @@ OPERATIONS: dict[str, PublishedOperation] = {
             operations.ResolveRequest.op,
             {"to": TO},
             ("to",),
-            schema_of(results.Resolved),
+            json_schema(results.Resolved),
             changes=False,
         ),
         PublishedOperation(
@@ -261,7 +261,7 @@ OPERATIONS: dict[str, PublishedOperation] = {
             operations.NodeRequest.op,
             {},
             (),
-            schema_of(results.Node),
+            json_schema(results.Node),
             changes=False,
         ),
     )

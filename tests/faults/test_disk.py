@@ -127,7 +127,7 @@ class ThroughApi(Session):
         handle = self.client.identity().handle
         seen = reader.look_at(self.client, handle, out.append)
         mail = filter(None, map(message.parse, seen.lines))
-        out.extend(f"[{one['ts']}] [{one['from']}:{one['repo']}] {message.text_of(one)}" for one in mail)
+        out.extend(f"[{one['ts']}] [{one['from']}:{one['repo']}] {message.message_text(one)}" for one in mail)
         reader.advance(self.client, handle, seen)
         touch(self.client, handle)
 

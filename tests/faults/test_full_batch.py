@@ -13,7 +13,7 @@ from sotbus.comm.lock.managers import FlockManager
 from sotbus.comm.mailbox import cursor
 from sotbus.comm.mailbox.cursor import Cursor
 from sotbus.comm.mailbox.inbox import Batch, Inbox
-from sotbus.comm.mailbox.reader import snapshot_of
+from sotbus.comm.mailbox.reader import take_snapshot
 from sotbus.errors import FilingFailed
 
 pytestmark = [pytest.mark.faults, pytest.mark.slow]
@@ -72,11 +72,11 @@ def test_a_batch_that_does_not_fit_fails_and_leaves_only_newlines(
     blanks = len(left) - len(before)
     assert left == before + b"\n" * blanks
     assert 0 <= blanks <= 4
-    seen = snapshot_of(inbox.path, Cursor.parse(cursor.written_form(before.count(b"\n") + 2, LINES[1][:-1]).decode()))
+    seen = take_snapshot(inbox.path, Cursor.parse(cursor.written_form(before.count(b"\n") + 2, LINES[1][:-1]).decode()))
     (mount / "filler").unlink()
     append(inbox, LINES)
     assert path.read_bytes() == left + b"".join(LINES)
     if blanks >= 2:  # a reader that had counted two of the lines goes on with the ones that were filed
         assert (seen.cut_back, seen.lines) == (True, [b""] * (blanks - 1))
         cursor_text = cursor.written_form(seen.total, seen.last).decode()
-        assert snapshot_of(inbox.path, Cursor.parse(cursor_text)).lines == [line[:-1] for line in LINES]
+        assert take_snapshot(inbox.path, Cursor.parse(cursor_text)).lines == [line[:-1] for line in LINES]

@@ -30,11 +30,11 @@ from support.world import LOCAL, MACHINE, World
 
 from sotbus.cli.main import main
 from sotbus.comm.lock import gate
-from sotbus.comm.lock.holder import DEAD, link_record, own_record, parse, state_of
+from sotbus.comm.lock.holder import DEAD, check_holder, link_record, own_record, parse
 from sotbus.comm.lock.managers import FlockManager
 from sotbus.comm.mailbox import cursor, reader
 from sotbus.comm.mailbox.inbox import Inbox
-from sotbus.comm.mailbox.reader import snapshot_of
+from sotbus.comm.mailbox.reader import take_snapshot
 from sotbus.comm.registry import json_text
 from sotbus.comm.registry.lock import RegistryLock
 from sotbus.comm.registry.registry import Registry
@@ -252,7 +252,7 @@ def check_lock_is_whole(world: World) -> None:
     record = parse(text.removesuffix("\n"))
     assert record is not None, text
     assert text == f"{record}\n"
-    assert state_of(record, own_record(world.box(), fresh=True))[0] == DEAD
+    assert check_holder(record, own_record(world.box(), fresh=True))[0] == DEAD
 
 
 def check_lock_is_free(world: World) -> None:
@@ -292,7 +292,7 @@ def check_inbox(world: World, handle: str, before: list[str], killed: str, filed
     if not filed:
         allowed.append([*before, *after])
     assert texts(lines) in allowed
-    assert snapshot_of(str(world.inbox(handle)), cursor.read("")).lines == lines
+    assert take_snapshot(str(world.inbox(handle)), cursor.read("")).lines == lines
     return tail
 
 

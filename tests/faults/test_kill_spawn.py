@@ -16,7 +16,7 @@ from support.world import World, entries
 from sotbus.comm.mailbox import reader
 from sotbus.comm.registry.entry import LIVE_S
 from sotbus.comm.session import join
-from sotbus.comm.session.session import project_of
+from sotbus.comm.session.session import find_project
 from sotbus.comm.session.spawn import Spawn
 from sotbus.errors import SlotTaken
 
@@ -24,7 +24,7 @@ pytestmark = [pytest.mark.faults, pytest.mark.slow]
 
 
 def test_a_killed_spawner_leaves_a_handle_that_is_free_after_ten_minutes(world: World) -> None:
-    project = project_of(str(world.project("api")))
+    project = find_project(str(world.project("api")))
 
     def prepare() -> None:
         shutil.rmtree(world.home, ignore_errors=True)
@@ -49,7 +49,7 @@ def test_a_killed_spawner_leaves_a_handle_that_is_free_after_ten_minutes(world: 
                     Spawn(world.client("boss"), project).announce("helper")
             later = world.client("boss", now=time.time() + LIVE_S + 1)
             assert Spawn(later, project).announce("helper") == "helper"
-            assert reader.unread_of(later, "helper") == 0
+            assert reader.count_unread_mail(later, "helper") == 0
             return "done"
 
         assert by_another_process(next_spawner) == "done"

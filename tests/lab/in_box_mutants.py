@@ -65,13 +65,13 @@ def no_second_read() -> None:
 
 def foreign_death_believed() -> None:
     """A holder on another machine counts as dead."""
-    state_of = holder.state_of
+    check_holder = holder.check_holder
 
     def believing(*arguments: Any) -> tuple[str, str]:
-        verdict, why = state_of(*arguments)
+        verdict, why = check_holder(*arguments)
         return (holder.DEAD if why == "it is on another machine" else verdict), why
 
-    patch.object(reclaim, "state_of", believing).start()
+    patch.object(reclaim, "check_holder", believing).start()
 
 
 MUTANTS: Mapping[str, Callable[[], None]] = {

@@ -203,7 +203,7 @@ def _check_inbox(
     for at, line in enumerate(lines):
         value = message.parse(line) or {}
         sender = str(value.get("from"))
-        words = message.text_of(value).split(" ")
+        words = message.message_text(value).split(" ")
         number = int(words[1]) if len(words) == 4 and words[1].isdigit() else -1
         serial = there.get((sender, number), 0)
         whole = message.encode(sender, to, sender, text_of(sender, number, serial), str(value.get("ts")))

@@ -158,7 +158,7 @@ class Session:
         """The texts that a poll shows; the cursor moves."""
         seen = reader.look_at(self.client, handle, print)
         reader.advance(self.client, handle, seen)
-        return [message.text_of(value) for line in seen.lines if (value := message.parse(line))]
+        return [message.message_text(value) for line in seen.lines if (value := message.parse(line))]
 
     def unread(self, handle: str) -> list[int]:
         seen = reader.look_at(self.client, handle, print)
@@ -229,7 +229,7 @@ class Session:
     def verdict(self, record: str) -> list[str]:
         """What this process can prove of a lock's holder, and why."""
         mine = holder.own_record(self.client.box, fresh=True)
-        return list(holder.state_of(holder.parse(record), mine))
+        return list(holder.check_holder(holder.parse(record), mine))
 
 
 # ---- traffic into one inbox

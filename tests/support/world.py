@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 from sotbus.comm.folder import Folder
 from sotbus.comm.registry.registry import Registry
 from sotbus.comm.session.client import Client
-from sotbus.comm.session.session import project_of
+from sotbus.comm.session.session import find_project
 from sotbus.comm.settings import Settings
 from sotbus.machine.box import Box
 from support import fork_server
@@ -76,7 +76,7 @@ class World:
             clock=(lambda: now) if now else time.time,
             registry=registry,
         )
-        client._project = project_of(str(self.project(name)))
+        client._project = find_project(str(self.project(name)))
         return client
 
     def environ(self, extra: Mapping[str, str] | None = None) -> dict[str, str]:

@@ -19,7 +19,7 @@ from sotbus.comm.lock.boots import REMEDY, Boots, clone_in
 from sotbus.comm.lock.managers import NONE, inbox_lock_manager, is_fallback
 from sotbus.comm.settings import GUEST, HUB, NO_TOPOLOGY
 from sotbus.errors import CannotAppend, FilingFailed
-from sotbus.files import is_there, reason_of
+from sotbus.files import error_reason, is_there
 from sotbus.machine import mounts
 
 TYPE_CHECKING = False
@@ -88,7 +88,7 @@ def own_identity(folder: Folder, box: Box) -> str | None:
     return manager.identity if manager is not None else None
 
 
-def role_of(folder: Folder, box: Box, topology: Topology) -> str:
+def determine_role(folder: Folder, box: Box, topology: Topology) -> str:
     """Return ``HUB`` if this machine owns the comm folder, or ``GUEST`` if it uses another machine's.
 
     A remount can change the result.
@@ -129,7 +129,7 @@ def establish(folder: Folder, box: Box, *, replace: bool, topology: Topology = N
             return REPLACED
     except OSError as error:
         raise FilingFailed(
-            f"the inbox lock record at {folder.manager_record} cannot be used: {reason_of(error)}"
+            f"the inbox lock record at {folder.manager_record} cannot be used: {error_reason(error)}"
         ) from error
     raise FilingFailed(refusal(folder, box, own, record), hint="" if topology.configured else MOUNT_ALIKE)
 
@@ -249,7 +249,7 @@ def writer_manager(folder: Folder, box: Box, topology: Topology) -> LockManager:
     try:
         record = read(folder)
     except OSError as error:
-        reason = f"the inbox lock record at {folder.manager_record} cannot be read: {reason_of(error)}"
+        reason = f"the inbox lock record at {folder.manager_record} cannot be read: {error_reason(error)}"
     else:
         if manager is not None and allows(record, own):
             clone = clone_in(folder, box, own)

@@ -155,7 +155,7 @@ def _own_start(pid: int, proc: str) -> str | None:
         return None
 
 
-def state_of(
+def check_holder(
     record: Holder | None,
     me: Holder,
     start_of: Callable[[int], str | None] = start_ticks,
@@ -224,7 +224,7 @@ def link_record(target: str, folder: str, record: Holder) -> bool:
         try:
             os.link(temp, target)
         except OSError as error:
-            if is_file_of(fd, target):
+            if is_same_file(fd, target):
                 return True
             if isinstance(error, FileExistsError):
                 return False
@@ -233,7 +233,7 @@ def link_record(target: str, folder: str, record: Holder) -> bool:
     except OSError:
         raise
     except BaseException:
-        if is_file_of(fd, target):
+        if is_same_file(fd, target):
             remove_quietly(target)
         raise
     finally:
@@ -241,7 +241,7 @@ def link_record(target: str, folder: str, record: Holder) -> bool:
         remove_quietly(temp)
 
 
-def is_file_of(fd: int, path: str) -> bool:
+def is_same_file(fd: int, path: str) -> bool:
     """Check whether a path refers to the open file. The path is opened, because stat(2) can be stale on NFS.
 
     Return False on any error: fstat(2) fails with ESTALE if another box has removed the file since it was opened.
@@ -269,12 +269,12 @@ def read_first_line(path: str) -> str:
     """Return the first line of a lock or marker file, which identifies its creator. *Errors*: OSError."""
     fd = open_record(path)
     try:
-        return first_line_of(fd)
+        return read_record_line(fd)
     finally:
         os.close(fd)
 
 
-def first_line_of(fd: int) -> str:
+def read_record_line(fd: int) -> str:
     """Read the first line of an open lock or marker file, up to 4 KiB. *Errors*: OSError."""
     return os.read(fd, 4096).split(b"\n", 1)[0].decode("utf-8", "replace")
 

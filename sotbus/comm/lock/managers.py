@@ -14,7 +14,7 @@ import time
 from sotbus.comm.lock import flock
 from sotbus.comm.lock.flock import FileLock, LockTimeoutError
 from sotbus.machine import mounts
-from sotbus.machine.mounts import mount_of
+from sotbus.machine.mounts import find_mount
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -152,7 +152,7 @@ def inbox_lock_manager(inbox_folder: str, box: Box) -> LockManager | None:
     text = box.mountinfo()
     if text is None:
         return None
-    return choose(mount_of(path, text), box.machine_id, box.lock_managers)
+    return choose(find_mount(path, text), box.machine_id, box.lock_managers)
 
 
 def identity_of(mount: Mount | None, machine_id: str | None) -> str:

@@ -95,7 +95,7 @@ def end_of_last_line(fd: int, length: int) -> int:
     return 0
 
 
-def signature_of(path: str) -> Signature | None:
+def read_signature(path: str) -> Signature | None:
     """Return a file's signature, or None if the file cannot be opened. This may block."""
     there = fresh_stat(path)
     return there and (there.st_size, there.st_dev, there.st_ino, there.st_mtime_ns)

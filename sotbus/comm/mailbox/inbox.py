@@ -13,7 +13,7 @@ from sotbus.comm.lock import flock
 from sotbus.comm.lock.managers import is_fallback
 from sotbus.comm.mailbox.blocks import end_of_last_line
 from sotbus.errors import FilingFailed, InboxBusy, InboxLockHeld
-from sotbus.files import reason_of, sync_file
+from sotbus.files import error_reason, sync_file
 from sotbus.machine import mounts
 from sotbus.text import seconds
 
@@ -81,7 +81,7 @@ class Inbox:
         except flock.LockTimeoutError:
             raise self._held(bound_s) from None
         except OSError as error:
-            raise FilingFailed(f"the append failed: {reason_of(error)}") from error
+            raise FilingFailed(f"the append failed: {error_reason(error)}") from error
         cut: list[int] = []
         try:
             self._append_locked(line, cut, deadline)
@@ -108,7 +108,7 @@ class Inbox:
         try:
             fd, leased, length = self._open_locked(deadline) if self._alone else self._open_fenced(deadline)
         except OSError as error:
-            raise FilingFailed(f"the append failed: {reason_of(error)}") from error
+            raise FilingFailed(f"the append failed: {error_reason(error)}") from error
         try:
             if leased:
                 forget_lost_write(fd)
@@ -124,7 +124,7 @@ class Inbox:
             else:
                 line.under_lock(self, fd, kept, leased)
         except OSError as error:
-            raise FilingFailed(f"the append failed: {reason_of(error)}") from error
+            raise FilingFailed(f"the append failed: {error_reason(error)}") from error
         finally:
             self._close(fd)
 
@@ -186,7 +186,7 @@ class Inbox:
         owner = file.st_uid
         if owner != os.geteuid() and owner != os.stat(self.folder.inboxes).st_uid:
             os.close(fd)
-            raise OSError(errno.EPERM, f"{self.path} belongs to {files.name_of(owner)}")
+            raise OSError(errno.EPERM, f"{self.path} belongs to {files.user_name(owner)}")
         flock.close_in_children(fd, self)
         return fd, file
 

@@ -34,7 +34,7 @@ from sotbus.comm.mailbox.cursor import hint_path
 from sotbus.comm.mailbox.reader import History, Position, Snapshot, open_history
 from sotbus.comm.registry.entry import is_time
 from sotbus.errors import FolderError, InboxBusy, SotbusError
-from sotbus.files import reason_of, sync_file
+from sotbus.files import error_reason, sync_file
 from sotbus.machine import mounts
 from sotbus.wire import message, plain_lines
 
@@ -149,7 +149,7 @@ def make_plan(context: Context, history: History, progress: Progress | None, ids
         plan.lines = plan.shown + newlines_between(history.fd, history.new_from, history.end)
     except OSError as error:
         raise FolderError(
-            f"FAILED: the inbox of @{history.handle} cannot be read ({reason_of(error)}); nothing was pruned"
+            f"FAILED: the inbox of @{history.handle} cannot be read ({error_reason(error)}); nothing was pruned"
         ) from error
     return plan
 
@@ -208,7 +208,7 @@ def _count_if_prunable(plan: Plan, line: bytes, oldest: str) -> bool:
 
     A line without a valid date is kept.
     """
-    ts: object = plain_lines.stamp_of(line)
+    ts: object = plain_lines.parse_stamp(line)
     if ts is None and (value := message.parse(line)) is not None:
         ts = value.get("ts")
     if not isinstance(ts, str) or not _is_time(ts):
@@ -245,7 +245,7 @@ def check_manager(context: Context) -> None:
     except OSError as error:
         raise FolderError(
             f"FAILED: the inbox lock record at {context.folder.manager_record} cannot be read "
-            f"({reason_of(error)}); nothing was pruned"
+            f"({error_reason(error)}); nothing was pruned"
         ) from error
     if record is not None and not gate.allows(record, own):
         why = gate.refusal(context.folder, context.box, own, record)
@@ -328,7 +328,7 @@ def _carry_out(context: Context, plan: Plan, history: History, progress: Progres
             close_quietly(fd)
     except OSError as error:
         raise FolderError(
-            f"FAILED: the inbox of @{plan.handle} could not be pruned ({reason_of(error)}); it is unchanged"
+            f"FAILED: the inbox of @{plan.handle} could not be pruned ({error_reason(error)}); it is unchanged"
         ) from error
 
 
@@ -464,7 +464,7 @@ def _sweep(context: Context, handle: str) -> None:
     except OSError as error:
         raise FolderError(
             f"FAILED: cannot remove the files that an interrupted prune of @{handle} left behind "
-            f"({reason_of(error)}); nothing was pruned"
+            f"({error_reason(error)}); nothing was pruned"
         ) from error
 
 

@@ -16,7 +16,7 @@ from sotbus.comm.mailbox.cursor import Hint, cksum
 from sotbus.comm.mailbox.inbox import Inbox
 from sotbus.comm.mailbox.shown_replies import is_marked
 from sotbus.errors import FolderError, SotbusError
-from sotbus.files import is_there, reason_of
+from sotbus.files import error_reason, is_there
 from sotbus.wire import message, plain_lines
 
 TYPE_CHECKING = False
@@ -48,7 +48,7 @@ class Position:
         self.cut_back = cut_back
 
 
-def position_of(fd: int, cursor: Cursor, hint: Hint | None = None) -> Position:
+def locate_cursor(fd: int, cursor: Cursor, hint: Hint | None = None) -> Position:
     """Find a cursor's position in an open inbox.
 
     :param hint: where a counted line ended at an earlier poll; a wrong one is ignored.
@@ -219,10 +219,10 @@ class Snapshot:
             raise SotbusError(f"cannot finish reading the inbox: {error.strerror}") from error
 
 
-def snapshot_of(path: str, cursor: Cursor, hint: Hint | None = None) -> Snapshot:
+def take_snapshot(path: str, cursor: Cursor, hint: Hint | None = None) -> Snapshot:
     """Take a snapshot of the inbox at ``path``, using a single descriptor. A missing file has no lines.
 
-    :param hint: see :func:`position_of`.
+    :param hint: see :func:`locate_cursor`.
 
     *Errors*: OSError where the file is there and cannot be read.
     """
@@ -230,7 +230,7 @@ def snapshot_of(path: str, cursor: Cursor, hint: Hint | None = None) -> Snapshot
         file = _InboxDescriptor(open_regular(path))
     except FileNotFoundError:
         return Snapshot(Position(0, 0, cut_back=cursor.count == 1 and bool(cursor.hash)), b"")
-    place = position_of(file.fd, cursor, hint)
+    place = locate_cursor(file.fd, cursor, hint)
     first = os.pread(file.fd, blocks.BLOCK_BYTES, place.at)
     at, lines, end = place.at + len(first), first.count(b"\n"), place.at + first.rfind(b"\n") + 1
     while first and (block := os.pread(file.fd, blocks.BLOCK_BYTES, at)):
@@ -283,7 +283,7 @@ class ReadLock:
                 self._held = held
         except OSError as error:
             if self._warn is None:
-                raise FolderError(f"the inbox lock for @{handle} failed: {reason_of(error)}") from error
+                raise FolderError(f"the inbox lock for @{handle} failed: {error_reason(error)}") from error
             self._warn(
                 f"WARNING: the inbox lock for @{handle} failed ({error.errno}: {error.strerror}) — reading without it; "
                 "a line may show twice, none is lost"
@@ -300,7 +300,7 @@ locked_for_reading = ReadLock
 
 
 def _unreadable(handle: str, error: OSError) -> FolderError:
-    return FolderError(f"the inbox of @{handle} cannot be read: {reason_of(error)}")
+    return FolderError(f"the inbox of @{handle} cannot be read: {error_reason(error)}")
 
 
 def look_at(
@@ -318,11 +318,11 @@ def look_at(
         refresh_folder(folder.cursors)
         marks, before = shown_replies.read(folder, handle), cursor.of(folder, handle)
         if after is not None and not before.stamp and (before.count or 0) < after.count:
-            seen = snapshot_of(folder.inbox(handle), cursor.Cursor(after.count, after.hash, ""), after)
+            seen = take_snapshot(folder.inbox(handle), cursor.Cursor(after.count, after.hash, ""), after)
             if seen.offset == after.count and not seen.cut_back:
                 seen.marks = marks
                 return seen
-        seen = snapshot_of(folder.inbox(handle), before, cursor.read_hint(folder, handle))
+        seen = take_snapshot(folder.inbox(handle), before, cursor.read_hint(folder, handle))
     seen.cursor, seen.marks = before, marks
     if seen.cut_back:
         client.notify(f"note: the last line read from @{handle}'s inbox was cut back; reading from the line before it")
@@ -348,7 +348,7 @@ def advance(client: Context, handle: str, seen: Snapshot) -> None:
         replace_file(path, cursor.written_form(seen.total, seen.last))
     except OSError as error:
         raise SotbusError(
-            f"the cursor of @{handle} could not be written ({reason_of(error)}); these messages will be shown again"
+            f"the cursor of @{handle} could not be written ({error_reason(error)}); these messages will be shown again"
         ) from error
     if seen.end >= cursor.HINT_WORTH_BYTES:
         cursor.write_hint(client.folder, handle, seen.hint)
@@ -383,7 +383,7 @@ def waiting(context: Context, handle: str, *, pass_over: bool) -> list[str]:
     return [str(value.get("from", "")) for value in found if value is not None]
 
 
-def unread_of(context: Context, handle: str) -> int | None:
+def count_unread_mail(context: Context, handle: str) -> int | None:
     """Count a handle's unread messages. Return None if its mailbox cannot be read now."""
     try:
         return unread(look_at(context, handle, context.notify), handle)
@@ -465,7 +465,7 @@ def open_history(context: Context, handle: str, warn: Callable[[str], None] | No
             return None
         try:
             end = end_of_last_line(fd, os.fstat(fd).st_size)
-            new_from = position_of(fd, before, cursor.read_hint(folder, handle)).at
+            new_from = locate_cursor(fd, before, cursor.read_hint(folder, handle)).at
             history = History(handle, fd, before, new_from, end)
             history.marks = shown_replies.read(folder, handle)
             return history

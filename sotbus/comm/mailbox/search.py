@@ -39,7 +39,7 @@ FEW = 8
 _IDS = re.compile(rb'"sotbus":\{"id":"(?:[^"\\\n]|\\.)*"')
 
 
-def message_id_of(line: bytes) -> str | None:
+def parse_message_id(line: bytes) -> str | None:
     """Return a stored line's message ID (``{..., "sotbus": {"id": ...}}``), or None if it has none."""
     if ID_KEY not in line:
         return None
@@ -83,7 +83,7 @@ class IdSearch:
             self._end = end_of_last_line(self._fd, os.fstat(self._fd).st_size)
             for message_id, begin in self._begins.items():
                 line = line_at(self._fd, begin, self._end) if begin is not None else b""
-                if begin is not None and message_id_of(line) == message_id:
+                if begin is not None and parse_message_id(line) == message_id:
                     self.found[message_id] = begin, line
             self.found.update(find_lines(self._fd, self._begins.keys() - self.found.keys(), 0, self._end))
         except BaseException as error:
@@ -176,7 +176,7 @@ def find_lines(fd: int, message_ids: Collection[str], start: int, end: int) -> d
             while (at := block.rfind(key, 0, at)) >= 0:
                 line_start = end_of_last_line(fd, begin + at)
                 line = line_at(fd, line_start, end)
-                if message_id_of(line) == wanted[key]:  # the match could be a nested field
+                if parse_message_id(line) == wanted[key]:  # the match could be a nested field
                     found[wanted.pop(key)] = line_start, line
                     break
         end = begin + OVERLAP_BYTES if begin > start else start

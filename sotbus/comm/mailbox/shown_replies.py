@@ -12,7 +12,7 @@ import os
 
 from sotbus.comm.folder import open_regular, remove_quietly
 from sotbus.errors import SotbusError
-from sotbus.files import reason_of
+from sotbus.files import error_reason
 from sotbus.lean_json import dumps
 from sotbus.wire import message
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 SUFFIX = ".shown"
 
 
-def path_of(folder: Folder, key: str) -> str:
+def marks_path(folder: Folder, key: str) -> str:
     return folder.inbox(key).removesuffix(".jsonl") + SUFFIX
 
 
@@ -48,7 +48,7 @@ def read(folder: Folder, key: str) -> frozenset[bytes]:
     if folder.own_manager is None:
         return frozenset()
     try:
-        with open(open_regular(path_of(folder, key)), "rb", buffering=0) as file:
+        with open(open_regular(marks_path(folder, key)), "rb", buffering=0) as file:
             return frozenset(file.read().splitlines())
     except OSError:
         return frozenset()
@@ -56,12 +56,12 @@ def read(folder: Folder, key: str) -> frozenset[bytes]:
 
 def add(folder: Folder, key: str, message_id: str, ts: str) -> None:
     """Mark a reply as shown. *Durability*: not synced. *Errors*: SotbusError."""
-    path = path_of(folder, key)
+    path = marks_path(folder, key)
     try:
         with open(open_regular(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT), "ab", buffering=0) as file:
             file.write(mark_for(message_id, ts) + b"\n")
     except OSError as error:
-        raise SotbusError(f"cannot write {path} ({reason_of(error)}); the reply will be shown again") from error
+        raise SotbusError(f"cannot write {path} ({error_reason(error)}); the reply will be shown again") from error
 
 
 def remove_passed(folder: Folder, key: str, read_to: int) -> None:
@@ -71,6 +71,6 @@ def remove_passed(folder: Folder, key: str, read_to: int) -> None:
     """
     try:
         if os.stat(folder.inbox(key)).st_size == read_to:
-            remove_quietly(path_of(folder, key))
+            remove_quietly(marks_path(folder, key))
     except OSError:
         return

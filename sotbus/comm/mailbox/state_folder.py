@@ -11,7 +11,7 @@ import os
 from sotbus.comm.folder import Folder, make_folders, read_file, replace_file
 from sotbus.comm.lock.managers import FlockManager
 from sotbus.errors import FolderError
-from sotbus.files import reason_of
+from sotbus.files import error_reason
 from sotbus.machine import mounts
 
 TYPE_CHECKING = False
@@ -56,12 +56,12 @@ def announce_state(client: Located, state: str) -> None:
 
     A reader's own environment may point to a different folder. *Errors*: OSError.
     """
-    if state_of(client) != (state, True):
+    if find_state_folder(client) != (state, True):
         make_folders(client.folder.state)
         replace_file(_announcement(client), os.fsencode(state))
 
 
-def state_of(client: Located) -> tuple[str, bool]:
+def find_state_folder(client: Located) -> tuple[str, bool]:
     """Return the path of the node's state folder, and whether a node has published that path in the comm folder.
 
     If no node has, the path comes from the config and the environment.
@@ -111,7 +111,7 @@ class StateMail(Folder):
             if not os.path.isdir(self.root):
                 make_folders(self.root)
         except OSError as error:
-            raise FolderError(f"cannot create the mail folder {self.root} ({reason_of(error)})") from error
+            raise FolderError(f"cannot create the mail folder {self.root} ({error_reason(error)})") from error
 
 
 def _stem(key: str) -> str:

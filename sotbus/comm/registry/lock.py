@@ -14,10 +14,10 @@ import time
 from sotbus.comm.folder import close_quietly, remove_quietly
 from sotbus.comm.lock.boots import Boots
 from sotbus.comm.lock.flock import FileLock, LockTimeoutError, open_folder
-from sotbus.comm.lock.holder import Holder, first_line_of, link_record, open_record, own_record
+from sotbus.comm.lock.holder import Holder, link_record, open_record, own_record, read_record_line
 from sotbus.comm.lock.managers import acquire
 from sotbus.errors import RegistryLockFailed
-from sotbus.files import reason_of
+from sotbus.files import error_reason
 from sotbus.machine import mounts
 
 TYPE_CHECKING = False
@@ -187,7 +187,7 @@ class RegistryLock:
         except OSError as error:
             remove_quietly(self.path)
             raise RegistryLockFailed(
-                f"FAILED: registry lock {self.path} cannot be taken: {reason_of(error)}"
+                f"FAILED: registry lock {self.path} cannot be taken: {error_reason(error)}"
             ) from error
 
     def _take(self, deadline: float, turn_s: float, *, backs_off: bool) -> None:
@@ -240,7 +240,7 @@ class RegistryLock:
             return link_record(self.path, self.folder.root, self._me)
         except OSError as error:
             raise RegistryLockFailed(
-                f"FAILED: registry lock {self.path} cannot be taken: {reason_of(error)}"
+                f"FAILED: registry lock {self.path} cannot be taken: {error_reason(error)}"
             ) from error
 
 
@@ -297,7 +297,7 @@ class Lease:
         try:
             if _pin is not None and not os.path.samestat(os.fstat(_pin), os.fstat(fd)):
                 return False
-            return first_line_of(fd) == str(self.record)
+            return read_record_line(fd) == str(self.record)
         finally:
             close_quietly(fd)
 

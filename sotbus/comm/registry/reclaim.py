@@ -10,9 +10,18 @@ import time
 
 from sotbus.comm.folder import touch_folder
 from sotbus.comm.lock.boots import REMEDY
-from sotbus.comm.lock.holder import DEAD, MAYBE_A_CLONE, Holder, link_record, lock_age, parse, read_first_line, state_of
+from sotbus.comm.lock.holder import (
+    DEAD,
+    MAYBE_A_CLONE,
+    Holder,
+    check_holder,
+    link_record,
+    lock_age,
+    parse,
+    read_first_line,
+)
 from sotbus.errors import RegistryLockFailed
-from sotbus.files import reason_of
+from sotbus.files import error_reason
 from sotbus.machine.processes import start_ticks
 
 TYPE_CHECKING = False
@@ -167,7 +176,7 @@ class Reclaim:
         except FileNotFoundError:
             pass
         except OSError as error:
-            return Obstacle("held", f"its lock cannot be removed: {reason_of(error)}", holder)
+            return Obstacle("held", f"its lock cannot be removed: {error_reason(error)}", holder)
         raise GoneError
 
     def _read_holder(self) -> Holder | Obstacle:
@@ -207,7 +216,7 @@ class Reclaim:
         ``chain`` holds the lock's holder, followed by the processes that began to remove its lock.
         """
         path = self.path if len(chain) == 1 else self._marker(chain[-2])
-        return state_of(
+        return check_holder(
             chain[-1],
             self._me,
             lambda pid: start_ticks(pid, self.box.proc),

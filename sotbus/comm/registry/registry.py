@@ -28,7 +28,7 @@ from sotbus.comm.registry.entry import Entry
 from sotbus.comm.registry.handles import check, is_handle
 from sotbus.comm.registry.lock import RegistryLock
 from sotbus.errors import RegistryUnreadable, RegistryWriteFailed
-from sotbus.files import is_there, reason_of
+from sotbus.files import error_reason, is_there
 from sotbus.machine import mounts
 from sotbus.wire.message import shown
 
@@ -87,13 +87,13 @@ class Registry:
                 remove_quietly(temp)
         except OSError as error:
             raise RegistryWriteFailed(
-                f"FAILED: the registry could not be created ({reason_of(error)}), so nothing was written"
+                f"FAILED: the registry could not be created ({error_reason(error)}), so nothing was written"
             ) from error
         try:
             sync_folder(self.folder.root)
         except OSError as error:
             raise RegistryWriteFailed(
-                f"FAILED: the registry was created, but its folder could not be synced ({reason_of(error)}); "
+                f"FAILED: the registry was created, but its folder could not be synced ({error_reason(error)}); "
                 "run the command again"
             ) from error
         remove_left_temps(path, f"{path}.new.")

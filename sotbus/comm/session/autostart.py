@@ -51,7 +51,7 @@ Descriptor 3 preserves standard input, which a plain ``&`` would replace with /d
 """
 
 
-def node_of(client: Client, name: str = "") -> NodeClient:
+def make_node_client(client: Client, name: str = "") -> NodeClient:
     """Return a client for this box's node, which starts the node on demand.
 
     :param name: the caller's handle.
@@ -161,7 +161,7 @@ def start_hint(record_path: str | None) -> str:
 def is_up(client: Client) -> bool:
     """Check whether the node accepts connections from agents."""
     try:
-        node_of(client).connect(0, for_agents=True).close()
+        make_node_client(client).connect(0, for_agents=True).close()
     except NeedsNode:
         return False
     return True

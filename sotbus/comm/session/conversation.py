@@ -23,7 +23,7 @@ ENVIRON_BYTES = 1 << 21
 """Maximum number of bytes to read of a process's environment; see the default limit in execve(2)."""
 
 
-def conversation_of(harness: str, environ: Mapping[str, str], below: Iterable[int] = (), proc: str = "/proc") -> str:
+def find_conversation(harness: str, environ: Mapping[str, str], below: Iterable[int] = (), proc: str = "/proc") -> str:
     """Return the calling conversation's ID in a form that is safe in a file name, or ``""`` if there is none.
 
     :param environ: this process's environment.
@@ -83,7 +83,7 @@ def named_in(harness: str, environ: Mapping[str, str]) -> str:
     return kind.conversation(environ) if kind is not None else ""
 
 
-def uuid_of(harness: str, conversation: str) -> str:
+def conversation_uuid(harness: str, conversation: str) -> str:
     """Return a conversation's session ID: the conversation ID if that is a UUID, else a UUID derived from it."""
     digits = conversation.replace("-", "").lower()
     if len(digits) == 32 and not digits.strip("0123456789abcdef"):

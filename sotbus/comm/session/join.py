@@ -31,7 +31,7 @@ from sotbus.errors import (
     RegistryWriteFailed,
     SlotTaken,
 )
-from sotbus.files import reason_of, sync_file
+from sotbus.files import error_reason, sync_file
 from sotbus.machine import IS_MACOS
 from sotbus.machine.processes import start_ticks
 from sotbus.text import quoted
@@ -388,7 +388,7 @@ def join(
     with suppress(FilingFailed):  # the join is valid; a send reports why this box may not append
         client.writer_gate.manager()
     legacy.remove_shared_self_file(session, client.notify)
-    left = {handle: reader.unread_of(client, handle) for handle in taken["left"]}
+    left = {handle: reader.count_unread_mail(client, handle) for handle in taken["left"]}
     before = taken["before"]
     waiting = reader.waiting(client, identity.handle, pass_over=fresh) if fresh or before is not None else []
     return Joined(identity.handle, taken["others"], taken["beside"], left, before or "", waiting)
@@ -484,7 +484,7 @@ def _write_identity(client: Client, identity: SelfFile) -> None:
         sync_folder(folder.inboxes)
     except OSError as error:
         raise FolderError(
-            f"FAILED: @{identity.handle} is in the registry, but {step} could not be written ({reason_of(error)}); "
+            f"FAILED: @{identity.handle} is in the registry, but {step} could not be written ({error_reason(error)}); "
             "fix that and join again"
         ) from error
 

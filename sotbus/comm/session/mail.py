@@ -16,7 +16,7 @@ import os
 
 from sotbus.comm.mailbox import reader
 from sotbus.comm.mailbox.reader import Position, Snapshot
-from sotbus.comm.mailbox.state_folder import StateMail, state_of
+from sotbus.comm.mailbox.state_folder import StateMail, find_state_folder
 from sotbus.comm.session.mailboxes import HANDLE, INSTANCE, list_mailboxes
 from sotbus.comm.session.record import OwnRecordEditor, Record, load_own_record, own_record_path
 from sotbus.comm.session.record import read as read_record
@@ -215,7 +215,7 @@ def mailboxes(client: Client, handle: str, *, waits: bool = True) -> Mailboxes:
 
     :param waits: see :func:`own_mailboxes`.
     """
-    state, is_announced = state_of(client)
+    state, is_announced = find_state_folder(client)
     exists = os.path.isdir(f"{state}/mail")
     has_state = exists or is_announced or waits
     record = load_own_record(client) if has_state or client.session.harness else Record()
@@ -334,7 +334,7 @@ def merged_lines(streams: Iterable[Iterable[bytes]], *, few: bool = False) -> It
 
     :param few: parse each line, because there are too few to justify compiling a regular expression.
     """
-    stamp_of = (lambda _: None) if few else plain_lines.stamp_of
+    stamp_of = (lambda _: None) if few else plain_lines.parse_stamp
     return merged(streams, lambda line: {"ts": ts} if (ts := stamp_of(line)) else message.parse(line) or {})
 
 

@@ -39,12 +39,12 @@ def list_mailboxes(
 
 def _has_handle(record: Record, handle: str, entry: Entry | None) -> bool:
     if entry is not None:
-        return is_entry_of(record, entry)
+        return owns_entry(record, entry)
     # The entry was pruned or removed by another session. As in sot-comm, the self file still names the inbox.
     return not record.ended and any(name == handle != record.left.get(root) for root, name in record.handles.items())
 
 
-def is_entry_of(record: Record, entry: Entry) -> bool:
+def owns_entry(record: Record, entry: Entry) -> bool:
     """Check whether a registry entry belongs to a session."""
     if not entry.instance and not entry.has_slot:  # another sot-comm program wrote it, and named only the project
         return entry.root in ("", *record.handles)

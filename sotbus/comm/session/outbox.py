@@ -50,7 +50,7 @@ class Outbox:
                 hint=error.hint,
             ) from error
         self.sender: SelfFile = client.identity(self.agents, adopt=True)
-        self._repo = message.unicode_of(self.sender.repo)
+        self._repo = message.to_valid_unicode(self.sender.repo)
         me = self.sender.handle
         if me not in self.agents:
             raise NotJoined(
@@ -142,14 +142,14 @@ class Outbox:
         *Errors*: the daemon's error, or the one that ``alone()`` returns if no daemon is reachable.
         """
         from sotbus.client.node import NodeClient
-        from sotbus.comm.session.autostart import START_S, ensure_node, node_of
+        from sotbus.comm.session.autostart import START_S, ensure_node, make_node_client
         from sotbus.wire.operations import FileRequest
 
         client, sender = self.client, self.sender.handle
         if message_id is not None or client.has_others():  # on a single box, a mistyped handle must not start a node
             ensure_node(client, START_S)
         relay = NodeClient.relay(client.environ, client.box.declared_host, name=sender)
-        for node in filter(None, (node_of(client, sender), relay)):
+        for node in filter(None, (make_node_client(client, sender), relay)):
             try:
                 node.call(FileRequest(sender, to, text, broadcast, message_id))
                 return

@@ -14,9 +14,9 @@ import time
 
 from sotbus.comm.folder import make_folders, open_regular, read_file, remove_quietly, replace_file
 from sotbus.comm.lock import flock
-from sotbus.comm.mailbox.state_folder import state_of
+from sotbus.comm.mailbox.state_folder import find_state_folder
 from sotbus.comm.registry.entry import Entry
-from sotbus.comm.session.conversation import format_uuid4, named_in, uuid_of
+from sotbus.comm.session.conversation import conversation_uuid, format_uuid4, named_in
 from sotbus.errors import RegistryUnreadable
 from sotbus.lean_json import Decoder, dumps
 from sotbus.machine.processes import ProcessId, is_alive, pid_namespace
@@ -341,7 +341,7 @@ def _rebuild(client: RecordOwner) -> Record:
     """
     from sotbus.comm.session import legacy
 
-    session, record, state = client.session, Record(), state_of(client)[0]
+    session, record, state = client.session, Record(), find_state_folder(client)[0]
     describe_process(client, record)
     try:
         agents = client.registry.agents()
@@ -384,7 +384,7 @@ def own_conversation(client: RecordOwner) -> str:
 def harness_instance(client: RecordOwner) -> str:
     """Return the session ID that corresponds to the agent program's conversation ID, or ``""`` if there is none."""
     conversation = own_conversation(client)
-    return conversation and uuid_of(client.session.harness, conversation)
+    return conversation and conversation_uuid(client.session.harness, conversation)
 
 
 def is_current(client: RecordOwner, record: Record) -> bool:
@@ -432,6 +432,6 @@ def choose_id(client: RecordOwner, agents: dict[str, Any]) -> str:
     else:
         from sotbus.comm.session import legacy
 
-        if registered := record.instance if record else legacy.read_id(state_of(client)[0], session):
+        if registered := record.instance if record else legacy.read_id(find_state_folder(client)[0], session):
             return registered
     return format_uuid4(os.urandom(16).hex())

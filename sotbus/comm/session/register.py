@@ -12,7 +12,7 @@ import os
 from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session import autostart
 from sotbus.comm.session import join as membership
-from sotbus.comm.session.autostart import node_of
+from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.record import (
     OwnRecordEditor,
     choose_id,
@@ -23,7 +23,7 @@ from sotbus.comm.session.record import (
     own_record_path,
 )
 from sotbus.errors import GateRefused, NeedsNode, NotJoined, SotbusError
-from sotbus.machine.runtime_folder import socket_path, sockets_of
+from sotbus.machine.runtime_folder import find_node_sockets, socket_path
 from sotbus.wire.message import shown
 
 TYPE_CHECKING = False
@@ -52,7 +52,7 @@ def has_socket(client: Client) -> bool:
     """Check whether a daemon's socket is configured or exists. This is cheaper than importing the node client."""
     environ = client.environ
     named = environ.get("SOT_SOCKET") or client.settings.node_socket
-    return bool(named) or os.path.exists(socket_path(environ)) or any(sockets_of(environ, client.folder.root))
+    return bool(named) or os.path.exists(socket_path(environ)) or any(find_node_sockets(environ, client.folder.root))
 
 
 def held_by_row(client: Client, handle: str) -> str:
@@ -67,7 +67,7 @@ def held_by_row(client: Client, handle: str) -> str:
     from sotbus.wire.operations import JoinRequest
 
     try:
-        node_of(client).call(JoinRequest("", handle, client.session.row), WAIT_S)
+        make_node_client(client).call(JoinRequest("", handle, client.session.row), WAIT_S)
     except SotbusError as error:
         if error.code == HELD_CODE:
             return str(error) or HELD_CODE
@@ -87,7 +87,7 @@ def watch_process(client: Client, process: tuple[int, str]) -> str:
     from sotbus.wire.operations import RowRequest
 
     try:
-        return node_of(client).call(RowRequest(process[0], int(process[1])), WAIT_S).workspace_id
+        return make_node_client(client).call(RowRequest(process[0], int(process[1])), WAIT_S).workspace_id
     except SotbusError:
         return ""
 
@@ -102,7 +102,7 @@ def declare_handle(client: Client, handle: str) -> None:
     from sotbus.wire.operations import JoinRequest
 
     try:
-        node_of(client).call(JoinRequest(client.session.row, handle), WAIT_S)
+        make_node_client(client).call(JoinRequest(client.session.row, handle), WAIT_S)
     except NeedsNode:
         return
     except SotbusError as error:
@@ -156,7 +156,7 @@ def _ask_for_id(client: Client, handle: str, proposed: str) -> str:
     """
     conversation = harness_instance(client) or proposed.partition("~")[0]
     try:
-        return node_of(client).call(_registration(client, handle, conversation), WAIT_S).id
+        return make_node_client(client).call(_registration(client, handle, conversation), WAIT_S).id
     except NeedsNode:
         return proposed
 
@@ -168,7 +168,7 @@ def sync(client: Client) -> None:
     from sotbus.wire.operations import SyncRequest
 
     try:
-        node_of(client).call(SyncRequest(client.session.key), WAIT_S)
+        make_node_client(client).call(SyncRequest(client.session.key), WAIT_S)
     except NeedsNode:
         return
 
@@ -229,7 +229,7 @@ def register_session(client: Client, **named: str) -> str:
     """
     conversation = "" if "harness" in named else own_conversation(client)
     handle = own_handle(client)
-    found = node_of(client).call(_registration(client, handle, conversation).replace(**named))
+    found = make_node_client(client).call(_registration(client, handle, conversation).replace(**named))
     with OwnRecordEditor(client) as record:
         _store_id(client, record, found.id, handle, own_conversation(client))
         record.harness = record.harness if record.shared else named.get("harness") or record.harness

@@ -7,7 +7,7 @@ import os
 from sotbus.comm.folder import read_start, replace_file
 from sotbus.comm.registry.handles import HANDLE_BYTES, is_handle
 from sotbus.errors import FolderError
-from sotbus.files import reason_of
+from sotbus.files import error_reason
 
 NOPANE = "__nopane.txt"
 """The name suffix of the machine-wide self file, which stores the handle that was last joined on a machine.
@@ -79,8 +79,8 @@ def _lines(path: str) -> list[str]:
         return [""]
     except OSError as error:
         raise FolderError(
-            f"FAILED: the self file {path} cannot be read ({reason_of(error)}), so this session cannot be identified; "
-            "nothing was written"
+            f"FAILED: the self file {path} cannot be read ({error_reason(error)}), so this session cannot be "
+            "identified; nothing was written"
         ) from error
 
 
@@ -101,7 +101,7 @@ def row_leaf(row: str) -> str:
     return bytes(byte if byte in HANDLE_BYTES else 0x5F for byte in os.fsencode(row)).decode("ascii") or "nopane"
 
 
-def row_of(path: str, host: str) -> str:
+def find_row_id(path: str, host: str) -> str:
     """Return the workspace ID in a ``$SOT_COMM_SELF_FILE`` path of the form ``HOST__ID.txt``, or ``""``."""
     leaf = os.path.basename(path)
     if not leaf.endswith(".txt") or "__" not in leaf:

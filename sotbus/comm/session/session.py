@@ -14,12 +14,12 @@ from __future__ import annotations
 
 import os
 
-from sotbus.comm.session.self_file import NOPANE, TEMP_BYTES, row_leaf, row_of
+from sotbus.comm.session.self_file import NOPANE, TEMP_BYTES, find_row_id, row_leaf
 from sotbus.errors import BadRequest, FolderError, GateRefused
 from sotbus.machine import harnesses
 from sotbus.machine.box import MAX_LEAF_BYTES, host_problem
 from sotbus.machine.processes import Ancestry, ProcessId, ancestry, is_alive, pid_namespace, start_ticks
-from sotbus.wire.message import shown, unicode_of
+from sotbus.wire.message import shown, to_valid_unicode
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -69,7 +69,7 @@ class Project:
                 raise BadRequest(f"FAILED: the project folder's name is not UTF-8 ({path!r}); nothing was written")
 
 
-def project_of(folder: str, logical: str | None = None) -> Project:
+def find_project(folder: str, logical: str | None = None) -> Project:
     """Return the project that contains a folder.
 
     :param logical: the folder's path as the shell shows it, with symlinks unresolved.
@@ -94,10 +94,10 @@ def project_here(environ: Mapping[str, str]) -> Project:
     if os.path.isabs(logical):
         try:
             if os.path.samefile(logical, here):
-                return project_of(here, logical)
+                return find_project(here, logical)
         except OSError:
             pass
-    return project_of(here)
+    return find_project(here)
 
 
 def _is_checkout(folder: str) -> bool:
@@ -135,7 +135,7 @@ class Session:
         retired: str = "",
     ) -> None:
         self.own_path = own_path
-        self._leaf = unicode_of(os.path.basename(own_path))
+        self._leaf = to_valid_unicode(os.path.basename(own_path))
         self.shared_path = shared_path if shared_path != own_path else None
         self.row = row
         self.harness = harness
@@ -203,7 +203,7 @@ class Session:
         See :attr:`fork_path`.
         """
         self.own_path = self.fork_path
-        self._leaf = unicode_of(os.path.basename(self.own_path))
+        self._leaf = to_valid_unicode(os.path.basename(self.own_path))
 
     @property
     def slot(self) -> str:
@@ -390,7 +390,7 @@ def session_here(folder: Folder, box: Box, environ: Mapping[str, str], root: str
 
     if pin:
         pin = os.path.abspath(pin)
-        return make_session(pin, None, row_of(pin, box.declared_host))
+        return make_session(pin, None, find_row_id(pin, box.declared_host))
     if row:
         return make_session(f"{base}{row_leaf(row)}.txt", None, row)
     from zlib import crc32
@@ -407,9 +407,9 @@ def session_here(folder: Folder, box: Box, environ: Mapping[str, str], root: str
 
 
 def _conversation(harness: str, environ: Mapping[str, str], below: Sequence[int] = (), proc: str = "/proc") -> str:
-    from sotbus.comm.session.conversation import conversation_of
+    from sotbus.comm.session.conversation import find_conversation
 
-    return conversation_of(harness, environ, below, proc)
+    return find_conversation(harness, environ, below, proc)
 
 
 def _hidden_harnesses(environ: Mapping[str, str]) -> tuple[str, str]:

@@ -16,7 +16,7 @@ from sotbus.comm.mailbox.inbox import Inbox
 from sotbus.comm.registry import handles
 from sotbus.comm.registry.entry import SPAWNING, Entry
 from sotbus.comm.session import self_file
-from sotbus.comm.session.autostart import node_of
+from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.join import check_spelling, other_spelling, remove_expired_spawns
 from sotbus.comm.session.outbox import Outbox
 from sotbus.comm.session.register import register_session
@@ -127,7 +127,7 @@ class Spawn:
 
     def _send_through_node(self, text: str, child: str) -> None:
         """Send the task through the node. A caller without an address is registered, so that it can get a reply."""
-        node, request = node_of(self._client), SendRequest(f"@{self.handle}", text, child=child)
+        node, request = make_node_client(self._client), SendRequest(f"@{self.handle}", text, child=child)
         try:
             sent = node.call(request)
         except SotbusError as error:
@@ -269,7 +269,7 @@ class TaskOutbox(Outbox):
         except NotJoined:
             self.agents = client.registry.agents()
             self.sender = SelfFile(ANONYMOUS, client.project.repo, client.project.root)
-            self._repo = message.unicode_of(self.sender.repo)
+            self._repo = message.to_valid_unicode(self.sender.repo)
 
 
 def digest(sender: object, text: object) -> str:

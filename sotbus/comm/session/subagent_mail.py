@@ -7,12 +7,12 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from sotbus.address import Subagent, parse
-from sotbus.comm.mailbox.state_folder import StateMail, state_of
-from sotbus.comm.session.autostart import node_of
+from sotbus.comm.mailbox.state_folder import StateMail, find_state_folder
+from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.mail import Mailbox, Mailboxes, own_mailboxes
 from sotbus.comm.session.record import load_own_record
 from sotbus.errors import FolderError, NeedsNode, NotJoined, Refused
-from sotbus.files import is_there, open_regular, reason_of
+from sotbus.files import error_reason, is_there, open_regular
 from sotbus.text import quoted
 from sotbus.wire import message
 
@@ -38,10 +38,10 @@ def child_mailboxes(client: Client, named: str) -> Mailboxes:
     wanted = parse(named if "/" in named else f"{own}/{named}").recipient
     if not isinstance(wanted, Subagent) or str(wanted.parent) != own:
         raise Refused(f"{quoted(named)} is not a subagent of this session ({own})", "not_recipient")
-    box = Mailbox(client.with_folder(StateMail(state_of(client)[0], "subagent")), str(wanted))
+    box = Mailbox(client.with_folder(StateMail(find_state_folder(client)[0], "subagent")), str(wanted))
     if wanted.child not in record.running and not is_there(box.path):
         try:
-            found = node_of(client).resolve(str(wanted))
+            found = make_node_client(client).resolve(str(wanted))
         except NeedsNode as missing:
             why = f"no mailbox has the ID {quoted(wanted.child)}, and looking up a subagent by name needs the node"
             raise NeedsNode(why, hint=missing.hint) from missing
@@ -55,7 +55,7 @@ def subagent_mailboxes(client: Client, own: Mailboxes) -> Mailboxes:
 
     :param own: the session's own mailboxes, which give its IDs.
     """
-    folder = StateMail(state_of(client)[0], "subagent")
+    folder = StateMail(find_state_folder(client)[0], "subagent")
     parents = tuple(f"{box.key}/" for box in own if box.owner is None)
     try:
         names = sorted(os.listdir(folder.root)) if parents else []
@@ -63,7 +63,7 @@ def subagent_mailboxes(client: Client, own: Mailboxes) -> Mailboxes:
     except FileNotFoundError:
         return Mailboxes()
     except OSError as error:
-        raise FolderError(f"cannot read the subagents' mailboxes in {folder.root}: {reason_of(error)}") from error
+        raise FolderError(f"cannot read the subagents' mailboxes in {folder.root}: {error_reason(error)}") from error
     return Mailboxes(Mailbox(client.with_folder(folder), key) for key in keys if key.startswith(parents))
 
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from sotbus.comm.registry import handles
 from sotbus.comm.session.conversation import environ_at_start
 from sotbus.comm.session.record import Records
-from sotbus.comm.session.session import project_of
+from sotbus.comm.session.session import find_project
 from sotbus.errors import SotbusError
 from sotbus.machine import harnesses
 from sotbus.machine.processes import arguments_of, pid_namespace, read_process
@@ -102,5 +102,5 @@ def _terminal(pid: int, folder: Folder, box: Box, environ: Mapping[str, str]) ->
     installer = kind.harness.installer(environ)
     if own.get("SOT_COMM_HOME", folder.root) != folder.root or installer is None or not installer.is_installed():
         return None
-    root = project_of(os.path.join(os.readlink(f"{box.proc}/{pid}/cwd"), start)).root
+    root = find_project(os.path.join(os.readlink(f"{box.proc}/{pid}/cwd"), start)).root
     return Terminal(installer.title, kind.name, pid, root, own.get("SOT_COMM_NAME", ""))

@@ -8,7 +8,7 @@ import shlex
 import stat
 
 from sotbus.doctor.check import Check, fault
-from sotbus.files import name_of
+from sotbus.files import user_name
 
 DENIED = (errno.EACCES, errno.EPERM)
 
@@ -36,7 +36,7 @@ def denied(path: str) -> Check:
         if here.st_mode & needed == needed:
             return _refused_by_the_mount(text, at)
         return fault(f"{text}: its mode is {stat.S_IMODE(here.st_mode):04o}", f"run: chmod {mode} {quoted}")
-    text += f", which belongs to {name_of(here.st_uid)}"
+    text += f", which belongs to {user_name(here.st_uid)}"
     if here.st_uid == 0 and above.st_uid == uid:
         return fault(text, f"as root: chown -R {uid} {quoted}")
     return fault(text, "use a comm folder of your own: set SOT_COMM_HOME to its path, then run 'sotbus init'")

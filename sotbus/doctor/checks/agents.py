@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING
 
-from sotbus.comm.mailbox.state_folder import FOLDERS, state_of
+from sotbus.comm.mailbox.state_folder import FOLDERS, find_state_folder
 from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session.client import Client
 from sotbus.comm.session.conversation import environ_at_start
@@ -34,7 +34,9 @@ Problem = tuple[str, str]
 def state_folder(place: Place) -> Check:
     """Check that the node's state folder has its database, and the folders for mail to session IDs and to services."""
     settings = Settings(node_state=place.config.node_state)
-    state, is_announced = state_of(Client(place.folder, place.box, place.environ, settings, notify=lambda _: None))
+    state, is_announced = find_state_folder(
+        Client(place.folder, place.box, place.environ, settings, notify=lambda _: None)
+    )
     store = f"{state}/node.db"
     if not is_announced and not os.path.exists(store):
         return ok("no node has run here yet")

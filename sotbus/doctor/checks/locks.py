@@ -10,7 +10,7 @@ import os
 import shlex
 
 from sotbus.comm.lock import gate
-from sotbus.comm.lock.holder import ALIVE, DEAD, Holder, own_record, parse, read_first_line, state_of
+from sotbus.comm.lock.holder import ALIVE, DEAD, Holder, check_holder, own_record, parse, read_first_line
 from sotbus.comm.lock.managers import NONE, fresh_read_doubt, is_fallback
 from sotbus.comm.settings import GUEST
 from sotbus.doctor.check import Check, NotChecked, fault, ok
@@ -203,7 +203,7 @@ def _holder_state(place: Place) -> tuple[Holder, str, str]:
     me = own_record(box, fresh=fresh_read_doubt(folder.root, box) is None)
     for _ in range(TRIES):
         holder = _holder(place)
-        state, why = state_of(holder, me, lambda pid: start_ticks(pid, box.proc), lambda: _predates_boot(place))
+        state, why = check_holder(holder, me, lambda pid: start_ticks(pid, box.proc), lambda: _predates_boot(place))
         if state != DEAD or _holder(place) == holder:
             return holder, state, why
     raise NotChecked("the lock's holder changed on every attempt")

@@ -8,7 +8,7 @@ import subprocess
 from collections.abc import Mapping, Sequence
 
 from sotbus.client.node import SOCKET
-from sotbus.comm.mailbox.state_folder import state_of
+from sotbus.comm.mailbox.state_folder import find_state_folder
 from sotbus.comm.session import autostart
 from sotbus.config.loader import config_folder, setup_record
 from sotbus.doctor.check import Check, NotChecked, fault, ok, warning
@@ -47,7 +47,7 @@ def obstacle(place: Place, *, is_needed: bool) -> Check | None:
     launch = record.node if record.node and autostart.serves(record.node, client, config.path or "") else {}
     if launch and (failure := _run([*launch["command"], "--version"], launch["environ"])[1]):
         return fault(f"the node cannot start, because {shlex.join(launch['command'])} fails: {failure}", SETUP)
-    is_used = is_needed or launch or state_of(client)[1]
+    is_used = is_needed or launch or find_state_folder(client)[1]
     is_default = {"state": not config.node_state, "socket": not (config.node_socket or config.node_agent_socket)}
     found = None
     for line in check(launch["environ"] if launch else place.environ, None):

@@ -10,7 +10,7 @@ from sotbus.client.connection import NoDaemonError, NoResponse, version_problem
 from sotbus.client.node import RELAY_ENDPOINT, NodeClient
 from sotbus.comm.settings import HUB
 from sotbus.errors import Busy, Refused, SotbusError
-from sotbus.machine.runtime_folder import NODE_LOCK, folders, sockets_of
+from sotbus.machine.runtime_folder import NODE_LOCK, find_node_sockets, folders
 from sotbus.wire.operations import StatusRequest
 
 if TYPE_CHECKING:
@@ -115,7 +115,7 @@ def _describe_lock_holder(environ: Mapping[str, str], folder: Folder, box: Box) 
 
     This explains the case in which a node runs but cannot be reached at the usual socket.
     """
-    if not any(sockets_of(environ, folder.root)) and not _had_node(folder):
+    if not any(find_node_sockets(environ, folder.root)) and not _had_node(folder):
         return ""  # the usual case, which avoids the imports below
     from sotbus.node.config import own_lock
     from sotbus.node.sockets.node_lock import check_unlocked, folder_lock_paths

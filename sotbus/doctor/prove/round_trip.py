@@ -12,9 +12,9 @@ from contextlib import contextmanager, suppress
 from functools import partial
 
 from sotbus.bus.program import ProgramClient
-from sotbus.bus.values import message_of
+from sotbus.bus.values import parse_message
 from sotbus.client.connection import RESPONSE_WAIT_S, RESTART_HINT
-from sotbus.comm.session.autostart import node_of
+from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.mail import SERVICE_VARIABLE, in_order, own_mailboxes
 from sotbus.comm.session.record import Record
 from sotbus.comm.session.register import register_session
@@ -120,7 +120,7 @@ class _ProbeSession:
         self._client = assemble(place.box, environ, place.config, lambda _: None, kind)
         self._client.settings.autostart_config = None
         self._client.edited = Record()  # keeps the record in memory instead of in a file
-        self.node = node_of(self._client, self._name)
+        self.node = make_node_client(self._client, self._name)
 
     def register(self) -> str:
         """Register the session, and return its address."""
@@ -137,7 +137,7 @@ class _ProbeSession:
         """Read the new mail. *Errors*: SotbusError unless it contains this message."""
         boxes = own_mailboxes(self._client)
         unread = boxes.read(self._client.notify)
-        messages = [message_of(line, "") for block in in_order(unread) for line in block.splitlines()]
+        messages = [parse_message(line, "") for block in in_order(unread) for line in block.splitlines()]
         boxes.advance(unread)
         if not any(message and (message.id, message.text) == (message_id, text) for message in messages):
             raise SotbusError(f"the node accepted it, but it is not in {', '.join(box.path for box in boxes)}")

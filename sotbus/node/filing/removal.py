@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING
 from sotbus.comm.folder import close_quietly, open_regular, sync_folder
 from sotbus.comm.lock import flock
 from sotbus.comm.mailbox import cursor, shown_replies
-from sotbus.comm.mailbox.reader import snapshot_of
+from sotbus.comm.mailbox.reader import take_snapshot
 from sotbus.errors import SotbusError
-from sotbus.files import reason_of
+from sotbus.files import error_reason
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -62,7 +62,7 @@ def examine(folder: Folder, key: str, lock: LockManager | None, held: ExitStack)
     :param lock: take the mailbox's lock without waiting, until ``held`` closes. None is for a dry run.
     """
     inbox, position = folder.inbox(key), folder.cursor(key)
-    beside = (cursor.hint_path(folder, key), shown_replies.path_of(folder, key))
+    beside = (cursor.hint_path(folder, key), shown_replies.marks_path(folder, key))
     paths = (inbox, position, position + PRUNED, *beside, folder.inbox_lock(key))
     found = MailboxFiles(key, [path for path in paths if os.path.lexists(path)])
     try:
@@ -81,7 +81,7 @@ def examine(folder: Folder, key: str, lock: LockManager | None, held: ExitStack)
     except flock.LockTimeoutError:
         found.problem = "it is in use"
     except OSError as error:
-        found.problem = reason_of(error)
+        found.problem = error_reason(error)
     except SotbusError as error:
         found.problem = str(error)
     return found
@@ -90,9 +90,9 @@ def examine(folder: Folder, key: str, lock: LockManager | None, held: ExitStack)
 def _unread(inbox: str, position: str, files: Sequence[str]) -> int:
     """Count the lines that no reader has been shown, including broadcasts. *Errors*: OSError, SotbusError."""
     source = next((path for path in (position, position + PRUNED) if path in files), None)
-    seen = snapshot_of(inbox, cursor.read(source) if source else cursor.Cursor.parse(""))
+    seen = take_snapshot(inbox, cursor.read(source) if source else cursor.Cursor.parse(""))
     if source != position and seen.cut_back:  # the renamed cursor was an earlier mailbox's
-        seen = snapshot_of(inbox, cursor.Cursor.parse(""))
+        seen = take_snapshot(inbox, cursor.Cursor.parse(""))
     return sum(1 for block in seen.blocks() for line in block.split(b"\n") if line)
 
 

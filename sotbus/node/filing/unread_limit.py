@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from sotbus.comm.folder import open_regular
 from sotbus.comm.mailbox import cursor
 from sotbus.comm.mailbox.blocks import newlines_between
-from sotbus.comm.mailbox.reader import position_of
+from sotbus.comm.mailbox.reader import locate_cursor
 from sotbus.errors import SotbusError
 
 if TYPE_CHECKING:
@@ -93,7 +93,7 @@ def _counted(folder: Folder, key: str, files: tuple[Signature, int], before: _Co
             return before._replace(end=end, lines=before.lines + newlines_between(fd, before.end, end))
         start = 0
         if files[0] is not None:
-            start = position_of(fd, cursor.read(folder.cursor(key)), cursor.read_hint(folder, key)).at
+            start = locate_cursor(fd, cursor.read(folder.cursor(key)), cursor.read_hint(folder, key)).at
         return _Count(files, start, end, newlines_between(fd, start, end))
     finally:
         os.close(fd)

@@ -21,7 +21,7 @@ from sotbus.comm.session.conversation import environ_at_start, named_above
 from sotbus.comm.session.mail import SERVICE_VARIABLE
 from sotbus.errors import BadRequest, Refused, SotbusError
 from sotbus.machine.processes import Ancestry, Process, ancestry, pid_namespace, read_process
-from sotbus.node.sessions.directory import label_of, own_entry
+from sotbus.node.sessions.directory import own_entry, session_label
 from sotbus.node.values import SAID, TOOL, Sender, in_thread
 from sotbus.resolve.errors import NotFound
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
@@ -82,8 +82,8 @@ class ProcessChain:
         """
         if self.harnesses:
             return self.ids[: self.chain.index(self.harnesses[0]) + 1]
-        session = _session_of(self.caller.pid)
-        return self.ids[:1] + tuple(takewhile(lambda member: _session_of(member.pid) == session, self.ids[1:]))
+        session = _unix_session_id(self.caller.pid)
+        return self.ids[:1] + tuple(takewhile(lambda member: _unix_session_id(member.pid) == session, self.ids[1:]))
 
     def below(self, process: ProcessId) -> list[int]:
         """Return the pids of the caller and its ancestors below ``process``, outermost first.
@@ -94,7 +94,7 @@ class ProcessChain:
         return [member.pid for member in reversed(self.ids[: max(1, at)])]
 
 
-def _session_of(pid: int) -> int:
+def _unix_session_id(pid: int) -> int:
     """Return the pid of a process's session leader, or -1 if the process has ended."""
     try:
         return os.getsid(pid)
@@ -388,4 +388,4 @@ def _make_sender(owner: RegisteredSession | str, node: str, agents: Mapping[str,
     entry = own_entry(owner, agents)
     if entry is None:
         return Sender(INSTANCE, owner.instance, node, owner.label or "")
-    return Sender(INSTANCE, owner.instance, node, label_of(owner, agents), owner.handle, entry.repo)
+    return Sender(INSTANCE, owner.instance, node, session_label(owner, agents), owner.handle, entry.repo)

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from sotbus.bus.values import as_data, message_of
+from sotbus.bus.values import as_data, parse_message
 from sotbus.comm.mailbox import reader
 from sotbus.comm.session.mail import filed_at
 from sotbus.errors import BadRequest, NotHere
@@ -132,7 +132,7 @@ class Events:
             del self._events[next(iter(self._events))]
 
 
-def history_of(boxes: Iterable[Mailbox], sender: str, receipts: Receipts) -> list[PastMessage]:
+def read_history(boxes: Iterable[Mailbox], sender: str, receipts: Receipts) -> list[PastMessage]:
     """Return a session's or service's last ``LATEST`` sent and received messages, oldest first.
 
     Fewer are returned if they do not fit into one response.
@@ -143,7 +143,7 @@ def history_of(boxes: Iterable[Mailbox], sender: str, receipts: Receipts) -> lis
     *Errors*: SotbusError.
     """
     lines = [*(entry for box in boxes for entry in _received(box)), *(_sent(sender, receipts) if sender else ())]
-    parsed = [(entry, more) for line, more in lines if (entry := message_of(line, "")) is not None]
+    parsed = [(entry, more) for line, more in lines if (entry := parse_message(line, "")) is not None]
     parsed.sort(key=lambda pair: filed_at(pair[0].raw))
     found, ids, size, now = [], set(), 0, message.stamp()
     for entry, more in reversed(parsed[-LATEST:]):
@@ -239,7 +239,7 @@ class OverviewService:
         for row, boxes, _ in await self._local(deadline):
             if row.address == address:
                 sender = row.label if row.kind == SERVICE else row.id
-                work = partial(history_of, boxes, sender, self._receipts)
+                work = partial(read_history, boxes, sender, self._receipts)
                 return History(messages=await in_thread(work, deadline - trio.current_time(), self._reading))
         raise NotFound(f"{bounded(address)} is not a running session or a service of this node", hint=LIST_HINT)
 

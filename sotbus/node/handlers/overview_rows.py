@@ -12,9 +12,9 @@ from sotbus.comm.registry.handles import is_handle
 from sotbus.comm.session.mail import Mailbox
 from sotbus.comm.session.record import IDLE, WORKING
 from sotbus.errors import SotbusError
-from sotbus.node.sessions.directory import outcome_of, own_entry
+from sotbus.node.sessions.directory import own_entry, try_resolve
 from sotbus.node.wake.activity import declared_state
-from sotbus.node.wake.mail import Backlog, backlog_of
+from sotbus.node.wake.mail import Backlog, read_backlog
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
 from sotbus.wire.listing import PARKED
 from sotbus.wire.message import stamp
@@ -74,9 +74,9 @@ class UnreadCounts:
         try:
             inbox = _version(path)
             folder = box.client.folder
-            marks = _version(shown_replies.path_of(folder, box.key)) if inbox and box.owner is None else None
+            marks = _version(shown_replies.marks_path(folder, box.key)) if inbox and box.owner is None else None
             versions = inbox, inbox and _version(folder.cursor(box.key)), marks
-            found = before if known and known[:3] == versions else inbox and backlog_of(box, before)
+            found = before if known and known[:3] == versions else inbox and read_backlog(box, before)
         except OSError as error:
             raise SotbusError(f"cannot read the mailbox {path}: {error.strerror}") from error
         if known and found and box.owner is not None:
@@ -180,7 +180,7 @@ class LocalSessions:
         for session in candidates:
             if not session.ended and str(session.instance) not in live:
                 local = self._session(session, agents, PARKED)
-                if local.row.unread and outcome_of(session.instance, directory) is not None:
+                if local.row.unread and try_resolve(session.instance, directory) is not None:
                     why = "the conversation was closed; it gets its mail once it is resumed"
                     local.row.update(why=why, label=session.label or session.handle, hint=PARKED_HINT)
                     found[local.row.id] = session, local

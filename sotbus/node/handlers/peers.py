@@ -67,7 +67,7 @@ class PeerService:
         """Deliver a peer's message or reply to a local mailbox, or forward it; see :meth:`Pipeline.send`."""
         peer, deadline = self._links.peers[caller.name], trio.current_time() + bound_s
         given = _fields(request.sotbus, "id")
-        message_id, sender = given["id"], rights.sender_of(given["origin"], peer, self._node)
+        message_id, sender = given["id"], rights.make_peer_sender(given["origin"], peer, self._node)
         with trio.move_on_at(deadline + GRACE_S):
             replied_to, to = None, request.to
             if "re" in given:
@@ -93,7 +93,7 @@ class PeerService:
         """Record an acknowledgement, or forward it towards the message's sender."""
         peer, deadline = self._links.peers[caller.name], trio.current_time() + bound_s
         given = _fields(request.sotbus, "re")
-        sender = rights.sender_of(given["origin"], peer, self._node)
+        sender = rights.make_peer_sender(given["origin"], peer, self._node)
         entry = await self._responded_to(peer, sender, given["re"], request.got, deadline)
         if entry.node == self._node:
             await in_thread(partial(self._receipts.ack, [entry.message_id], request.note), bound_s, self._threads)

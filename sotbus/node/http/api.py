@@ -17,7 +17,7 @@ from sotbus.errors import BadRequest, Busy, Refused, SotbusError
 from sotbus.label import clean_from
 from sotbus.node.http import metrics, openapi
 from sotbus.node.http.errors import STATUSES
-from sotbus.node.http.guard import body_of
+from sotbus.node.http.guard import read_body
 from sotbus.node.http.routes import EVENTS, JSON, SERVICE
 from sotbus.node.send.pipeline import LONGEST_WAIT_S, REPLY
 from sotbus.node.values import ANSWER_S, HTTP, Caller, Sender, anonymous
@@ -113,7 +113,7 @@ class Api:
             return route.of_query(dict(request.query_params))
         if names:
             raise BadRequest("POST arguments belong in the body, not in the query")
-        return await body_of(request)
+        return await read_body(request)
 
     async def _ask(self, sender: Sender, operation: str, payload: Mapping[str, Any]) -> dict[str, Any]:
         """Run an operation on the node's service and return its result. *Errors*: SotbusError."""

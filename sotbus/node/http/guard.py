@@ -116,7 +116,7 @@ BODY_S = 30.0
 """Timeout for receiving a request's body, in seconds."""
 
 
-async def body_of(request: Request) -> dict[str, Any]:
+async def read_body(request: Request) -> dict[str, Any]:
     """Read a request's body as a JSON object. Return an empty dict if the body is missing or ``null``.
 
     *Errors*: BadRequest; Refused for another content type; TooLarge as soon as the limit is exceeded.

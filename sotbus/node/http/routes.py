@@ -9,7 +9,7 @@ from sotbus.errors import BadRequest
 from sotbus.text import quoted
 from sotbus.wire.operations import MailRequest, RepliesRequest
 from sotbus.wire.results import Replies
-from sotbus.wire.surface import DURATION, FLAG, MESSAGE, MESSAGES, OPERATIONS, Argument, PublishedOperation, schema_of
+from sotbus.wire.surface import DURATION, FLAG, MESSAGE, MESSAGES, OPERATIONS, Argument, PublishedOperation, json_schema
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -118,7 +118,7 @@ REPLIES = PublishedOperation(
         "wait": WAIT,
     },
     ("id",),
-    schema_of(Replies),
+    json_schema(Replies),
     ("not_found", "not_recipient"),
     changes=False,
 )

@@ -196,7 +196,7 @@ class EventLog(QueueListener):
             more = fields.copy()
             more["error_type"], more["where"] = type(cause).__name__, _where(cause)
             if isinstance(cause, (SotbusError, OSError)):
-                more["error"] = _text_of(cause)
+                more["error"] = _format_error(cause)
             if isinstance(cause, SotbusError) and cause.hint:
                 more["hint"] = cause.hint
             self.log("error", event, more)
@@ -307,7 +307,7 @@ def causes(error: BaseException) -> Iterator[Any]:
         yield error
 
 
-def _text_of(error: BaseException) -> str:
+def _format_error(error: BaseException) -> str:
     try:
         return str(error)
     except Exception:

@@ -20,7 +20,7 @@ from sotbus.comm.folder import open_regular
 from sotbus.comm.mailbox import reader
 from sotbus.comm.mailbox.blocks import end_of_last_line, whole_lines_between
 from sotbus.errors import SotbusError
-from sotbus.node.messages.lines import rows_of
+from sotbus.node.messages.lines import index_rows
 from sotbus.node.store.database import StoreError, transaction
 from sotbus.node.values import Indexed
 from sotbus.resolve.local import HANDLE, INSTANCE, SUBAGENT
@@ -414,7 +414,7 @@ class MessageIndex:
                         self._restart(kind, stem, path)
                     read = _IndexProgress(info.st_ino, 0, 0)
                 for block in whole_lines_between(fd, read.end, end):
-                    rows = rows_of(kind, stem, block, read.lines, read.end)
+                    rows = index_rows(kind, stem, block, read.lines, read.end)
                     read = _IndexProgress(read.inode, read.end + len(block), read.lines + block.count(b"\n"))
                     self._save(path, read, rows)
             except OSError as error:

@@ -77,7 +77,7 @@ def canonical_id(typed: str, exists: Callable[[str], bool]) -> str:
     return upper if typed != upper and ULID.fullmatch(typed) and not exists(typed) and exists(upper) else typed
 
 
-def rows_of(kind: str, stem: str, block: bytes, number: int, at: int) -> list[Sequence[object]]:
+def index_rows(kind: str, stem: str, block: bytes, number: int, at: int) -> list[Sequence[object]]:
     """Parse a block of complete mailbox lines into index rows, with the fields of :class:`Indexed`.
 
     :param stem: the mailbox's file name without its extension.

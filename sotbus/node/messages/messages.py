@@ -6,13 +6,13 @@ import json
 import time
 from typing import TYPE_CHECKING
 
-from sotbus.bus.values import as_data, message_of
+from sotbus.bus.values import as_data, parse_message
 from sotbus.comm.mailbox.state_folder import FOLDERS
 from sotbus.comm.registry.handles import is_handle
 from sotbus.comm.session.mail import filed_at
 from sotbus.errors import Refused
 from sotbus.node.messages.lines import canonical_id
-from sotbus.node.messages.receipts import FILED, state_of
+from sotbus.node.messages.receipts import FILED, message_state
 from sotbus.resolve.errors import NotFound
 from sotbus.resolve.local import HANDLE
 from sotbus.text import bounded
@@ -113,7 +113,7 @@ class MessageQueries:
         entry = self._index.first_of(entry)
         facts = self.receipts.of(entry)
         return Receipt(
-            id=message_id, state=state_of(facts), address=f"{entry.mailbox}@{self.receipts.node}", facts=facts
+            id=message_id, state=message_state(facts), address=f"{entry.mailbox}@{self.receipts.node}", facts=facts
         )
 
     def _kept(self, sender: Sender, message_id: str) -> Receipt | None:
@@ -212,7 +212,7 @@ class MessageQueries:
 
 def _parsed(lines: list[bytes]) -> list[tuple[Reply, bytes]]:
     """Parse lines into pairs of message and line, oldest first. Invalid lines are skipped."""
-    found = [(reply, line) for line in lines if (reply := message_of(line, "")) is not None]
+    found = [(reply, line) for line in lines if (reply := parse_message(line, "")) is not None]
     return sorted(found, key=lambda entry: filed_at(entry[0].raw))
 
 

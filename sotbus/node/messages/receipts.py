@@ -240,7 +240,7 @@ def _why_kept(entry: Indexed) -> str:
     return "the anonymous sender must fetch it" if entry.sender == ANONYMOUS else "the sender is gone"
 
 
-def state_of(facts: list[Fact]) -> str:
+def message_state(facts: list[Fact]) -> str:
     """Choose the one state that summarizes a delivery receipt's entries.
 
     The recipient's actions (replied, acknowledged, shown) rank above other events, such as expiry.

@@ -8,7 +8,7 @@ from sotbus.bus.values import as_data
 from sotbus.bus.workers import parts
 from sotbus.comm.mailbox import cursor, reader
 from sotbus.comm.mailbox.cursor import Cursor, cksum
-from sotbus.comm.mailbox.reader import Position, Snapshot, snapshot_of
+from sotbus.comm.mailbox.reader import Position, Snapshot, take_snapshot
 from sotbus.errors import BadRequest
 from sotbus.text import quoted
 from sotbus.wire import message
@@ -44,9 +44,9 @@ class ServiceMailbox:
         folder = self._client.folder
         with reader.locked_for_reading(self._client, self._key, self._client.notify):
             begin = _parsed(after) if after else cursor.read(folder.cursor(self._key))
-            seen = snapshot_of(folder.inbox(self._key), begin, cursor.read_hint(folder, self._key))
+            seen = take_snapshot(folder.inbox(self._key), begin, cursor.read_hint(folder, self._key))
             if after and seen.cut_back:  # the position stays valid if its message was pruned
-                seen = snapshot_of(folder.inbox(self._key), Cursor(begin.count, cksum(b""), ""))
+                seen = take_snapshot(folder.inbox(self._key), Cursor(begin.count, cksum(b""), ""))
             if after and (seen.cut_back or seen.offset != begin.count):
                 raise _unknown(after)
         if after and seen.offset and not peek:

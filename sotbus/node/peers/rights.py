@@ -45,7 +45,7 @@ def origin_node(origin: Mapping[str, Any], peer: Peer, here: str) -> str:
     return node
 
 
-def sender_of(origin: Mapping[str, Any], peer: Peer, here: str) -> Sender:
+def make_peer_sender(origin: Mapping[str, Any], peer: Peer, here: str) -> Sender:
     """Build a Sender from the ``origin`` field of a peer's message.
 
     If the sender is on a third node, the caller must check that the peer may pass on that node's mail.

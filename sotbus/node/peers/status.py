@@ -30,7 +30,7 @@ DIALLED, DIALS_IN, DIALS_SOCKET = "is dialled", "dials in", "dials in over the s
 """Descriptions of which end opens a link."""
 
 
-def links_of(links: Links) -> list[LinkStatus]:
+def link_statuses(links: Links) -> list[LinkStatus]:
     """Return the status of each peer's link, followed by those of the boxes connected to the socket.
 
     The round-trip time is the transport's last measurement or that of the last request, or None if there is neither.
@@ -143,7 +143,7 @@ def _per_s(rates: Mapping[str, Rate], name: str) -> float:
 def _reports(links: Links) -> dict[str, dict[str, Any]]:
     """Collect the transports' statistics by peer. They come from plugins, so their structure is not trusted."""
     found: dict[str, dict[str, Any]] = {}
-    for statistics in map(statistics_of, links.deliveries.values()):
+    for statistics in map(link_statistics, links.deliveries.values()):
         for name, trip_s in statistics.get("round_trip_s", {}).items():
             found.setdefault(name, {})["round_trip_s"] = trip_s
         transport = statistics.get("transport")
@@ -154,7 +154,7 @@ def _reports(links: Links) -> dict[str, dict[str, Any]]:
     return found
 
 
-def statistics_of(delivery: object) -> dict[str, Any]:
+def link_statistics(delivery: object) -> dict[str, Any]:
     """Return a delivery plugin's statistics, or an empty dict if it provides none."""
     ask = getattr(delivery, "statistics", None)
     found = ask() if callable(ask) else {}

@@ -13,7 +13,7 @@ from sotbus.resolve.directory import Claim
 from sotbus.resolve.errors import Ambiguous, NotFound, Unavailable, UnknownNode
 from sotbus.resolve.local import HANDLE, LIST_HINT, REMOTE, ResolvedTarget, ResolveResult, rank
 from sotbus.resolve.nodes import KnownNode, select
-from sotbus.resolve.view import OWN_USER, Answer, address_of, choose, decide, decide_own, looked_up
+from sotbus.resolve.view import OWN_USER, Answer, choose, claim_address, decide, decide_own, looked_up
 from sotbus.text import bounded
 
 if TYPE_CHECKING:
@@ -193,7 +193,7 @@ class View:
 def _resolution(wanted: Recipient, outcome: Claim | SotbusError, steps: list[tuple[str, str]]) -> ResolveResult:
     if isinstance(outcome, SotbusError):
         return ResolveResult(outcome, steps)
-    return ResolveResult(remote(address_of(outcome, wanted), outcome.node), steps, claim=outcome)
+    return ResolveResult(remote(claim_address(outcome, wanted), outcome.node), steps, claim=outcome)
 
 
 def _step(node: str, claims: Sequence[Claim], failure: str) -> tuple[str, str]:

@@ -8,7 +8,7 @@ import time
 from contextlib import ExitStack, closing
 from typing import TYPE_CHECKING
 
-from sotbus.comm.mailbox.state_folder import FOLDERS, StateMail, state_of
+from sotbus.comm.mailbox.state_folder import FOLDERS, StateMail, find_state_folder
 from sotbus.machine.process_watch import Processes
 from sotbus.node.messages.index import MessageIndex
 from sotbus.node.messages.mutes import MuteLists
@@ -32,7 +32,7 @@ def prune_offline(client: Client, request: PruneRequest) -> Pruned:
 
     *Errors*: those of :meth:`Pruner.run`; StoreHeld if a node has the database open.
     """
-    state, is_ours = state_of(client)
+    state, is_ours = find_state_folder(client)
     with ExitStack() as opened:
         if not (is_ours and os.path.exists(f"{state}/{FILE}")):  # no node has served this comm folder
             state = opened.enter_context(tempfile.TemporaryDirectory())

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from sotbus.comm.lock.flock import LockTimeoutError
 from sotbus.errors import FolderError, InboxBusy
-from sotbus.files import reason_of
+from sotbus.files import error_reason
 from sotbus.node.filing import removal
 from sotbus.node.messages.index import Writes
 from sotbus.resolve.local import INSTANCE
@@ -76,6 +76,6 @@ class Probes:
         except LockTimeoutError as error:
             raise InboxBusy(f"cannot remove {folder.inbox(key)}: it is in use") from error
         except OSError as error:
-            raise FolderError(f"cannot remove {error.filename or folder.inbox(key)}: {reason_of(error)}") from error
+            raise FolderError(f"cannot remove {error.filename or folder.inbox(key)}: {error_reason(error)}") from error
         sql = "DELETE FROM filings WHERE at >= ? AND mailbox = ?"
         self._store.change(lambda database: database.execute(sql, (session.since, key)))

@@ -18,12 +18,12 @@ from sotbus.comm.session import old_rows
 from sotbus.comm.session import record as records
 from sotbus.comm.session.record import paths_in
 from sotbus.errors import BadRequest, FolderError, SotbusError
-from sotbus.files import reason_of
+from sotbus.files import error_reason
 from sotbus.node.filing import removal
 from sotbus.node.pruning.leftovers import RECORDS, Leftovers, old_entries
-from sotbus.node.sessions.directory import instance_of
+from sotbus.node.sessions.directory import parse_instance
 from sotbus.node.store.store import KEPT_S
-from sotbus.node.wake.wakers import key_of
+from sotbus.node.wake.wakers import wake_key
 from sotbus.resolve.local import HANDLE, INSTANCE, SUBAGENT
 from sotbus.wire.results import Pruned, PrunedMailbox
 
@@ -93,7 +93,7 @@ class Pruner:
             return _Page(self, request).run(kind, after)
         except OSError as error:
             raise FolderError(
-                f"FAILED: cannot prune {error.filename or 'a mailbox'}: {reason_of(error)}",
+                f"FAILED: cannot prune {error.filename or 'a mailbox'}: {error_reason(error)}",
                 hint="fix this and run the command again; it resumes where it stopped",
             ) from error
 
@@ -117,9 +117,9 @@ class Pruner:
         *Errors*: StoreError.
         """
         self._children.forget()
-        self._mutes.forget(lambda owner: instance_of(owner) is not None and not self.instances.knows(owner))
+        self._mutes.forget(lambda owner: parse_instance(owner) is not None and not self.instances.knows(owner))
         woken = {key for (key,) in self.store.read("SELECT session FROM wakes")}
-        for key in woken - set(map(key_of, self.instances)):
+        for key in woken - set(map(wake_key, self.instances)):
             self._wakes.forget(key)
 
 
@@ -211,7 +211,7 @@ class _Page:
         return [
             key
             for key in keys
-            if (instance := instance_of(key)) is not None
+            if (instance := parse_instance(key)) is not None
             and not leftovers.is_recent(leftovers.records.path_of_id(key))
             and instances.has_ended(instance, self._before_s)
         ]

@@ -14,7 +14,7 @@ from sotbus.config.peers import REPLY
 from sotbus.errors import BadRequest, Busy, FilingFailed, NotHere, Refused, SotbusError
 from sotbus.node.messages.crossings import Crossing
 from sotbus.node.messages.lines import id_on_links
-from sotbus.node.messages.receipts import ACKED, FILED, MAX_NOTE, REPLIED, STATES, UNKNOWN, state_of
+from sotbus.node.messages.receipts import ACKED, FILED, MAX_NOTE, REPLIED, STATES, UNKNOWN, message_state
 from sotbus.node.peers.links import WRITE_WAIT_S
 from sotbus.node.peers.listing import is_kind
 from sotbus.node.values import ANONYMOUS
@@ -281,7 +281,7 @@ class Remote:
         here = await run_in_thread(partial(self._receipts.responses, crossing.indexed(), fresh=True), self._threads)
         takes_ack = self._links.may(peer, REPLY) and all(fact.state != ACKED for fact in here)
         facts = [fact for fact in facts if fact.state != REPLIED and (takes_ack or fact.state != ACKED)] + here
-        return Receipt(id=crossing.message_id, state=state_of(facts), address=address, facts=facts)
+        return Receipt(id=crossing.message_id, state=message_state(facts), address=address, facts=facts)
 
 
 def _address_on(selector: str, text: str) -> Address | None:

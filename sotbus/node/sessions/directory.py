@@ -38,7 +38,7 @@ def own_entry(session: RegisteredSession, agents: Mapping[str, Any]) -> Entry | 
     return entry if entry is not None and entry.belongs_to(instance=str(session.instance)) else None
 
 
-def label_of(session: RegisteredSession, agents: Mapping[str, Any]) -> str:
+def session_label(session: RegisteredSession, agents: Mapping[str, Any]) -> str:
     """Return the name to show beside a session's ID: its label, else its handle, else ``""``."""
     return session.label or (session.handle if own_entry(session, agents) is not None else "")
 
@@ -156,9 +156,9 @@ class LocalRecipients:
         """
         is_alive = entry.is_alive(self.instances.processes) if entry.harness else None
         if is_alive is False:
-            return instance_of(entry.instance)
+            return parse_instance(entry.instance)
         if is_alive and entry.is_conversation:  # a conversation can end before the process that it shares
-            instance = instance_of(entry.instance)
+            instance = parse_instance(entry.instance)
             if instance is not None and self.instances.is_parked(instance):
                 return instance
         return None
@@ -195,12 +195,12 @@ class LocalRecipients:
         busy = {(recipient.pid, recipient.conversation.lower()): recipient.busy for recipient in self.shown()}
         found = []
         for key in self.services:
-            registered, outcome = self.services.registered(key), outcome_of(Name(key), directory)
+            registered, outcome = self.services.registered(key), try_resolve(Name(key), directory)
             if registered is not None and outcome is not None:
                 found.append(_listed(SERVICE, outcome.address, "", False, registered.since))
         names = (name for name in agents if parked or is_live(name, Entry.find_or_empty(agents, name)))
         for name in filter(_is_name, names):
-            outcome = outcome_of(Name(name), directory)
+            outcome = try_resolve(Name(name), directory)
             if outcome is not None and outcome.kind != SERVICE and name in directory.handles:
                 entry, waits = Entry.find_or_empty(agents, name), bool(outcome.waits)
                 process = None if entry.is_conversation else entry.process
@@ -214,9 +214,9 @@ class LocalRecipients:
             if before is None or not self.instances.is_live(before):
                 sessions[recipient.instance] = recipient
         for recipient in sessions.values():
-            outcome = outcome_of(recipient.instance, directory)
+            outcome = try_resolve(recipient.instance, directory)
             if outcome is not None:
-                waits, label = bool(outcome.waits), label_of(recipient, agents)
+                waits, label = bool(outcome.waits), session_label(recipient, agents)
                 works = (
                     busy.get((recipient.process.pid, recipient.instance.uuid))
                     if recipient.process is not None
@@ -233,7 +233,7 @@ class LocalRecipients:
         return _listed(SUBAGENT, address, clean(child.name) or "", not child.active)
 
 
-def instance_of(text: str) -> Instance | None:
+def parse_instance(text: str) -> Instance | None:
     """Parse an instance ID read from a file. Return None if the text is not a valid ID."""
     try:
         recipient = parse(text).recipient
@@ -250,6 +250,6 @@ def _is_name(text: str) -> bool:
         return False
 
 
-def outcome_of(recipient: Recipient, directory: Directory) -> ResolvedTarget | None:
+def try_resolve(recipient: Recipient, directory: Directory) -> ResolvedTarget | None:
     found: ResolveResult = resolve(recipient, directory)
     return found.outcome if isinstance(found.outcome, ResolvedTarget) else None

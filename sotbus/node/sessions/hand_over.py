@@ -21,7 +21,7 @@ from sotbus.node.messages.lines import moved_id
 from sotbus.node.standstill import elapsed_s
 from sotbus.plugin.protocols import Filing
 from sotbus.resolve.directory import Child
-from sotbus.resolve.local import INSTANCE, SUBAGENT, for_parent, header_of
+from sotbus.resolve.local import INSTANCE, SUBAGENT, for_parent, subagent_header
 from sotbus.wire import message
 
 if TYPE_CHECKING:
@@ -68,7 +68,7 @@ class HandOver:
 
     def is_due(self, mailbox: str) -> bool:
         """Check whether a subagent's mail must move to its parent session, because the subagent is not in a turn."""
-        return not _child_of(mailbox, self._children).active
+        return not _find_subagent(mailbox, self._children).active
 
     def run(self, mailbox: str) -> None:
         """Move a subagent's unread mail to its parent session's mailbox, unless the subagent has started another turn.
@@ -77,7 +77,7 @@ class HandOver:
         *Errors*: SotbusError; the next :meth:`retry` hands over the rest.
         """
         with self._mutexes[hash(mailbox) % MUTEXES]:
-            child = _child_of(mailbox, self._children)
+            child = _find_subagent(mailbox, self._children)
             if child.active:
                 return
             self.waiting.add(mailbox)
@@ -166,7 +166,7 @@ def _stems(folder: Folder) -> list[str]:
     return [name.removesuffix(".jsonl") for name in os.listdir(folder.root) if name.endswith(".jsonl")]
 
 
-def _child_of(mailbox: str, children: Children) -> Child:
+def _find_subagent(mailbox: str, children: Children) -> Child:
     """Return the subagent that owns a mailbox. If it is no longer registered, return an unnamed, idle placeholder."""
     recipient = parse(mailbox).recipient
     assert isinstance(recipient, Subagent)
@@ -178,7 +178,7 @@ def _filing(child: Child, value: Mapping[str, Any], message_id: str) -> Filing:
     more = dict(value.get("sotbus", {}))
     via = more.pop("via", "")
     more.setdefault("thread", more.pop("id", message_id))
-    text = for_parent(str(message.text_of(dict(value))), header_of(child))
+    text = for_parent(str(message.message_text(dict(value))), subagent_header(child))
     return Filing(value["from"], str(child.parent), value["repo"], text, message_id=message_id, via=via, more=more)
 
 

@@ -13,7 +13,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from sotbus.address import UUID, Instance
-from sotbus.comm.session.conversation import uuid_of
+from sotbus.comm.session.conversation import conversation_uuid
 from sotbus.label import clean
 from sotbus.machine.processes import ProcessId, start_ticks
 from sotbus.resolve.directory import RegisteredSession
@@ -70,7 +70,7 @@ class Instances:
         """Load the sessions from the store. *Errors*: StoreError."""
         with self._mutex:
             for row in self._store.read(f"SELECT {_COLUMNS} FROM instances ORDER BY seen"):
-                self._put(None, _known_of(row))
+                self._put(None, _from_row(row))
 
     def running(self) -> list[RegisteredSession]:
         """Return the sessions that are recorded as having a process.
@@ -309,7 +309,7 @@ class Instances:
         if conversation:
             found = self._natives.get((harness, conversation))
             if shared and not found:  # the ID that its hooks use without a node
-                found = uuid_of(harness, conversation)
+                found = conversation_uuid(harness, conversation)
         else:
             same = (
                 session for session in self.run_by(process) if (session.harness, session.shared) == (harness, False)
@@ -340,7 +340,7 @@ class Instances:
         def write(database: sqlite3.Connection) -> None:
             marks = ", ".join("?" * len(_COLUMNS.split(", ")))
             database.executemany(
-                f"INSERT OR REPLACE INTO instances ({_COLUMNS}) VALUES ({marks})", map(_row_of, several)
+                f"INSERT OR REPLACE INTO instances ({_COLUMNS}) VALUES ({marks})", map(_to_row, several)
             )
             _note_forks(database, (session.instance for session in several))
 
@@ -396,7 +396,7 @@ def _move(
             index.pop(key, None)
 
 
-def _row_of(session: RegisteredSession) -> tuple[object, ...]:
+def _to_row(session: RegisteredSession) -> tuple[object, ...]:
     process = session.process or ProcessId(0, 0, "", "")
     named = (
         session.instance.uuid,
@@ -410,7 +410,7 @@ def _row_of(session: RegisteredSession) -> tuple[object, ...]:
     return (*named, *process, session.shared, session.ended, session.since, session.seen)
 
 
-def _known_of(row: tuple[Any, ...]) -> RegisteredSession:
+def _from_row(row: tuple[Any, ...]) -> RegisteredSession:
     conversation, fork, harness, native, label, handle, cwd, *process, shared, ended, since, seen = row
     return RegisteredSession(
         Instance(conversation, fork),

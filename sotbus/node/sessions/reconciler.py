@@ -18,7 +18,7 @@ from sotbus.errors import BadRequest, Busy, SotbusError
 from sotbus.label import clean
 from sotbus.machine.processes import ProcessId
 from sotbus.node.sessions import legacy
-from sotbus.node.sessions.directory import instance_of
+from sotbus.node.sessions.directory import parse_instance
 from sotbus.resolve.directory import RegisteredSession
 from sotbus.resolve.errors import NotFound
 
@@ -128,7 +128,7 @@ class Reconciler:
         *Errors*: StoreError, OSError.
         """
         if not self._instances.sessions:  # the store is new; otherwise it has the numbers
-            used = (instance_of(name.removesuffix(".jsonl")) for name in os.listdir(mailboxes) if "~" in name)
+            used = (parse_instance(name.removesuffix(".jsonl")) for name in os.listdir(mailboxes) if "~" in name)
             self._instances.reserve(filter(None, used))
         with suppress(SotbusError):  # the next pass tries again
             self.run()
@@ -165,7 +165,7 @@ class Reconciler:
             self._applied[path] = version
 
     def _apply(self, record: Record) -> None:
-        instance, process = instance_of(record.instance), _process(record)
+        instance, process = parse_instance(record.instance), _process(record)
         if instance is None or not record.pid or record.pidns != self._processes.pidns:
             return
         is_other_name = record.shared or not UUID.fullmatch(record.conversation)

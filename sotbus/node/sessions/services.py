@@ -91,7 +91,7 @@ class ServiceTable(Mapping[str, ServiceStatus]):
         """Load the services from the store. *Errors*: StoreError."""
         rows = self._store.read(f"SELECT {_COLUMNS} FROM services")
         with self._mutex:
-            self._registered = {name.lower(): _registered_of(name, *rest) for name, *rest in rows}
+            self._registered = {name.lower(): _from_row(name, *rest) for name, *rest in rows}
 
     def recover(self, *, is_new_store: bool) -> None:
         """Bring the store and the services' claim files, which name each service's process, into agreement.
@@ -106,7 +106,7 @@ class ServiceTable(Mapping[str, ServiceStatus]):
                 if leaf.endswith(mail.CLAIM_SUFFIX):
                     with suppress(ValueError, TypeError):
                         *fields, token = json.loads(read_whole(f"{folder}/{leaf}").partition(b"\n")[2])
-                        self._save(_registered_of(*fields, bytes.fromhex(token)))
+                        self._save(_from_row(*fields, bytes.fromhex(token)))
             for service in self._registered.values():
                 claim = mail.read_claim(self._state, service.name) or ""
                 if not claim.startswith(f"{service.process.pid} {service.process.start} "):
@@ -231,7 +231,7 @@ class ServiceTable(Mapping[str, ServiceStatus]):
             self._write_claim(name, None)
 
 
-def _registered_of(name: str, *rest: Any) -> ServiceRegistration:
+def _from_row(name: str, *rest: Any) -> ServiceRegistration:
     *process, since, token = rest
     return ServiceRegistration(name, ProcessId(*process), since, token)
 

@@ -20,9 +20,15 @@ from sotbus.client.node import agent_socket_beside
 from sotbus.comm.folder import remove_quietly
 from sotbus.errors import FolderError, NoThread, SotbusError
 from sotbus.machine.process_watch import CallingProcess
-from sotbus.machine.runtime_folder import PeerProcess, check_private_folder, check_socket_path, peer_of, runtime_folder
+from sotbus.machine.runtime_folder import (
+    PeerProcess,
+    check_private_folder,
+    check_socket_path,
+    peer_credentials,
+    runtime_folder,
+)
 from sotbus.node.config import listening_path
-from sotbus.node.sockets.node_lock import PRIVATE_FILE, NodeRunsError, inode_of
+from sotbus.node.sockets.node_lock import PRIVATE_FILE, NodeRunsError, file_identity
 from sotbus.runtime.threads import Worker, run_in_thread
 from sotbus.runtime.ticks import tick
 
@@ -185,7 +191,7 @@ class UnixListener(trio.abc.Listener[UnixStream]):
                 await trio.sleep(SHORTAGE_PAUSE_S)
                 continue
             try:
-                peer = peer_of(sock)
+                peer = peer_credentials(sock)
             except OSError:  # the client has already disconnected
                 sock.close()
                 continue
@@ -200,7 +206,7 @@ class UnixListener(trio.abc.Listener[UnixStream]):
     def lost_name(self) -> bool:
         """Whether the socket file was removed or replaced, so that clients can no longer reach this listener."""
         try:
-            return inode_of(self.path) != self._inode
+            return file_identity(self.path) != self._inode
         except OSError:
             return True
 
@@ -218,7 +224,7 @@ class UnixListener(trio.abc.Listener[UnixStream]):
 
     def _remove_name(self) -> None:
         try:
-            if inode_of(self.path) == self._inode:
+            if file_identity(self.path) == self._inode:
                 os.unlink(self.path)
         except OSError:
             pass
@@ -253,7 +259,7 @@ def _listening(path: str, backlog: int) -> tuple[socket.socket, tuple[int, int]]
         bound = True
         os.chmod(path, PRIVATE_FILE)  # nobody can connect before it listens
         sock.listen(backlog)
-        return sock, inode_of(path)
+        return sock, file_identity(path)
     except BaseException as error:
         sock.close()
         if bound:
@@ -284,7 +290,7 @@ def check_listener(path: str) -> None:
             return
         except BlockingIOError:  # its backlog is full
             raise NodeRunsError(f"another process is listening on {path} but not accepting connections") from None
-        peer = peer_of(probe)
+        peer = peer_credentials(probe)
     raise NodeRunsError(
         f"another process is listening on {path}: pid {peer.pid}, uid {peer.uid}",
         hint="stop it first, or set node.socket in the config to another path",

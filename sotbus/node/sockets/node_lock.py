@@ -202,7 +202,7 @@ def _locked(path: str) -> int | None:
             if not stat.S_ISREG(found.st_mode):
                 raise OSError(errno.EINVAL, "not a regular file")
             fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            if inode_of(path) == (found.st_dev, found.st_ino):
+            if file_identity(path) == (found.st_dev, found.st_ino):
                 return fd
         except BlockingIOError:
             os.close(fd)
@@ -278,11 +278,11 @@ def _names(path: str, fd: int) -> bool:
     """Return whether a path still refers to the file that is open as ``fd``."""
     found = os.fstat(fd)
     try:
-        return inode_of(path) == (found.st_dev, found.st_ino)
+        return file_identity(path) == (found.st_dev, found.st_ino)
     except OSError:
         return False
 
 
-def inode_of(path: str) -> tuple[int, int]:
+def file_identity(path: str) -> tuple[int, int]:
     found = os.lstat(path)
     return found.st_dev, found.st_ino

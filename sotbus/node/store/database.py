@@ -18,7 +18,7 @@ from sotbus.comm.mailbox.state_folder import state_path
 from sotbus.errors import ConfigError, SotbusError
 from sotbus.files import open_regular
 from sotbus.machine import mounts
-from sotbus.machine.mounts import mount_of
+from sotbus.machine.mounts import find_mount
 from sotbus.machine.processes import start_ticks
 
 if TYPE_CHECKING:
@@ -170,7 +170,7 @@ def network_mount(path: str, mountinfo: str | None) -> Mount | None:
 
     SQLite's write-ahead log works within one machine only, and a box with the same home must not use this store.
     """
-    mount = mount_of(os.path.realpath(path), mountinfo) if mountinfo is not None else None
+    mount = find_mount(os.path.realpath(path), mountinfo) if mountinfo is not None else None
     return mount if mounts.of_mount(mount).network else None
 
 

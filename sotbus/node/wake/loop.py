@@ -24,7 +24,7 @@ from sotbus.comm.session.record import BLOCKED, WORKING
 from sotbus.errors import PluginError, SotbusError
 from sotbus.node.wake.activity import BUSY, REASONS, SUSPENDED
 from sotbus.node.wake.mail import holds, request_notice
-from sotbus.node.wake.wakers import key_of, watcher_key
+from sotbus.node.wake.wakers import wake_key, watcher_key
 from sotbus.plugin.protocols import WakeOutcome
 from sotbus.resolve.local import HERE
 from sotbus.runtime.threads import run_in_thread
@@ -106,7 +106,7 @@ class Wake:
 
 
 class WakeHistory:
-    """The stored last wake of each session, keyed by :func:`key_of`.
+    """The stored last wake of each session, keyed by :func:`wake_key`.
 
     Any thread may read it. Methods that change it block on the disk.
 
@@ -220,7 +220,7 @@ class WakeLoop:
                 if is_full := now >= self._look_at:
                     self._look_at = next_tick(LOOK_S)
                 for session in await run_in_thread(partial(self._to_consider, filed, is_full), self._threads):
-                    self._under_way.add(key_of(session))
+                    self._under_way.add(wake_key(session))
                     nursery.start_soon(self._consider, session)
                 if pause_s:
                     await trio.sleep(pause_s)
@@ -251,7 +251,7 @@ class WakeLoop:
 
     async def _consider(self, session: RegisteredSession) -> None:
         """Wake one session if a wake is due. Errors are recorded as the reason for not waking it."""
-        key = key_of(session)
+        key = wake_key(session)
         self._pending[key] = 0.0
         try:
             try:
@@ -365,7 +365,7 @@ class WakeLoop:
         recipient = {
             **facts,
             "watcher": watcher_key(session),
-            "session": key_of(session),
+            "session": wake_key(session),
             "handle": session.handle,
             "address": str(session.instance),
             "harness": session.harness,
@@ -405,7 +405,7 @@ class WakeLoop:
         """
         if state == SUSPENDED:
             return "its process is suspended", "run 'fg' in its terminal"
-        key = key_of(session)
+        key = wake_key(session)
         _, why = self.why_not.get(key, (0, ""))
         if not why:
             if (last := self._records.of(key)) is not None:

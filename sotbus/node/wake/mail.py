@@ -16,13 +16,13 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from sotbus.comm.mailbox import cursor, shown_replies
 from sotbus.comm.mailbox.cursor import Cursor
-from sotbus.comm.mailbox.reader import snapshot_of
+from sotbus.comm.mailbox.reader import take_snapshot
 from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session.mail import FOREVER, READS, Mailbox, attention_deadline
-from sotbus.comm.session.mailboxes import is_entry_of, list_mailboxes
+from sotbus.comm.session.mailboxes import list_mailboxes, owns_entry
 from sotbus.comm.session.record import Record
 from sotbus.errors import SotbusError
-from sotbus.node.wake.wakers import key_of
+from sotbus.node.wake.wakers import wake_key
 from sotbus.resolve.local import INSTANCE
 from sotbus.runtime.watch import FolderWatch
 from sotbus.wire import message, plain_lines
@@ -68,7 +68,7 @@ class Backlog(NamedTuple):
         return any(number > after and until > now for number, until in self.asking)
 
 
-def backlog_of(box: Mailbox, before: Backlog | None) -> Backlog:
+def read_backlog(box: Mailbox, before: Backlog | None) -> Backlog:
     """Summarize a mailbox's unread mail, without locking the mailbox.
 
     If the previous summary ``before`` is still valid, read only the lines that were appended since.
@@ -80,10 +80,10 @@ def backlog_of(box: Mailbox, before: Backlog | None) -> Backlog:
     if before is not None and before.unread and before.marks != marks:
         before = before.clear
     if before is not None and before.read_to == read_to and (last := before.last) is not None:
-        seen = snapshot_of(box.path, Cursor(last.count, last.hash, ""), last)
+        seen = take_snapshot(box.path, Cursor(last.count, last.hash, ""), last)
         if (seen.inode, seen.start, seen.cut_back) == (last.inode, last.end, False):
             return _extended(before, seen, box.key, marks)
-    seen = snapshot_of(box.path, read_to, cursor.read_hint(folder, box.key))
+    seen = take_snapshot(box.path, read_to, cursor.read_hint(folder, box.key))
     found = _extended(Backlog(read_to, seen.offset), seen, box.key, marks)
     is_exact = not read_to.stamp and seen.offset == (read_to.count or 0)  # else later lines can move the position
     return found if is_exact else found._replace(last=None)
@@ -222,7 +222,7 @@ class SessionMail:
 
     def _backlog(self, box: Mailbox) -> Backlog:
         try:
-            found = self._backlogs[box.path] = backlog_of(box, self._backlogs.get(box.path))
+            found = self._backlogs[box.path] = read_backlog(box, self._backlogs.get(box.path))
         except OSError as error:
             raise SotbusError(f"cannot read the mailbox ({error.strerror}): {box.path}") from error
         return found
@@ -242,7 +242,7 @@ def _describe(session: RegisteredSession) -> Record:
 def holds(session: RegisteredSession, handle: str, agents: Mapping[str, Any]) -> bool:
     """Check whether the registry says that a handle belongs to this session."""
     entry = Entry.find(agents, handle)
-    return entry is not None and is_entry_of(_describe(session), entry)
+    return entry is not None and owns_entry(_describe(session), entry)
 
 
 def request_notice(record: Record, waiting: Waiting) -> None:
@@ -261,7 +261,7 @@ def request_notice(record: Record, waiting: Waiting) -> None:
 class Changes:
     """The detector of which sessions have got new mail or changed their mailboxes.
 
-    ``sessions`` holds the sessions that have a process, keyed by :func:`key_of`. Only one worker thread may use the
+    ``sessions`` holds the sessions that have a process, keyed by :func:`wake_key`. Only one worker thread may use the
     detector at a time, except for :meth:`is_read`.
     """
 
@@ -311,7 +311,7 @@ class Changes:
         version = self._current_version()
         if version == self._version:
             return set()
-        sessions = {key_of(session): session for session in self._instances.running()}
+        sessions = {wake_key(session): session for session in self._instances.running()}
         paths = {key: self._mail.paths(session) for key, session in sessions.items()}
         states = {key: (session, paths[key], self._mail.unfinished_reads(session)) for key, session in sessions.items()}
         changed = {key for key, state in states.items() if state != self._states.get(key)}

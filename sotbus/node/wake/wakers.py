@@ -124,7 +124,7 @@ def watcher_key(session: RegisteredSession) -> str:
     return f"{process}-{session.instance}" if session.shared else process
 
 
-def key_of(session: RegisteredSession) -> str:
+def wake_key(session: RegisteredSession) -> str:
     """Return a string that uniquely identifies a session: its ID and its harness."""
     return f"{session.instance} {session.harness}"
 

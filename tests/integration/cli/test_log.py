@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from support.world import World, files
 
 from sotbus.comm.mailbox import blocks, cursor, reader
-from sotbus.comm.mailbox.reader import open_history, snapshot_of
+from sotbus.comm.mailbox.reader import open_history, take_snapshot
 from sotbus.wire import message
 
 STAMP = "2026-01-01T00:00:00Z"
@@ -179,7 +179,7 @@ def test_the_history_is_what_a_poll_would_see(
         inode, last = world.inbox("a-vm").stat().st_ino, lines[hinted - 1]
         hint = cursor.Hint(inode, hinted, start, start + len(last) + 1, cursor.cksum(last))
         cursor.write_hint(world.folder, "a-vm", hint)
-    seen = snapshot_of(str(world.inbox("a-vm")), cursor.Cursor.parse(text))
+    seen = take_snapshot(str(world.inbox("a-vm")), cursor.Cursor.parse(text))
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(blocks, "BLOCK_BYTES", block)
         patch.setattr(reader, "BACKWARD_BLOCK_BYTES", block)

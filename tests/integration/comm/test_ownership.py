@@ -103,12 +103,12 @@ def test_an_inbox_of_another_user_is_not_appended_to(world: World, monkeypatch: 
 def test_a_file_that_may_not_be_opened_is_named_with_its_owner(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path = tmp_path / "file"
     refused = PermissionError(13, "Permission denied", str(path))
-    assert files.reason_of(refused) == "Permission denied"  # the folder is this user's
+    assert files.error_reason(refused) == "Permission denied"  # the folder is this user's
     monkeypatch.setattr(os, "geteuid", lambda: OTHER)
-    assert files.reason_of(refused) == f"Permission denied: {tmp_path} belongs to {ME}"
+    assert files.error_reason(refused) == f"Permission denied: {tmp_path} belongs to {ME}"
     path.touch()
-    assert files.reason_of(refused) == f"Permission denied: {path} belongs to {ME}"
-    assert files.reason_of(OSError(28, "No space left on device", str(path))) == "No space left on device"
+    assert files.error_reason(refused) == f"Permission denied: {path} belongs to {ME}"
+    assert files.error_reason(OSError(28, "No space left on device", str(path))) == "No space left on device"
 
 
 # --- root

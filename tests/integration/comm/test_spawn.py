@@ -22,7 +22,7 @@ from sotbus.api import harness_named
 from sotbus.comm.mailbox import reader
 from sotbus.comm.session import join
 from sotbus.comm.session.outbox import Outbox
-from sotbus.comm.session.session import project_of
+from sotbus.comm.session.session import find_project
 from sotbus.comm.session.spawn import Spawn, Spawned
 from sotbus.errors import RegistryLockFailed, SlotTaken
 from sotbus.machine import terminals
@@ -223,7 +223,7 @@ def test_a_program_that_exits_later_without_joining_leaves_no_task_for_the_next_
 
 
 def test_a_spawn_in_another_pid_namespace_keeps_its_handle(world):
-    client, project = world.client("boss"), project_of(str(world.project("api")))
+    client, project = world.client("boss"), find_project(str(world.project("api")))
     first = Spawn(client, project)
     first.announce("helper")
     first.record(os.getpid(), "1")  # no process here has this PID and start tick
@@ -239,7 +239,7 @@ def test_a_spawn_in_another_pid_namespace_keeps_its_handle(world):
 def test_withdrawing_a_task_keeps_other_mail_unread(world, earlier):
     client = world.client("boss")
     join.join(client)
-    spawn = Spawn(client, project_of(str(world.project("api"))))
+    spawn = Spawn(client, find_project(str(world.project("api"))))
     spawn.announce("helper")
     for text in earlier:
         Outbox(client).send("helper", text)
@@ -305,13 +305,13 @@ def test_the_configured_terminal_program_is_used_without_tmux(world: World) -> N
 def test_a_spawner_that_is_killed_leaves_a_handle_that_is_free_after_ten_minutes(world: World) -> None:
     now = 1_780_000_000.0
     client = world.client("boss", now=now)
-    spawn = Spawn(client, project_of(str(world.project("api"))))
+    spawn = Spawn(client, find_project(str(world.project("api"))))
     assert spawn.announce(None) == "api-vm"  # killed here
     entry = entries(world)["api-vm"]
     assert (entry["status"], entry["workspace_id"]) == ("spawning", "")
     assert entry["nonce"]
     with pytest.raises(SlotTaken):
-        Spawn(client, project_of(str(world.project("api")))).announce("api-vm")
+        Spawn(client, find_project(str(world.project("api")))).announce("api-vm")
     join.join(world.client("other", now=now + 599))
     assert "api-vm" in entries(world)
     join.join(world.client("other", now=now + 601))
@@ -324,7 +324,7 @@ def test_a_spawn_that_cannot_take_the_registry_lock_writes_nothing(world: World)
     client.ensure()
     before = files(world.home)
     client.settings.lock_wait_s = 0
-    spawn = Spawn(client, project_of(str(world.project("api"))))
+    spawn = Spawn(client, find_project(str(world.project("api"))))
     with world.client("other").registry.lock.hold(1), pytest.raises(RegistryLockFailed, match=r"registry lock .* held"):
         spawn.announce(None)
     spawn.undo()
@@ -333,7 +333,7 @@ def test_a_spawn_that_cannot_take_the_registry_lock_writes_nothing(world: World)
 
 def test_undo_leaves_the_entry_and_the_task_of_a_later_spawn(world: World) -> None:
     client = world.client("boss")
-    project = project_of(str(world.project("api")))
+    project = find_project(str(world.project("api")))
     first, later = Spawn(client, project), Spawn(client, project)
     first.announce("a")
     join.leave(client, "a")

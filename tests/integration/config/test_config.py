@@ -29,7 +29,7 @@ from sotbus.comm.folder import Folder
 from sotbus.comm.settings import Settings
 from sotbus.config import loader as config
 from sotbus.config.loader import Config
-from sotbus.config.toml_lines import line_of, lines_of
+from sotbus.config.toml_lines import find_line, key_lines
 from sotbus.errors import ConfigError
 
 CONF = Path(sotbus.__file__).parents[1] / "conf"
@@ -401,10 +401,10 @@ def test_every_key_that_the_parser_finds_has_the_line_that_it_is_on(text: str) -
         document = tomli.loads(text)
     except ValueError:
         return
-    lines = lines_of(text)
+    lines = key_lines(text)
     rows = text.split("\n")
     for path in keys_of(document) - {()}:
-        line = line_of(path, lines)
+        line = find_line(path, lines)
         assert line is not None
         assert path[-1] in "\n".join(rows[line - 1 :]).replace("\\u0041", "A")
         assert path not in lines or path[-1] in rows[line - 1].replace("\\u0041", "A")
@@ -429,11 +429,11 @@ def test_keys_of_every_form_have_their_line() -> None:
         "\"'p'\" = 1"  # 16
     )
     assert tomli.loads(text)
-    assert lines_of(text) == {
+    assert key_lines(text) == {
         ("a",): 1, ("a", "b"): 1, ('quo"ted',): 2, ('quo"ted', "lit"): 2, ("t",): 5, ("t", "k"): 6, ("t", "d"): 9,
         ("l",): 10, ("l", "m"): 11, ("l", "n"): 13, ("l", "n", "o"): 14, ("l", "n", "'p'"): 16,
     }  # fmt: skip
-    assert lines_of("[t.u]\n[t]\n")[("t",)] == 2
+    assert key_lines("[t.u]\n[t]\n")[("t",)] == 2
 
 
 # A plugin's own table

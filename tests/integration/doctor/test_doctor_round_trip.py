@@ -104,7 +104,7 @@ client = open_client()
 if {is_own_process}:
     client.session.process = client.session.identify(os.getpid(), start_ticks(os.getpid()))
 register.join(client, name="me")
-address, node = register.register_session(client), autostart.node_of(client)
+address, node = register.register_session(client), autostart.make_node_client(client)
 node.call(SendRequest(address, "mine"))
 before = client.registry.agents()["me"]["instance"], node.recipients(status="all")
 assert round_trip.run(place_here()).status == "ok"

@@ -17,7 +17,7 @@ import pytest
 from support.world import ENTRY, World, held, until
 
 from sotbus.comm.mailbox.cursor import Cursor
-from sotbus.comm.mailbox.reader import snapshot_of
+from sotbus.comm.mailbox.reader import take_snapshot
 from sotbus.comm.session.join import join
 from sotbus.comm.session.mail import needs_attention
 from sotbus.config.loader import Config
@@ -333,7 +333,7 @@ def test_quiet_and_expired_mail_asks_for_no_attention(
     line = {"from": "b", "to": "a", "repo": "r", "msg": 'says "quiet"', "ts": "2026-01-01T00:00:00Z", "sotbus": more}
     others = {**line, "to": "c", "sotbus": {}}
     (tmp_path / "inbox").write_text("".join(json.dumps(one) + "\n" for one in (others, line, others)))
-    seen = snapshot_of(str(tmp_path / "inbox"), Cursor(None, "", ""))
+    seen = take_snapshot(str(tmp_path / "inbox"), Cursor(None, "", ""))
     assert needs_attention(seen, "a", time.time()) == asks_for_it
     assert needs_attention(seen, "c", time.time())
     assert not needs_attention(seen, "d", time.time())

@@ -10,7 +10,7 @@ from support.instances import Node, U, node
 
 from sotbus.address import Instance
 from sotbus.machine.processes import ProcessId
-from sotbus.node.sessions.directory import LocalRecipients, label_of
+from sotbus.node.sessions.directory import LocalRecipients, session_label
 from sotbus.node.sessions.services import ServiceTable
 from sotbus.node.sessions.subagents import Children
 from sotbus.plugin.protocols import HarnessSession
@@ -88,12 +88,12 @@ def test_a_session_without_a_conversation_keeps_its_id_for_as_long_as_its_proces
 
 def test_the_label_defaults_to_the_handle_while_the_session_holds_it(node: Node) -> None:
     joined = node.join(handle="api-vm")
-    assert label_of(joined, {"api-vm": {"instance": U}}) == "api-vm"
-    assert label_of(joined, {"api-vm": {"instance": f"{U}~2"}}) == ""
-    assert label_of(joined, {}) == ""
+    assert session_label(joined, {"api-vm": {"instance": U}}) == "api-vm"
+    assert session_label(joined, {"api-vm": {"instance": f"{U}~2"}}) == ""
+    assert session_label(joined, {}) == ""
     joined = node.join(process=joined.process, label='the "API"')
-    assert label_of(joined, {"api-vm": {"instance": U}}) == "the API"
-    assert label_of(joined, {}) == "the API"
+    assert session_label(joined, {"api-vm": {"instance": U}}) == "the API"
+    assert session_label(joined, {}) == "the API"
     assert set(node.instances.labels) == {"the API"}
 
 

@@ -23,7 +23,7 @@ from support.node_world import FILE, HELLO, NodeWorld, request
 from support.world import until
 
 import sotbus
-from sotbus.cli.node import lines_of
+from sotbus.cli.node import format_status
 from sotbus.config.peers import clash
 from sotbus.wire.results import NodeStatus
 
@@ -586,7 +586,7 @@ def test_the_node_command_shows_the_status(nodes: NodeWorld) -> None:
 def test_the_node_command_shows_refusals(nodes: NodeWorld) -> None:
     nodes.serve()
     status = nodes.state()
-    plain = "\n".join(lines_of(NodeStatus.read(status)))
+    plain = "\n".join(format_status(NodeStatus.read(status)))
     assert "malformed" not in plain
     assert "delivery " not in plain
     peer = {"name": "ann.box1", "malformed": 3}
@@ -598,7 +598,7 @@ def test_the_node_command_shows_refusals(nodes: NodeWorld) -> None:
     status["malformed"] = 6
     status["not_woken"] = {"3f2b": "a draft is in the prompt"}
     status["inbound"] |= {"malformed": 7, "requests": 8}
-    lines = {line.split()[0]: line for line in lines_of(NodeStatus.read(status))}
+    lines = {line.split()[0]: line for line in format_status(NodeStatus.read(status))}
     assert lines["delivery"] == (
         "delivery  zmq: listening on tcp://10.0.0.1:7710; restarts: 5; "
         "refused handshakes: 2 unknown key; 3 malformed from ann.box1, 4 malformed"

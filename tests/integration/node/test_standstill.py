@@ -15,7 +15,7 @@ from support.told_view import fake_pipeline, service_of
 from support.world import Clock
 
 from sotbus.client.connection import RESPONSE_WAIT_S
-from sotbus.machine.runtime_folder import peer_of
+from sotbus.machine.runtime_folder import peer_credentials
 from sotbus.node.sockets.connection import Connection, SocketServer
 from sotbus.node.sockets.listener import UnixStream
 from sotbus.node.standstill import DRAIN_S, TICK_S, Standstill
@@ -43,7 +43,7 @@ class Asked:
         self.bounds: list[float] = []
         self.wire = SocketServer(service_of(fake_pipeline(self._file)), "vm", Standstill(clock))
         near, far = socket.socketpair()
-        self.near, self.far = UnixStream(near, peer_of(near)), UnixStream(far, peer_of(far))
+        self.near, self.far = UnixStream(near, peer_credentials(near)), UnixStream(far, peer_credentials(far))
         self.connection = Connection(self.far, self.wire)
         self._buffer = b""
 

@@ -18,7 +18,7 @@ from support.subagents import parent
 
 from sotbus.address import Instance
 from sotbus.comm.mailbox import cursor
-from sotbus.comm.mailbox.reader import snapshot_of
+from sotbus.comm.mailbox.reader import take_snapshot
 from sotbus.comm.protocols import LockManager
 from sotbus.errors import BadRequest, Busy, FilingFailed
 from sotbus.machine.box import Box
@@ -176,7 +176,7 @@ def texts(mail: AddressNode, kind: str, key: str) -> list[str]:
 def unread(mail: AddressNode) -> list[str]:
     """What the subagent has not read."""
     folder = mail.targets["subagent"].folder
-    seen = snapshot_of(folder.inbox(f"{U}/a1"), cursor.read(folder.cursor(f"{U}/a1")))
+    seen = take_snapshot(folder.inbox(f"{U}/a1"), cursor.read(folder.cursor(f"{U}/a1")))
     return [json.loads(line)["msg"] for line in seen.lines]
 
 

@@ -167,5 +167,5 @@ def test_spawn_and_despawn(mac):
 def test_the_peer_of_a_socket_is_read_from_xucred(monkeypatch):
     monkeypatch.setattr(runtime_folder, "IS_MACOS", True)
     options = {(0, 1, 76): struct.pack("IIh16I", 0, 501, 1, 20, *[0] * 15), (0, 2, 4): struct.pack("i", 777)}
-    peer = runtime_folder.peer_of(SimpleNamespace(getsockopt=lambda *asked: options[asked]))
+    peer = runtime_folder.peer_credentials(SimpleNamespace(getsockopt=lambda *asked: options[asked]))
     assert (peer.pid, peer.uid, peer.gid) == (777, 501, 20)

@@ -23,7 +23,7 @@ from support.world import EXT4, MACHINE, World
 from sotbus.api import BoxFacts, FlockManager, hookimpl
 from sotbus.errors import BadRequest, PluginError, SotbusError
 from sotbus.machine.harnesses import BUNDLED
-from sotbus.machine.mounts import Mount, mount_of
+from sotbus.machine.mounts import Mount, find_mount
 from sotbus.plugin.manager import Plugins
 
 LOADER = """
@@ -259,7 +259,7 @@ def test_all_lists_unconfigured_plugins_without_importing_them(world: World, bro
 # ---- a hook that raises
 
 BOX = BoxFacts("vm", "u", MACHINE, "/comm")
-DISK = mount_of("/x", EXT4)
+DISK = find_mount("/x", EXT4)
 
 
 @dataclass(frozen=True)

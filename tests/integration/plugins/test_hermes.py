@@ -20,12 +20,12 @@ from support.tools import require_module
 from support.world import WAIT_S, until
 
 from sotbus.api import Screen, SotbusError
-from sotbus.comm.session.conversation import uuid_of
+from sotbus.comm.session.conversation import conversation_uuid
 from sotbus.testing import HarnessCall, HarnessContract, HarnessExamples
 
 RECORDED = json.loads((Path(__file__).parents[2] / "vectors/extensions/hermes-0.19.0.json").read_text())
 SESSION = RECORDED["start"][0]["terminal"]["session_id"]
-ID = uuid_of("hermes", SESSION)
+ID = conversation_uuid("hermes", SESSION)
 
 PROGRAM = '#!/bin/sh\necho "$VERSION"\n'
 
@@ -127,7 +127,7 @@ def test_a_session_joins_shows_its_state_and_leaves(nodes, person, start):
     expect(nodes, state="working")
     assert ID in hermes.call("run", *OWN, "whoami", "--json")
     hermes.replay("delegation and turn end", "delegate end", "second turn", "new")
-    expect(nodes, instance=uuid_of("hermes", RECORDED["new"][-1]["arguments"]["session_id"]), handle=handle)
+    expect(nodes, instance=conversation_uuid("hermes", RECORDED["new"][-1]["arguments"]["session_id"]), handle=handle)
     assert "gone" in send(person, ID)
     last = entry(nodes)["instance"]
     hermes.replay("quit")

@@ -12,7 +12,7 @@ from support import extensions
 from support.world import until
 
 from sotbus.api import Screen, SotbusError
-from sotbus.comm.session.conversation import uuid_of
+from sotbus.comm.session.conversation import conversation_uuid
 from sotbus.machine.processes import Ancestry, Process
 from sotbus.testing import HarnessCall, HarnessContract, HarnessExamples
 
@@ -93,7 +93,7 @@ class FakeOpencode:
         self._text = path.read_text().replace("/home/me/project", str(world.project("project")))
         self.parts = json.loads(self._text)
         self.native, self.child = (self._session_in(part) for part in ("prompt", "subagent"))
-        self.id = uuid_of("opencode", self.native)
+        self.id = conversation_uuid("opencode", self.native)
 
     def _session_in(self, part):
         return next(entry["session"]["id"] for entry in self.parts[part] if "session" in entry)
@@ -179,7 +179,7 @@ def test_a_shown_conversation_is_held_woken_and_ended(agent):
 def test_a_conversation_that_no_terminal_shows_has_its_own_id_and_leaves_after_its_turn(agent):
     agent.begin()
     agent.replay("prompt", "ses_batch")
-    batch = uuid_of("opencode", "ses_batch")
+    batch = conversation_uuid("opencode", "ses_batch")
     until(lambda: agent.live() == {agent.id, batch})
     agent.send(agent.id, "private")
     assert "private" not in agent.sotbus("ses_batch", "poll")

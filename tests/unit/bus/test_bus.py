@@ -374,7 +374,7 @@ def test_an_interrupt_waits_for_the_work_in_its_thread_and_lets_the_next_run(mon
 
 async def test_a_mount_is_identified_by_the_nearest_folder_that_exists(tmp_path: Path) -> None:
     assert threads.device_number(str(tmp_path / "not" / "yet")) == tmp_path.stat().st_dev
-    assert await threads.limiter_of(str(tmp_path)) is await threads.limiter_of(str(tmp_path / "x"))
+    assert await threads.mount_limiter(str(tmp_path)) is await threads.mount_limiter(str(tmp_path / "x"))
 
 
 async def test_the_last_use_is_stamped_when_the_block_is_left(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -428,7 +428,7 @@ async def test_a_live_processes_name_is_refused_and_a_dead_ones_is_taken_over(he
 def test_a_programs_self_file_names_no_row_whatever_its_handle() -> None:
     leaves = {program.self_leaf("vm", name) for name in ("a__b", "a_b", "a.b")}
     assert len(leaves) == 3
-    assert {self_file.row_of(leaf, "vm") for leaf in leaves} == {""}
+    assert {self_file.find_row_id(leaf, "vm") for leaf in leaves} == {""}
 
 
 async def test_the_arguments_name_folder_config_and_project(here: World, tmp_path: Path) -> None:

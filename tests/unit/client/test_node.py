@@ -344,10 +344,10 @@ def test_a_refusal_is_read_although_the_connection_has_ended_before_anything_was
 
     def late(sock: runtime_folder.HasOptions) -> PeerProcess:
         assert fake.last.closed.wait(10)
-        return runtime_folder.peer_of(sock)
+        return runtime_folder.peer_credentials(sock)
 
     client = fake(script)
-    monkeypatch.setattr(daemon, "peer_of", late)
+    monkeypatch.setattr(daemon, "peer_credentials", late)
     assert shown(filed(client)) == ("hello refused: too many clients", "busy", False, "")
 
 
@@ -426,7 +426,7 @@ def test_a_socket_in_a_folder_that_others_may_enter_is_not_asked(folder: Path, f
 
 def test_another_users_daemon_is_not_asked(fake: Start, monkeypatch: pytest.MonkeyPatch) -> None:
     client = fake(silent)
-    monkeypatch.setattr(daemon, "peer_of", lambda _: PeerProcess(1, os.geteuid() + 1, 1))
+    monkeypatch.setattr(daemon, "peer_credentials", lambda _: PeerProcess(1, os.geteuid() + 1, 1))
     assert f"uid {os.geteuid() + 1}" in str(refusal_of(client))
 
 

@@ -17,7 +17,7 @@ from sotbus.comm.lock.managers import FlockManager
 from sotbus.comm.mailbox import cursor
 from sotbus.comm.mailbox.cursor import Cursor
 from sotbus.comm.mailbox.inbox import Batch, Inbox
-from sotbus.comm.mailbox.reader import snapshot_of
+from sotbus.comm.mailbox.reader import take_snapshot
 from sotbus.errors import FilingFailed
 
 OLD = b'{"old":1}\n'
@@ -278,7 +278,7 @@ class Readers:
 
     def _poll(self, text: bytes) -> tuple[bytes, list[bytes]]:
         """One poll by a cursor: the cursor after it, and the lines that it showed."""
-        seen = snapshot_of(self._path, Cursor.parse(text.decode()))
+        seen = take_snapshot(self._path, Cursor.parse(text.decode()))
         after = cursor.written_form(seen.total, seen.last) if seen.lines else text
         return after, [line + b"\n" for line in seen.lines]
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from support.world import MACHINE, World
 
-from sotbus.comm.lock.holder import ALIVE, DEAD, UNPROVABLE, Holder, own_record, parse, state_of, valid_pid
+from sotbus.comm.lock.holder import ALIVE, DEAD, UNPROVABLE, Holder, check_holder, own_record, parse, valid_pid
 from sotbus.machine.box import Box
 from sotbus.machine.processes import start_ticks
 
@@ -119,7 +119,7 @@ def test_a_pid_is_decimal_without_a_leading_zero_and_fits_32_bits(text: str, val
 @pytest.mark.parametrize("pid", ["0", "007", "4294967296", "9" * 30])
 @pytest.mark.parametrize("boot", ["b1", "b2"])
 def test_an_invalid_pid_is_never_proved_dead(pid: str, boot: str) -> None:
-    verdict, why = state_of(Holder("vm", "m1", boot, "n1", pid, "1"), ME, nobody)
+    verdict, why = check_holder(Holder("vm", "m1", boot, "n1", pid, "1"), ME, nobody)
     assert (verdict, why) == (UNPROVABLE, f"its pid {pid} is invalid")
 
 
@@ -128,7 +128,7 @@ def test_a_process_whose_entry_cannot_be_read_is_not_proved_dead() -> None:
     def unreadable(pid: int) -> str | None:
         raise PermissionError(13, "Permission denied")
 
-    assert state_of(Holder("vm", "m1", "b1", "n1", "5", "1"), ME, unreadable) == (
+    assert check_holder(Holder("vm", "m1", "b1", "n1", "5", "1"), ME, unreadable) == (
         UNPROVABLE,
         "its /proc entry cannot be read",
     )
@@ -165,7 +165,7 @@ def test_every_combination_of_fields_has_the_verdict_of_the_table() -> None:
             record = Holder(name, machine, boot, pidns, "5", start)
             for mine in MINE:
                 me = Holder(mine[0], mine[1], mine[2], mine[3], "1", mine[3])
-                assert state_of(record, me, {5: running}.get)[0] == expected(record, me, running), (record, me)
+                assert check_holder(record, me, {5: running}.get)[0] == expected(record, me, running), (record, me)
                 checked += 1
     assert checked == 4**4 * 6 * 5
 

@@ -13,7 +13,7 @@ from sotbus.comm.lock.managers import FlockManager
 from sotbus.comm.mailbox import blocks
 from sotbus.comm.mailbox import search as message_ids
 from sotbus.comm.mailbox.inbox import Inbox
-from sotbus.comm.mailbox.search import IdSearch, append_once, find_lines, message_id_of
+from sotbus.comm.mailbox.search import IdSearch, append_once, find_lines, parse_message_id
 from sotbus.errors import Conflict, FilingFailed, InboxLockHeld
 from sotbus.wire import message
 
@@ -56,7 +56,7 @@ def read(inbox: Inbox) -> bytes:
     ],
 )
 def test_the_message_id_of_a_line(stored: bytes, found: str | None) -> None:
-    assert message_id_of(stored) == found
+    assert parse_message_id(stored) == found
 
 
 @pytest.mark.parametrize("few", [0, message_ids.FEW], ids=["all IDs at once", "each by itself"])
@@ -78,7 +78,7 @@ def test_a_search_finds_lines_wherever_a_block_ends(
         found = find_lines(file.fileno(), {*ids, "0", "nobody's"}, 0, end)
         assert found.keys() == set(ids)
         for one, (begin, stands) in found.items():
-            assert message_id_of(stands) == one
+            assert parse_message_id(stands) == one
             assert os.pread(file.fileno(), len(stands), begin) == stands
         begin = found[ids[20]][0]
         assert find_lines(file.fileno(), ids, begin, end).keys() == set(ids[20:])

@@ -24,7 +24,7 @@ from sotbus.comm.mailbox import blocks, cursor
 from sotbus.comm.mailbox.blocks import end_of_last_line
 from sotbus.comm.mailbox.cursor import Cursor, Hint, cksum
 from sotbus.comm.mailbox.inbox import Inbox
-from sotbus.comm.mailbox.reader import Snapshot, snapshot_of
+from sotbus.comm.mailbox.reader import Snapshot, take_snapshot
 from sotbus.comm.settings import Settings
 from sotbus.errors import EX_TRY_AGAIN, FilingFailed, InboxBusy, InboxLockHeld
 from sotbus.wire import message
@@ -185,7 +185,7 @@ def test_long_line_is_written_and_read_completely(size: int, box: Inbox) -> None
         box.append(line, 0)
     assert path_of(box).read_bytes() == LINE + long + LINE
     for shown in range(4):
-        seen = snapshot_of(str(path_of(box)), Cursor.parse(str(shown)))
+        seen = take_snapshot(str(path_of(box)), Cursor.parse(str(shown)))
         assert (seen.offset, seen.total) == (shown, 3)
         assert [len(line) + 1 for line in seen.lines] == [len(LINE), len(long), len(LINE)][shown:]
 
@@ -452,7 +452,7 @@ def test_snapshot_matches_splitting_the_whole_file(case: tuple[bytes, str], bloc
     path = tmp_path / "b.jsonl"
     path.write_bytes(data)
     with mock.patch.object(blocks, "BLOCK_BYTES", block):
-        seen = snapshot_of(str(path), Cursor.parse(text))
+        seen = take_snapshot(str(path), Cursor.parse(text))
     assert found(seen) == expected(data, text)
     whole = data.split(b"\n")[:-1]
     if whole:
@@ -464,7 +464,7 @@ def test_snapshot_matches_splitting_the_whole_file(case: tuple[bytes, str], bloc
 @pytest.mark.spec("S70")
 @pytest.mark.parametrize("text", ["", "0", "1", "1 ", "1 2-3", "2 2-3", STAMPS[0], "oops"])
 def test_an_absent_inbox_has_no_lines(text: str, tmp_path: Path) -> None:
-    assert found(snapshot_of(str(tmp_path / "none"), Cursor.parse(text))) == expected(None, text)
+    assert found(take_snapshot(str(tmp_path / "none"), Cursor.parse(text))) == expected(None, text)
 
 
 def spans(data: bytes) -> list[tuple[int, int]]:
@@ -524,7 +524,7 @@ def test_offset_hint_never_changes_a_snapshot(
     elif kind == "garbage":
         hint.start, hint.end, hint.count = -shift, shift * 1000, 10**17
     with mock.patch.object(blocks, "BLOCK_BYTES", block):
-        assert found(snapshot_of(str(path), Cursor.parse(text), hint)) == expected(data, text)
+        assert found(take_snapshot(str(path), Cursor.parse(text), hint)) == expected(data, text)
 
 
 @pytest.mark.parametrize(
@@ -541,7 +541,7 @@ def test_a_wrong_hint_is_not_used_even_where_all_lines_are_alike(
     path.write_bytes(b"xx\n" * 6)
     text = f"3 {cksum(b'xx')}"
     hint = Hint(path.stat().st_ino + inode, 2, *place, cksum(hash_.encode()))
-    assert found(snapshot_of(str(path), Cursor.parse(text), hint)) == expected(b"xx\n" * 6, text)
+    assert found(take_snapshot(str(path), Cursor.parse(text), hint)) == expected(b"xx\n" * 6, text)
 
 
 def test_a_right_hint_spares_the_count_from_the_start(box: Inbox, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -557,7 +557,7 @@ def test_a_right_hint_spares_the_count_from_the_start(box: Inbox, monkeypatch: p
         return real(fd, size, at)
 
     monkeypatch.setattr(os, "pread", pread)
-    seen = snapshot_of(str(path_of(box)), Cursor.parse(f"1000 {hint.hash}"), hint)
+    seen = take_snapshot(str(path_of(box)), Cursor.parse(f"1000 {hint.hash}"), hint)
     assert (seen.lines, seen.total) == ([b"new"], 1001)
     assert min(read) >= start - blocks.TAIL_BLOCK_BYTES > 0
 

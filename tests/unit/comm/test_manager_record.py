@@ -18,10 +18,10 @@ from sotbus.comm.lock.gate import (
     REPLACED,
     ManagerRecord,
     allows,
+    determine_role,
     establish,
     reads_under_lock,
     refusal,
-    role_of,
     writer_manager,
 )
 from sotbus.comm.settings import GUEST, HUB, NO_TOPOLOGY, Topology
@@ -388,15 +388,15 @@ def test_a_box_with_an_unknown_mount_counts_as_a_guest_and_says_so(folder: Folde
 def test_a_remount_changes_the_role_at_the_next_filing(folder: Folder) -> None:
     box, topology = folder.world.box(), Topology("far")
     folder.mount(NFS3_MOUNT)
-    assert role_of(folder.folder, box, topology) == GUEST
+    assert determine_role(folder.folder, box, topology) == GUEST
     assert hint(folder, topology).startswith("this box is a guest of far, and there is no inbox lock record")
     folder.mount("ext4 /dev/vdb rw")
-    assert role_of(folder.folder, box, topology) == HUB
+    assert determine_role(folder.folder, box, topology) == HUB
     assert "this box is the hub of its own folder" in hint(folder, topology)
     assert establish(folder.folder, box, replace=True, topology=topology) == CREATED
     assert writer_manager(folder.folder, box, topology).identity == LOCAL
     folder.mount(NFS4_MOUNT)
-    assert role_of(folder.folder, box, topology) == GUEST
+    assert determine_role(folder.folder, box, topology) == GUEST
     assert "names local" in hint(folder, topology)
     assert establish(folder.folder, box, replace=True, topology=topology) == LEFT
 

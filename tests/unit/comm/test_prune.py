@@ -23,7 +23,7 @@ from support.world import MACHINE, Clock, World
 from sotbus.cli import prune
 from sotbus.comm.mailbox import blocks, cursor, reader
 from sotbus.comm.mailbox import prune as pruning
-from sotbus.comm.mailbox.reader import snapshot_of
+from sotbus.comm.mailbox.reader import take_snapshot
 from sotbus.comm.session.client import Client
 from sotbus.comm.settings import Settings
 from sotbus.errors import FolderError, InboxBusy
@@ -101,10 +101,10 @@ def test_prune_removes_only_lines_that_a_poll_would_not_show(mailbox: Mailbox, t
     all_lines = lines(5)
     mailbox.lay(all_lines)
     mailbox.cursor.write_text(text)
-    expected = snapshot_of(str(mailbox.inbox), cursor.Cursor.parse(text))
+    expected = take_snapshot(str(mailbox.inbox), cursor.Cursor.parse(text))
     mailbox.prune()
     assert mailbox.inbox.read_bytes() == b"\n" * kept_from + b"".join(all_lines[kept_from:])
-    found = snapshot_of(str(mailbox.inbox), cursor.Cursor.parse(text))
+    found = take_snapshot(str(mailbox.inbox), cursor.Cursor.parse(text))
     assert (found.offset, found.total, found.lines) == (expected.offset, expected.total, expected.lines)
 
 
@@ -146,12 +146,12 @@ def test_counts_and_hashes_are_right_for_every_cursor_that_there_may_be(
     text = mailbox.cursor.read_text()
     later = [cursor.written_form(n, choices[n - 1][:-1]).decode() for n in range(max(count, 1), len(choices) + 1)]
     path = str(mailbox.inbox)
-    before = [snapshot_of(path, cursor.Cursor.parse(one)) for one in (text, *later)]
+    before = [take_snapshot(path, cursor.Cursor.parse(one)) for one in (text, *later)]
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(blocks, "BLOCK_BYTES", block)
         patch.setattr(plain_lines, "WORTH_BYTES", worth)
         plan = mailbox.prune()
-    after = [snapshot_of(path, cursor.Cursor.parse(one)) for one in (text, *later)]
+    after = [take_snapshot(path, cursor.Cursor.parse(one)) for one in (text, *later)]
     facts = [(one.offset, one.total, one.lines, one.cut_back, one.last) for one in before]
     assert [(one.offset, one.total, one.lines, one.cut_back, one.last) for one in after] == facts
     data = mailbox.inbox.read_bytes()

@@ -12,7 +12,7 @@ from support.world import World, entries, files
 from sotbus.comm.session import join, self_file
 from sotbus.comm.session.client import Client
 from sotbus.comm.session.self_file import SelfFile
-from sotbus.comm.session.session import project_of
+from sotbus.comm.session.session import find_project
 from sotbus.comm.settings import Settings
 from sotbus.errors import BadRequest, FolderError, NotJoined, SlotTaken
 from sotbus.machine.box import Box
@@ -23,7 +23,7 @@ def client_of(
 ) -> Client:
     """Return an in-process client with exactly this environment."""
     client = Client(world.folder, box or world.box(host), environ, Settings(), notify=world.notes.append)
-    client._project = project_of(str(world.project(project)))
+    client._project = find_project(str(world.project(project)))
     return client
 
 
@@ -53,7 +53,7 @@ def test_the_repo_is_the_folder_as_it_was_written_and_the_root_is_resolved(world
     link = world.base / "a link"
     link.symlink_to(world.project("proj"))
     client = client_of(world, pinned(world, "mine.txt"))
-    client._project = project_of(str(link))
+    client._project = find_project(str(link))
     join.join(client, name="alice")
     assert (world.home / "self" / "mine.txt").read_text() == f"alice\nrepo=a link\nroot={world.project('proj')}\n"
 
@@ -63,7 +63,7 @@ def test_join_refuses_a_project_name_that_a_self_file_cannot_store(world: World,
     folder = os.fsdecode(os.fsencode(world.base) + b"/" + name)
     os.mkdir(folder)
     client = client_of(world, pinned(world, "mine.txt"))
-    client._project = project_of(folder)
+    client._project = find_project(folder)
     with pytest.raises(BadRequest, match="nothing was written"):
         join.join(client, name="alice")
     assert not world.home.exists()
@@ -214,11 +214,11 @@ def test_a_row_has_its_own_file_and_its_whole_id_in_the_registry(world: World) -
     ],
 )
 def test_the_name_of_a_pinned_file_names_its_row(leaf: str, row: str) -> None:
-    assert self_file.row_of(f"/some__where/{leaf}", "vm") == row
+    assert self_file.find_row_id(f"/some__where/{leaf}", "vm") == row
 
 
 def test_a_host_name_with_a_double_underscore_still_finds_its_rows() -> None:
-    assert self_file.row_of("/x/a__b__ws-1.txt", "a__b") == "ws-1"
+    assert self_file.find_row_id("/x/a__b__ws-1.txt", "a__b") == "ws-1"
 
 
 @pytest.mark.spec("S74")

@@ -15,7 +15,7 @@ from support.comm.registry_lock import Clock
 from support.world import EXT4, NFS4_MOUNT, OTHER, World, entries
 
 from sotbus.comm.mailbox import reader
-from sotbus.comm.mailbox.blocks import signature_of
+from sotbus.comm.mailbox.blocks import read_signature
 from sotbus.comm.registry.registry import RegistryFile
 from sotbus.comm.session.join import join, leave
 from sotbus.comm.session.outbox import Outbox
@@ -68,7 +68,7 @@ class OtherBox:
 def poll(client, handle):
     seen = reader.look_at(client, handle, client.notify)
     reader.advance(client, handle, seen)
-    return [message.text_of(message.parse(line)) for line in seen.lines]
+    return [message.message_text(message.parse(line)) for line in seen.lines]
 
 
 def joins(world):
@@ -97,8 +97,8 @@ def watches_the_registry(world):
 
 
 def watches_a_cursor(world):
-    signature = signature_of(world.folder.cursor("b"))
-    return lambda: signature in (None, signature_of(world.folder.cursor("b")))
+    signature = read_signature(world.folder.cursor("b"))
+    return lambda: signature in (None, read_signature(world.folder.cursor("b")))
 
 
 @pytest.mark.parametrize("operation", [joins, leaves, sends, polls, watches_the_registry, watches_a_cursor])

@@ -10,13 +10,13 @@ import pytest
 from support.paths import VECTORS
 
 from sotbus.api import stale_read_reason
-from sotbus.comm.lock.holder import Holder, parse, state_of
+from sotbus.comm.lock.holder import Holder, check_holder, parse
 from sotbus.comm.lock.identity import identity_of
 from sotbus.comm.mailbox.cursor import Cursor, cksum
-from sotbus.comm.mailbox.reader import snapshot_of
+from sotbus.comm.mailbox.reader import take_snapshot
 from sotbus.comm.registry import handles
 from sotbus.errors import BadHandle, SotbusError
-from sotbus.machine.mounts import mount_of
+from sotbus.machine.mounts import find_mount
 from sotbus.wire import message
 
 
@@ -67,7 +67,7 @@ def test_judge(case: dict[str, Any]) -> None:
         case["me"]["name"], case["me"]["machine"], case["me"]["boot"], case["me"]["pidns"], "1", case["me"]["start"]
     )
     starts = {int(pid): str(start) for pid, start in case["proc"].items()}
-    verdict, reason = state_of(parse(case["record"]), me, starts.get)
+    verdict, reason = check_holder(parse(case["record"]), me, starts.get)
     assert verdict == case["verdict"]
     assert reason
 
@@ -75,7 +75,7 @@ def test_judge(case: dict[str, Any]) -> None:
 @pytest.mark.spec("S32", "S61")
 @pytest.mark.parametrize("case", cases("lock_identity"), ids=lambda case: str(case["name"]))
 def test_lock_identity(case: dict[str, Any]) -> None:
-    mount = mount_of(case["path"], case["mountinfo"])
+    mount = find_mount(case["path"], case["mountinfo"])
     assert identity_of(mount, case["machine_id"]) == case["identity"]
     assert (stale_read_reason(mount) is None) is case["proves_fresh_read"]
 
@@ -85,7 +85,7 @@ def test_lock_identity(case: dict[str, Any]) -> None:
 def test_cursor(case: dict[str, Any], tmp_path: Path) -> None:
     inbox = tmp_path / "a.jsonl"
     inbox.write_bytes(case["inbox"].encode())
-    seen = snapshot_of(str(inbox), Cursor.parse(case["cursor"] or ""))
+    seen = take_snapshot(str(inbox), Cursor.parse(case["cursor"] or ""))
     assert (seen.offset, seen.cut_back, seen.total) == (case["offset"], case["note"], case["total"])
     assert sum(message.counts(line, case["handle"]) for line in seen.lines) == case["unread"]
     whole = case["inbox"].encode().split(b"\n")[:-1]

@@ -92,7 +92,7 @@ def test_names_match_in_full_and_ignore_the_hosts_case() -> None:
     ],
 )
 def test_a_name_has_a_user_and_a_host(name: str, user: str | None, parts: tuple[str, str]) -> None:
-    assert peers.name_of(name, user) == parts
+    assert peers.split_node_name(name, user) == parts
 
 
 @pytest.mark.parametrize(
@@ -113,7 +113,7 @@ def test_a_name_has_a_user_and_a_host(name: str, user: str | None, parts: tuple[
 )
 def test_an_invalid_or_ambiguous_name_is_rejected(name: str, user: str | None, said: str) -> None:
     with pytest.raises(BadRequest) as caught:
-        peers.name_of(name, user)
+        peers.split_node_name(name, user)
     assert said in str(caught.value)
 
 

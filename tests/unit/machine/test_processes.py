@@ -22,7 +22,7 @@ from sotbus.comm.registry.entry import Entry
 from sotbus.comm.registry.registry import Registry
 from sotbus.comm.session import join
 from sotbus.comm.session.client import Client
-from sotbus.comm.session.session import Session, project_of
+from sotbus.comm.session.session import Session, find_project
 from sotbus.comm.settings import Settings
 from sotbus.errors import GateRefused, NotJoined, SlotTaken
 from sotbus.machine import harnesses, processes
@@ -107,7 +107,7 @@ def client_in(
         notify=world.notes.append,
         registry=Registry(world.folder, box, settle_s=0.05),
     )
-    client._project = project_of(str(world.project(project)))
+    client._project = find_project(str(world.project(project)))
     assert isinstance(client.session, Session)
     return client
 
@@ -157,7 +157,7 @@ def client_in(
 def test_a_command_line_is_a_harness_by_its_own_name_or_by_the_script_an_interpreter_runs(
     argv: list[str], harness: str
 ) -> None:
-    assert harnesses.harness_name(argv) == harnesses.harness_of(argv) == harness
+    assert harnesses.harness_name(argv) == harnesses.recognise_harness(argv) == harness
 
 
 ENTRY_POINT = """\
@@ -191,7 +191,7 @@ DOUBLE_QUOTES = '; print("")'  # repr() then escapes the single quotes
     ],
 )
 def test_inline_python_is_the_program_that_it_launches(code, harness):
-    assert harnesses.harness_of(["/x/bin/python3", "-I", "-c", code, "chat", "-q", RUN_MODULE]) == harness
+    assert harnesses.recognise_harness(["/x/bin/python3", "-I", "-c", code, "chat", "-q", RUN_MODULE]) == harness
 
 
 # --- stat, start ticks, life

@@ -7,7 +7,7 @@ import socket
 
 import pytest
 
-from sotbus.machine.tcp_owner import owner_of
+from sotbus.machine.tcp_owner import find_peer_uid
 
 
 @pytest.mark.parametrize("closes", [False, True])
@@ -19,4 +19,4 @@ def test_a_closed_client_socket_is_not_attributed_to_root(closes: bool) -> None:
             if closes:
                 client.sendall(b"GET / HTTP/1.1\r\n\r\n")
                 client.close()
-            assert owner_of(accepted) == (-1 if closes else os.geteuid())
+            assert find_peer_uid(accepted) == (-1 if closes else os.geteuid())

@@ -15,7 +15,7 @@ from support.node_world import HELLO
 from support.told_view import fake_pipeline, service_of
 
 from sotbus.client.connection import RESPONSE_WAIT_S
-from sotbus.machine.runtime_folder import peer_of
+from sotbus.machine.runtime_folder import peer_credentials
 from sotbus.node.sockets.connection import (
     FRAME_S,
     LOOK_S,
@@ -39,8 +39,8 @@ class Client:
 
     def __init__(self, wire: SocketServer) -> None:
         near, far = socket.socketpair()
-        self.stream = UnixStream(far, peer_of(far))
-        self.served = UnixStream(near, peer_of(near))
+        self.stream = UnixStream(far, peer_credentials(far))
+        self.served = UnixStream(near, peer_credentials(near))
         self.connection = Connection(self.served, wire)
         self.over = trio.Event()
 

@@ -24,7 +24,7 @@ from sotbus.comm.lock import managers
 from sotbus.comm.lock import waiter as lock_waiter
 from sotbus.comm.lock.gate import WriterGate
 from sotbus.comm.lock.managers import FlockManager
-from sotbus.comm.mailbox.search import message_id_of
+from sotbus.comm.mailbox.search import parse_message_id
 from sotbus.comm.settings import NO_TOPOLOGY, Settings
 from sotbus.errors import BadRequest, Busy, Conflict, FilingFailed, InboxLockHeld, SotbusError
 from sotbus.node.filing import batch as group_commit
@@ -724,7 +724,7 @@ async def test_an_intent_records_the_offset_of_its_line(
     assert len(intents) == 3
     for one in intents.values():
         stands = data[one.offset : one.offset + one.size]
-        assert (stands.count(b"\n"), stands[-1:], message_id_of(stands)) == (1, b"\n", one.message_id)
+        assert (stands.count(b"\n"), stands[-1:], parse_message_id(stands)) == (1, b"\n", one.message_id)
         assert line_hash(stands) == one.line_hash
         assert (one.folder, one.mailbox) == (world.folder.root, "b")
 

@@ -18,7 +18,7 @@ from sotbus.errors import Refused
 from sotbus.machine.box import Box
 from sotbus.node.messages.index import FILE, MessageIndex
 from sotbus.node.messages.mutes import MuteLists
-from sotbus.node.messages.receipts import Receipts, state_of
+from sotbus.node.messages.receipts import Receipts, message_state
 from sotbus.node.send.admission import RateLimited, Rates
 from sotbus.node.values import Indexed
 
@@ -115,7 +115,7 @@ def test_a_state_is_never_guessed(node: AddressNode) -> None:
 
     def state() -> str:
         node.receipts.index.update()
-        return state_of(node.receipts.of(asked))
+        return message_state(node.receipts.of(asked))
 
     assert state() == "filed"
     for text in (b"7", b"2026-01-01T00:00:00Z"):
@@ -160,7 +160,10 @@ def test_a_line_that_replaces_a_truncated_one_is_not_shown(node: AddressNode) ->
     third = node.send(V, U, "three").message_id
     node.receipts.index.update()
     found = [node.receipts.index.find(message_id) for message_id in (first, second, third)]
-    assert [state_of(node.receipts.of(one)) for one in (found[0], found[2]) if one is not None] == ["shown", "filed"]
+    assert [message_state(node.receipts.of(one)) for one in (found[0], found[2]) if one is not None] == [
+        "shown",
+        "filed",
+    ]
 
 
 def test_undeliverable_replies_are_stored_once_and_bounded(node: AddressNode) -> None:
@@ -213,7 +216,7 @@ def test_receipts_are_of_this_message_alone(node: AddressNode) -> None:
     node.receipts.ack([one.message_id], "")
     receipts: Receipts = node.receipts
     assert [(fact.state, fact.by) for fact in receipts.of(one)][1:] == [("acked", "first")]
-    assert state_of(receipts.of(other)) == "filed"
+    assert message_state(receipts.of(other)) == "filed"
 
 
 def tracking(node: AddressNode) -> MessageIndex:

@@ -23,10 +23,10 @@ from sotbus.machine import runtime_folder
 from sotbus.machine.runtime_folder import (
     PeerProcess,
     check_socket_path,
+    find_node_sockets,
     make_private_folder,
-    peer_of,
+    peer_credentials,
     socket_path,
-    sockets_of,
 )
 from sotbus.node.sockets import listener as unix_listener
 from sotbus.node.sockets import node_lock
@@ -88,11 +88,11 @@ def test_a_comm_folders_sockets_are_found_through_lock_files_in_every_location(b
     os.mkfifo(elsewhere / "pipe.lock")
     (elsewhere / "linked.lock").symlink_to("notes.txt")
     for comm in (place.comm, base / "link"):
-        assert list(sockets_of(environ, str(comm))) == [str(place.socket), f"{elsewhere}/sotbus.sock"]
+        assert list(find_node_sockets(environ, str(comm))) == [str(place.socket), f"{elsewhere}/sotbus.sock"]
     elsewhere.chmod(0o755)
-    assert list(sockets_of(environ, str(place.comm))) == [str(place.socket)]
+    assert list(find_node_sockets(environ, str(place.comm))) == [str(place.socket)]
     first.release()
-    assert list(sockets_of(environ, str(place.comm))) == []
+    assert list(find_node_sockets(environ, str(place.comm))) == []
 
 
 @pytest.mark.parametrize("umask", [0o000, 0o022, 0o777])
@@ -164,7 +164,7 @@ class Credentials:
 
 
 def test_a_root_peer_counts_as_another_user(monkeypatch: pytest.MonkeyPatch) -> None:
-    peer = peer_of(Credentials())
+    peer = peer_credentials(Credentials())
     assert (peer.pid, peer.uid, peer.gid) == (7, 4_000_000_000, 9)
     monkeypatch.setattr(os, "geteuid", lambda: 4_000_000_000)
     assert peer.is_this_user
@@ -390,7 +390,7 @@ async def test_a_listener_serves_this_user_on_a_private_socket_and_unlinks_it_on
             async with await trio.open_unix_socket(str(path)) as client:
                 await client.send_all(b"x")
                 assert await client.receive_some() == b"x"
-                peer = peer_of(client.socket)
+                peer = peer_credentials(client.socket)
                 assert (peer.pid, peer.uid, peer.gid) == (os.getpid(), UID, os.getegid())
                 assert repr(peer) == f"<PeerProcess pid {os.getpid()} uid {UID}>"
         nursery.cancel_scope.cancel()
@@ -415,7 +415,7 @@ async def test_another_user_is_cut_off_and_counted_and_the_next_one_is_served(
     def peer(sock: object) -> PeerProcess:
         return PeerProcess(7, next(users), 7)
 
-    monkeypatch.setattr(unix_listener, "peer_of", peer)
+    monkeypatch.setattr(unix_listener, "peer_credentials", peer)
     async with await open_unix_listener(str(path), on_refused=refused.append) as listener:
         clients = [await trio.open_unix_socket(str(path)) for _ in range(3)]
         async with await listener.accept() as served:

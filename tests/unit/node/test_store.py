@@ -16,7 +16,7 @@ from support.node.store import NOW, clock, intent, path, store
 from support.world import EXT4, MACHINE, Clock, World, until
 
 from sotbus.comm.lock.managers import FlockManager
-from sotbus.comm.mailbox.search import message_id_of
+from sotbus.comm.mailbox.search import parse_message_id
 from sotbus.errors import ConfigError, FilingFailed
 from sotbus.machine.processes import ProcessId
 from sotbus.node.filing.settling import settle_open
@@ -482,7 +482,7 @@ def line(message_id: str | None, text: str = "hello", to: str = "b") -> bytes:
 
 
 def the_intent(world: World, data: bytes, offset: int, mailbox: str = "b") -> Intent:
-    message_id = message_id_of(data)
+    message_id = parse_message_id(data)
     assert message_id is not None
     return intent(message_id, mailbox, folder=world.folder.root, offset=offset, line=data)
 

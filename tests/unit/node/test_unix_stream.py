@@ -9,7 +9,7 @@ import pytest
 import trio
 import trio.testing
 
-from sotbus.machine.runtime_folder import peer_of
+from sotbus.machine.runtime_folder import peer_credentials
 from sotbus.node.sockets.listener import UnixStream
 
 MANY = 1 << 20
@@ -20,7 +20,7 @@ MANY = 1 << 20
 def ends() -> Iterator[tuple[UnixStream, UnixStream]]:
     near, far = socket.socketpair()
     with near, far:
-        yield UnixStream(near, peer_of(near)), UnixStream(far, peer_of(far))
+        yield UnixStream(near, peer_credentials(near)), UnixStream(far, peer_credentials(far))
 
 
 async def test_bytes_flow_both_ways_and_eof_is_seen(ends: tuple[UnixStream, UnixStream]) -> None:
@@ -85,7 +85,7 @@ async def test_a_close_is_seen_by_current_and_later_callers(
 
 async def test_a_close_racing_with_data_gives_the_data_or_a_closed_error() -> None:
     for _ in range(20):  # who runs first is random
-        near, far = (UnixStream(one, peer_of(one)) for one in socket.socketpair())
+        near, far = (UnixStream(one, peer_credentials(one)) for one in socket.socketpair())
         heard: list[object] = []
 
         async def read(stream: UnixStream, heard: list[object]) -> None:

@@ -20,7 +20,7 @@ from sotbus.node.wake import loop as wake_loop
 from sotbus.node.wake.activity import Activity
 from sotbus.node.wake.loop import AGAIN_S, WakeHistory, WakeLoop
 from sotbus.node.wake.mail import Waiting, holds
-from sotbus.node.wake.wakers import Watchers, key_of
+from sotbus.node.wake.wakers import Watchers, wake_key
 from sotbus.plugin.protocols import HarnessSession, WakeOutcome
 from sotbus.resolve.directory import RegisteredSession
 from sotbus.wire import message
@@ -56,7 +56,7 @@ class Session:
         self.shown: list[HarnessSession] = []
         self.events: list[tuple[str, dict[str, Any]]] = []
         self._state, self._wakers = state, wakers
-        self.sessions = {key_of(self.known): self.known}
+        self.sessions = {wake_key(self.known): self.known}
         self.clients = {"handle": SimpleNamespace(folder=SimpleNamespace(inbox=str))}
         self.looks = 0
 
@@ -315,7 +315,7 @@ async def test_nothing_is_kept_of_a_session_that_ends_with_unread_mail(state, au
         await trio.sleep(5)
         session.total, session.entry = 2, {"state": "working"}
         await trio.sleep(5)
-        assert (len(loop.why_not), loop._records.of(key_of(session.known)).totals["a"]) == (1, 1)
+        assert (len(loop.why_not), loop._records.of(wake_key(session.known)).totals["a"]) == (1, 1)
         session.sessions = {}
         await trio.sleep(5)
-        assert (loop.why_not, loop._pending, loop._records.of(key_of(session.known))) == ({}, {}, None)
+        assert (loop.why_not, loop._pending, loop._records.of(wake_key(session.known))) == ({}, {}, None)

@@ -13,8 +13,8 @@ from sotbus.comm.session.mail import Mailbox, needs_attention
 from sotbus.machine import mounts
 from sotbus.machine.processes import ProcessId
 from sotbus.node.wake import mail as changes_module
-from sotbus.node.wake.mail import Changes, backlog_of
-from sotbus.node.wake.wakers import key_of
+from sotbus.node.wake.mail import Changes, read_backlog
+from sotbus.node.wake.wakers import wake_key
 from sotbus.resolve.directory import RegisteredSession
 from sotbus.wire import message
 
@@ -55,7 +55,7 @@ def test_the_running_summary_agrees_with_a_full_read(client, seed, monkeypatch):
                 expiring = {"exp": message.stamp(NOW + chance.randrange(10))}
                 more = chance.choice([{}, {"quiet": True}, {"sender": "a"}, expiring, expiring, expiring])
                 append(box.path, f"{step} {number}", **more)
-        summary, seen = backlog_of(box, summary), box.read(print)
+        summary, seen = read_backlog(box, summary), box.read(print)
         assert (summary.total, summary.unread) == (seen.total, reader.unread(seen, "a"))
         for after in range(max(0, seen.total - 4), seen.total + 1):
             now = NOW + chance.randrange(10)
@@ -67,10 +67,10 @@ def test_one_more_message_costs_the_same_beside_a_long_backlog(client, more, mon
     box = Mailbox(client, "a")
     for _ in range(2000):
         append(box.path, **more)
-    summary, read, pread = backlog_of(box, None), [], os.pread
+    summary, read, pread = read_backlog(box, None), [], os.pread
     append(box.path, **more)
     monkeypatch.setattr(os, "pread", lambda *given: read.append(pread(*given)) or read[-1])
-    summary = backlog_of(box, summary)
+    summary = read_backlog(box, summary)
     assert summary.unread == 2001
     assert sum(map(len, read)) < 3 * blocks.TAIL_BLOCK_BYTES
     assert len(summary.asking) <= 1
@@ -128,7 +128,7 @@ def test_a_new_session_finds_the_mail_that_came_before_it_and_an_ended_one_is_fo
     sessions[0], sessions.version = sessions.session(7), 1
     assert sessions.changes.is_read(inbox("h7"))
     assert sessions.changed(by_others=False) == ["h7"]
-    assert (list(sessions.changes.sessions), sessions.forgotten) == ([key_of(sessions[0])], [inbox("h0")])
+    assert (list(sessions.changes.sessions), sessions.forgotten) == ([wake_key(sessions[0])], [inbox("h0")])
 
 
 def test_mail_is_noticed_after_the_comm_folder_was_replaced(client, coherent):
@@ -177,6 +177,6 @@ def test_the_running_summary_leaves_out_the_replies_that_ask_has_shown(client, t
             unread.clear()
         elif unread:
             shown_replies.add(folder, "a", unread.pop(chance.randrange(len(unread))), message.stamp(NOW))
-        summary = backlog_of(box, summary)
+        summary = read_backlog(box, summary)
         assert summary.unread == reader.unread(box.read(print), "a") == len(unread)
         assert summary.asks(message.stamp(NOW)) == needs_attention(box.read(print), "a", NOW) == bool(unread)

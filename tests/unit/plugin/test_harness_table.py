@@ -9,7 +9,7 @@ import pytest
 from support.paths import ROOT
 
 from sotbus.api import BaseHarness, Installer, SotbusError
-from sotbus.comm.session.conversation import uuid_of
+from sotbus.comm.session.conversation import conversation_uuid
 from sotbus.errors import PluginError
 from sotbus.machine import harnesses as table
 from sotbus.plugin import harnesses
@@ -26,7 +26,7 @@ def configure(tmp_path, monkeypatch):
         monkeypatch.setattr(table, "_bundled", [])
         monkeypatch.setattr(table, "load_bundled", lambda name: loaded.append(name) or load(name))
         harnesses.configure(plugins, str(folder), "vm", pytest.fail)
-        assert table.harness_of(["/bin/agy"]) == "antigravity"
+        assert table.recognise_harness(["/bin/agy"]) == "antigravity"
         assert table.named("codex").conversation({"CODEX_THREAD_ID": "t"}) == "t"
         return tuple(dict.fromkeys(loaded))
 
@@ -63,8 +63,8 @@ def test_a_third_partys_harness_takes_the_place_of_a_bundled_one():
             return table.harness_name(argv) == "pi"
 
     own = Own()
-    table.register([table.kind_of(own)])
-    assert table.harness_of(["pi"]) == "pi"
+    table.register([table.make_harness_kind(own)])
+    assert table.recognise_harness(["pi"]) == "pi"
     assert harnesses.harness_named("pi") is own
     assert "pi" in table.parkable()
 
@@ -81,9 +81,11 @@ def test_the_core_names_no_harness_in_its_code():
 
 
 def test_a_conversation_keeps_its_uuid_and_any_other_id_gets_a_stable_one():
-    assert uuid_of("a", "3F2B8C1E9A4D4E7F8B210C5D6E7F8A90") == "3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90"
-    assert uuid_of("a", "ses_X") == uuid_of("a", "ses_x") == "f191d2c8-0f58-4b6e-b237-8eca9eeaa5d1"
-    assert len({uuid_of("a", "ses_x"), uuid_of("b", "ses_x"), uuid_of("a", "\udc80")}) == 3
+    assert conversation_uuid("a", "3F2B8C1E9A4D4E7F8B210C5D6E7F8A90") == "3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90"
+    assert conversation_uuid("a", "ses_X") == conversation_uuid("a", "ses_x") == "f191d2c8-0f58-4b6e-b237-8eca9eeaa5d1"
+    assert (
+        len({conversation_uuid("a", "ses_x"), conversation_uuid("b", "ses_x"), conversation_uuid("a", "\udc80")}) == 3
+    )
 
 
 def test_a_bug_in_an_installer_names_its_plugin(tmp_path):

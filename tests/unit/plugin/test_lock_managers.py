@@ -19,7 +19,7 @@ import sotbus
 from sotbus.api import hookimpl
 from sotbus.comm.lock.managers import choose
 from sotbus.errors import PluginError, SotbusError
-from sotbus.machine.mounts import Mount, mount_of
+from sotbus.machine.mounts import Mount, find_mount
 from sotbus.plugin import lock_managers
 from sotbus.plugin.manager import Plugins
 
@@ -41,8 +41,8 @@ LIBRARIES = {
 
 NAMES = [("filesystem", "nfs"), ("nfs", "filesystem"), ("filesystem",), ("nfs",)]
 STRANGER = "spool 10.0.0.7"
-DISK = mount_of("/x", EXT4)
-SHARE = mount_of("/", "21 1 0:50 / / rw - fuse.sshfs me@filer:/ rw\n")
+DISK = find_mount("/x", EXT4)
+SHARE = find_mount("/", "21 1 0:50 / / rw - fuse.sshfs me@filer:/ rw\n")
 """A mount for which sot-comm has ``none@``."""
 
 
@@ -56,7 +56,7 @@ def fail(error: SotbusError) -> None:
 
 def chosen(case: dict[str, Any], factories: Sequence[Factory]) -> tuple[str, bool, bool]:
     """What a case's mount gets: identity, proves_fresh_read, fences_data."""
-    manager = choose(mount_of(case["path"], case["mountinfo"]), case["machine_id"], factories)
+    manager = choose(find_mount(case["path"], case["mountinfo"]), case["machine_id"], factories)
     return manager.identity, manager.proves_fresh_read, manager.fences_data
 
 

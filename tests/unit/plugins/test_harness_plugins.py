@@ -252,7 +252,7 @@ def test_the_table_has_what_each_bundled_plugins_hook_returns() -> None:
     plugins = Plugins.load(harnesses.BUNDLED, lambda error: pytest.fail(str(error)))
     assert [name for name, _ in plugins.harnesses()] == [kind.name for kind in harnesses.bundled()]
     for name, harness in plugins.harnesses():
-        assert harnesses.row_of(harness) == harnesses.row_of(harnesses.named(name).harness)
+        assert harnesses.describe_harness(harness) == harnesses.describe_harness(harnesses.named(name).harness)
 
 
 def test_three_harnesses_park() -> None:

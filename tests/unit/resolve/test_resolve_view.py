@@ -10,7 +10,7 @@ from sotbus.machine.harnesses import parkable
 from sotbus.resolve.directory import Claim, Directory, RegisteredSession, ServiceStatus
 from sotbus.resolve.local import ResolvedTarget, claims_on, resolve
 from sotbus.resolve.nodes import KnownNode, select
-from sotbus.resolve.view import OWN_USER, Answer, address_of, decide, decide_own
+from sotbus.resolve.view import OWN_USER, Answer, claim_address, decide, decide_own
 
 U = "3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90"
 V = "018f6d2a-77c1-7b3e-9d40-5a1c2b3d4e5f"
@@ -47,7 +47,7 @@ def outcome(to, view):
     wanted = parse(to).recipient
     found = decide(wanted, HERE, answers(view)).outcome
     if isinstance(found, Claim):
-        return f"{address_of(found, wanted)}{'' if found.live else ' not live'}"
+        return f"{claim_address(found, wanted)}{'' if found.live else ' not live'}"
     return " ".join([found.code, *getattr(found, "candidates", ()), *getattr(found, "nodes", ())])
 
 
@@ -158,7 +158,7 @@ def test_a_view_of_one_node_agrees_with_the_local_resolver(wanted, running, serv
     local = resolve(wanted, directory).outcome
     viewed = decide(wanted, HERE, [Answer(HERE, OWN_USER, claims_on(wanted, directory))]).outcome
     if isinstance(local, ResolvedTarget):
-        assert (address_of(viewed, wanted), viewed.live) == (local.address, not local.waits)
+        assert (claim_address(viewed, wanted), viewed.live) == (local.address, not local.waits)
     else:
         assert isinstance(viewed, SotbusError) or not (viewed.live or viewed.parked)
         assert set(getattr(viewed, "candidates", ())) == set(getattr(local, "candidates", ()))

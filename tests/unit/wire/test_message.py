@@ -17,7 +17,7 @@ from sotbus.node.values import Dispatch, Outgoing
 from sotbus.plugin.folder_delivery import line_of
 from sotbus.plugin.link_delivery import file_request
 from sotbus.wire import message
-from sotbus.wire.message import FIELDS, MAX_DEPTH, check_text, counts, encode, is_stamp, parse, stamp, text_of
+from sotbus.wire.message import FIELDS, MAX_DEPTH, check_text, counts, encode, is_stamp, message_text, parse, stamp
 from sotbus.wire.operations import FileRequest
 
 NOW_S = 1_780_077_840
@@ -229,7 +229,7 @@ def test_parsing_arbitrary_bytes_never_raises(line: bytes) -> None:
     ],
 )
 def test_the_text_is_the_first_that_is_neither_null_nor_false(value: dict[str, object], text: object) -> None:
-    assert text_of(value) == text
+    assert message_text(value) == text
 
 
 @pytest.mark.parametrize(
@@ -251,7 +251,7 @@ def test_control_characters_are_made_visible(text: str, newlines: bool, shown: s
 
 
 def test_a_non_utf_8_file_name_is_shown_with_replacements() -> None:
-    assert message.unicode_of("caf\udce9 ☃") == "caf\ufffd ☃"
+    assert message.to_valid_unicode("caf\udce9 ☃") == "caf\ufffd ☃"
 
 
 # ---- what counts

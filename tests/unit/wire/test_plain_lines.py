@@ -62,7 +62,7 @@ def test_bulk_reading_matches_line_by_line_reading(lines: list[bytes], handle: s
             assert messages.as_json(line) == line.decode()
     for line in lines:
         value = message.parse(line)
-        assert plain_lines.stamp_of(line) in (None, (value or {}).get("ts"))
+        assert plain_lines.parse_stamp(line) in (None, (value or {}).get("ts"))
     pieces = list(plain_lines.by_age(block, "2026-05-30T00:00:00Z"))
     assert b"".join(piece for piece, _ in pieces) == block
     for piece, is_old in pieces:
@@ -98,7 +98,7 @@ def test_encoded_lines_are_read_in_bulk() -> None:
     line = message.encode("a", "b", "repo", "some text, {braces} too", "2026-05-29T18:00:00Z")
     sent = line + message.encode("a", "b", "r", "x", "2026-05-29T18:00:00Z", "an id", "jane.lab")
     assert list(plain_lines.runs(sent * 3)) == [(sent * 3, True)]
-    assert plain_lines.stamp_of(line[:-1]) == "2026-05-29T18:00:00Z"
+    assert plain_lines.parse_stamp(line[:-1]) == "2026-05-29T18:00:00Z"
 
 
 @pytest.mark.parametrize("via", ["", "jane.lab"])
