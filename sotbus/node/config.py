@@ -167,11 +167,12 @@ def own_lock(folder: Folder, box: Box) -> str | None:
 
 
 def claim_record(client: Client) -> str:
-    """Write the comm folder's lock-manager record at startup, and return a description of what was done.
+    """Write the comm folder's lock-manager record at startup, if this box owns the folder.
 
-    The record is a file that says which locking service guards the inboxes. It is written by sot-comm's rules.
+    The record is a file that says which locking service guards the inboxes. By sot-comm's rules, only the box that owns
+    the folder (its hub) writes it. Return what was done: ``created``, ``current``, ``replaced`` or ``left``.
 
-    *Errors*: :class:`FilingFailed` if this box is the folder's hub but may not use the record. The node still runs, and
-    refuses every send with this error.
+    *Errors*: :class:`FilingFailed` if the record cannot be read or written, or names another machine's locking service,
+    whose locks would not exclude this box's. The node still runs, and refuses every send with this error.
     """
     return gate.establish(client.folder, client.box, replace=True, topology=client.topology)

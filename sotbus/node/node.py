@@ -147,7 +147,7 @@ class Node:
                 await steps.run(lambda: self.addresses.load(client, self.log))
                 before = len(setup.troubles)
                 self.links.deliveries = dict(await steps.run(lambda: setup.plugins.deliveries(setup.facts())))
-                if len(setup.troubles) > before:  # the config names this plugin, so there is no start without it
+                if len(setup.troubles) > before:  # the config names this plugin, so the node must not start without it
                     raise setup.troubles[before]
                 clients = await steps.run(lambda: (setup.make_client(), setup.make_client()))
                 await self._serve(clients, limiter, task_status)
@@ -256,7 +256,7 @@ class Node:
             "tasks": trio.lowlevel.current_statistics().tasks_living,
             "comm_folder": self._folder.folder.root,
             "folder_trouble": self.heartbeat.trouble(),
-            "under_way": max(0, self.service.under_way - 1),  # without the one that asks this
+            "under_way": max(0, self.service.under_way - 1),  # not counting the status request itself
             "record": self.record,
             "socket": self.listening.path,
             "clients": len(self.wire.connections),

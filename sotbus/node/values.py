@@ -124,7 +124,7 @@ class Sender(NamedTuple):
     :param handle: its handle in the comm folder, or ``""``.
     :param repo: its project in the registry.
     :param proof: how a subagent was identified: ``SAID`` or ``TOOL``.
-    :param is_remote: whether it is an attested sender on another node.
+    :param is_remote: whether it is on another node, which has verified its identity.
     :param mailboxes: the kind and key of each mailbox that it owns. Looking them up may need I/O, so they are only
         filled in for requests about received messages.
     """
@@ -261,11 +261,12 @@ class Outgoing:
 
     :param to: the target as written, or ``re:ID`` for a reply.
     :param fields: the line's ``sotbus`` object without the ID (docs/protocol.md).
-    :param deadline: by trio's clock.
+    :param deadline: when the send times out, on trio's clock.
     :param id: the message ID, if the sender chose one.
     :param key: the idempotency key.
-    :param assigned_id: the ID that another node has given a message that it will not repeat.
-    :param unreachable: the user's own nodes that could not be asked while it was resolved.
+    :param assigned_id: the ID that the sending node gave the message, if that node will never retry it. Unlike ``id``,
+        it is not recorded for recognising retries.
+    :param unreachable: the user's own nodes that could not be asked while the address was resolved.
     """
 
     sender: Sender
@@ -333,7 +334,7 @@ class Outgoing:
         """
         message_id, more = sent.message_id or None, self.fields
         if message_id and not self.is_repeatable:
-            message_id, more = None, {"id": message_id, **more}  # it cannot be repeated, which saves a store commit
+            message_id, more = None, {"id": message_id, **more}  # never retried, so skip the store's record
         text = for_parent(self.text, sent.header) if sent.kind == INSTANCE else self.text
         via = self.hop.peer and bounded(self.hop.peer)
         return Filing(sent.name, sent.mailbox, self.sender.repo, text, self.broadcast, message_id, node, via, more)
@@ -367,7 +368,10 @@ class Operation(Generic[S, R]):
     :param callers: the kinds of caller that may use it.
     :param read: parses the payload into a typed request.
     :param handler: returns the response's fields other than ``ok``.
-    :param bound_s: the handler's timeout. If it is infinite, the request is performed however old it is.
+    :param bound_s: the handler's timeout, in seconds, or ``math.inf`` for none.
+
+    A request that might have waited longer than its caller's timeout before it was read is refused as expired. The
+    status request and operations without a timeout are exempt from that rule.
     """
 
     name: str

@@ -221,7 +221,7 @@ class AddressParts:
 
     async def reconcile(self) -> None:
         """Periodically update the node's session tables from the sessions' record files, until cancelled."""
-        thread = trio.CapacityLimiter(1)  # its own, since the comm folder may hang
+        thread = trio.CapacityLimiter(1)  # not shared, since the comm folder may hang
         while True:
             await tick(LOOK_S)
             with suppress(SotbusError):  # a full disk, say: hooks report it, and the next pass retries
@@ -250,7 +250,7 @@ class AddressParts:
 
         *Errors*: StoreError.
         """
-        thread = trio.CapacityLimiter(1)  # its own, since the comm folder may hang
+        thread = trio.CapacityLimiter(1)  # not shared, since the comm folder may hang
         while True:
             await trio.sleep(SAVED_EVERY_S)
             await run_in_thread(self._receipts.index.update, thread)

@@ -57,9 +57,9 @@ class Wait:
         self._task: trio.lowlevel.Task | None = trio.lowlevel.current_task()
 
     def over(self) -> Awaitable[object]:
-        """Sleep until :meth:`passed` is called.
+        """Return an awaitable that sleeps until :meth:`passed` is called.
 
-        The task that created this object must await the result before any other task runs.
+        The task that created this object must await it before any other task runs.
         """
         return trio.lowlevel.wait_task_rescheduled(self._abort)
 
@@ -357,7 +357,7 @@ class GroupCommit:
         """
         try:
             self._look_up(first)
-        except StoreError:  # it fails again under the lock, where each filing gets its error
+        except StoreError:  # the lookup is repeated under the inbox lock, where each message gets its error
             return list(first)
         left = []
         repeats: dict[WaitingFiling, Intent] = {}
@@ -426,7 +426,7 @@ class GroupCommit:
         except StoreError as error:
             self._open.clear()
             for filing in self._taken:
-                if filing.message_id is not None:  # it may have been filed before, unless the store has said no
+                if filing.message_id is not None:  # an earlier attempt may have filed it, unless it is in `sure`
                     why = f"{error} — nothing was appended"
                     self._decide([filing], FilingFailed(why, hint=error.hint, outcome_unknown=filing not in sure))
             written = [filing for filing in self._taken if filing.message_id is None]
@@ -515,6 +515,6 @@ class GroupCommit:
 
     def _record(self, waiting: WaitingFiling, error: SotbusError | None) -> None:
         if error is not None:
-            error.__traceback__ = error.__cause__ = error.__context__ = None  # they would keep this object alive
+            error.__traceback__ = error.__cause__ = error.__context__ = None  # these would keep the batch alive
         waiting.error = error
         self.decided.append(waiting)

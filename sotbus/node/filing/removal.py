@@ -36,7 +36,7 @@ class MailboxFiles:
     """The state of a mailbox's files. Times are seconds since the epoch, or 0 if the file does not exist.
 
     :param files: the existing files, in the order of removal.
-    :param problem: why it cannot be examined or locked.
+    :param problem: why the mailbox cannot be examined or locked, or ``""``.
     """
 
     key: str
@@ -59,7 +59,8 @@ def keys_in(folder: Folder) -> Iterator[str]:
 def examine(folder: Folder, key: str, lock: LockManager | None, held: ExitStack) -> MailboxFiles:
     """Inspect a mailbox before removal: list its files, read their times and count its unread messages.
 
-    :param lock: take the mailbox's lock without waiting, until ``held`` closes. None is for a dry run.
+    :param lock: the lock manager, or None for a dry run, which locks nothing. The mailbox's lock is taken without
+        waiting, and is kept until ``held`` closes.
     """
     inbox, position = folder.inbox(key), folder.cursor(key)
     beside = (cursor.hint_path(folder, key), shown_replies.marks_path(folder, key))
@@ -75,7 +76,7 @@ def examine(folder: Folder, key: str, lock: LockManager | None, held: ExitStack)
             fd = open_regular(inbox)
             held.callback(close_quietly, fd)
             if lock is not None:
-                flock.fence(fd, 0)  # against a writer whose lock file was removed
+                flock.fence(fd, 0)  # excludes a writer whose lock file was removed
             found.written_at = os.fstat(fd).st_mtime
             found.unread = _unread(inbox, position, found.files)
     except flock.LockTimeoutError:

@@ -73,12 +73,12 @@ def settle_open(
 
     The node calls this at startup, before it accepts requests.
 
-    :param manager: returns the lock manager to append under, as :meth:`WriterGate.manager`.
+    :param manager: returns the lock manager for the inboxes; see :meth:`WriterGate.manager`.
     :param bound_s: seconds to wait for each inbox's lock.
-    :param known_as: the folder's path in the store; by default its own.
+    :param known_as: the path that identifies the folder in the store; by default ``folder.root``.
 
-    The intents of an unreadable mailbox stay open. Each is settled when a sender retries its message ID; if
-    that fails too, the sender gets FAILED, outcome unknown.
+    If a mailbox is unreadable, the outcomes of its writes stay unknown. It is searched again when a sender retries one
+    of those message IDs; if that fails too, the send fails with an unknown outcome.
 
     *Durability*: the results are synced.
     *Errors*: StoreError.

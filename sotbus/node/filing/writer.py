@@ -90,12 +90,12 @@ class Workers:
     """The thread limits, nursery and callbacks shared by the writers of one folder.
 
     :param threads: bounds the threads on the folder's mount, so that a mount that hangs holds up nothing else.
-    :param nursery: where a writer waits for a thread while all of them are taken.
+    :param nursery: runs the tasks that wait for a free thread.
     :param on_cut: called with the handle and the number of bytes removed of a crashed writer's incomplete line.
-    :param on_fault: called with the handle and an unexpected error. The filings that met it are FAILED.
+    :param on_fault: called with the handle and an unexpected error. The affected messages fail.
 
-    The callbacks must not raise. Threads that wait for an inbox lock of another process count against ``lock_waiters``
-    instead of the mount's, so that mailboxes whose locks are free are written meanwhile.
+    The callbacks must not raise. A thread that waits for an inbox lock that another process holds counts against
+    ``lock_waiters`` instead of ``threads``, so that mailboxes whose locks are free are written meanwhile.
     """
 
     threads: trio.CapacityLimiter
@@ -146,13 +146,13 @@ class MailboxWriter:
 
         A message whose ID was already filed is not written again. If its ID is in flight, both calls share one result.
 
-        :param deadline_s: seconds from now.
+        :param deadline_s: the timeout, in seconds from now.
 
         *Durability*: the line is on disk when this returns.
         *Errors*: BadRequest; :class:`Busy` if the queue is full; :class:`Conflict` if the ID belongs to another
-        message; FilingFailed if this call did not file it. After a timeout, ``outcome_unknown`` is set if the line may
-        be written already, or later for another caller with the same ID. Even without that flag, an earlier call with
-        an unknown outcome may have filed it.
+        message; FilingFailed if this call did not file it. After a timeout, ``outcome_unknown`` is set if the write has
+        begun, or if the message stays queued for another caller with the same ID. The flag describes only this call: an
+        earlier call with an unknown outcome might have filed the message.
         *Cancellation*: a queued filing is removed; one whose batch has begun may be filed.
         """
         target, deadlines = self._target, self._workers.deadlines
@@ -230,7 +230,7 @@ class MailboxWriter:
         """
         commit, nursery = GroupCommit(self._target, self.handle, self._queue, waits=waits), self._workers.nursery
         if nursery is None:
-            return  # the node is stopping, and refuses what waits
+            return  # the node is stopping, and will fail the queued messages
         if not self._is_crowded:
             with suppress(trio.WouldBlock):
                 self._thread_limiter(commit).acquire_on_behalf_of_nowait(commit)
@@ -263,7 +263,7 @@ class MailboxWriter:
         token = trio.lowlevel.current_trio_token()
 
         def over() -> None:
-            with suppress(trio.RunFinishedError):  # the whole run is over, and nobody waits
+            with suppress(trio.RunFinishedError):  # the event loop has ended, so no task waits for the result
                 token.run_sync_soon(self._end, commit)
 
         self._commit = commit
@@ -281,7 +281,7 @@ class MailboxWriter:
         """
         self._thread_limiter(commit).release_on_behalf_of(commit)
         if commit is not self._commit:
-            return  # it hung when the writer was stopped, which published its results
+            return  # this batch was still stuck during stop(), which has already published its results
         self._commit = None
         self._publish(commit)
         if self._stopping:
@@ -304,7 +304,7 @@ class MailboxWriter:
         commit, self._commit = self._commit, None
         if commit is not None:
             self._publish(commit)
-        self._refuse_waiting("the node is stopping — nothing was appended")  # what the batch has put back
+        self._refuse_waiting("the node is stopping — nothing was appended")  # messages that the batch requeued
 
     def _refuse_waiting(self, why: str) -> None:
         for waiting in self._queue.all():
@@ -374,7 +374,7 @@ class FolderWriter:
 
         The mailbox key ``filing.to`` must be valid. The caller must await the result at once.
 
-        :param manager: a plugin's source of the folder's lock manager, which replaces the target's.
+        :param manager: a plugin's function that returns the folder's lock manager. It replaces ``target.manager``.
         """
         if manager is not None:
             self.target.manager = manager

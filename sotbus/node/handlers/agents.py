@@ -110,7 +110,7 @@ class AgentService:
             shared, conversation = bool(named), named or request.conversation
             if (must_name or named) and not (named and request.conversation in ("", named)):
                 raise Unattested(f"{harness} did not set the conversation ID in the caller's environment")
-            shared = shared or (not harness and family.said == f"@{request.handle}")  # one of a program's buses
+            shared = shared or (not harness and family.said == f"@{request.handle}")  # a Python program's bus
             return self._recipients.instances.register(
                 harness, conversation, process, request.label, request.handle, cwd=request.cwd, shared=shared
             )
@@ -144,7 +144,7 @@ class AgentService:
             if isinstance(owner, str):
                 raise BadRequest(f"{owner} is a service", hint=f"run 'sotbus service release {owner}'")
             self._recipients.instances.release(owner, request.ended)
-            with suppress(SotbusError):  # it is tried again
+            with suppress(SotbusError):  # the periodic upkeep retries the hand-over
                 self._hand_over.retry()
 
         await in_thread(work, bound_s, self._threads)
@@ -179,7 +179,7 @@ class AgentService:
             if request.action == "end":
                 child = self._children.end(session.instance, request.agent_id)
                 if child is not None:
-                    with suppress(SotbusError):  # it is tried again
+                    with suppress(SotbusError):  # the periodic upkeep retries the hand-over
                         self._hand_over.run(f"{child.parent}/{child.agent_id}")
                 return child
             raise BadRequest("turn: 'action' must be begin or end")
@@ -217,7 +217,7 @@ class AgentService:
 
         def work() -> results.Services:
             if request.action == "register" and request.token:
-                self._auth.family(caller)  # anybody of this user, whose process the node can see
+                self._auth.family(caller)  # allows any process of this user that the node can inspect
                 registered, token = services.register_token(request.name)
                 return results.Services(address=f"{registered.name}@{node}", token=token)
             if request.action == "register":
@@ -255,7 +255,7 @@ class AgentService:
 
             async def find(recipient: Sender) -> Indexed:
                 got = partial(self.messages.got, recipient, re)
-                is_recent = re in self._receipts.recent  # so that it does no I/O
+                is_recent = re in self._receipts.recent  # if so, the lookup does no I/O and needs no thread
                 return got() if is_recent else await in_thread(got, bound_s, self._searching)
 
             replied_to = await self._auth.as_recipient(sender, caller, bound_s, find)
@@ -290,7 +290,7 @@ class AgentService:
         found = await in_thread(work, bound_s, self._searching)
         if isinstance(found, Crossing):
             return await self.pipeline.deliveries.remote.receipt(found, deadline)
-        if found is None:  # it is being written, or another node files it, or nobody has
+        if found is None:  # the message is still being written, went to another node, or was never filed
             if (sent := await self.pipeline.repeats.by_id(request.id)) is None:
                 raise unknown(request.id)
             state = {FILED: "filed", NOT_FILED: "not filed"}.get(await self.pipeline.repeats.state(sent), "unknown")
@@ -323,7 +323,7 @@ class AgentService:
         return results.FirstReply(line=line or "")
 
     async def mail(self, request: ops.MailRequest, caller: Caller, bound_s: float) -> results.Messages:
-        """Return a service's messages after ``request.after``, and mark the mail up to that message as read.
+        """Return a service's messages after the position ``request.after``, and mark the mail up to there as read.
 
         *Durability*: the mailbox's read position is updated before the response.
         """
@@ -387,7 +387,7 @@ class AgentService:
             raise BadRequest("mute: 'action' must be add, remove or list, and 'for_s' must not be negative")
         remove = partial(mutes.remove, recipient)
         if request.action == "remove" and await in_thread(partial(remove, request.address), bound_s, self._threads):
-            return results.Mutes(address=request.address)  # as it is listed, whoever is still there
+            return results.Mutes(address=request.address)  # matched as listed, so the sender need not exist
         sender = await self._router.identity(request.address, deadline)
         if request.action == "add":
             await in_thread(partial(mutes.add, recipient, sender, request.for_s), bound_s, self._threads)

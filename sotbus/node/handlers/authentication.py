@@ -61,7 +61,7 @@ class ProcessChain:
     """A calling process and its ancestors, nearest first.
 
     ``harnesses`` holds those of them that are agent programs, such as Claude Code. ``said`` is the conversation that
-    the caller claims to act for. A Python program with several buses gives ``@`` and the name of a bus instead.
+    the caller claims to act for. In a Python program with several buses, it is the calling bus's ``@handle``.
     """
 
     chain: tuple[Process, ...]
@@ -204,9 +204,9 @@ class Callers:
     def _named(self, family: ProcessChain, process: ProcessId, harness: str) -> str:
         """Return the conversation ID that an agent program put in the caller's environment, or ``""`` if it set none.
 
-        A direct child of the agent program may be a server that all its conversations share. Only the program tells
-        that server which conversation a call is for, so the ID that the server states is trusted. The result is always
-        valid Unicode.
+        If there is none and the caller is a direct child of the agent program, use the ID that the caller states. Such
+        a child might be a server that all conversations share. Its ID is trusted because only the agent program tells
+        it which conversation a call is for. The result is always valid Unicode.
         """
         named = named_above(harness, family.below(process), self.processes.proc)
         if not named and family.ids[1:2] == (process,):
@@ -290,8 +290,8 @@ class Authenticator:
     def _services_around(self, family: ProcessChain, session: RegisteredSession | None) -> list[str]:
         """Return the names of the services whose mailboxes a calling process may use as its own.
 
-        These are services held by the caller or by an ancestor in its session, other than the session's main process,
-        and the service that the caller's environment names if an ancestor holds it.
+        A service counts if the caller or an ancestor in the same session holds it, unless that process is the session's
+        main process. The service named in the caller's environment counts if the caller or any ancestor holds it.
         """
         held_by = self._recipients.services.all_held_by
         near = [process for process in family.session if not session or process != session.process]

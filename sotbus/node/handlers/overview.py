@@ -102,8 +102,8 @@ class Events:
     def failed(self, new: Outgoing, error: SotbusError) -> None:
         """Record a failed send, unless the failure is a normal part of routing.
 
-        Two are normal: a peer offers mail for a handle that is not on this box, or a peer's cache wrongly says that the
-        recipient is live on this node.
+        Two failures are normal: a peer offers mail for a handle that is not on this box, or a peer's cache wrongly says
+        that the recipient is live on this node.
         """
         if error.code != NOT_LIVE and not (new.hop.offer and error.code == NotHere.code):
             self.refused(new.sender.label or new.sender.name, new.to, error)

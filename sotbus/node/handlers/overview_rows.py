@@ -49,7 +49,7 @@ PARKED_HINT = "resume it in its agent, and type a prompt if it stays parked"
 class UnreadCounts:
     """A cache of the unread mail counts of mailboxes.
 
-    ``handle_lines`` counts the lines that any process has added to the cached inboxes of handles.
+    ``handle_lines`` counts the lines that any process has appended to the handles' inboxes that are in the cache.
     """
 
     def __init__(self) -> None:

@@ -82,7 +82,7 @@ class Roster:
         :param states: include each recipient's harness and work state.
         """
         snapshot = await self._router.snapshot(deadline, since=trio.current_time())
-        is_limited = peer.targets is not None  # it must not learn even how many others there are
+        is_limited = peer.targets is not None  # such a peer must not learn even the number of hidden recipients
         rows, omitted = await self._own(snapshot, deadline, EVERYBODY if is_limited else wanted)
         rows, more_omitted = wanted.apply(self._visible(peer, rows, snapshot))
         page = _page(rows, skip, omitted + more_omitted)

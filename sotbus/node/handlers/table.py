@@ -139,7 +139,7 @@ class NodeService:
         try:
             await self.pipeline.send(new)
         except Muted as error:
-            if request.offer:  # to a hub, op_denied does not say that this box lists the handle
+            if request.offer:  # a hub would not understand from op_denied that this box has the handle
                 raise FilingFailed(str(error)) from error
             raise
 

@@ -172,6 +172,8 @@ class Api:
 
         The wait also ends after ``wait_s`` seconds, or when the client disconnects.
 
+        :param where: the mailbox or message to watch for new mail; see :meth:`Waiters.next`.
+
         *Errors*: Busy if too many requests are waiting; BadRequest; any error of ``look``.
         """
         if wait_s > LONGEST_WAIT_S:

@@ -26,11 +26,12 @@ class Crossing(NamedTuple):
     :param link_id: its ID on the link and on the other nodes; ``message_id`` is its ID here.
     :param sender: the sender's ID at the node ``origin``.
     :param via: the peer that it came from; ``""`` for a sender of this node.
-    :param peer: the peer that it went to, or ``ANY_BOX`` for an offer, which several boxes may file.
-    :param kind: of the ``recipient`` at ``node``. While it is ``REMOTE``, both are as the sender wrote them.
-        The recipient of mail that is routed by handle is ``@name``.
+    :param peer: the peer that it went to, or ``ANY_BOX`` if it was offered to all linked boxes. Several of them
+        might file it.
+    :param kind: the kind of recipient, or ``REMOTE`` until the other node has reported it. Until then, ``recipient``
+        and ``node`` are as the sender wrote them. For mail that is routed by handle, ``recipient`` is ``@name``.
     :param filed: whether the peer has confirmed it. A message that certainly failed has no record.
-    :param at: seconds since the epoch.
+    :param at: when it was sent, in seconds since the epoch.
     """
 
     link_id: str

@@ -168,8 +168,8 @@ class MessageQueries:
     def thread(self, sender: Sender, message_id: str, skip: int) -> Thread:
         """Return one page of the thread that a message belongs to, oldest first, without the first ``skip`` lines.
 
-        A pruned message's line is ``""``. The result's ``copies`` says where each readable copy of the given message is
-        stored, by the copy's ID.
+        A pruned message's line is ``""``. The result's ``copies`` maps the ID of each readable copy of the message
+        ``message_id`` to a description of where that copy is stored.
         """
         reply = self.receipts.kept_reply(message_id)
         first = reply[0] if reply else message_id
@@ -204,7 +204,7 @@ class MessageQueries:
         copies = {message_id: "the node's store, until [mail] receipts_days have passed"} if reply or sent else {}
         if sent and not reply:
             copies[message_id] = f"a mailbox on another node, and in {copies[message_id]}"
-        if entry := self._index.known(message_id):  # again: a prune may have moved its line
+        if entry := self._index.known(message_id):  # look it up again: a prune may have moved its line
             copies |= {copy.message_id: f"the mailbox of {copy.mailbox}" for copy in self._index.copies_of(entry)}
         more = skip + len(lines) < len(entries) + len(kept)
         return Thread(thread=thread, lines=lines, more=more, copies=copies)

@@ -78,7 +78,8 @@ class MuteLists:
 
         A session ID without a node is muted on every node, since a conversation can move.
 
-        :param label: the label of a sender on another node, whose names this node cannot resolve.
+        :param label: the sender's label, if it is on another node. A mute of ``label@node`` matches too, because this
+            node cannot resolve another node's labels to IDs.
         """
         own, at, node = _plain(sender).partition("@")
         names = [own, own.partition("/")[0]]

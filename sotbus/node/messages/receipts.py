@@ -229,7 +229,7 @@ class Receipts:
         if (read.count or 0) < entry.number:
             return None
         if read.count == entry.number and read.hash and read.hash != cursor.cksum(self.index.line_of(entry) or b""):
-            return None  # the line that it counted was cut back, and this one is new
+            return None  # the line that the cursor counted was removed, and this message took its number
         if (read.count or 0) > self.index.lines_in(folder.inbox(entry.mailbox)):
             return _fact(UNKNOWN, "", f"the cursor {path} is past the end of the mailbox")
         return _fact(SHOWN, min([at, *later]), f"the cursor {path}")

@@ -63,7 +63,10 @@ class ServiceMailbox:
         return Messages(messages=found, more=False)
 
     def _advance(self, seen: Snapshot) -> None:
-        """Mark the messages before the snapshot ``seen`` as read, by moving the mailbox's cursor to its start."""
+        """Mark as read all lines of the mailbox that precede the first line of the snapshot ``seen``.
+
+        This moves the mailbox's cursor (read position). The snapshot's own lines stay unread.
+        """
         last = seen.before
         place = Snapshot(Position(seen.offset - 1, seen.start - len(last) - 1), last + b"\n")
         place.inode = seen.inode

@@ -65,15 +65,15 @@ class SocketLink(Protocol):
 class Links:
     """A node's peers, the state of its links to them, and the means to send them requests.
 
-    - ``deliveries``: the deliveries that reach peers, by plugin name, in config order.
+    - ``deliveries``: the delivery plugins that reach peers, by name, in config order.
     - ``hub``: the hub's node name, or None if no peer is the hub.
     - ``clients``: daemons connected to the socket, by the name in their hello.
     - ``up``: for each connected peer, the time at which each plugin's link came up.
     - ``asked``, ``taken``: the rates of requests to and from each peer.
     - ``called``: the role that each peer has configured for this node.
-    - ``offer_s``: how long a linked box has to answer an offer.
+    - ``offer_s``: the seconds that a linked box has to answer when it is offered mail for a handle.
     - ``federated``: the peers that can be reached by address.
-    - ``in_view``: the peers on which bare names are looked up.
+    - ``in_view``: the peers on which names without ``@node`` are looked up.
     """
 
     def __init__(self, deliveries: Mapping[str, Delivery], peers: Iterable[Peer]) -> None:

@@ -64,8 +64,12 @@ def make_peer_sender(origin: Mapping[str, Any], peer: Peer, here: str) -> Sender
 def may_respond(peer: Peer, sender: Sender, got: str, crossing: Crossing) -> bool:
     """Check that a reply or acknowledgement comes from the link, node and recipient that the message went to.
 
-    ``crossing`` is this node's record of the message. Mail for a handle may have been filed on any box behind the hub.
-    For such mail, any node is accepted if the peer has the right to relay.
+    Mail for a handle might have been filed on any box that is linked to the hub. For such mail, any node is accepted if
+    the peer has the right to relay.
+
+    :param sender: the sender of the reply or acknowledgement.
+    :param got: the mailbox in which ``sender`` claims to have received the message.
+    :param crossing: this node's record of the message.
     """
     if crossing.peer == ANY_BOX and peer.role == LINKED:
         crossing = crossing._replace(peer=peer.name, node=peer.name)
@@ -81,7 +85,7 @@ def may_reach(peer: Peer, kind: str, key: str, *aliases: str) -> bool:
     """Return whether a peer's ``targets`` setting allows a recipient. A subagent counts as its session.
 
     :param key: the recipient's name or ID.
-    :param aliases: a session's ``@handle``, or a handle's session ID.
+    :param aliases: the recipient's other names: a session's ``@handle``, or a handle's session ID.
     """
     if peer.targets is None:
         return True

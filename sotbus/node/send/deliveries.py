@@ -110,7 +110,7 @@ class Deliveries:
     async def keep(self, reply: Outgoing, message_id: str = "") -> bool:
         """Store a reply with its thread, for a recipient without a mailbox. Return False if the thread is full.
 
-        :param message_id: by default derived from the reply, so that a repeat is kept once.
+        :param message_id: the reply's ID. The default is a hash of the reply, so that a retry is not stored twice.
         """
         sender, to = reply.sender, reply.replied_to
         assert to is not None

@@ -167,7 +167,10 @@ class Remote:
         self._threads = trio.CapacityLimiter(RECORD_THREADS)
 
     async def send(self, new: Outgoing, sent: Dispatch, *, live_only: bool = False) -> Dispatch:
-        """Send a message for another node to resolve and file. Return its destination, with an empty ``mailbox``."""
+        """Send a message for another node to resolve and file. Return the destination that the node reports.
+
+        The result's ``mailbox`` is empty, since the message is in no local mailbox.
+        """
         recipient, _, node = sent.address.rpartition("@")
         link_id = id_on_links(sent.message_id, new.sender.node)
         fields = {key: value for key, value in new.fields.items() if key != "thread"} | {"id": link_id}

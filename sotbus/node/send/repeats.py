@@ -45,7 +45,8 @@ _SENT = ", ".join(Dispatch._fields)
 class IdempotencyKey:
     """The fields that identify a repeated request.
 
-    A ``key`` is scoped to a sender and the address as written; a ``message_id`` names one message.
+    Requests with the same ``key`` are repeats only if they also have the same ``sender`` and ``target`` (the address as
+    written). A ``message_id`` must be unique across all senders.
     """
 
     sender: str
@@ -77,7 +78,7 @@ class Repeats:
     """The record of the last 24 hours' messages that have an idempotency key or a sender-chosen ID.
 
     :param folder: the writer of the comm folder.
-    :param is_taken: checks whether an older message that can still be replied to has an ID. It may block.
+    :param is_taken: checks whether a given ID belongs to an older message that can still be replied to. It may block.
 
     *Errors*: StoreError; :class:`Conflict` if the key or the ID is another message's.
     """
@@ -172,7 +173,7 @@ class Repeats:
 
         def work(database: sqlite3.Connection) -> None:
             database.execute("DELETE FROM sends WHERE message_id = ?", (sent.message_id,))
-            values = (once.sender, once.target, once.key)  # no index finds keys by their message
+            values = (once.sender, once.target, once.key)  # the table has no index on the message ID
             database.execute("DELETE FROM send_keys WHERE sender = ? AND target = ? AND key = ?", values)
 
         await run_in_thread(partial(self._store.change, work), self._threads)

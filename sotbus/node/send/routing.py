@@ -57,12 +57,14 @@ def route(
 ) -> str | SotbusError:
     """Choose the node for a handle's mail (``HERE``, the hub or ``ANY_BOX``), or return the error.
 
-    The checks are in sot-comm's order. A linked box forwards mail for unlisted handles to its hub, and a guest also
-    forwards mail that it may not append. The hub offers mail for unlisted handles to every linked box. A message is
-    never forwarded or offered twice, whatever the nodes' roles: a mesh would otherwise multiply one mistyped handle
-    without end.
+    The checks are in sot-comm's order. If the handle is not in this box's registry, a linked box forwards the mail to
+    its hub, and the hub offers it to every linked box. A guest (a box that shares the hub's comm folder) also forwards
+    mail if it is not allowed to append to the inboxes itself.
 
-    :param host: this box's declared host.
+    A message is never forwarded or offered twice, whatever the nodes' roles. Otherwise nodes that are all linked to
+    each other would pass on mail for a mistyped handle for ever.
+
+    :param host: this box's host name; see :attr:`Router.host`.
     :param is_live: see :meth:`Router.is_live`.
     """
     hub = links.hub
@@ -122,7 +124,7 @@ class Router:
 
     @property
     def host(self) -> str:
-        """This box's declared host."""
+        """This box's host name, or ``$SOT_SELF_HOST`` if that is set."""
         return self.view.client.box.declared_host
 
     def is_live(self, handle: str, entry: Entry) -> bool:

@@ -95,8 +95,8 @@ def _listed(
 ) -> Listed:
     """Build one entry of the ``sotbus recipients`` list.
 
-    A recipient whose mail ``waits`` is shown as parked (resumable). A subagent never is; it is live during its turn.
-
+    :param waits: whether the recipient is not live, so that its mail must wait. It is then shown as parked (resumable),
+        unless it is a subagent, which is live during its turn and is never parked.
     :param since: when it was first seen, in seconds since the epoch; 0 for handles and subagents.
     :param busy: whether a live session is working; None if its harness does not show that.
     """

@@ -46,11 +46,11 @@ It is effectively unlimited, because no sender waits for the write.
 
 
 class HandOver:
-    """The mover of unread mail from subagents to their parents. For worker threads.
+    """The mover of unread mail from subagents to their parents. Call it from worker threads.
 
     ``waiting`` holds the mailboxes that the next :meth:`retry` will hand over.
 
-    :param client: a client of any folder.
+    :param client: a client of any folder. Only a copy is used, which points to the subagents' folder.
     :param targets: where this node files mail, by kind of recipient.
     """
 
@@ -131,7 +131,7 @@ class HandOver:
         """
         folder = self._folder
         for stem in _stems(folder):
-            with suppress(OSError), ExitStack() as held:  # it stays until the next time
+            with suppress(OSError), ExitStack() as held:  # after an error, the mailbox stays until the next call
                 if os.stat(folder.inbox(stem)).st_mtime < before:
                     found = removal.examine(folder, stem, folder.own_manager, held)
                     if found.written_at < before and not (found.unread or found.problem):
@@ -157,7 +157,7 @@ class HandOver:
             for queued in several:
                 if queued.error is not None and not isinstance(
                     queued.error, Conflict
-                ):  # its ID was made up by a sender
+                ):  # a Conflict means that a sender chose this ID for another message
                     queued.check()
 
 

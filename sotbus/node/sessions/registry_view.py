@@ -34,10 +34,12 @@ MISSING, UNREADABLE = "missing", "unreadable"
 class RegistrySnapshot:
     """The comm folder's registry and this node's right to append, at one moment.
 
-    :param manager: the lock manager to append under; or None, for the reason in ``refused``.
-    :param guest: whether this box is a guest of the folder.
-    :param agents: the registry's entries; without a readable registry ``trouble`` is ``MISSING`` or ``UNREADABLE``.
-    :param at: when it was taken, by trio's clock.
+    :param manager: the lock manager for the inboxes, or None if this node must not append to them. ``refused`` then
+        says why.
+    :param guest: whether the folder belongs to another box.
+    :param agents: the registry's entries.
+    :param trouble: ``MISSING`` or ``UNREADABLE`` if the registry could not be read.
+    :param at: when the snapshot was taken, on trio's clock.
     """
 
     __slots__ = ("agents", "at", "guest", "manager", "refusal", "trouble")

@@ -60,7 +60,8 @@ class ServiceTable(Mapping[str, ServiceStatus]):
 
     Thread-safe; changes are serialized and block on the disk.
 
-    :param state: the state folder, in which readers find each holder (:mod:`sotbus.comm.session.mail`).
+    :param state: the state folder. It has a claim file for each service, which tells the readers of the service's
+        mailbox which process holds the name (:mod:`sotbus.comm.session.mail`).
 
     *Durability*: a change is synced when its method returns.
     *Errors*: every method that makes a change may raise StoreError; nothing has changed.
@@ -96,7 +97,8 @@ class ServiceTable(Mapping[str, ServiceStatus]):
     def recover(self, *, is_new_store: bool) -> None:
         """Bring the store and the services' claim files, which name each service's process, into agreement.
 
-        A new store is filled from the backups in those files. Then missing or outdated files are rewritten.
+        Each file also holds a backup of the service's registration, from which a new store is filled. Then missing or
+        outdated files are rewritten.
 
         *Errors*: StoreError, OSError.
         """

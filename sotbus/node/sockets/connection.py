@@ -263,7 +263,7 @@ class Connection:
 
     def _take_response(self, frame: Frame) -> None:
         op, over, responses = self._asked.get(frame.id, ("", None, []))
-        if over is not None and frame.op == op:  # else it is late, or another request's, and nobody waits
+        if over is not None and frame.op == op:  # ignore a late or mismatched response
             responses.append(dict(frame.payload))
             over.set()
 
@@ -304,7 +304,7 @@ class SocketServer:
     """The state shared by all connections to the node's sockets.
 
     :param service: carries out the requests.
-    :param host: this box's declared host.
+    :param host: this box's host name, or ``$SOT_SELF_HOST`` if that is set.
     :param standstill: estimates how long a request may have waited before it was read.
 
     ``requests`` counts requests by operation, and ``malformed`` the connections that sent a bad frame.

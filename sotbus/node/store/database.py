@@ -144,7 +144,7 @@ def state_folder(environ: Mapping[str, str], configured: str | None, mountinfo: 
     """Return the node's state folder: the configured one, or else ``$XDG_STATE_HOME/sotbus`` if it is on a local disk.
 
     :param configured: ``node.state`` of the config, which may be on any mount.
-    :param mountinfo: the text of proc_pid_mountinfo(5), or None if it is unreadable, which accepts any folder.
+    :param mountinfo: the text of proc_pid_mountinfo(5), or None if it is unreadable. The disk then counts as local.
 
     *Errors*: :class:`ConfigError` that names ``node.state``.
     """

@@ -108,7 +108,8 @@ class _Group:
 class WatchedRow:
     """A session that the node watches by its process.
 
-    :param handle: the last one that it declared; ``""`` if it has none, or another row has declared it since.
+    :param handle: the last handle that the session declared with ``agent.join``. It is ``""`` if there is none, or if
+        another session has declared that handle since.
     """
 
     workspace_id: str
@@ -202,7 +203,7 @@ class Store:
         An intent replaces any earlier one with the same ID, which must not have been filed.
 
         *Durability*: synced when this returns.
-        *Errors*: StoreError: nothing may be written under these IDs.
+        *Errors*: StoreError; the caller must not write the lines then.
         """
         self._wait_for(_Ticket(intents))
 

@@ -355,7 +355,8 @@ class WakeLoop:
     async def _recipient(self, waker: Waker, session: RegisteredSession) -> tuple[dict[str, str], bool]:
         """Build the dict that describes a session to a waker.
 
-        Return it with a flag that says whether the waker found any facts of its own in the session's environment.
+        Also return whether the waker's ``facts`` method found anything, such as a tmux pane, in the session's
+        environment variables.
         """
         process = session.process
         environ: dict[str, str] = {}
@@ -398,8 +399,8 @@ class WakeLoop:
     async def explain(self, session: RegisteredSession, state: str, deadline: float) -> tuple[str, str]:
         """Explain why a live session has not read its mail. Return the reason and a hint, which may be empty.
 
-        :param state: the session's work state. It tells waiting at a dialog from working, which the agent program may
-            both report as busy.
+        :param state: the session's work state. It shows whether the session is working or waiting at a dialog, since
+            the agent program might report both as busy.
         :param deadline: the time on trio's clock after which the wakers are not asked why they cannot reach the
             session.
         """

@@ -46,7 +46,7 @@ class Backlog(NamedTuple):
     :param total: the number of lines in the mailbox.
     :param unread: the number of unread messages.
     :param asking: the line number and :func:`attention_deadline` of unread messages that warrant a wake, oldest first.
-        A message is left out if a later one has the same or a later deadline.
+        A message is left out as redundant if a newer one has the same or a later deadline.
     :param last: the position of the last line, so that the next summary can continue from there.
     :param oldest: the time stamp of the first unread message.
     :param marks: identifies the replies that do not count as unread, because ``sotbus ask`` has already shown them.
@@ -232,7 +232,7 @@ def _describe(session: RegisteredSession) -> Record:
     """Build a substitute for a session's record file, from what the node's own tables say about the session."""
     record = Record()
     record.instance, record.harness = str(session.instance), session.harness
-    record.handles = record.left = {session.cwd: session.handle}  # it may have left, so only the registry counts
+    record.handles = record.left = {session.cwd: session.handle}  # the handle counts only if the registry agrees
     if session.process:
         record.pid, record.start = session.process[:2]
     record.native = session.conversation if session.shared else ""
