@@ -90,9 +90,9 @@ class NotJoined(SotbusError):
 
 
 class GateRefused(NotJoined):
-    """A process may not act as the session whose identity it inherited, because it belongs to another agent.
+    """The calling process inherited a session's identity, but is not allowed to use it: it runs under another agent.
 
-    That agent sits between the session and this process in the process tree, as when one agent starts another.
+    This happens when one agent starts a second one. The second agent and its commands must not act as the first.
     """
 
     code = "op_denied"
@@ -131,7 +131,7 @@ class FilingFailed(SotbusError):
 
 
 class CannotAppend(FilingFailed):
-    """This process may not write to mailboxes directly, because its locks might not exclude the other writers.
+    """This process must not write to mailboxes directly, because its locks might not exclude the other writers.
 
     The comm folder records which locking mechanism (lock manager) its writers use, and this process has a different
     one.

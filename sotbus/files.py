@@ -150,7 +150,8 @@ def read_to_end(fd: int, path: str | os.PathLike[str], limit: int = MAX_FILE_BYT
 def sync_file(fd: int, *, data_only: bool = False) -> None:
     """Flush an open file or folder to stable storage.
 
-    On macOS, fsync(2) leaves the data in the drive's cache. It is used only on file systems without ``F_FULLFSYNC``.
+    On macOS this uses ``F_FULLFSYNC``, because fsync(2) leaves the data in the drive's cache there. It falls back to
+    fsync(2) on a file system that does not support ``F_FULLFSYNC``.
 
     :param data_only: skip metadata that is not needed to read the data back, as fdatasync(2) does.
 

@@ -79,7 +79,8 @@ class ProgramClient(Client):
 def self_leaf(host: str, name: str) -> str:
     """Return the name of the file that stores a named program's handle (its self file).
 
-    Underscores are replaced, because sot-comm would read ``__`` in the name as the start of a row (workspace) ID.
+    Underscores are replaced with ``%``, because in the name of such a file sot-comm treats ``__`` as the separator
+    before a session's ``workspace_id``.
     """
     return f"{host}.program.{name}".replace("_", "%") + ".txt"
 

@@ -36,7 +36,8 @@ Receipt = Sent
 class Recipient:
     """The recipient that an address resolves to.
 
-    ``kind`` is ``instance``, ``service`` or ``handle``. ``live`` is false if its mail waits until it is resumed.
+    ``kind`` is ``instance`` (a session), ``service`` or ``handle``. ``live`` is false if the recipient is not running
+    now, so that mail for it is queued until it is resumed.
     """
 
     kind: str

@@ -67,10 +67,10 @@ class HandleSender:
         return Sent(to, message.stamp(now)), alone
 
     def recent(self, to: str, text: str, *, broadcast: bool = False) -> tuple[Sent, NoDaemonError | None] | None:
-        """Return the result of :meth:`send` from a cache, if messages to this recipient must go through a daemon.
+        """Return what :meth:`send` would return, if it is already known that a daemon must append this message.
 
-        Return None unless :meth:`send` has found that out within the last ``RECENT_S`` seconds. This method reads no
-        file, so it needs no worker thread.
+        That is known if :meth:`send` could not append to this recipient's inbox within the last ``RECENT_S`` seconds.
+        Otherwise return None. This method sends nothing and reads no file, so it needs no worker thread.
         """
         alone = self._for_node.get((to, broadcast))
         if alone is None or time.monotonic() >= self._asked_at + RECENT_S:
@@ -79,7 +79,7 @@ class HandleSender:
         return Sent(to, message.stamp(self._clock())), alone
 
     def hand_over(self, to: str, text: str, alone: NoDaemonError, *, broadcast: bool = False) -> None:
-        """Ask a daemon, over a new connection, to append a message that this process may not append itself.
+        """Ask a daemon, over a new connection, to append a message that this process must not append itself.
 
         See :meth:`Outbox.hand_over`.
         """
@@ -282,7 +282,7 @@ class Follower:
     """A reader of an inbox's new lines that marks nothing as read: it keeps its position only in memory.
 
     :param unread: start at the first unread line, rather than at the end of the inbox as of the first call.
-    :param is_ours: see :class:`Mailbox`.
+    :param is_ours: returns whether the session still owns the mailbox. While it does not, no lines are returned.
     """
 
     def __init__(

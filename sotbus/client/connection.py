@@ -160,7 +160,7 @@ class NodeConnection:
         poll = select.poll()
         poll.register(self.sock, select.POLLIN)
         try:
-            self.sock.sendall(self.hello, NO_SIGNAL)  # it fits the empty buffer
+            self.sock.sendall(self.hello, NO_SIGNAL)  # the greeting fits into the empty socket buffer
         except OSError:
             return False
         while not (self._is_accepted or self._refusal or self.ended) and (left_s := deadline - time.monotonic()) > 0:
@@ -212,7 +212,7 @@ class NodeConnection:
                 raise _error(Refused, request, text, unknown=True) from None
         hint = RESTART_HINT if request.for_agents and response.code == "unknown_op" else response.hint
         if request.for_agents and response.code == BadRequest.code and (problem := version_problem(self._version)):
-            hint = f"{problem}; {RESTART_HINT}"  # the request may be too new for it
+            hint = f"{problem}; {RESTART_HINT}"  # the daemon might be too old for this request
         error = _error(Refused, request, response.error, response.code, hint, unknown=response.outcome_unknown)
         for name in ("candidates", "nodes"):
             if isinstance(listed := response.payload.get(name), list):

@@ -196,7 +196,7 @@ class Multiplexer:
     def __init__(self, connection: NodeConnection) -> None:
         self.connection = connection
         self.usable = True
-        self._writing = trio.Semaphore(1)  # cheaper than a Lock, which notes its task
+        self._writing = trio.Semaphore(1)  # cheaper than a Lock, which records its owner
         self._pending: dict[int, InFlightRequest] = {}
         self._last_id = HELLO_ID
         self._last_written: InFlightRequest | None = None

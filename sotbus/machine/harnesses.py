@@ -181,7 +181,8 @@ def recognise_harness(argv: Sequence[str]) -> str:
 def harness_name(argv: Sequence[str]) -> str:
     """Return the name of the agent program (harness) that a command line runs, or ``""``.
 
-    Unlike :func:`recognise_harness`, this compares only program and package names, and calls no plugin's own test.
+    Unlike :func:`recognise_harness`, this compares only program and package names, and never calls a plugin's
+    ``runs_in`` method.
     """
     kinds, program = (*bundled(), *_added.values()), Program(argv)
     return next((kind.name for kind in kinds if program.is_one_of(kind.programs, kind.packages)), "")

@@ -20,7 +20,7 @@ def install_hint(extra: str) -> str:
     """
     source, editable = _source()
     if os.path.exists(f"{sys.prefix}/uv-receipt.toml"):
-        words, extra = ["uv", "tool", "install", "--reinstall"], "all"  # these two drop the extras not named
+        words, extra = ["uv", "tool", "install", "--reinstall"], "all"  # uv and pipx drop every extra not named
     elif os.path.exists(f"{sys.prefix}/pipx_metadata.json"):
         words, extra = ["pipx", "install", "--force"], "all"
     elif _metadata("INSTALLER").strip() == "uv":

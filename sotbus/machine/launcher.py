@@ -35,7 +35,8 @@ def main(path: str) -> None:
     environ = {name: value for name, value in environ.items() if not TERMINAL_VARIABLES.fullmatch(name)}
     environ |= {name: value for name, value in os.environb.items() if TERMINAL_VARIABLES.fullmatch(name)}
     for number in (signal.SIGPIPE, signal.SIGXFSZ, signal.SIGINT, signal.SIGQUIT):
-        signal.signal(number, signal.SIG_DFL)  # Python and background jobs ignore these, and exec would keep that
+        # Python and background jobs ignore these signals, and an ignored signal stays ignored after exec.
+        signal.signal(number, signal.SIG_DFL)
     try:
         os.chdir(folder)
         os.execve(program, command, environ)

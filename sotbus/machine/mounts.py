@@ -166,7 +166,8 @@ class FileSystem:
     def client_name(self) -> str:
         """Return the name by which the file server knows this machine.
 
-        Return ``""`` if two clients of this kind of file system cannot have the same name.
+        ``sotbus doctor`` uses it to detect two machines that the server would mistake for one. Return ``""`` if that
+        cannot happen with this kind of file system.
         """
         return ""
 
@@ -229,7 +230,7 @@ def for_sharing() -> FileSystem:
 
 
 def stale_option(mount: Mount) -> str | None:
-    """Return the mount option that allows stale reads, if the mount has one."""
+    """Return the option of this mount that lets a read return outdated, cached data; None if it has no such option."""
     options = (*mount.options, *mount.super_options)
     return next((option for option in of_mount(mount).stale_options if option in options), None)
 

@@ -129,9 +129,9 @@ class Processes:
             return runs
 
     def version(self) -> int:
-        """Return a number that changes whenever a process that was found running may have exited since.
+        """Return a counter that changes whenever a process that this checker reported as running might have exited.
 
-        Read it before asking about processes. If it is the same later, the answers still hold.
+        Use it to cache results of :meth:`is_alive`: read it first, and reuse the results while it stays the same.
         """
         with self._mutex:
             while self._epoll is not None and (events := self._epoll.poll(0)):

@@ -154,7 +154,7 @@ def arguments_of(pid: int, proc: str = "/proc", max_bytes: int = -1) -> list[str
 def start_ticks(pid: int | str, proc: str = "/proc") -> str | None:
     """Return a process's start time in clock ticks since boot, as a string, or None if there is no such process.
 
-    :raises OSError: the entry exists and cannot be read, or holds no start.
+    :raises OSError: the process exists, but its stat file cannot be read or contains no start time.
     """
     fields = stat_fields(pid, proc)
     if fields is None:

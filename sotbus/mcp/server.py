@@ -229,7 +229,8 @@ def _build_call(open_client: OpenClient, given: dict[str, Any], meta: Mapping[st
     The metadata selects the conversation only if the agent program runs several conversations in one process. Any other
     session is identified by its process.
 
-    :param added: the tool argument ``_meta``, which the model can write unless the harness's extension overwrites it.
+    :param added: the value of the tool argument named ``_meta``. The model could forge it, so it is used only if
+        sotbus's extension for this agent program always overwrites it.
     """
     client = open_client(os.environ)
     kind, caller = _caller(client.session.harness, meta, added)

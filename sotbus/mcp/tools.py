@@ -93,7 +93,11 @@ def _ask(call: Call) -> SendResult:
 
 
 def answered(call: Call, sent: dict[str, Any], line: str | None) -> dict[str, Any]:
-    """Build the result of ``ask`` after its wait. ``line`` is the first reply, or None if none came."""
+    """Build the result of the ``ask`` tool once it has finished waiting for a reply.
+
+    :param sent: the result of sending the question.
+    :param line: the first reply as a stored line of JSON, or None if none came.
+    """
     if line is None:
         return {**sent, "reply": None, "note": "no reply yet; a later reply will arrive in your inbox"}
     call.on_written.append(lambda: pass_over(call.client, line, call.child))

@@ -62,8 +62,8 @@ class FolderDelivery:
 
     :param folder: the comm folder.
     :param node: the node that owns the mailboxes.
-    :param manager: returns the lock manager to append under at that moment; raises if this process may not append.
-        Several threads may call it at once.
+    :param manager: returns the lock manager to use for the next append, or raises if this process is not allowed to
+        append. Several threads may call it at once.
     :param limiter: limits the threads that wait on this folder's mount; a new limiter by default.
     """
 
@@ -83,12 +83,11 @@ class FolderDelivery:
 
     @classmethod
     def of(cls, facts: BoxFacts, kind: str, topology: Topology = NO_TOPOLOGY) -> FolderDelivery | None:
-        """Create a delivery into this box's comm folder, if the folder is on the kind of mount that a plugin handles.
-
-        The mount matches if the identity string of the folder's lock manager starts with ``kind``.
+        """Create a delivery into this box's comm folder, if the folder is on the given kind of mount.
 
         Return None if the folder is on another kind of mount, or does not exist yet.
 
+        :param kind: the required prefix of the ``identity`` string of the folder's lock manager, such as ``nfs4``.
         :param topology: overrides ``facts.topology``.
         """
         box = Box.here(os.environ, facts.machine_id)

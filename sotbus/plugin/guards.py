@@ -221,7 +221,7 @@ def _texts(several: Iterable[object] = ()) -> tuple[str, ...]:
 class _Attribute:
     """A descriptor that reads an attribute of a plugin's :class:`Harness` object and converts it to the expected type.
 
-    :param convert: the conversion. Called without an argument, it returns the value to use after an error.
+    :param convert: the conversion, such as ``str``. If reading or converting fails, the value is ``convert()``.
     """
 
     def __init__(self, convert: Callable[..., object]) -> None:

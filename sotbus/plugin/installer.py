@@ -44,8 +44,10 @@ class Rules:
     """The permission rules that let an agent read and send mail without a dialog.
 
     :param path: the JSON, TOML or YAML settings file.
-    :param summary: the lines that setup shows before it asks.
-    :param add: adds one of ``names`` to the parsed file; returns False if the file has a setting for it already.
+    :param names: the rules, each as a string.
+    :param summary: the lines that ``sotbus setup`` shows before it asks whether to add the rules.
+    :param add: adds one rule to the parsed file; returns False if the file has a setting for that rule already.
+    :param remove: removes one rule from the parsed file.
     """
 
     path: str
@@ -141,7 +143,10 @@ class Installer:
         return done.stdout.strip().partition("\n")[0] if done.returncode == 0 else ""
 
     def obstacle(self) -> str:
-        """Return why this version of the agent cannot be connected, as the end of a sentence; ``""`` if it can."""
+        """Return why this version of the agent cannot be connected; ``""`` if it can.
+
+        The reason is a lower-case clause for use inside a message, such as "it is older than 1.2".
+        """
         return ""
 
     def manual_settings(self) -> tuple[str, str] | None:
@@ -176,8 +181,8 @@ class Installer:
     def remove(self) -> bool:
         """Remove sotbus from all of the agent's profiles (folders of settings). Return whether it was installed.
 
-        This works even if the agent's program has been uninstalled. If a profile cannot be cleaned, the others still
-        are, and ``folder`` stays.
+        This works even if the agent's program has been uninstalled. If one profile cannot be cleaned, the others
+        are still cleaned and the first error is raised. The installer's own ``folder``, with its records, is then kept.
         """
         was_installed, errors = self.is_installed(), []
         known = self._ledger.profiles()
@@ -318,8 +323,8 @@ class Installer:
         The test skips the hook while it has nothing to do, so that no program needs to start.
 
         The hooks set a file's modification time to when their next work is due. The test compares that time with the
-        modification time of ``/proc/self``, which is the shell's start time. On macOS the result is empty, and the hook
-        always runs.
+        modification time of ``/proc/self``, which is the shell's start time. macOS has no ``/proc``, so there this
+        method returns ``""``, and the hook always runs.
 
         :param variable: the variable that holds the conversation's ID in the hook's environment.
         """

@@ -133,7 +133,10 @@ def _location(path: str) -> str:
 
 
 def _restore(path: str, backup: str) -> None:
-    """Restore the user's backup, or else delete the installed file, and its folder if that is an empty ``sotbus``."""
+    """Replace an installed file with the backup of the user's file, or delete it if there is no backup.
+
+    After a deletion, the file's folder is removed too if it is named ``sotbus`` and is empty.
+    """
     if backup and os.path.lexists(backup):
         os.replace(backup, path)
         return

@@ -189,8 +189,9 @@ class Plugins:
         """Return the lock manager of the first plugin that has one for the mount, or None.
 
         A lock manager's identity is a string that names its way of locking. If the sot-comm specification defines an
-        identity for the mount, the manager must have that identity. If the mount has only the fallback identity
-        ``none@``, the manager must not claim any identity that the specification defines.
+        identity for this kind of mount, a manager with another identity is skipped. Any other mount has the fallback
+        identity ``none@...``. There a plugin may use an identity of its own, but not one that the specification defines
+        for another mount.
         """
         specified = identity_of(mount, machine_id)
         asked = {"mount": mount, "machine_id": machine_id}
@@ -344,7 +345,7 @@ class Plugins:
 def _single_entry_point(name: str, group: str, installed: list[EntryPoint]) -> EntryPoint:
     """Return a plugin's entry point in a group. *Errors*: PluginError unless exactly one distribution provides it."""
     found = offers(name, group, installed)
-    if name in harnesses.BUNDLED:  # a third party may have supported that agent first
+    if name in harnesses.BUNDLED:  # a third-party plugin for this agent overrides the bundled one
         found = [point for point in found if point.distribution != hookspecs.PROJECT] or found
     if not found:
         known = sorted({point.name for point in installed})

@@ -48,7 +48,8 @@ class MarketplaceInstaller(Installer):
     implements :meth:`share_plugins`.
 
     :param harness: the agent's harness. The first of its ``settings_variables`` selects the profile.
-    :param hooks_file: the file, relative to the profile, for adding the hooks by hand if the agent has no plugins.
+    :param hooks_file: the file, relative to the profile, to which the user can add the hooks by hand if this version of
+        the agent does not support plugins.
     """
 
     PLUGIN_NAME, PLUGIN_ID = NAME, PLUGIN
@@ -264,7 +265,7 @@ class MarketplaceInstaller(Installer):
             return None
         selected: str | None = self.profile_folder
         if selected == self._default_folder and selected != self.environ.get(self._variable):
-            selected = None  # with the variable, Claude Code would start a second .claude.json
+            selected = None  # if the variable is set, Claude Code creates a second .claude.json
         done = self.run("plugin", "list", "--json", variables={self._variable: selected})
         try:
             found = json.loads(done.stdout)

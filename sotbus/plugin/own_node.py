@@ -54,7 +54,7 @@ class OwnNode:
 
         try:
             plugins = Plugins.configured(config, lambda _: None)
-        except (ConfigError, PluginError):  # no node starts with these plugins, and whatever needs them reports why
+        except (ConfigError, PluginError):  # reported by the code that needs the plugins; a node cannot start
             return cls(config, declared_host, None)
         return cls(config, declared_host, plugins.identity())
 
@@ -63,9 +63,11 @@ class OwnNode:
         return f"{self.user}.{self.host}"
 
     def read_peers(self, path: str, plugins: Plugins) -> tuple[Peer, ...]:
-        """Read a peers file, and set the ``owner`` of each peer that has an identity. *Errors*: ConfigError.
+        """Read a peers file and return its peers. *Errors*: ConfigError.
 
-        An entry with this node's own identity is left out, so that all nodes can use copies of one file.
+        If a peer's address contains an identity (a name from a credential such as a certificate), the peer's ``owner``
+        is taken from it. An entry with this node's own identity is left out, so that all nodes can use copies of one
+        file.
         """
         from dataclasses import replace
 

@@ -3,7 +3,8 @@
 Import these names from :mod:`sotbus.api`. The contract suites in :mod:`sotbus.testing` test an implementation against
 these protocols.
 
-A member that is added to a released protocol is optional. Its body here is the default, which :func:`member` applies.
+A member that is added to a protocol after its release is optional, so that older plugins keep working. If a plugin's
+object lacks it, :func:`member` returns the implementation in the protocol class.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ class Identity:
     """A node's identity, taken from a credential such as a certificate.
 
     :param user, host: the parts of the node's name.
-    :param owner: equal for exactly the nodes that belong to one user.
+    :param owner: an ID of the user who owns the node. Two nodes belong to the same user exactly if it is equal.
     :param address: the address that names this identity in a peers file.
     :param check: for this node's own identity, describes the credential for ``sotbus doctor``. It raises SotbusError,
         with a hint, if the credential needs attention.
@@ -53,8 +54,8 @@ class BoxFacts:
     ``settings`` is an instance of the type that the plugin's ``sotbus_settings`` returned, or None. ``peers`` are this
     node's peers (:class:`sotbus.config.peers.Peer`), except those that another plugin connects to. ``config_folder``
     holds the user's config files. ``key_file`` is the path of the node's key pair, for
-    :func:`sotbus.config.key_file.load_key_pair`; it may not exist. ``topology`` names the owner of the comm folder;
-    without one, this box acts as the hub.
+    :func:`sotbus.config.key_file.load_key_pair`; that file might not exist. ``topology`` says which machine owns the
+    comm folder (the hub); if it names none, this box is the owner.
     """
 
     host: str
@@ -135,7 +136,11 @@ class Filing:
 
 @dataclass(frozen=True)
 class Receipt:
-    """Confirmation that a message is on disk. ``outcome`` is ``delivered`` or ``queued``; ``where`` is the mailbox."""
+    """Confirmation that a message is on disk.
+
+    ``outcome`` is ``delivered``, or ``queued`` if the recipient will read the message later. ``where`` is free text
+    that says where the message is stored, such as the path of an inbox file or the name of another node.
+    """
 
     outcome: str
     where: str
@@ -173,7 +178,7 @@ class Prompt:
     """The input box on an agent's terminal screen, at a moment when it has the focus and typing into it is safe.
 
     :param text: its content; ``""`` if it is empty. A suggestion that disappears on typing does not count.
-    :param columns: the longest line that fits.
+    :param columns: the length of the longest line that fits into the box.
     """
 
     text: str
@@ -323,7 +328,8 @@ class Waker(Protocol):
         *Errors*: a SotbusError counts as HELD, and ``sotbus node`` shows its text as the reason.
 
         :param recipient: the result of :meth:`facts`, plus ``handle``, ``address``, ``harness``, ``conversation`` and
-            ``pid``, each ``""`` if the session has none; ``owed`` is ``1`` after OWED, else ``""``.
+            ``pid``, each ``""`` if the session has none. Its key ``owed`` is ``"1"`` if this call continues a wake that
+            returned OWED (partly done), and otherwise ``""``.
         :param unread: the number of unread messages.
         """
 
@@ -404,7 +410,7 @@ class Harness(Protocol):
 
         Return ``""`` if the text is empty, or if the agent accepts no text at this event.
 
-        :param event: one of :data:`HOOK_EVENTS`. At ``turn-end`` the text is why the turn must continue, and at
-            ``start`` and ``tool`` it is context.
+        :param event: one of :data:`HOOK_EVENTS`. At ``turn-end`` the text tells the agent why it must continue its
+            turn. At ``start`` and ``tool`` the text is added to the agent's context.
         """
         return ""

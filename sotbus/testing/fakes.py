@@ -179,8 +179,8 @@ class FakeTransport:
     """One end of an in-memory transport, created by :meth:`pair`.
 
     ``lose_requests`` and ``lose_answers`` set how many of the next outgoing requests and incoming responses are
-    dropped. ``delay_s`` delays each outgoing request. ``box`` holds the facts of the last reload, or None before the
-    first.
+    dropped. ``delay_s`` delays each outgoing request. ``box`` holds the ``BoxFacts`` of the last config reload, or None
+    if there was none.
     """
 
     def __init__(self, name: str) -> None:
@@ -268,7 +268,8 @@ class FakeTransport:
 class FakeWaker:
     """A fake ``Waker`` that records its calls. It handles the sessions that have a given environment variable.
 
-    :param variable: the environment variable that names the session; it is saved at join as ``fake_session``.
+    :param variable: the environment variable that names the session. :meth:`facts` returns its value under the key
+        ``fake_session``.
 
     ``woken`` holds a (session, unread) pair for each wake.
     """

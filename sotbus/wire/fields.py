@@ -95,7 +95,8 @@ class Request(Generic[R]):
     A subclass names its result and operation, as in ``class SendRequest(Request[SendResult], op="send")``, and declares
     its fields as annotations.
 
-    The request goes to the node's ``agent.sock`` if ``for_agents`` is true, and otherwise to its sot-comm socket.
+    A node has two sockets. The request goes to ``agent.sock`` by default, and to the main socket, which speaks the
+    sot-comm protocol, if the subclass passes ``for_agents=False``.
     """
 
     op: ClassVar[str]

@@ -126,7 +126,7 @@ class Frame:
             return b'{"v":1,"id":%d,"kind":"res","op":"comm.file","payload":{"ok":true}}\n' % self.id
         return encode(self.id, "res", self.op, payload)
 
-    answer = response  # the earlier name
+    answer = response  # the former name of this method
 
     def refuse(self, error: str, code: str, **more: object) -> bytes:
         """Encode an error response to this request. Lone surrogates become ``?``. *Errors*: see :func:`encode`."""

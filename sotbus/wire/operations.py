@@ -98,10 +98,9 @@ class FileRequest(Request[Result], op="comm.file", for_agents=False):
 class JoinRequest(Request[Result], op="agent.join", for_agents=False):
     """A request to assign a handle to a session whose process the node watches (a row, in sot-comm's terms).
 
-    ``workspace_id`` identifies the session. If it is empty, the node only checks that the handle is free.
-
-    :param own_row: the ``workspace_id`` that the node gave the calling session. A handle that this session holds does
-        not count as taken.
+    :param workspace_id: the node's ID for that session. If it is empty, the node only checks that the handle is free.
+    :param own_row: for that check, the calling session's own ``workspace_id``. A handle that the caller already holds
+        counts as free.
     """
 
     workspace_id: str
@@ -211,8 +210,9 @@ class EndProbeRequest(Request[Result], op="end_probe"):
 class ServiceRequest(Request[results.Services], op="service"):
     """A request to ``register``, ``release`` or ``list`` services, according to ``action``.
 
-    ``pid`` and ``start`` identify the process, as in :class:`RegisterRequest`. With ``token``, the response contains a
-    new token, and any HTTP client that presents it acts as the service; no process is needed.
+    A service is a program that receives mail under a fixed ``name``. ``pid`` and ``start`` identify its process, as in
+    :class:`RegisterRequest`. If ``token`` is true, no process is needed: the response contains a new token, and any
+    HTTP client that presents it acts as the service.
     """
 
     action: str
@@ -334,8 +334,8 @@ class FirstReplyRequest(Request[results.FirstReply], op="first_reply"):
 class MailRequest(Request[results.Messages], op="mail"):
     """A request for the caller's mail, for a service that does not read its mailbox file directly.
 
-    :param after: the position of the last message received. Mail up to that position is marked as read. By default,
-        the unread mail is returned.
+    :param after: the mailbox position of the last message that the caller has received. Mail up to that position is
+        marked as read, and later mail is returned. If it is empty, the unread mail is returned.
     :param peek: do not mark anything as read.
     """
 

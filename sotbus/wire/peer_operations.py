@@ -23,7 +23,8 @@ class PeerSend(Request[results.SendResult], op="send", for_agents=False):
 
     :param to: a recipient on the receiving node, or ``recipient@node`` to have the message forwarded.
     :param got: for a reply, the key of the mailbox in which the original message was received.
-    :param once: the request may be retried, so the node must record the message's ID.
+    :param once: the request might be retried, so the node must record the message's ID to avoid delivering it twice.
+    :param live_only: refuse the message, instead of queueing it, if the recipient is not live.
     """
 
     to: str

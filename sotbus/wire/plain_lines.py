@@ -142,7 +142,7 @@ def as_text(run: bytes, mark: Callable[[bytes], bytes]) -> bytes:
     """Format mailbox lines as ``sotbus poll`` shows them: ``[ts] [from:repo] text``.
 
     :param run: lines that :func:`runs` marked as plain.
-    :param mark: returns the text to show after a given timestamp.
+    :param mark: is called with a message's timestamp, and returns a note to show after it, such as the message's age.
     """
     found = _compiled(_PARTS).findall(run)
     return b"".join([b"[%b%b] [%b:%b] %b\n" % (ts, mark(ts), sender, repo, text) for sender, repo, text, ts in found])

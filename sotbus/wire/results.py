@@ -212,7 +212,7 @@ class NodeAnswer(Result):
 class Recipients(Result):
     """One page of a list of recipients. If there are linked nodes, ``nodes`` says which of them answered.
 
-    ``omitted`` is the number of recipients that the filter left out for their status.
+    ``omitted`` is the number of recipients that were left out because they do not have the requested status.
     """
 
     recipients: list[Listed]
@@ -331,7 +331,9 @@ class Messages(Result):
 class Thread(Result):
     """One page of a thread of messages, as stored lines of JSON. A pruned message is an empty line.
 
-    ``copies`` says where each copy of the requested message is stored, by the copy's ID. Release 0.1.0 omits it.
+    ``copies`` is about the one message whose ID was given in the request. That message can be stored more than once,
+    for example in the mailboxes of a subagent and of its parent. The field maps each copy's ID to a phrase for the
+    user, such as "the mailbox of NAME". Release 0.1.0 omits it.
     """
 
     thread: str
@@ -424,7 +426,8 @@ class Overview(Result):
 class PastMessage(Message):
     """A message in a session's history.
 
-    ``to`` is set if the session sent the message. ``sender`` is the verified address within ``from``, if it has one.
+    ``to`` is set if the session sent the message. ``sender`` is the sender's address as verified by a node, without
+    the label that ``from`` shows; it is empty if no node verified the sender.
     """
 
     to: str = ""

@@ -98,7 +98,10 @@ class ZmqPeer:
             await self._wanted.wait()
 
     def note_replaced(self, address: str) -> None:
-        """Record that a connection from ``address`` replaced an older one, and warn if two boxes share the key."""
+        """Record that a new connection from ``address`` has replaced this peer's older one.
+
+        Log a warning if that happens so often that two boxes seem to be using the peer's key.
+        """
         before = self.shared_key(trio.current_time())
         self._replaced.append((trio.current_time(), address))
         shared = self.shared_key(trio.current_time())

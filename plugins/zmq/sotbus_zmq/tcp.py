@@ -91,7 +91,7 @@ class Newcomers:
     """A watchdog that closes accepted connections which do not send HELLO in time.
 
     :param greeting_s: the timeout, in seconds.
-    :param greeted: returns whether a socket has a link.
+    :param greeted: returns whether the peer on a TCP socket has sent HELLO, and so has become a link.
     """
 
     def __init__(self, greeting_s: float, greeted: Callable[[Tcp], bool]) -> None:
