@@ -50,7 +50,7 @@ class Context:
     A context is enough to read, write and prune any mailbox. It does not identify the calling session.
 
     :param notify: receives notes and warnings for the user.
-    :param topology: who owns the comm folder; without one this box acts as its hub.
+    :param topology: says which machine (the hub) owns the comm folder; by default this one does.
     :param clock: returns seconds since the epoch.
     """
 

@@ -105,7 +105,7 @@ class Folder:
         try:
             if not os.path.isdir(path):
                 make_folders(path)
-                self.check_owner()  # another user may have been first
+                self.check_owner()  # another user might have created it first
             for name in MADE_FOLDERS:
                 path = f"{self.root}/{name}"
                 if not os.path.isdir(path):
@@ -430,9 +430,9 @@ def _make_private(path: str) -> None:
 def _check_owner(path: str, folder: Folder) -> None:
     """Refuse a comm folder or inbox folder that belongs to another user or is an untrusted symbolic link.
 
-    The comm folder may be a link of this user's own. Anything else needs ``folder.trusted`` to name the owner. Root may
-    not create a comm folder inside another user's folder either, because that user could not open it. A folder that
-    cannot be examined is not refused here.
+    The comm folder may be a symbolic link that this user owns. Any other link, and any other user's folder, is accepted
+    only if ``folder.trusted`` names its owner. Root must not create a comm folder inside an untrusted user's folder,
+    because that user could not open it. A folder that cannot be examined is not refused here.
 
     *Errors*: :class:`FolderError`.
     """

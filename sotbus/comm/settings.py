@@ -60,8 +60,8 @@ class Topology:
 
     Together with the folder's mount, it determines this machine's role.
 
-    :param hub: the declared host of the box that owns the topology's comm folder, or None.
-    :param own_folder: whether this box owns its comm folder whatever its mount is, as on a container's overlay.
+    :param hub: the hub's host name, or None if the config names no hub.
+    :param own_folder: treat this machine as its comm folder's owner on any mount, such as a container's overlay.
     :param relayed: whether the hub's address is given (``$SOT_RELAY_ENDPOINT``).
     """
 
@@ -105,7 +105,7 @@ class Topology:
         return GUEST
 
     def is_linked(self, identity: str | None, declared_host: str) -> bool:
-        """Check whether this is a linked box: one that owns its comm folder while another box is the topology's hub."""
+        """Check whether this machine has its own comm folder although another is configured as the main one (hub)."""
         return self.configured and not self.names(declared_host) and self.role(identity, declared_host) == HUB
 
     def described(self, identity: str | None, declared_host: str) -> str:

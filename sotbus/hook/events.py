@@ -93,7 +93,9 @@ def _respond(event: str, call: HookCall, client: Client, note: Callable[[str], N
     elif event == "prompt" and call.harness.ends_every_turn:
         presence.work(client)
     elif event in ("prompt", "tool"):
-        presence.stamp(client)  # it closes the gate first, so mail that arrives after the check reopens it
+        # This postpones the next tool hook, and new mail cancels that delay. Do it before the check for mail below, so
+        # that mail which arrives after the check still triggers a hook.
+        presence.stamp(client)
     if event == "tool" and not call.text("agent_id"):
         from sotbus.hook.notice import notice
 

@@ -180,7 +180,8 @@ def establish(client: Client, record: Record, *, may_rejoin: bool) -> None:
 
     The caller must have the session's record file open for editing.
 
-    :param may_rejoin: false for a session that has joined before; if it has no handle now, it chose to leave.
+    :param may_rejoin: whether to join if the session has no handle. Pass false for a session that has joined before,
+        because it then left on purpose.
 
     *Errors*: see :func:`sotbus.comm.session.register.join`.
     """

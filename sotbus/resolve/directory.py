@@ -26,9 +26,9 @@ class RegisteredSession:
     :param label: the label that the session chose, as returned by :func:`sotbus.label.clean`.
     :param ended: ``closed`` or ``released`` if the session has ended for good, otherwise ``""``.
     :param native: the harness's own conversation ID, if that is not a UUID.
-    :param handle: the handle that it joined as last. Without a label, the session is shown by this handle for as long
-        as the registry lists the handle as its own.
-    :param process: the process that runs it; None once the node has parked it.
+    :param handle: the handle that it joined as last. A session without a label is shown by this handle, for as
+        long as the handle's registry entry belongs to it.
+    :param process: the process that runs it; None once the node has recorded that it no longer runs.
     :param shared: whether that process also runs other conversations.
     :param since: when it first registered, in seconds since the epoch.
     :param seen: when it last called the node, in seconds since the epoch.
@@ -106,12 +106,13 @@ class Directory:
     """A snapshot of one node's recipients, indexed by ID, label and name.
 
     :param node: the node's canonical name.
-    :param sessions: by conversation UUID, in lower case; forks are sessions of their own.
+    :param sessions: the sessions by conversation UUID, in lower case. A second process that runs the same conversation
+        (a fork) is a separate session under the same key.
     :param labels: the same sessions by label.
-    :param services: by name in lower case.
-    :param children: by parent.
+    :param services: the services by name, in lower case.
+    :param children: the subagents by the ID of their parent session.
     :param parkable: the harnesses whose closed conversations can be resumed, so that mail for them waits.
-    :param is_live: whether a session's process runs now; asked when a session is chosen, never remembered.
+    :param is_live: checks whether a session's process is running. It is called during resolution, and never cached.
     """
 
     node: str

@@ -112,10 +112,12 @@ LIST_HINT = "run 'sotbus recipients' to list addresses"
 class ResolvedTarget:
     """The result of resolving an address: the recipient, its mailbox, and the node that files the message.
 
-    :param kind: ``INSTANCE``, ``SERVICE``, ``HANDLE``, ``SUBAGENT`` for the mailbox of its turn, or ``REMOTE``.
+    :param kind: ``INSTANCE``, ``SERVICE``, ``HANDLE``, ``REMOTE``, or ``SUBAGENT`` for a subagent that is currently
+        working, and so gets the mail in its own mailbox.
     :param address: the recipient's canonical address, or ``@name`` if that was the target.
     :param waits: the reason why the mail will not be read at once, or ``""`` if the recipient is live.
-    :param child: the subagent that the text named, where its parent gets the mail with a header that says so.
+    :param child: the subagent that the address names, if any. Unless ``kind`` is ``SUBAGENT``, its parent gets the
+        mail, with a header that names the subagent.
     :param node: the node to forward the message to, or ``ANY_BOX``; ``HERE`` if this node files it.
     """
 
@@ -163,8 +165,9 @@ class ResolveResult:
 def resolve(recipient: Recipient, directory: Directory, *, exact: bool = False) -> ResolveResult:
     """Resolve a recipient on this node. The sender's own session is a candidate like any other.
 
-    :param exact: for a reply: no other session, service or handle takes the recipient's place. A conversation is then
-        parked even if its forks are live, and mail for a subagent that is no longer bound goes to its parent.
+    :param exact: never choose another session, service or handle in the recipient's place; used for replies. Mail for a
+        closed conversation is then queued even if forks of it are running, and mail for a subagent that the node no
+        longer knows goes to its parent.
     """
     search = _Search(directory, exact=exact)
     try:
@@ -199,9 +202,9 @@ class _Search:
         return [session for session in sessions if self._in.is_live(session)]
 
     def _instance(self, wanted: Instance, subagent: Subagent | None = None) -> ResolvedTarget:
-        """Resolve an instance ID.
+        """Resolve a session ID.
 
-        :param subagent: the original target, if the instance gets the mail as that subagent's parent.
+        :param subagent: the original target, if the session gets the mail as that subagent's parent.
         """
         rule, best = rank(wanted, claims_on(wanted, self._in))
         if rule == LIVE and len(best) > 1 and not self._exact:  # a reply is safe: they share one mailbox

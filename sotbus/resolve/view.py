@@ -30,8 +30,8 @@ class Answer(NamedTuple):
 class Decision(NamedTuple):
     """The result of resolving a name or an ID across nodes: the recipient or the error, and the ``rule`` that decided.
 
-    :param best: the claims that ranked first.
-    :param unreachable: the user's own nodes that did not answer, if the decision stands without them.
+    :param best: the candidate recipients that ranked first.
+    :param unreachable: the user's own nodes that did not answer, if a decision was possible without their answers.
     """
 
     outcome: Claim | SotbusError
@@ -70,7 +70,7 @@ def decide_own(wanted: Recipient, here: str, answers: Sequence[Answer]) -> Decis
 def decide(wanted: Recipient, here: str, answers: Sequence[Answer]) -> Decision:
     """Choose the recipient from the nodes' answers.
 
-    :param answers: one for each node in view, including the node ``here``.
+    :param answers: one for each node that was asked, including this node, whose name is ``here``.
     """
     if (own := decide_own(wanted, here, answers)) is not None:
         return own

@@ -49,7 +49,7 @@ REMEDY = (
 _recent: dict[str, tuple[tuple[str, float], str, float]] = {}
 """The last result of :meth:`Boots.clone` for each stamp file.
 
-A value holds the stamp that another boot wrote, the result, and the monotonic time of the check.
+A value holds the boot id and time that were read from the file, the result, and the monotonic time of the check.
 """
 
 
@@ -103,7 +103,8 @@ class Boots:
 
         The file is named after this machine's id, possibly with another host name.
 
-        :param live: whether a session of the stamp's host is live; if so, a stamp of another boot is a clone's.
+        :param live: whether a session is live under the host name in the file's name. If so, a file with another boot
+            id was written by a clone, and not by an earlier boot of this machine.
         """
         found = _stamp_at(path)
         return found is not None and (found[0] == self.box.boot_id or (not live and self.is_over(path, time.time())))

@@ -43,10 +43,10 @@ class LockTimeoutError(Exception):
 class FileLock:
     """An open lock file, locked until :meth:`release`.
 
-    ``release`` unlocks before it closes: a child that was forked meanwhile shares the open file, which would stay
-    locked. In that child ``release`` does nothing. ``FileLock(-1)`` is a placeholder that locks nothing.
+    ``release`` unlocks the file before closing it, because a forked child that shares the open file would otherwise
+    keep it locked. In such a child ``release`` does nothing. ``FileLock(-1)`` is a placeholder that locks nothing.
 
-    :param file: its fstat(2), if the caller has that.
+    :param file: the result of ``os.fstat(fd)``, if the caller already has it.
     """
 
     __slots__ = ("_file", "fd")
@@ -121,14 +121,14 @@ def unfence(fd: int, owner: object = None) -> bool:
 
     Closing is not enough: a child forked meanwhile shares the open file, and would keep it locked.
 
-    :param owner: the one given to :func:`close_in_children`.
+    :param owner: the object with which :func:`close_in_children` registered ``fd``, if it did.
 
     Return False in a forked child, where the descriptor has already been closed.
     """
     if owner is not None:
         if _locked.get(fd) is not owner:
             return False
-        del _locked[fd]  # before the close: the number may be another file's from then on
+        del _locked[fd]  # before closing, after which another file can reuse the descriptor's number
     try:
         fcntl.flock(fd, fcntl.LOCK_UN)
     except OSError:

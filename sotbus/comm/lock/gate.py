@@ -101,12 +101,13 @@ def establish(folder: Folder, box: Box, *, replace: bool, topology: Topology = N
 
     Only the folder's owner (the hub) writes the file; on any other machine this does nothing.
 
-    Return ``created``, ``current``, ``replaced`` or ``left``.
+    Return ``created``, ``replaced``, ``current`` (it was already correct) or ``left`` (this machine is not the owner).
 
-    :param replace: whether a stale record of this machine's own may be replaced (a hub's start, ``sotbus init``).
+    :param replace: replace an outdated file if this machine wrote it, as a starting hub and ``sotbus init`` do.
 
-    *Durability*: the record is synced before it is linked or renamed into place.
-    *Errors*: :class:`FilingFailed` with the recovery steps where the record is another machine's, or cannot be made.
+    *Durability*: the file is synced before it is linked or renamed into place.
+    *Errors*: :class:`FilingFailed`, with the recovery steps, if the file names another lock manager and is not
+    replaced, or cannot be created.
     """
     own = own_identity(folder, box)
     if topology.role(own, box.declared_host) == GUEST:
@@ -256,7 +257,7 @@ def writer_manager(folder: Folder, box: Box, topology: Topology) -> LockManager:
             if clone:
                 raise FilingFailed(clone, hint=REMEDY)
             return manager
-        if role == GUEST:  # a node would forward it; a command has nobody to hand it to
+        if role == GUEST:  # a node would forward the message, but a command cannot
             reason = guest_reason(folder, own, record, topology)
         elif record is None and manager is not None and own != NONE and not topology.configured:
             try:
@@ -280,7 +281,7 @@ def _hub_reason(folder: Folder, box: Box, own: str | None, record: ManagerRecord
     if own is not None and record is not None:
         if box.machine_id and record.writer == box.machine_id:
             return reason + "; or run 'sotbus init'"
-        if not topology.configured:  # nothing says that this box is the hub, and only that one may delete the record
+        if not topology.configured:  # this box might not be the hub, and only the hub may delete the record
             return f"{MOUNT_ALIKE}. If it belongs to this box: {reason}"
     return reason
 
@@ -353,8 +354,8 @@ class WriterGate:
     def _still_holds(self, answer: LockManager) -> bool:
         """Check whether the cached lock manager is still valid, given that the mounts are unchanged.
 
-        Unless the disk is local, the record is read again, because its status may not show another box's change at
-        once.
+        Unless the disk is local, the ``inbox-lock-manager`` file is read again, because stat(2) might not show another
+        machine's change at once.
         """
         if self._local:
             return self._fingerprint is not None and self._fingerprint == self._read_fingerprint()

@@ -86,7 +86,8 @@ class Holder:
     def is_one_process(self) -> bool:
         """Whether these fields identify exactly one process.
 
-        That needs the boot and the PID namespace too, because a PID and start time can repeat in another of either.
+        A PID and start time are not enough, because they can repeat in another boot or PID namespace. Those two must be
+        known as well.
         """
         return known(self.boot) and known(self.pidns) and known(self.start)
 
@@ -141,9 +142,10 @@ def own_record(box: Box, *, fresh: bool) -> Holder:
 
 
 def _own_start(pid: int, proc: str) -> str | None:
-    """Return this process's start time in clock ticks since boot.
+    """Return the calling process's start time in clock ticks since boot. ``pid`` must be ``os.getpid()``.
 
-    Return None if /proc is missing or belongs to another PID namespace.
+    Return None if /proc is missing, or shows this process under another PID because it belongs to another PID
+    namespace.
     """
     try:
         if not IS_MACOS:

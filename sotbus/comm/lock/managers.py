@@ -93,8 +93,9 @@ class FlockManager:
 
     :param fences_data: whether to lock the data file too. Pass false if that does not stop a writer that lost its lock.
 
-    ``polling`` and ``leased`` come from the :class:`FileSystem` whose ``lock_name`` begins the identity. A manager
-    that fences is ``leased`` too, unless its writers are known to be on one machine.
+    ``polling`` means that a held lock is retried instead of awaited in the kernel, and ``leased`` that a lock can
+    expire. Both come from the :class:`FileSystem` whose ``lock_name`` begins ``identity``. ``fences_data`` also implies
+    ``leased``, unless all writers are known to be on one machine.
     """
 
     def __init__(self, identity: str, *, proves_fresh_read: bool = True, fences_data: bool = True) -> None:

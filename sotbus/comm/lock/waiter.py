@@ -96,12 +96,12 @@ _waiters: dict[tuple[int, int], _Waiter] = {}
 
 
 def wait_for(lock: FileLock, path: str, kind: int, deadline: float, reopen: Callable[[str], FileLock]) -> FileLock:
-    """Wait for the lock file at ``path``, after the earlier calls of this process.
+    """Lock the file at ``path``, queuing behind this process's other threads that are waiting for it.
 
     :param lock: the open lock file. This function takes ownership, and either releases or returns it.
     :param kind: ``fcntl.LOCK_EX`` or ``fcntl.LOCK_SH``; a call for a shared lock may get an exclusive one.
     :param deadline: a ``time.monotonic`` value.
-    :param reopen: opens the file for the next call of this process.
+    :param reopen: opens the lock file again, for the next caller in the queue.
 
     *Errors*: :class:`LockTimeoutError` past the deadline; OSError.
     *Cancellation*: an exception that arrives while waiting gives the lock up.
@@ -149,10 +149,10 @@ def _enter(call: _LockRequest, lock: FileLock, path: str, reopen: Callable[[str]
             try:
                 thread.start()
             except BaseException as error:
-                waiter.calls.clear()  # a thread that runs all the same ends at once
+                waiter.calls.clear()  # if the thread did start, it finds no request and exits
                 if thread.ident is None:
                     del _waiters[key]
-                if isinstance(error, (RuntimeError, MemoryError)):  # the system has no thread to give
+                if isinstance(error, (RuntimeError, MemoryError)):  # no more threads can be started
                     return None
                 raise
             return waiter

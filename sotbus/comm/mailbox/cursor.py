@@ -85,7 +85,8 @@ class Cursor:
 def of(folder: Folder, key: str) -> Cursor:
     """Read a mailbox's cursor.
 
-    A missing cursor in the state folder is not retried: that folder is local, and may be too large to list.
+    In the node's state folder, a missing cursor file is taken as missing at once. The check for a replacement in
+    progress is skipped there, because that folder is local, and might be too large to list.
     """
     return read(folder.cursor(key), is_local=folder.own_manager is not None)
 

@@ -153,7 +153,7 @@ class Inbox:
 
         *Errors*: see :meth:`_open_fenced`.
         """
-        needs_fence = getattr(self.manager, "leased", True)  # without a lease, the flock below is the whole fence
+        needs_fence = getattr(self.manager, "leased", True)  # without a lease, the flock below is enough
         settled_length = -1
         tries = 0
         while True:
@@ -170,7 +170,7 @@ class Inbox:
             except BaseException:
                 self._close(fd)
                 raise
-            self._close(fd)  # it must not stay open for writing while others wait for that
+            self._close(fd)  # other writers may be waiting until nobody has the inbox open for writing
             if is_named and not is_held:
                 from sotbus.machine.open_writers import has_open_writers
 
@@ -209,8 +209,8 @@ class Inbox:
             no_room = isinstance(error, OSError) and error.errno in NO_ROOM_ERRNOS
             lost = error if leased and isinstance(error, OSError) and not no_room else None
             if no_room and not self._own_disk:
-                # An NFS client still holds what the server did not take. It would send part of it after the cut, which
-                # leaves NUL bytes up to the end of a page (measured on NFS v4.2, 6.1).
+                # An NFS client still caches the data that the server refused. It would send part of it after the
+                # truncation, which leaves NUL bytes up to the end of a page (measured on NFS v4.2, 6.1).
                 forget_lost_write(fd)
             try:
                 if blanks and lost is None:
@@ -295,11 +295,12 @@ class Batch:
 def take_back(fd: int, length: int, blanks: int) -> None:
     """Roll back a failed append of several lines: truncate the file to ``length``, and add ``blanks`` blank lines.
 
-    The blank lines protect a reader without the lock, which may already have counted some of the removed lines. The
-    last line that it counted is now blank and has another hash, so the reader steps back and misses no later mail.
+    A reader that takes no lock might already have moved its cursor past some of the removed lines. The blank lines keep
+    its line count valid. The hash in its cursor no longer matches, so it steps back one line and misses no later mail.
 
-    ``blanks`` is one less than the number of removed lines. The last needs no blank, because a cursor that has a hash
-    and is one line past the end means the end. There are never more blanks than the append wrote bytes.
+    Pass one less than the number of removed lines as ``blanks``. The last line needs no blank, because readers treat a
+    cursor that has a hash and is one line past the end as being at the end. ``blanks`` is capped at the number of bytes
+    that the append wrote.
 
     *Durability*: the blank lines are synced if the disk allows it.
     *Errors*: OSError, after which part of the batch may remain. A failure to write the blank lines is ignored.

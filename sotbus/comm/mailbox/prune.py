@@ -1,8 +1,8 @@
 """Pruning: removing old, read messages from an inbox while keeping its cursor valid.
 
 A pruned line becomes a blank line, so that the others keep their numbers. The last read line is kept, because the
-cursor holds its hash. Only in the state folder can that line be removed, by its ID; the cursor then gets the blank
-line's hash.
+cursor holds its hash. The exception is a mailbox in the node's state folder, where that line can be removed by its
+message ID; the cursor then gets the blank line's hash.
 
 The new inbox is written and synced beside the old one without the inbox lock, because read lines never change. Senders
 wait only for the copy of newly arrived lines and for the rename.

@@ -51,7 +51,7 @@ class Position:
 def locate_cursor(fd: int, cursor: Cursor, hint: Hint | None = None) -> Position:
     """Find a cursor's position in an open inbox.
 
-    :param hint: where a counted line ended at an earlier poll; a wrong one is ignored.
+    :param hint: a line's location from an earlier poll, which saves counting from the start. It is ignored if wrong.
 
     *Errors*: OSError.
     """
@@ -127,10 +127,11 @@ class _InboxDescriptor:
 class Snapshot:
     """The unread lines of an inbox, as they were at one moment.
 
-    ``total`` counts all lines of the inbox. ``offset`` counts those before the position of the read ``cursor``, which
-    is byte ``start``. ``last`` is the last line, from ``last_start`` to ``end`` in the file with this ``inode``.
-    ``cut_back`` is explained in :class:`Position`, and ``before`` is the line before the position. ``marks`` identify
-    the lines that ``ask`` has already shown.
+    The snapshot begins at the position of the mailbox's ``cursor``: at byte ``start``, after ``offset`` lines.
+    ``before`` is the line just before that position; for ``cut_back``, see :class:`Position`.
+
+    ``total`` counts all lines of the inbox. ``last`` is the last line, which occupies bytes ``last_start`` to ``end``
+    of the file with this ``inode``. ``marks`` identify the replies that ``sotbus ask`` has already printed.
 
     At most one block of lines is in memory; the others are read again, since lines never change.
     """
@@ -306,9 +307,9 @@ def _unreadable(handle: str, error: OSError) -> FolderError:
 def look_at(
     client: Context, handle: str, warn: Callable[[str], None], *, waits: bool = True, after: Hint | None = None
 ) -> Snapshot:
-    """Return a snapshot of a mailbox's lines after its cursor. See :class:`ReadLock` for other parameters and errors.
+    """Return a snapshot of a mailbox's lines after its cursor.
 
-    *Errors* as for :class:`ReadLock`.
+    See :class:`ReadLock` for ``warn``, ``waits`` and the errors.
 
     :param after: begin after this line instead, if it is still there and beyond the cursor. Do not pass such a snapshot
         to :func:`advance`.
@@ -332,8 +333,8 @@ def look_at(
 def advance(client: Context, handle: str, seen: Snapshot) -> None:
     """Move the cursor past a snapshot's lines. A poll does so after it has shown them.
 
-    If there are no new lines, only a legacy timestamp cursor is rewritten, because it could hide later mail with an
-    earlier timestamp.
+    If the snapshot has no lines, nothing is written, unless the cursor is in the legacy timestamp format. Such a cursor
+    is converted to a line count, because it could hide later mail that has an earlier timestamp.
 
     *Errors*: :class:`SotbusError` if the cursor cannot be written: the lines are shown again at the next poll.
     """

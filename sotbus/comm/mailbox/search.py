@@ -59,8 +59,9 @@ class IdSearch:
 
     ``found`` has the offset and the line of each ID that was found.
 
-    *Durability*: a found line is on disk when the append returns. It is written again at its offset first: after a
-    failed sync Linux counts unwritten data as clean, and the next sync reports nothing (fsync(2), ERRORS).
+    *Durability*: a found line is on disk when the append returns. The line is rewritten in place before the sync,
+    because after an earlier failed sync Linux treats the unwritten data as clean, and would neither write it nor report
+    an error (fsync(2), ERRORS).
     *Errors*: FilingFailed where the inbox cannot be read; see also :meth:`Inbox.append`.
     """
 

@@ -235,8 +235,8 @@ class Entry:
 
         If so, no other session may take its handle.
 
-        If :meth:`is_alive` cannot tell, ``last_seen`` decides. An entry that identifies no session, such as one that
-        the sot-comm scripts wrote, is free.
+        If :meth:`is_alive` cannot tell, ``last_seen`` decides. Return False for an entry that records neither a
+        process nor a conversation, such as one that the sot-comm scripts wrote.
         """
         if not self.is_on(observer.host):
             return False
@@ -257,14 +257,15 @@ class Entry:
     ) -> bool | None:
         """Check whether this entry belongs to the session that the arguments describe.
 
-        Return None if the entry has nothing to compare with. Otherwise ``slot``, the name of the session's self file,
-        decides, because it names one session in one project. Without a slot, a match of either the session ID
-        (``instance``) or the process is enough: after a ``/clear`` on a full disk, the entry still has the process's
-        previous ID.
+        If the caller and the entry both have a ``slot`` (the name of the file that stores the session's handle), that
+        decides, because it names one session in one project. Otherwise a match of either the session ID (``instance``)
+        or the process is enough. The process counts because the entry's ID can be outdated, as after an agent's
+        ``/clear`` on a full disk. Return None if the entry has nothing to compare with.
 
         :param process: compared by PID and start tick.
         :param conversation: the session's conversation in that process; ``""`` if the process runs only one. Without
-            this argument, a process that several conversations share is not compared, because it identifies none.
+            this argument, a process that several conversations share is not compared, because it cannot tell them
+            apart.
         """
         if slot and self.slot:
             return slot == self.slot

@@ -173,9 +173,9 @@ class RegistryLock:
         return Reclaim(self.folder, self.box, self._me, self.boots, self._mount_doubt, self.settle_s)
 
     def _pin_lock(self) -> None:
-        """Keep the held lock file open, if another process could write the same identity into such a file.
+        """Keep the newly created lock file open, if the identity in it is too incomplete to be unique to this process.
 
-        The file's inode then shows whether the lock is still this process's; see ``_pin``.
+        At release, the file's inode then shows whether another process has replaced the lock; see ``_pin``.
 
         *Errors*: :class:`RegistryLockFailed`; the lock is released then.
         """
@@ -193,8 +193,8 @@ class RegistryLock:
     def _take(self, deadline: float, turn_s: float, *, backs_off: bool) -> None:
         """Take the lock, retrying until the deadline. Remove it first if its holder is provably dead.
 
-        :param turn_s: how long to wait for each new holder, even past the deadline.
-        :param backs_off: with ``turn_s``, pause longer after each try.
+        :param turn_s: if not 0, allow this many seconds each time the lock changes hands, even past the deadline.
+        :param backs_off: double the pause after each attempt; applies only if ``turn_s`` is not 0.
         """
         if self._link():
             return
@@ -284,7 +284,7 @@ class Lease:
             mutex.release()
 
     def _is_still_ours(self) -> bool:
-        """Check that the lock file is still the one this lease created; a user may have removed that by hand.
+        """Check that the lock file is still the one this lease created; a user might have removed it by hand.
 
         *Errors*: OSError.
         """

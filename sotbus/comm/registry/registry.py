@@ -172,7 +172,8 @@ class Registry:
     def key_of(self, name: str) -> str:
         """Return the key under which the registry stores a name that the user typed, with or without ``@``.
 
-        The name is a valid handle, or an invalid key of the registry as ``sotbus list`` displays it.
+        A valid handle is its own key. The registry can also contain keys that are not valid handles; such a key may be
+        given as it is stored, or as ``sotbus list`` displays it.
 
         *Errors*: :class:`BadHandle` for a name that is neither; :class:`RegistryUnreadable`.
         """

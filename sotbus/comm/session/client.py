@@ -45,7 +45,7 @@ class Client(Context):
     """A comm folder with its settings, its registry and the calling session, shared by the operations of one command.
 
     :param notify: receives notes and warnings for the user.
-    :param topology: which box owns the comm folder; by default this box acts as its hub.
+    :param topology: says which machine (the hub) owns the comm folder; by default this one does.
     :param clock: seconds since the epoch.
     :param has_others: checks whether this box's node could forward to other boxes; called only if no node is running.
     """
@@ -184,7 +184,7 @@ class Client(Context):
         record = load_own_record(self)
         self._session = before
         if session.guarded and not (record.activity and record.process.matches(session.running_in)):
-            return False  # the pin of a script that the agent runs is valid in one project only
+            return False  # a script's own $SOT_COMM_SELF_FILE is valid in one project only
         for root in filter(None, (record.root_for(folder), *record.handles)):
             there = self._session_in(root)
             own = self_file.read(there.own_path)

@@ -39,9 +39,12 @@ HOST_SEPARATOR = "__"
 def former_hosts(folder: Folder, box: Box, config_folder: str, agents: dict[str, Any]) -> list[str]:
     """Return the host names that this machine had before, judging by its files.
 
-    On a local disk, a name counts if it has a key file, a config file with this machine's ID, or a session that ran in
-    this PID namespace and has a self file named after it. The namespace test excludes containers that mount the folder.
-    On a shared mount, a name counts only if its boot stamp has this machine's ID and was not written by a clone.
+    On a local disk, the evidence for a name is a key file of that host, or its config file if that contains this
+    machine's ID. So is a registry entry whose self file is named after the host, if its session ran in this PID
+    namespace; that condition excludes containers that mount the folder.
+
+    On a shared mount, the only evidence is the file ``state/box.<host>.<machine-id>``, if this machine and not a clone
+    of it wrote that file (see :mod:`sotbus.comm.lock.boots`).
 
     :param agents: the registry's entries.
     """

@@ -66,10 +66,10 @@ def choose_handle(
     The order of preference is ``wanted``, ``previous``, the handle saved in the session's self file, the one in the
     machine-wide self file, then a name derived from the project.
 
-    Return the handle and a second string. If the derived name was taken, so that the handle got a number, that string
-    is the derived name; otherwise it is ``""``.
+    Return ``(handle, "")``. If the derived name was taken, so that the handle got a number, return that name as the
+    second item: ``("api-vm-2", "api-vm")``.
 
-    :param rows: for each handle that the daemon has been asked about, whether one of its rows holds it.
+    :param rows: for each handle that the daemon has been asked about, whether a session that it watches holds it.
     :param previous: the handle that a resumed conversation had, or ``""``.
     """
     session, project = client.session, client.project
@@ -248,7 +248,7 @@ class Joined:
     :param beside: the derived handle, if it was unavailable because another session holds it; else ``""``.
     :param left: the handles that the join released, each with its number of unread lines (None if unknown).
     :param before: the root of the other project that last held the handle, or ``""``.
-    :param waiting: the senders of the unread mail that the join took over with the handle, or skipped for ``fresh``.
+    :param waiting: the senders of the unread mail that was already in the mailbox, even if ``fresh`` skipped it.
     """
 
     __slots__ = ("before", "beside", "handle", "left", "others", "waiting")
@@ -292,9 +292,9 @@ def join(
     :param repin: take over another project's self file, or the handle of another live session on this box.
     :param fresh: mark the mail that is already in the mailbox as read.
     :param pid: the process that determines the session's lifetime; default the agent, or else the session leader.
-    :param ask: asks this box's daemon whether a row holds a handle; returns its reason if one does, else ``""``.
-        Called for a session outside any row, without the registry lock, before anything is written.
-    :param watch: asks this box's node to watch a process (PID, start tick); returns the row's ID, or ``""``.
+    :param ask: asks this box's daemon whether a session that it watches holds a handle, and returns its explanation if
+        so, else ``""``. Called only if no daemon watches the caller, without the registry lock, before any write.
+    :param watch: asks this box's node to watch a process (PID, start tick); returns the workspace ID, or ``""``.
 
     *Durability*: entry and inbox are synced, and the inbox's folder.
     *Errors*: :class:`SlotTaken` and :class:`BadHandle`, nothing written; registry errors; :class:`FolderError` if the

@@ -27,7 +27,10 @@ def read_id(state: str, session: Session) -> str:
 
 
 def read_services(state: str, session: Session) -> list[str]:
-    """Return the names of the session's services from the state folder."""
+    """Return the service names that the session registered under release 0.1.0, which kept them in the state folder.
+
+    A service name is an address whose mail goes to the session that currently holds the name.
+    """
     return _read_note(state, session, "services").split()
 
 

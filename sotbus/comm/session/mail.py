@@ -76,10 +76,10 @@ def read_claim(state: str, name: str) -> str | None:
 
 
 def holds_service(session: Session, state: str, name: str, claim: str) -> bool:
-    """Check whether a session currently holds a service. *Errors*: OSError.
+    """Check whether a session currently holds the service ``name``, and so may read its mailbox. *Errors*: OSError.
 
-    :param claim: the session's copy of the claim. If it is empty, as under ``service run``, the current claim must name
-        this process, the session's process or an ancestor.
+    :param claim: the session's copy of the service's claim file, which must still match that file. If it is empty, as
+        under ``sotbus service run``, the file must name this process, the session's process or an ancestor.
     """
     current = read_claim(state, name)
     if current is None or claim:
@@ -197,7 +197,7 @@ def own_mailboxes(client: Client, *, adopt: bool = False, waits: bool = False) -
     except GateRefused:
         raise
     except NotJoined as error:
-        client.session.check_gate(None)  # an agent that only inherited a pin or a row may not use its record
+        client.session.check_gate(None)  # an agent that inherited another session's identity must not use its record
         found = mailboxes(client, "", waits=False)
         if not found:
             raise
@@ -359,7 +359,7 @@ def has_new_batch(boxes: Sequence[Mailbox], snapshots: Sequence[Snapshot], befor
 
     Quiet and expired messages do not count. *Errors*: SotbusError.
 
-    :param before: the :func:`line_counts` at the previous batch.
+    :param before: the result of :func:`line_counts` at the last notification.
     """
     for box, seen in zip(boxes, snapshots, strict=True):
         known = before.get(box.name, 0)

@@ -156,7 +156,8 @@ class Record:
 class Records:
     """The session records of one box, stored in ``state/sessions/<host>`` of the comm folder.
 
-    ``current`` has a record for each session key. ``by_id`` has a copy for each agent ID, which outlives the process.
+    The folder ``current`` has one file per session, named after its :attr:`Session.key`. For agents, the folder
+    ``by_id`` has a copy that is named after the session ID, and is kept after the process exits.
 
     *Durability*: not synced. The registry, the node's store and the session's next hook restore a lost record.
     """

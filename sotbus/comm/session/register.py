@@ -202,7 +202,7 @@ def _store_id(client: Client, record: Record, instance: str, handle: str, conver
     if not handle:
         return
     if client.session.guarded:
-        record.handles.clear()  # a pin has one handle
+        record.handles.clear()  # a session with a fixed identity has only one handle
     record.handle = record.handles[client.project.root] = handle
     record.left.pop(client.project.root, None)
 

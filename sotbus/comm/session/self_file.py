@@ -74,7 +74,7 @@ def _lines(path: str) -> list[str]:
     *Errors*: :class:`FolderError`.
     """
     try:
-        return os.fsdecode(read_start(path, follow=True)).split("\n")  # a launcher may pin a link
+        return os.fsdecode(read_start(path, follow=True)).split("\n")  # $SOT_COMM_SELF_FILE may name a symbolic link
     except (FileNotFoundError, NotADirectoryError):
         return [""]
     except OSError as error:

@@ -109,12 +109,13 @@ def _is_checkout(folder: str) -> bool:
 class Session:
     """The identity of the calling session, and the checks that decide which registry entries it may use.
 
-    :param own_path: the session's own self file. Empty if its conversation is unknown, in which case
-        :meth:`check_named` refuses the call.
-    :param shared_path: the box's shared ``nopane`` self file, kept for other sot-comm clients; None for a pin or a row.
+    :param own_path: the session's own *self file*, which stores its handle between commands. Empty if its conversation
+        is unknown, in which case :meth:`check_named` refuses the call.
+    :param shared_path: the machine-wide self file, kept for other sot-comm clients; None if the session is identified
+        by ``$SOT_COMM_SELF_FILE`` or ``$SOT_WORKSPACE_ID``.
     :param row: the workspace ID for its registry entry, or ``""``.
     :param process: the PID and start tick that a join records; ``(0, "")`` if the process is unknown or shared.
-    :param harness: the name of the nearest harness among the ancestors, or ``""``.
+    :param harness: the name of the nearest agent program among the ancestors, or ``""``.
     :param conversation: the harness's conversation ID if its process runs several conversations, else ``""``.
     :param shared: the PID and start tick of the process that runs this conversation and others.
     :param retired: the self file that earlier releases gave to all conversations of that process, or ``""``.
@@ -289,12 +290,14 @@ class Session:
     def check_gate(self, entry: Entry | None, *, repin: bool = False) -> None:
         """Check that this process has not merely inherited its identity from another agent or conversation.
 
-        This concerns identities set by ``$SOT_COMM_SELF_FILE`` (a *pin*) or ``$SOT_WORKSPACE_ID``. At most one agent
-        program may lie between this process and the process that joined, inclusive. If that process is not an ancestor,
-        the limit applies to the whole chain of ancestors. All conversations of one process inherit its environment, so
-        a pin belongs to the conversation that joined with it.
+        This concerns identities set by ``$SOT_COMM_SELF_FILE`` or ``$SOT_WORKSPACE_ID``. The call is refused if this
+        process's ancestors, up to and including the process that joined, contain more than one agent program. If the
+        process that joined is not an ancestor, all ancestors count.
 
-        :param repin: allow taking the pin over from another conversation.
+        The call is also refused if another conversation joined with this identity and may still be alive, because all
+        conversations of one process inherit the same variables.
+
+        :param repin: allow taking the identity over from another conversation.
 
         *Errors*: :class:`GateRefused`.
         """
@@ -415,8 +418,10 @@ def _conversation(harness: str, environ: Mapping[str, str], below: Sequence[int]
 def _hidden_harnesses(environ: Mapping[str, str]) -> tuple[str, str]:
     """Identify a session by its environment alone, when its agent program may not be visible among the ancestors.
 
-    Returns the session's key, and its conversation ID if the harness process runs several. Any one ID may be inherited
-    from an outer harness, so the key combines them all, which is unique to the innermost one.
+    Return a key for the session, and its conversation ID if the agent's process runs several conversations.
+
+    The environment can hold the conversation IDs of several agent programs, if one agent started another. Any of them
+    might be inherited, so the key combines them all; only the innermost agent has that combination.
     """
     parts, conversations = [], []
     for kind in harnesses.known():

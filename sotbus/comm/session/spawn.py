@@ -108,7 +108,7 @@ class Spawn:
     def give_task(self, text: str, child: str = "") -> None:
         """Send the session its first message. The message gets an ID if a node can authenticate the caller.
 
-        :param child: the subagent that sends it.
+        :param child: the calling subagent, if a subagent is the sender.
 
         *Errors*: those of :meth:`Outbox.send`; GateRefused, OSError.
         """
@@ -291,7 +291,8 @@ def withdraw(client: Client, handle: str, task: str) -> None:
     """Mark a spawned session's first message as read, so that no later holder of the handle acts on it.
 
     ``task`` is the message's :func:`digest`. All other unread mail stays unread, in order. A cursor cannot skip a line,
-    so if unread mail precedes the task, the other lines are appended again first.
+    so if unread mail precedes that message, copies of all other unread lines are appended, and the cursor moves past
+    the originals.
 
     *Errors*: SotbusError, OSError.
     """

@@ -38,8 +38,9 @@ class Terminal(NamedTuple):
 def unprompted(folder: Folder, box: Box, environ: Mapping[str, str]) -> list[Terminal]:
     """Return the agents that are open in a terminal but will not join until their first prompt. Scans all of /proc.
 
-    A conversation that runs in an agent program's daemon does not identify its terminal. Each such conversation is
-    therefore taken to belong to one terminal of the same project, oldest first.
+    Terminals whose agents have joined are left out. A conversation that runs in an agent program's daemon does not
+    identify its terminal, so each such conversation is assumed to belong to the oldest remaining terminal of its
+    project.
     """
     terminals = list(_terminals(folder, box, environ))
     pids = {terminal.pid for terminal in terminals}
