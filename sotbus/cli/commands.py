@@ -263,7 +263,7 @@ def _read_send(parser: Parser, words: list[str], *, script: bool = False) -> Nam
 
     The target may also be ``--broadcast``, or several recipients before ``--``.
 
-    :param script: true for ``sotbus comm send``. Any ``--`` was then inserted by :func:`_from_comm_send`, not the user.
+    :param script: true for ``sotbus comm send``. The ``--`` before its text comes from :func:`_from_comm_send`.
     """
     options, rest = parser.split_options(words, until="--broadcast")
     to, first = [*rest, "", ""][:2]
@@ -363,7 +363,8 @@ def _from_comm_send(words: list[str]) -> list[str]:
     ``--broadcast`` is recognized anywhere. An ``@word`` before any text is the target. Every other word is text,
     including ``--``.
 
-    ``--help`` and ``--id ID`` are recognized only as the first arguments, where the original script would send nothing.
+    ``--help`` and ``--id ID`` are recognized only as the first arguments. The original script sends nothing if they
+    come first, so recognizing them there breaks no working command.
     """
     if words[:1] in (["-h"], ["--help"]):
         return words[:1]

@@ -350,10 +350,11 @@ def _path(given: Namespace, here: Box) -> int:
 
 
 def _state(file: str | None, is_first: bool, missing: bool) -> str:
-    """Return the word that ``sotbus config path`` prints for the state of a possible config file.
+    """Return the word that ``sotbus config path`` prints beside a possible config file.
 
-    The selected file is ``read``, or ``missing``, which makes commands fail. Any other file is ``there``, ``absent`` or
-    ``unknown``. If ``file`` is None, for example because a variable is not set, the result is ``-``.
+    For the selected file, the word is ``read`` if it exists, or else ``missing``; commands fail in that case. For any
+    other file, it is ``there``, ``absent`` or ``unknown``. It is ``-`` if ``file`` is None, for example because a
+    variable is not set.
     """
     if file is None:
         return "-"

@@ -34,8 +34,9 @@ def _not_joined(client: Client) -> NotJoined:
 def sending_child(client: Client, named: str | None) -> str | None:
     """Return the subagent to name as a message's sender, or None to name no subagent.
 
-    ``named`` is the value of ``--as``; the default is the subagent that runs this command. There is no default if one
-    agent process runs several conversations, because the node then detects the subagent itself.
+    ``named``, the value of ``--as``, takes precedence. Without it, the result is the subagent that runs this command,
+    if any. The exception is an agent that runs several conversations in one process: the result is then None, because
+    the node detects the subagent itself.
     """
     return named or (None if client.session.conversation else client.session.subagent or None)
 

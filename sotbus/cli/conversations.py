@@ -29,7 +29,7 @@ def run_ask(given: Namespace) -> int:
         sent = send_request(client, given, given.targets[0], read_text(client, given))
     except (SotbusError, OSError) as error:
         return Results(given).fail(error)
-    watchdog.stop()  # it would mistake the wait for a hung file system
+    watchdog.stop()  # the watchdog would treat the wait for a reply as a hung file system
     line = waiting.reply_to(make_node_client(client), sent.id, given.wait or float("inf"))
     if line is None:
         late = Refused(f"no reply yet; run 'sotbus message {sent.id}' to check its status", "timeout")

@@ -56,7 +56,7 @@ class Loader(SourceFileLoader):
                 os.close(fd)
             if data.startswith(self.header):
                 code: CodeType = marshal.loads(memoryview(data)[HEADER_BYTES:])
-                # It may have been compiled under another path.
+                # Correct the file name in the code, which might have been compiled under another path.
                 _imp._fix_co_filename(code, self.path)  # type: ignore[attr-defined]
                 return code
         except (OSError, EOFError, ValueError):
@@ -69,7 +69,8 @@ class Finder:
 
     @staticmethod
     def find_spec(name: str, path: Sequence[str] | None, _target: object = None) -> ModuleSpec | None:
-        if not (path and name.startswith("sotbus.") and name.islower()):  # macOS would find bus.py for Bus
+        # File names ignore case on macOS, so the name "Bus" would match bus.py.
+        if not (path and name.startswith("sotbus.") and name.islower()):
             return None
         leaf = name.rpartition(".")[2]
         package = f"{path[0]}/{leaf}"

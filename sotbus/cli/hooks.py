@@ -101,7 +101,7 @@ def _remove(installer: Installer) -> int:
     """Remove an agent's hooks from each of its profiles (settings folders). *Errors*: SotbusError."""
     plan = SetupPlan()
     agent_steps.disconnect(plan, _record(), installer)
-    if not plan.steps and not installer.remove():  # a plugin may keep no folder
+    if not plan.steps and not installer.remove():  # some installers have no settings folder
         output.out(f"The hooks are not installed in {installer.title}.")
         return 0
     if apply(plan):

@@ -87,7 +87,7 @@ def _rename(old: str) -> None:
 
     *Errors*: BadRequest if there is no record of the old name; any error from moving the files.
     """
-    old_config = configuration.host_file(os.environ, old)  # it may name the comm folder
+    old_config = configuration.host_file(os.environ, old)  # the old config might set the comm folder
     default = {"SOTBUS_CONFIG": old_config} if os.path.lexists(old_config) else {}
     client = open_client(environ={**default, **os.environ})
     folder, config_folder = client.folder, configuration.config_folder(os.environ)

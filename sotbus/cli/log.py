@@ -51,7 +51,7 @@ class MessageFilter:
         self._thread = thread
 
     def find_thread(self, histories: Sequence[History]) -> None:
-        """Correct the letter case of the filter's thread ID, so that it matches the ID stored in the mailboxes."""
+        """Convert the filter's thread ID to upper case, if the mailboxes contain only that spelling of it."""
         if self._thread:
             self._thread = canonical_id(
                 self._thread, lambda id_: any(_last(histories, 1, MessageFilter(None, None, "", id_)))

@@ -42,7 +42,8 @@ def main(argv: Sequence[str] | None = None, box: Box | None = None) -> int:
     os.umask(0o077)
     words = list(sys.argv[1:] if argv is None else argv)
     name, is_script = "", False
-    as_json = "--json" in words[: words.index("--") if "--" in words else None]  # a guess, for usage errors
+    # A guess before parsing, which selects the format of usage errors.
+    as_json = "--json" in words[: words.index("--") if "--" in words else None]
     try:
         given = shortcut.parse(words) or commands.parse(words)
         name, as_json, is_script = given.subcommand, getattr(given, "json", False), given.script

@@ -88,7 +88,7 @@ def run_leave(given: Namespace) -> int:
 def _is_own(client: Client, name: str) -> bool:
     """Return whether ``name`` is this session's own handle.
 
-    ``sotbus leave`` then also removes the files in which the session remembers its handle.
+    If it is, ``sotbus leave`` also removes the files in which the session remembers its handle.
     """
     try:
         return client.identity().handle == name.removeprefix("@")

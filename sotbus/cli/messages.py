@@ -129,7 +129,8 @@ def as_text(value: dict[str, Any], raw: bool, ages: Ages | None = None, nickname
         text = message.shown(text, newlines=True).replace("\n", f"\n{CONTINUATION}")
         head = [message.shown(field) for field in head]
     sender = message.attested_sender(value, str if raw else nickname)
-    if sender and not raw:  # a label must not seem to end the brackets before its attested part
+    # A "]" in the sender's label must not appear to close the brackets before the verified address.
+    if sender and not raw:
         sender = sender.replace("]", "\\]")
     if context.is_script or raw:
         return f"[{head[0]}] [{sender or f'{head[1]}:{head[2]}'}] {text}"

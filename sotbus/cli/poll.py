@@ -152,7 +152,7 @@ def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
 def _acknowledge(client: Client, message_ids: list[str]) -> None:
     """Acknowledge the messages that ``poll --ack`` has printed.
 
-    *Errors*: Refused. The messages are already marked as read, so no later poll shows them again.
+    *Errors*: Refused if the request fails. The messages stay marked as read, so no later poll shows them again.
     """
     from sotbus.comm.session.autostart import make_node_client
     from sotbus.wire.operations import AckRequest

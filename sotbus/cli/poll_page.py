@@ -101,7 +101,8 @@ def render_part(whole: Message, start: int, render: Render) -> str:
     length = bisect_right(lengths, MESSAGE_BYTES, key=lambda length: _size(part(length)))
     if length == len(text):
         return part(length)
-    if (line_end := text.rfind("\n", length // 2, length + 1)) > 0:  # half a line could pass for a whole one
+    # Break at the end of a line, since the reader could take half a line for a whole one.
+    if (line_end := text.rfind("\n", length // 2, length + 1)) > 0:
         length = line_end
     return (
         f"{part(length)}\nnote: this message has {len(text) - length} more characters; run "

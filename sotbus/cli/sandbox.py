@@ -31,7 +31,7 @@ def explained(error: SotbusError, cause: BaseException, *, is_script: bool) -> S
     The error code and the exit status are not changed.
 
     :param cause: the exception that was caught: the error itself, or the OSError that it describes.
-    :param is_script: whether to keep the message, as the specification of ``sotbus comm`` requires.
+    :param is_script: true for ``sotbus comm``, whose messages are fixed by its specification; only the hint changes.
     """
     is_misleading = isinstance(error, NotJoined | NeedsNode) or getattr(error, "unattested", False)
     if error.outcome_unknown or not (is_misleading or _was_denied(cause)) or not is_sandboxed():
@@ -83,10 +83,12 @@ def _blocks_sockets() -> bool:
 
 
 def _hides_agent(client: Client, conversations: set[str]) -> bool:
-    """Return whether a sandbox hides the agent's process from this command.
+    """Return whether a sandbox hides the coding agent's process from this command.
 
-    That is assumed if no ancestor process is an agent, although a session's record file shows that one of
-    ``conversations`` is running in another pid namespace.
+    That is assumed if no ancestor of this process is an agent, but a session's record file shows that the agent is
+    running in another pid namespace.
+
+    :param conversations: the IDs of the agent conversations that this command may belong to.
     """
     session = client.session
     if session.ancestry.layers():

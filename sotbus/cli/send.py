@@ -199,7 +199,8 @@ def read_text(client: Client, given: Namespace) -> str:
     """Return the validated message text, from the arguments or standard input. *Errors*: BadRequest, TooLarge."""
     max_bytes = client.settings.max_text_bytes
     text: str | None = given.text
-    if text is None and given.script:  # sot-comm sends "-" as text, so it means standard input only if there is some
+    # Sot-comm sends "-" as text, so here "-" means standard input only if that has data.
+    if text is None and given.script:
         text = "-" if sys.stdin is None or os.isatty(0) else _from_stdin(max_bytes) or "-"
     elif text is None:
         text = _from_stdin(max_bytes)
@@ -252,7 +253,7 @@ class Results:
 
     def __init__(self, given: Namespace) -> None:
         self._given = given
-        self._open = [" ".join(given.targets)]  # they fail as one until attempt() is called
+        self._open = [" ".join(given.targets)]  # before attempt(), a failure prints one line for all recipients
         self._handed_over = False
         self._hints = {""}
         self.filed = 0

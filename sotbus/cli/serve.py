@@ -63,7 +63,7 @@ def _serve(setup: Setup, sink: Sink | None, level: str, notifier: Notifier) -> i
     _allow_open_files()
     with EventLog(sink, level=level, repeats=RepeatLimiter()) as log:
         node = Node(setup, log, notifier)
-        gc.freeze()  # the program itself is never garbage
+        gc.freeze()  # the objects created so far live until exit, so do not scan them
         gc.set_threshold(GC_OBJECTS)
         try:
             trio.run(node.run)

@@ -69,13 +69,13 @@ class LeanArgument:
         self.required = required or (name[0] != "-" and nargs is None)
         self.type, self.choices = type, choices
         self.group: Group | None = None
-        if isinstance(self.default, str) and type is not str:  # argparse would convert it
+        if isinstance(self.default, str) and type is not str:  # argparse applies type to a default string
             raise NeedsArgparse
 
     def convert(self, word: str) -> object:
         try:
             value = self.type(word.removeprefix(LITERAL))
-        except Exception:  # argparse reports it
+        except Exception:  # let argparse report the invalid value
             raise NeedsArgparse from None
         if self.choices is not None and value not in self.choices:
             raise NeedsArgparse
@@ -167,7 +167,7 @@ class LeanParser(BaseParser):
         found: list[tuple[LeanArgument, object]] = []
         for at, argument in enumerate(self._positionals[:end]):
             if argument.nargs and any(later.nargs != "?" for later in self._positionals[at + 1 :]):
-                raise NeedsArgparse  # argparse would leave words for the later ones
+                raise NeedsArgparse  # argparse would reserve words for the later positional arguments
             values = [argument.convert(rest.pop(0)) for _ in range(end - at if argument.nargs == "*" else 1)]
             found.append((argument, values if argument.nargs == "*" else values[0]))
             if argument.nargs == "*":

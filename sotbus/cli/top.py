@@ -75,11 +75,12 @@ def _show(name: str, every_s: float) -> int:
             status = await app.run_async(mouse=False)  # so that the terminal's own text selection works
             for prompt in (*app.sending, *app.failed):
                 output.err(f"not confirmed, to {prompt.recipient}: {output.shown(prompt.text)}")
-            # Closing would wait for the sends. After a hangup, a write can still succeed although nobody sees it.
+            # Closing waits for unfinished sends, and prints unread mail and marks it as read. After a hangup, printing
+            # can still succeed although nobody sees the mail.
             if not (app.sending or app.is_hung_up):
                 await sender.aclose(_print_unread)
         finally:
-            sender.leave()  # while the signals are still handled: a closing terminal and its shell each send one
+            sender.leave()  # leave while signals are still handled: a closing terminal and its shell each send a signal
         return status
 
     status = asyncio.run(run())

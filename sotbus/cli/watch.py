@@ -102,7 +102,8 @@ def first_mail(boxes: Sequence[Mailbox], wait_s: float) -> list[Snapshot] | None
 
     *Errors*: NotJoined if the session's handle changes meanwhile; MountHung.
     """
-    watchdog.stop()  # it would mistake the wait for a hung file system; the work below has its own deadlines
+    # The watchdog would treat the wait for mail as a hung file system. The work below has its own deadlines.
+    watchdog.stop()
     client = boxes[0].client
     seen = trio.run(partial(wait_for_mail, boxes, wait_s))
     watchdog.start("inbox_read_wait_s")

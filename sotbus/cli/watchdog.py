@@ -191,7 +191,8 @@ class BlockedCall:
     def _mark(self) -> Hashable:
         """Return a value that changes whenever the observed thread makes progress.
 
-        Return None if the thread is running, or is waiting in one of the ``WAITING_MODULES`` and so not for a file.
+        Return None if the thread cannot be blocked on a file: it is running, or it waits in one of the
+        ``WAITING_MODULES``.
         """
         frame = sys._current_frames().get(self._ident)
         if frame is not None and frame.f_globals.get("__name__") in WAITING_MODULES:
@@ -269,7 +270,7 @@ class Watchdog:
             stopped.release()
 
     def bound(self, settings: Settings, folder: str) -> None:
-        """Compute from the settings how long a file system call may block.
+        """Set how long a file system call may block before the watchdog exits the process, based on ``settings``.
 
         :param folder: the comm folder, which the timeout message names.
         """

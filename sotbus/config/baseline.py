@@ -1,6 +1,7 @@
-"""A record of the empty values in a settings file before sotbus edits it, so that undoing the edit restores them.
+"""A record of the empty values that a settings file had before sotbus edited it.
 
-The undo deletes tables and lists that it leaves empty. Without this record, it would delete the user's too.
+Undoing an edit deletes the tables and lists that become empty. This record lets it keep those that the user's file
+already had.
 """
 
 from __future__ import annotations
@@ -17,10 +18,11 @@ from sotbus.config.syntax.patch import EMPTY, Keys, plain
 
 @dataclass
 class Baseline:
-    """The state of one file before sotbus added to it. It holds none of the user's values.
+    """The parts of a settings file that were empty before sotbus added to it. It holds none of the user's data.
 
-    :param empty: the original value (``{}``, ``[]`` or None) of each key that was filled, by key path as a JSON array.
-    :param file: ``"blank"`` for a file without data, ``"empty"`` for one with an empty table, otherwise ``""``.
+    :param empty: the original empty value (``{}``, ``[]`` or None) of each key that sotbus filled. It is indexed by the
+        key's path, written as a JSON array.
+    :param file: ``"blank"`` if the file existed without data, ``"empty"`` if it held only ``{}``, otherwise ``""``.
     """
 
     empty: dict[str, Any] = field(default_factory=dict)

@@ -83,7 +83,7 @@ def _digest(data: bytes) -> str:
 
 
 def _has_secret(value: object, is_secret: Callable[[str], bool]) -> bool:
-    """Return whether a value contains a secret key, or a URL that may include a password."""
+    """Return whether config data has a key that ``is_secret`` matches, or a URL that might include a password."""
     if isinstance(value, dict):
         return any(is_secret(key) or _has_secret(item, is_secret) for key, item in value.items())
     if isinstance(value, list):

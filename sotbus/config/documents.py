@@ -102,7 +102,7 @@ def edit_toml(text: str, change: Callable[[Any], T]) -> tuple[str, T]:
 
 
 def put(document: Any, keys: tuple[str, ...], value: object) -> bool:
-    """Set a nested key unless it is set; return whether it was added."""
+    """Set the value at the key path ``keys``, unless that key already exists. Return whether it was added."""
     first, rest = keys[0], keys[1:]
     if first in document:
         return bool(rest) and put(document[first], rest, value)
@@ -175,7 +175,7 @@ def _read_with_bom(path: str) -> str:
 
 
 def _save(path: str, syntax: Syntax, text: str | None, bom: str) -> None:
-    """Write a file, or delete it if ``text`` is None. A link or a mount point is emptied instead."""
+    """Write a file, or delete it if ``text`` is None. A symlink or a mount point is emptied instead of deleted."""
     if os.path.exists(path) and not os.access(path, os.W_OK):  # replacing it would override the user's choice
         raise OSError(errno.EACCES, os.strerror(errno.EACCES))
     if text is None and not os.path.islink(path):

@@ -61,7 +61,7 @@ class Key:
 def setting(path: str, read: Callable[[Any], Value], default: Default, about: str) -> Value | Default:
     """Declare a config key as a class attribute.
 
-    Type checkers see the attribute as having the type of the validator's (``read``'s) result or of the default.
+    For type checkers, the attribute has the type that the validator ``read`` returns, or the type of ``default``.
     """
     declared: Any = Key(path, read, about, default=default)
     return declared  # type: ignore[no-any-return]

@@ -20,7 +20,8 @@ NO_CONFIG = "the config, which 'sotbus init' creates"
 def check_hub(config: Config, host: str) -> None:
     """Check that the configured hub is not this box's own host name with a domain appended. *Errors*: ConfigError.
 
-    The hub is compared with the short host name, so this box would wrongly conclude that another box is the hub.
+    sotbus compares the hub's name with the short host name. With ``vm.example.org`` as the hub, the box ``vm`` would
+    therefore not recognize that it is the hub itself.
     """
     hub = config.hub or ""
     if "." in hub and "." not in host and hub.partition(".")[0].lower() == host.lower():

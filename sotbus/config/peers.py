@@ -128,7 +128,7 @@ def _flag(value: Any) -> bool:
 
 
 def _key(read: Callable[[Any], object], about: str) -> dict[str, object]:
-    """Return the metadata that makes a field of :class:`Peer` a key of its table.
+    """Return the dataclass metadata that declares a field of :class:`Peer` as a key in the peers file.
 
     :param about: the help text of the matching ``sotbus keys trust`` option.
     """

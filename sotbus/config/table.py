@@ -119,7 +119,8 @@ class TableReader:
             else:
                 instead = self._elsewhere(name) or nearest(name, keys)
                 self.wrong((*path, name), f"{header} has no key {quoted(name)}{instead}")
-        for key in keys.values() if set(table) <= set(keys) else ():  # else a misspelt key would count twice
+        # Report missing keys only if no key is unknown, or a misspelt key would be reported twice.
+        for key in keys.values() if set(table) <= set(keys) else ():
             if key.required and key.name not in table:
                 self.wrong(path, f"{header} is missing the key {key.name!r}; expected {_expected(key)}")
         return values

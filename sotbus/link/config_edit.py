@@ -15,13 +15,16 @@ It also validates the peer addresses that no other plugin handles.
 """
 
 PLUGIN, HUB_HOST, LISTEN = "plugin", "hub", "listen"
-"""The settings that a link can add."""
+"""The names of the config settings that ``sotbus link`` can add."""
 
 _KEYS = {HUB_HOST: ("topology", "hub"), LISTEN: ("plugin", DEFAULT, "listen")}
 
 
 def add(hub: str, listen: str, document: Any) -> list[str]:
-    """Enable the transport plugin and set ``hub`` and ``listen`` unless empty. Return the settings that were new."""
+    """Add the settings of a link to a parsed config file, and return the names of those that it did not have.
+
+    The default transport plugin is enabled. The hub and the listen address are set, unless they are ``""``.
+    """
     added = []
     if DEFAULT not in document.get("plugins", ()):
         documents.put(document, ("plugins",), list(DEFAULT_PLUGINS))

@@ -21,13 +21,13 @@ from sotbus.wire.fields import convert
 class Facts:
     """A box's description of itself and its link settings, from which ``sotbus link`` plans a link.
 
-    :param hub, listen: the hub and the listen address in its config; ``""`` if not set.
-    :param config: the config file that a link changes.
-    :param copy_of: the shared config file that ``config`` will start as a copy of.
-    :param is_set_up: whether ``sotbus setup`` has recorded how to start its node.
-    :param on_own_disk: whether its comm folder is on its own disk.
-    :param can_file: False if the box may not append to inboxes, because ``inbox-lock-manager`` names a locking
-        mechanism other than its own.
+    :param hub, listen: the hub and the listen address in the box's config; ``""`` if not set.
+    :param config: the path of the config file that linking will edit.
+    :param copy_of: the shared config file to copy to ``config`` first, if that does not exist yet.
+    :param is_set_up: whether ``sotbus setup`` has recorded how to start the box's node.
+    :param on_own_disk: whether the box's comm folder is on its own disk.
+    :param can_file: False if the box must not append to inboxes, because ``inbox-lock-manager`` names a locking
+        mechanism other than the one that the box uses.
 
     *Errors*: ValueError or BadRequest for an invalid value.
     """

@@ -138,7 +138,10 @@ class LocalBox:
     # Probes
 
     def choose_listen(self, port: int) -> str:
-        """Return the configured listen address, else a free one. ``port`` is the user's choice, or 0."""
+        """Return the address that this box's node should listen on: the configured one, or else one with a free port.
+
+        :param port: the port that the user asked for, or 0 for any.
+        """
         if not self._listen:
             return probes.free_listen(port)
         host, current = endpoints.split(self._listen)
@@ -227,7 +230,8 @@ class LocalBox:
             COPIED: bool(rest),
         }
         unused = {setting for setting in memo.added if not needed.get(setting)}
-        if self._listen and not rest:  # whoever added it: a node does not listen without peers
+        # Remove the listen address even if the user set it: a node does not listen without peers.
+        if self._listen and not rest:
             unused.add(config_edit.LISTEN)
         if unused and not os.path.lexists(self._config):
             documents.write(self._config, documents.read(self._common))

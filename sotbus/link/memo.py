@@ -17,8 +17,9 @@ class Memo:
 
     :param added: the settings that links have added to the config (:mod:`sotbus.link.config_edit`).
     :param callers: the nodes that dial this node.
-    :param ssh: by node, the ssh destination and the remote command that reached it.
-    :param invited: the listen address and the dial address of the last invitation; both ``""`` if it had none.
+    :param ssh: the ssh destination and the remote command that reached each linked node, by node name.
+    :param invited: the address that this box's last invitation promised to listen on, and the address that it told the
+        other box to dial. Both are ``""`` if the invitation did not offer to listen.
     """
 
     added: list[str] = field(default_factory=list)

@@ -1,4 +1,4 @@
-"""The steps of ``sotbus link`` and ``sotbus unlink``, from the first connection to the round trip."""
+"""The steps of ``sotbus link`` and ``sotbus unlink``, from connecting over ssh to testing the new link."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ INVITED_UP_S = 3.0
 """How long to wait for the link after accepting an invitation; the other person may not have accepted yet."""
 
 OTHERS_S = 10.0
-"""How long to wait for the other links of a restarted node. Their dialling ends pause before they reconnect."""
+"""How long to wait for the other links of a restarted node. The peers that dial it pause before reconnecting."""
 
 
 @dataclass
@@ -63,7 +63,7 @@ class Pairing:
         self.say(f"The hub of {spoke.name} is {spoke.hub_host}; linking {names} with it.")
         hub = self._reach_hub(spoke, joining, command, options)
         for side in joining:
-            if side is here:  # the nickname was meant for the spoke
+            if side is here:  # the nickname was meant for the box that the user named, not for its hub
                 self._pair(here, hub, replace(options, nickname=None))
             else:
                 self._pair(hub, side, options)
@@ -85,7 +85,7 @@ class Pairing:
         return hub
 
     def _ways_to(self, entry: Peer, command: str) -> list[list[str]]:
-        """Return the ssh destinations and remote commands to try for one of the user's own nodes."""
+        """Return the ``[ssh destination, remote command]`` pairs with which to try to log in to the box of a peer."""
         if remembered := self.local.memo.ssh.get(entry.name):
             return [remembered]
         hosts = [entry.host]

@@ -123,10 +123,12 @@ def plan(
 
 
 def plan_invited(own: Facts, other: Facts, address: str, listen: str, options: Options) -> Change:
-    """Plan the change for a box that accepts an invitation. Nothing in an invitation affects the role or the rights.
+    """Plan the settings that a box must write to accept another node's invitation (``sotbus link --accept``).
 
-    :param address: where the other node is dialled, or ``""``.
-    :param listen: where this box's own invitation promised to listen, or ``""``.
+    The invitation has no influence on the role or the rights that the other node gets.
+
+    :param address: the address at which to dial the other node, or ``""``.
+    :param listen: the address that this box promised to listen on in its own invitation, or ``""``.
 
     *Errors*: BadRequest.
     """
@@ -165,7 +167,7 @@ def _choose_hub(
 def _choose_listener(first: Facts, second: Facts, routes: Mapping[str, DialRoute], hub: Facts | None) -> Facts:
     """Choose which of the two boxes listens for the other's connection.
 
-    The choice keeps the direction of a working link, and avoids opening a second port.
+    Prefer the box that the other already dials successfully, then the hub, then a box that already has an open port.
     """
 
     def merit(box: Facts) -> tuple[bool, ...]:

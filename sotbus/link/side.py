@@ -15,12 +15,12 @@ from sotbus.wire.fields import convert
 class Side:
     """A proxy for a local or remote :class:`LocalBox`. *Errors* of all methods: SotbusError, which names the box.
 
-    :param call: takes the name of a method and its arguments.
-    :param title: what errors call the box.
-    :param hosts: the names and IP addresses at which the box may be reachable, the best first.
-    :param ssh: the destination and the remote command; empty for this box.
+    :param call: a function that calls a method of the :class:`LocalBox`, given the method's name and arguments.
+    :param title: the box's name in error messages.
+    :param hosts: the names and IP addresses at which the box might be reachable, the best first.
+    :param ssh: the ssh destination and the remote command that reach the box; empty for the local box.
 
-    ``client_address`` and ``server_address`` are the IP addresses of the ssh connection, as the box sees them.
+    ``client_address`` and ``server_address`` are the IP addresses of the ssh connection, as the remote box sees them.
     """
 
     def __init__(self, call: Callable[..., object], title: str, hosts: Sequence[str], ssh: Sequence[str] = ()) -> None:

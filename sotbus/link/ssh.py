@@ -111,7 +111,7 @@ class _Connection:
         self._errors.start()
 
     def call(self, name: str, *values: object) -> object:
-        with suppress(BrokenPipeError):  # reading reports it
+        with suppress(BrokenPipeError):  # the read below reports a closed connection
             self._input.write(json.dumps([name, *values]).encode() + b"\n")
             self._input.flush()
         answer = self.read()

@@ -93,7 +93,8 @@ class NodeControl:
 
         if managed:
             Path(autostart.stop_marker(record.path)).touch()
-            wait_until(lambda: find() or not is_locked(autostart.lock_path(record.node)), STOP_S)  # it may be starting
+            # Wait for a node that is still starting.
+            wait_until(lambda: find() or not is_locked(autostart.lock_path(record.node)), STOP_S)
         pid = find()
         if managed and record.unit:
             with suppress(SotbusError):  # if systemd is unavailable, the signal below stops the node
@@ -120,7 +121,7 @@ class NodeControl:
         before = log.stat().st_size if log.exists() else 0
         if not autostart.start(record.node, self.client, START_S, force=True):
             with log.open("rb") as file:
-                file.seek(before if before <= log.stat().st_size else 0)  # the start may have rotated it
+                file.seek(before if before <= log.stat().st_size else 0)  # the node might have rotated the log
                 lines = file.read().decode(errors="replace").splitlines()
             raise SotbusError(
                 f"the node did not start: {'; '.join(lines[-2:]) or 'it logged nothing'}",
@@ -133,7 +134,7 @@ def _terminate(pid: int) -> None:
         with suppress(ProcessLookupError):
             os.kill(pid, number)
             os.kill(pid, signal.SIGCONT)
-        # A zombie has no root, and has closed its files.
+        # /proc/PID/root is gone even if the process is still a zombie, which has closed its files.
         if wait_until(lambda: not os.path.exists(f"/proc/{pid}/root"), STOP_S):
             return
     raise SotbusError(f"the node (pid {pid}) did not exit", hint="run 'sotbus doctor' to check for a hung mount")

@@ -16,10 +16,10 @@ from sotbus.node.process import Notifier
 
 
 class StartLock(Notifier):
-    """The locked file that keeps two commands from starting a node at once, as seen by the started node.
+    """The node's handle on the locked file that keeps two commands from starting a node at once.
 
-    The node inherits the file as standard input, and truncates it to report that it is ready. The lock is moved to
-    another descriptor, so that child processes do not inherit it.
+    The command that starts the node passes the file as standard input. The node truncates it to report that it is
+    ready. The file is moved to another descriptor, so that the node's child processes do not inherit the lock.
     """
 
     def __init__(self) -> None:

@@ -197,7 +197,7 @@ def _configure(node: NodeControl, shared: bool, keys: Mapping[str, object], plug
     if node.config.path and not os.path.lexists(path):
         documents.write(path, documents.read(node.config.path))
     record, table = node.record, documents.load(path, suffix=".toml").get("node")
-    if "autostart" in keys:  # the state folder has mail, so its key stays
+    if "autostart" in keys:  # --remove restores only this key. It keeps node.state, because that folder holds mail
         record.replaced.setdefault("autostart", (table or {}).get("autostart"))
     record.added_table |= table is None
     record.plugins = sorted({*record.plugins, *plugins})

@@ -16,13 +16,15 @@ class SetupRecord:
     """The changes that setup has made. Each is saved before it is made, so that an interrupted setup can be undone.
 
     :param node: how the node is started (:func:`sotbus.setup.launch.describe`).
-    :param unit: the path of its systemd unit.
-    :param link: the target of the link that it made in ``~/.local/bin``.
+    :param unit: the path of the node's systemd unit.
+    :param link: the target of the symlink that setup made in ``~/.local/bin``.
     :param plugins: the plugins added to the config.
-    :param replaced: the earlier value of each key that ``--remove`` restores in the config's ``node`` table, or None.
-    :param added_table: whether that table was added.
-    :param rules: the permission rules added, by harness and settings file.
-    :param permissions, systemd: False if the user declined the rules, or the unit.
+    :param replaced: the earlier values of keys in the config's ``[node]`` table, which ``--remove`` restores. None
+        means that the key was not set.
+    :param added_table: whether setup added the ``[node]`` table.
+    :param rules: the permission rules added, by agent program and settings file.
+    :param permissions: False if the user declined the permission rules.
+    :param systemd: False if the user declined the systemd unit.
     """
 
     path: str
@@ -48,7 +50,8 @@ class SetupRecord:
                     raise ValueError(f"invalid '{name}'")
                 setattr(record, name, value)
             if record.node and "version" not in saved:
-                # Unversioned records lack this; their --remove always deleted the key.
+                # Records without a version lack "replaced". The releases that wrote them always deleted node.autostart
+                # on --remove.
                 record.replaced = {"autostart": None}
             if not all(map(_is_rule_table, record.rules.values())):
                 raise ValueError("invalid 'rules'")

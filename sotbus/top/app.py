@@ -146,7 +146,8 @@ class Top(App[int]):
 
     def _take(self, overview: Overview) -> None:
         now, (pid, count, at) = time.monotonic(), self._counted
-        if overview.pid != pid or now - at >= self._every_s:  # an early refresh would exaggerate a single message
+        # Skip short intervals, in which a single message would look like a high rate.
+        if overview.pid != pid or now - at >= self._every_s:
             if overview.pid == pid:
                 self._rates.append(max(0, overview.messages - count) / (now - at))
             self._counted = overview.pid, overview.messages, now
@@ -339,7 +340,8 @@ class Top(App[int]):
     def _reply(self, message: PastMessage | None) -> None:
         """Open the input line for a reply to the selected message.
 
-        If no session's threads are open, show the user's own mail instead, so that a message can be selected.
+        If the screen is not showing a session's threads, there is no selected message. Show the user's own mail
+        instead, so that the user can select one.
         """
         if self._opened is None or self._overview is None:
             if (me := self._me()) is None:

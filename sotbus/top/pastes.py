@@ -49,8 +49,8 @@ class Piece(NamedTuple):
 def patience_s(burst: str) -> float:
     """Return how long to wait for more terminal input before treating ``burst``, the input so far, as complete.
 
-    The result is 0 unless the input may end in the middle of a paste or an escape sequence. The caller always waits at
-    least ``BURST_S``.
+    The result is positive only if a paste or an escape sequence might be unfinished. Even if it is 0, the caller waits
+    ``BURST_S``.
     """
     if burst.rfind(START) > burst.rfind(END):
         return BRACKETED_S

@@ -55,11 +55,12 @@ class Brackets:
         raise ValueError("unclosed bracket")
 
     def append(self, inline: str, block: Sequence[str] = (), indent: str = "") -> str:
-        """Return the text with a new last member, laid out like the one before it.
+        """Return the file's text with a member added at the end of this list or table, laid out like the previous one.
 
-        :param inline: the member on one line.
-        :param block: the member on several lines, for where members have their own lines.
-        :param indent: if given, the first member of empty brackets gets its own line, indented by this much more.
+        :param inline: the new member, written on one line.
+        :param block: the new member, written on several lines. If given, it is used when members start on new lines.
+        :param indent: used only if the brackets are empty. If given, the member starts on a new line, indented by this
+            much more than the line of the opening bracket.
         """
         text, newline = self.text, lines.newline(self.text)
 

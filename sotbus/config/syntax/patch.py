@@ -81,7 +81,8 @@ def _differences(old: Any, new: Any, keys: Keys = ()) -> Iterator[tuple[Any, ...
             return
         yield from (("add", (*keys, index), item) for index, item in enumerate(new[kept:], len(old)))
         yield from (("remove", (*keys, index)) for index in reversed(dropped))
-    elif (old != new and repr(old) != repr(new)) or isinstance(old, bool) != isinstance(new, bool):  # NaN; True == 1
+    # Treat NaN as equal to itself, and True as different from 1.
+    elif (old != new and repr(old) != repr(new)) or isinstance(old, bool) != isinstance(new, bool):
         yield "replace", keys, new
 
 

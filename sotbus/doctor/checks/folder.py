@@ -100,7 +100,10 @@ def _chmod_command(root: str, paths: list[str]) -> str:
 
 
 def _exposed_paths(root: str) -> Iterator[tuple[str, int]]:
-    """Yield the path and mode of the root and of each sotbus entry in it that has group or other permissions."""
+    """Yield ``(path, mode)`` for each path that grants permissions to the group or to other users.
+
+    Only the comm folder ``root`` and the files and folders that sotbus uses in it are examined.
+    """
     for path in (root, *Folder._known_entries(root)):
         try:
             mode = stat.S_IMODE(os.lstat(path).st_mode)
@@ -125,7 +128,10 @@ def mount(place: Place) -> Check:
 
 
 def file_system_checks() -> dict[str, Callable[[Place], Check]]:
-    """Return the file system plugins' checks by name. Each is skipped unless the folder is on its file system."""
+    """Return the checks that the file system plugins provide, by name.
+
+    Each check is skipped unless the comm folder is on the kind of file system that its plugin supports.
+    """
 
     def run(name: str, file_system: str, place: Place) -> Check:
         check = dict(mounts.of_mount(place.mount).checks).get(name)

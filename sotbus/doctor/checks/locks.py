@@ -23,7 +23,7 @@ LONG_S = 60
 
 FIX_CONFIG = "fix the config first; it may name the folder's hub (see config)"
 FIX_MOUNT = "fix the lock manager first; this box's role depends on it (see lock-manager)"
-"""The remedies for a bad ``inbox-lock-manager`` file if it is unknown whether this box is the comm folder's hub."""
+"""Remedies for a bad ``inbox-lock-manager`` file when doctor cannot tell whether this box owns the comm folder."""
 
 TRIES = 3
 """Number of attempts to read the registry lock if its holder keeps changing."""
@@ -120,7 +120,9 @@ def record_manager(place: Place) -> Check:
 
 
 def _remedy(place: Place, first: str = "") -> str:
-    """Return the remedy for a bad ``inbox-lock-manager``: what to run on which box, starting with ``first``.
+    """Return instructions for repairing the file ``inbox-lock-manager``: which commands to run, and on which box.
+
+    :param first: a step to put before the others.
 
     *Errors*: :class:`NotChecked` if the comm folder is unknown.
     """
@@ -212,8 +214,9 @@ def _holder_state(place: Place) -> tuple[Holder, str, str]:
 def _predates_boot(place: Place) -> bool:
     """Return whether the registry lock was taken before this machine last booted.
 
-    It is called for a lock with this machine's name but another boot ID, which a running clone could also hold. It uses
-    the machine's clock, because reading the file system's clock would require creating a file.
+    This matters if the lock names this machine but another boot ID. Its holder then either ended with an earlier boot,
+    or runs on a clone of this machine. The current time comes from the machine's clock, because reading the file
+    system's clock would require creating a file.
     """
     boots = place.boots
     return boots is None or boots.is_over(place.folder.registry_lock, place.clock())

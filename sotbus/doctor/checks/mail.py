@@ -146,8 +146,8 @@ def cursor_text(place: Place) -> Check:
 def cursor_end(place: Place) -> Check:
     """Check that no cursor (an inbox's read position) points past the end of its inbox.
 
-    A cursor that includes a hash of the last line read may be one line ahead. That happens when a reader sees a line
-    whose append then fails and is truncated.
+    A cursor that includes a hash of the last line read is allowed to be one line past the end. That happens when a
+    reader sees a new line, and the writer then removes the line because its append failed.
     """
     past: list[str] = []
     handles = place.handles_in("read", ".cursor")

@@ -44,7 +44,7 @@ def node(place: Place) -> Check:
 
 
 def _check_running(place: Place) -> Check:
-    """Check that the node runs and is linked to its hub, if this box needs that to send or receive mail.
+    """Check that the node is running and linked to its hub, unless this box can send and receive mail without that.
 
     A stopped node is fine if the config has no ``[topology]`` settings, or if boxes share a home and have no links:
     each box then appends to the inboxes directly. Agents with hooks always need a node.
@@ -153,7 +153,7 @@ def way_to_hub(place: Place) -> tuple[str, Check]:
 
 
 def _trust_first(host: str) -> str:
-    """Return the first half of a remedy: the command that adds the hub as a peer."""
+    """Return advice to add the hub ``host`` to the peers file. It ends in "then: ", for the caller to continue."""
     return (
         f"run: sotbus keys trust USER.{host} 'KEY' --role hub --address tcp://{host}:PORT (as printed by 'sotbus "
         "keys show' there), then: "

@@ -35,7 +35,8 @@ def obstacle(place: Place, *, is_needed: bool) -> Check | None:
     An unusable default state folder or socket path is only a warning if the box has never used a node and needs none.
     Such a box often has its home on a network mount, and ``sotbus setup`` would choose another state folder.
     """
-    if not HAS_NODE or place.environ.get(SOCKET):  # that daemon is started by someone else
+    # Sotbus does not start the daemon at a socket that the environment names.
+    if not HAS_NODE or place.environ.get(SOCKET):
         return None
     try:
         client = place.client

@@ -83,8 +83,9 @@ def registry_entries(place: Place) -> Check:
 def clock_skew(place: Place) -> Check:
     """Check the registry for timestamps that reveal a wrong clock.
 
-    Neither the entries' timestamps nor the file's modification time may be in the future. No entry may be newer than
-    the file either: a timestamp is taken before it is written, so its clock would be ahead of the file system's.
+    Neither the entries' timestamps nor the file's modification time should be in the future. An entry's timestamp
+    should not be later than that modification time either, because it is taken before the file is written. If it is
+    later, the writer's clock is ahead of the file system's.
     """
     agents, now = place.agents, place.clock()
     try:

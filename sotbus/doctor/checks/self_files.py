@@ -82,8 +82,8 @@ def self_handles(place: Place) -> Check:
 def shared_sessions(place: Place) -> Check:
     """Check that no running agent process on this box uses one handle for all its conversations.
 
-    Earlier releases did that. Joining again fixes it: the join removes the file that stores the shared handle, and the
-    process fields of the handle's registry entry.
+    Earlier releases of sotbus shared a handle in that way. ``sotbus join`` fixes it: it deletes the file that stores
+    the shared handle, and removes the fields that identify the process from the handle's registry entry.
     """
     slots = {handle: Entry.find_or_empty(place.agents, handle).slot for handle in place.agents}
     shared: dict[str, str] = {}

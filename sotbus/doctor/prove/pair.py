@@ -70,13 +70,16 @@ class BoxDescription:
 
 
 class Pair:
-    """One side of a two-process probe; ``role`` is ``FIRST`` or ``SECOND``.
+    """This process's connection to the other process of a two-process probe, such as a test of the inbox lock.
 
-    :param root: the shared temporary folder if the other side has created it; None if this side will.
+    :param root: the shared temporary folder if the other process has created it; None if this process will.
 
-    The probes work in ``folder``, a small comm folder below ``root`` that the exchange of files never lists. ``labels``
-    name the two sides in messages, and ``parties`` describe them if they are two boxes. ``remedy`` is the advice for a
-    lock that fails between them. ``other`` is the other side's process if this side started it.
+    ``role`` says which of the two processes this is: ``FIRST`` or ``SECOND``. The processes coordinate through files in
+    ``root``. The probes work in ``folder``, a small comm folder below ``root``, which that coordination never lists.
+
+    ``labels`` holds the names of the two processes for messages. ``parties`` describes their boxes, if they run on two.
+    ``remedy`` is the advice to print if locking fails between them. ``other`` is the other process, if this one started
+    it.
     """
 
     def __init__(self, place: Place, root: str | None = None) -> None:
@@ -126,14 +129,14 @@ class Pair:
     def find(self, wait_s: float) -> None:
         """Find another ``doctor --peer`` run that is also searching, and agree with it on a temporary folder to share.
 
-        Each run keeps renaming its folder to show that it is alive. The run with the higher name withdraws its own
-        folder, then claims the other's by giving it its final name. Only one rename of a name can succeed, so no run
-        ends up in two pairs.
+        Each run offers its own folder, and keeps renaming it to show that the run is alive. When two runs see each
+        other, the one whose folder name sorts last withdraws its offer, and claims the other folder by renaming it. If
+        several runs try to claim a folder, only one rename succeeds, so no run ends up in two pairs.
 
         *Errors*: :class:`NotProved` if no other run appears within ``wait_s`` seconds; OSError.
         """
         folder, own = os.path.split(self._own)
-        before = set(os.listdir(folder))  # of these, some may be a killed run's
+        before = set(os.listdir(folder))  # ignore existing names, which a killed run might have left
         deadline = time.monotonic() + wait_s
         for number in count():
             offer = f"{self._own}~{number}"
@@ -159,10 +162,12 @@ class Pair:
             time.sleep(SEARCH_S)
 
     def meet(self, **mine: Any) -> tuple[dict[str, Any], dict[str, Any]]:
-        """Wait until the other side makes the same call, and return both sides' keyword arguments, ``FIRST``'s first.
+        """Wait until the other test process also calls this method, and exchange keyword arguments with it.
 
-        *Errors*: :class:`NotProved` on both sides if either passed ``error``. :class:`NotProved` also if the other run
-        has ended, and :class:`NotChecked` from every call after that.
+        Return the arguments of the ``FIRST`` process and those of the ``SECOND``.
+
+        *Errors*: :class:`NotProved` in both processes if either passed the keyword ``error``. :class:`NotProved` also
+        if the other process has stopped; every later call then raises :class:`NotChecked`.
         """
         if self._stop_reason:
             raise NotChecked(f"not run, because {self._stop_reason}")
@@ -196,7 +201,8 @@ class Pair:
             time.sleep(POLL_S)
             Path(f"{path}look").touch()  # changing the folder invalidates an NFS client's cached listing
             os.unlink(f"{path}look")
-        remove_quietly(f"{path}{self._steps - 1}")  # the other side has reached this step, so it has read the last
+        # The other side has reached this step, so it has read the previous step's file.
+        remove_quietly(f"{path}{self._steps - 1}")
         theirs: dict[str, Any] = json.loads(read_file(f"{self.root}/{wanted}"))
         return theirs
 

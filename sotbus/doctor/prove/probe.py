@@ -55,8 +55,8 @@ def prove_all(
 ) -> Generator[Check]:
     """Run the setup step ``begin``, then the probes in ``steps``, and yield the results.
 
-    If ``begin`` fails, the probes are skipped. If it has no name, it is reported only on failure, as the first probe.
-
+    :param begin: the setup step's name and function. If it fails, the probes are skipped. If its name is ``""``, its
+        success is not reported, and its failure is reported under the name of the first probe.
     :param wait_s: extra time for ``begin``, on top of a probe's time limit.
 
     *Errors*: NoThread.

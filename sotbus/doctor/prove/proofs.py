@@ -213,7 +213,9 @@ def rename(pair: Pair) -> Check:
 
 
 def _read(path: str) -> bytes:
-    """Read a file after refreshing its folder, as real readers do. Return ``b""`` if it is missing or stays stale.
+    """Read a file as real readers do: first open its folder, so that an NFS client drops its cached listing.
+
+    Return ``b""`` if the file is missing, or if every attempt fails with ESTALE.
 
     *Errors*: OSError.
     """

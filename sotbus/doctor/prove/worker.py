@@ -23,8 +23,10 @@ from sotbus.runtime.daemon_thread import start_daemon_thread
 def main(
     work: str, root: str, comm: str, machine_id: str | None, mountinfo: str, plugins: Sequence[str] | None
 ) -> None:
-    """Run the task ``work`` (``hold`` or ``prove``) in the pair's folder ``root``.
+    """Run the helper process of a probe.
 
+    :param work: ``hold`` to hold the test inbox's lock, or ``prove`` to run the probes as the second test process.
+    :param root: the probes' temporary folder.
     :param comm: the real comm folder, which determines the lock manager.
     :param plugins: the plugins that provide lock managers, or None for the bundled ones.
     """
