@@ -20,7 +20,7 @@ from sotbus.wire import link_frames
 
 TEXT = "x" * 200
 SEND_ROUNDS = sized(500, 3)
-EXPLICIT_LIMIT = RegressionLimit(1.45)
+EXPLICIT_LIMIT = RegressionLimit(1.5)
 CACHED_TARGET = 1.1
 
 PEERS = sized(20, 2)

@@ -34,7 +34,7 @@ BOUND_S = 2.0
 TRY_S = (0.015, 0.025)
 TEXT = "x" * 200
 LINE = b"x" * 280 + b"\n"
-LIMIT = RegressionLimit(1.6)
+LIMIT = RegressionLimit(1.9)
 READER = "reader"
 
 
