@@ -1,6 +1,7 @@
-"""A client's settings: its time and size limits, and which machine owns the comm folder (the topology).
+"""A client's settings: its time and size limits, and its topology.
 
-For those roles, see "The lock manager" in the sot-comm specification.
+The topology says which machine owns the comm folder, where the registry and the inboxes are. The owner is the *hub*,
+and a machine that mounts the folder is a *guest*. See "The lock manager" in the sot-comm specification.
 """
 
 from __future__ import annotations
@@ -92,12 +93,13 @@ class Topology:
         return self.hub is not None and self.hub.lower() == declared_host.lower()
 
     def role(self, identity: str | None, declared_host: str) -> str:
-        """Return ``HUB`` if this machine owns its comm folder, or ``GUEST`` if it uses another machine's.
+        """Return ``HUB`` if this machine owns the folder with its mailboxes, or ``GUEST`` if it mounts another's.
 
-        A machine owns the folder if no hub is configured, if it is the named hub, if the folder is on its local disk,
-        or if ``own_folder`` is set.
+        The result is ``HUB`` if any of these holds: no hub (main machine) is configured; this machine is the configured
+        hub; the folder is on a local disk; ``own_folder`` is set.
 
-        :param identity: the identity of this box's current lock manager for the inboxes; None if it is unknown.
+        :param identity: the string that says how this machine locks the inboxes, or None if that is unknown. Its first
+            word names the folder's file system.
         """
         on_own_disk = mounts.of_lock(identity).own_disk
         if not self.configured or self.own_folder or on_own_disk or self.names(declared_host):
@@ -105,11 +107,17 @@ class Topology:
         return GUEST
 
     def is_linked(self, identity: str | None, declared_host: str) -> bool:
-        """Check whether this machine has its own comm folder although another is configured as the main one (hub)."""
+        """Check whether this machine keeps its own mailboxes although another machine is configured as the main one.
+
+        Such a machine exchanges mail with the main machine (the hub) over a link, instead of mounting its folder.
+        """
         return self.configured and not self.names(declared_host) and self.role(identity, declared_host) == HUB
 
     def described(self, identity: str | None, declared_host: str) -> str:
-        """Describe this box's role for a message. Return ``""`` if no topology is configured."""
+        """Describe this machine's role (see :meth:`role`) in words, for text that is shown to the user.
+
+        Return ``""`` if no main machine (hub) is configured.
+        """
         if not self.configured:
             return ""
         if self.role(identity, declared_host) == GUEST:
@@ -129,9 +137,9 @@ class Settings:
     """A client's timeouts, limits and configured paths.
 
     Timeouts are in seconds, and ``max_text_bytes`` is in bytes of UTF-8. ``node_socket``, ``agent_socket`` and
-    ``node_state`` are the configured paths, or None. ``terminal`` is the program that a new session runs in.
-    ``setup_record`` is the file that ``sotbus setup`` writes. ``autostart_config`` is the config file, if it enables
-    autostart.
+    ``node_state`` are the configured paths, or None. ``terminal`` is the terminal program for spawned sessions.
+    ``setup_record`` is the path of the file in which ``sotbus setup`` records what it did. ``autostart_config`` is the
+    config file's path if commands may start the node on demand, and otherwise None.
     """
 
     def __init__(

@@ -37,9 +37,10 @@ class Baseline:
         return cls()
 
     def keep(self, old: Any, new: Any) -> None:
-        """Preserve a file's empty values (``{}``, ``[]``, None) across an edit of its data from ``old`` to ``new``.
+        """Track a settings file's empty values (``{}``, ``[]``, None) during an edit, so that an undo restores them.
 
-        An empty value that the edit fills is recorded. A recorded value that the edit deletes is put back into ``new``.
+        ``old`` and ``new`` are the file's data before and after the edit. If the edit fills an empty value, remember
+        that value. If it deletes a key whose empty value was remembered earlier, put that value back into ``new``.
         """
         for keys, value in _values(old):
             name = json.dumps(keys, default=str)

@@ -58,8 +58,8 @@ def edit(
     """Edit a settings file: call ``change`` on its parsed data, save the changes, and return ``change``'s result.
 
     :param suffix: see :func:`load`.
-    :param baseline: records the file's earlier state when something is added, so that removing it again leaves the file
-        as it was. A file that did not exist is then deleted.
+    :param baseline: lets an edit be undone exactly. Pass the same object to the edit that adds a setting and to the one
+        that removes it. The removal then leaves the file as it was, or deletes it if the first edit created it.
 
     *Errors*: ConfigError, or ManualEditError for a read-only file or an unsupported layout; nothing is changed then.
     """

@@ -293,7 +293,10 @@ def read(path: str | None, cache: str | None = None) -> tuple[Config, list[Probl
 
 
 def has_no_key(data: bytes) -> bool:
-    """Return whether a file is valid TOML with only blank lines, comments and distinct headers of known tables."""
+    """Return whether a config file is valid and sets nothing, without using a TOML parser.
+
+    Such a file has only blank lines, comments and headers of known tables, with no header repeated.
+    """
     data = data.replace(b"\r\n", b"\n")
     lines = [text for line in data.split(b"\n") if (text := line.strip(b" \t")) and text[:1] != b"#"]
     if len({f"[{table}]".encode() for table in TABLES}.intersection(lines)) < len(lines):

@@ -1,14 +1,18 @@
 """The peers file: the nodes that this one talks to, each with its role and its public key.
 
-    [peers."ann.labhost"]                 # the node's name, <user>.<host>, in quotes
-    user = "ann"                          # which part of the name is the user; may be left out where there is one dot
-    public_key = "..."                    # 40 characters; not needed with an address that names an identity
-    role = "hub"                          # hub: our hub; linked or guest: we are its hub; peer: an equal
-    address = "tcp://labhost:7710"        # an address that a plugin can dial; omit it if the peer dials us
-    allow = ["send", "reply", "list"]     # its rights here; without it, the link carries only handle mail
+    [peers."ann.labhost"]                 # the peer's name, <user>.<host>, in quotes
+    user = "ann"                          # the <user> part of the name; optional if the name has only one dot
+    public_key = "..."                    # 40 characters; not needed if the address itself identifies the peer
+    role = "hub"                          # hub, linked, guest or peer; see below
+    address = "tcp://labhost:7710"        # where to connect to the peer; omit it if the peer connects to this node
+    allow = ["send", "reply", "list"]     # what the peer may do; if omitted, only mail for handles is exchanged
 
-``sotbus link`` and ``sotbus keys trust`` write it (:mod:`.peers_edit`), and a person may edit it. Each box has its own
-file, also where several boxes share a home. docs/federation.md describes the other keys.
+A hub is the main machine of a group. The role ``hub`` means that the peer is this node's hub. ``linked`` and ``guest``
+mean that this node is the peer's hub: a linked peer has its own mailboxes, and a guest mounts this node's. ``peer``
+means that neither is the other's hub.
+
+``sotbus link`` and ``sotbus keys trust`` write the file (:mod:`.peers_edit`), and a person may edit it. Each machine
+has its own, even if several share a home folder. docs/federation.md describes the other keys.
 """
 
 from __future__ import annotations
@@ -180,7 +184,7 @@ class Peer:
 
     @property
     def in_view(self) -> bool:
-        """Whether this peer is searched for a recipient whose name or ID is given without ``@node``."""
+        """Whether this node also looks on this peer for the recipient of an address that has no ``@node`` part."""
         return self.is_federated and self.view
 
     def may(self, right: str) -> bool:
@@ -272,7 +276,8 @@ def is_address(text: str) -> bool:
 def read(path: str, problem: Callable[[Peer], str] = lambda _: "") -> tuple[Peer, ...]:
     """Return the peers in a peers file, in file order. A missing file has none.
 
-    :param problem: returns the loaded plugins' objection to a peer that has an address, or ``""``.
+    :param problem: an extra check for each peer that has an ``address``. It returns the reason that the loaded plugins
+        cannot use that peer, or ``""`` if they can.
 
     *Errors*: :class:`ConfigError` for the first problem, with its file and line. One problem invalidates the whole
     file.

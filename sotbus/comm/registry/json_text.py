@@ -77,8 +77,8 @@ def dump(document: dict[str, Any]) -> bytes:
 class RegistryText:
     """The bytes of a registry, in which one entry can be read or replaced without parsing the others.
 
-    That works only if the text is *plain*: it is indented, and its only objects are the document, ``agents`` and the
-    entries.
+    That works only if the text is *plain*: it is indented, and contains no JSON objects other than the top-level one,
+    ``agents``, and the entries in ``agents``. Any other text must be parsed and encoded as a whole.
     """
 
     __slots__ = ("_is_plain", "_objects", "_unused", "data")
@@ -119,9 +119,9 @@ class RegistryText:
         return self._is_plain
 
     def find(self, handle: str, start: int = 0) -> LocatedEntry | None:
-        """Locate a handle's entry, searching from byte ``start``.
+        """Locate a handle's entry in the registry's bytes, searching from the offset ``start``.
 
-        Return None if it is missing or the text is not plain.
+        Return None if the entry is missing, or if the layout does not allow a text search (see :attr:`is_plain`).
         """
         name = f"\n    {encode_string(handle)}: ".encode("utf-8", "surrogatepass")
         start = self.data.find(name + b"{\n", start) if self.is_plain else -1

@@ -99,15 +99,16 @@ class RegistryLock:
         self._me: Holder
 
     def hold(self, bound_s: float, queue_s: float = 0) -> Lease:
-        """Take the lock, and return a lease that releases it and works as a context manager.
+        """Take the lock. Return a lease, which releases the lock when it is used as a context manager.
 
-        Even with a timeout of 0, this makes one attempt to take the lock and, if that fails, one to remove a dead
-        process's lock. Such a removal includes a pause of ``settle_s``, which may exceed the timeout.
+        Even with a timeout of 0, this tries once to take the lock, and once to remove it if its holder is dead. A
+        removal pauses for ``settle_s`` seconds, so it can overrun the timeout.
 
-        :param bound_s: the timeout in seconds, which includes waiting behind this machine's other threads and
-            processes.
-        :param queue_s: a separate, longer timeout for waiting behind those; ``bound_s`` then starts afterwards. If only
-            this machine writes the folder, ``bound_s`` also restarts with each new holder, for up to ``CROWD_S``.
+        :param bound_s: the timeout in seconds. By default it includes the time spent queuing behind this machine's
+            other threads and processes.
+        :param queue_s: a separate, longer timeout for that queue. If it is given, ``bound_s`` starts after the queue.
+            If only this machine writes to the folder, ``bound_s`` then also restarts whenever the lock changes hands,
+            for up to ``CROWD_S`` seconds in total.
 
         *Errors*: :class:`RegistryLockFailed`, whose message names the holder and how to recover.
         *Cancellation*: an exception that arrives while waiting leaves no lock and no temp file behind.
@@ -137,9 +138,9 @@ class RegistryLock:
         return queue_s + CROWD_S if mounts.of_mount(self.box.mount_of(self.folder.root)).one_machine else 0.0
 
     def _identify(self) -> bool:
-        """Work out the identity that this process writes into the lock file, and store it for the next attempt.
+        """Prepare to take the lock: work out and remember the identity that this process will write into the lock file.
 
-        Return whether only this machine writes to the folder's mount.
+        Return True if no other machine can write to the file system that holds the registry.
         """
         mount = self.box.mount_of(self.folder.root)
         self._mount_doubt = mounts.stale_read_reason(mount)
@@ -148,11 +149,12 @@ class RegistryLock:
         return mounts.of_mount(mount).one_machine
 
     def free_dead(self) -> None:
-        """Remove the lock if its holder is provably dead.
+        """Remove the lock if its holder is provably dead. Best effort.
 
-        Every command does this, because only the holder's own machine can prove its death.
+        Only the holder's own machine can prove that it is dead. Every command therefore calls this, so that running any
+        command there frees the lock for the other machines.
 
-        This is best effort, and waits only for a reclaim's pause (``settle_s``).
+        This does not wait for a live holder. A removal takes ``settle_s`` seconds.
         """
         mutex = _mutex
         if not os.path.lexists(self.path) or not mutex.acquire(blocking=False):
@@ -173,11 +175,12 @@ class RegistryLock:
         return Reclaim(self.folder, self.box, self._me, self.boots, self._mount_doubt, self.settle_s)
 
     def _pin_lock(self) -> None:
-        """Keep the newly created lock file open, if the identity in it is too incomplete to be unique to this process.
+        """Keep the new lock file open, if another process could write the same holder identity into a lock file.
 
-        At release, the file's inode then shows whether another process has replaced the lock; see ``_pin``.
+        The content then cannot show whether the lock is still this process's at release. The inode number can, because
+        it is not reused while the file is open.
 
-        *Errors*: :class:`RegistryLockFailed`; the lock is released then.
+        *Errors*: :class:`RegistryLockFailed` if the file cannot be opened; the lock is released then.
         """
         global _pin
         if self._me.is_one_process:
@@ -303,15 +306,17 @@ class Lease:
 
 
 def wait_for_head(folder: str, deadline: float) -> FileLock:
-    """Queue for the registry lock among this machine's processes; release the result to leave the queue.
+    """Wait until this process is first in this machine's queue for the registry lock.
 
-    The queue is a flock on the comm folder, so the kernel wakes one waiter at a time and a killed one leaves nothing
-    behind. It only orders the waiters: other programs and other machines take the registry lock without it.
+    Return a file lock that holds the first place; release it to let the next process try. If the deadline passes, or
+    the queue stalls or cannot be used, return a placeholder that holds nothing. The caller then tries the registry lock
+    out of turn.
 
-    :param folder: the comm folder.
+    The queue is a flock on the registry's folder, so the kernel wakes one waiter at a time and a killed one leaves
+    nothing behind. It only orders the waiters: other programs and other machines take the registry lock without it.
+
+    :param folder: the folder that contains the registry.
     :param deadline: a ``time.monotonic`` value.
-
-    If the deadline passes, or the queue stalls or cannot be used, the returned lock is an empty placeholder.
     """
     folder = os.path.realpath(folder)
     while True:

@@ -36,9 +36,11 @@ UNFINISHED = "its reclaim chain was still being walked at the deadline"
 class Obstacle:
     """The reason that the registry lock could not be taken.
 
-    ``holder`` is the process that holds the lock. ``blocker`` is the process that prevents its removal: the holder, or
-    another process that began to remove it. ``remedy`` is ``held`` if the lock has a known holder, ``by_hand`` if only
-    the user can remove it, or ``unread`` if the lock file could not be read.
+    ``holder`` is the process that holds the lock. ``blocker`` is the process that prevents the lock's removal: the
+    holder, or another process that began to remove the lock.
+
+    ``remedy`` selects the advice in the error message. It is ``held`` if the holder is known, ``by_hand`` if only the
+    user can remove the lock, or ``unread`` if the lock file could not be read.
     """
 
     __slots__ = ("blocker", "holder", "remedy", "why")
@@ -81,15 +83,17 @@ class GoneError(Exception):
 
 
 class Reclaim:
-    """A waiting process's attempt to remove a dead holder's registry lock.
+    """A waiting process's attempt to remove the registry lock of a dead holder.
 
-    A reclaimer first creates a marker file named after the dead holder. If that marker exists and its creator is dead
-    too, it continues with that creator's marker. These records form the *reclaim chain*.
+    To get the sole right to remove the lock, a process creates a marker file named after the dead holder. If the marker
+    exists, another process began the removal first. If that process has died too, this one tries to create a marker
+    named after it, and so on. The holder and these processes form the *reclaim chain*.
 
-    :param me: this process's record.
-    :param boots: the clone detector, if other machines share the mount; otherwise None.
+    :param me: this process's identity, as written into lock and marker files.
+    :param boots: detects a running clone of this machine, whose processes would wrongly seem dead. None unless other
+        machines share the mount.
     :param mount_doubt: the reason that reads on the mount may be stale, or None.
-    :param settle_s: how long to wait between the marker and the second read of the lock.
+    :param settle_s: seconds to wait after creating the marker, before the lock is read again and removed.
     """
 
     def __init__(
@@ -104,9 +108,10 @@ class Reclaim:
         self.settle_s = settle_s
 
     def remove_dead(self, deadline: float) -> Obstacle:
-        """Remove the lock if its holder is provably dead; otherwise return the obstacle.
+        """Remove the lock if its holder is provably dead.
 
-        *Errors*: :class:`GoneError` if the lock is now free, whether this call or another process removed it.
+        If the lock is then free, raise :class:`GoneError`, even if another process removed it. Otherwise return the
+        reason that it is still held.
         """
         holder = self._read_holder()
         if isinstance(holder, Obstacle):
@@ -152,11 +157,11 @@ class Reclaim:
         return f"{self.folder.root}/.registry.lock.reclaim.{record.leaf}"
 
     def _remove(self, chain: list[Holder]) -> Obstacle:
-        """Wait for ``settle_s``, then remove the lock if it still names one of the processes in ``chain``.
+        """Wait ``settle_s`` seconds, then remove the lock file if it still names one of the processes in ``chain``.
 
-        ``chain`` holds the dead holder, followed by the processes that began to remove its lock.
+        ``chain`` lists the lock's dead holder, followed by the processes that began to remove the lock.
 
-        *Errors*: :class:`GoneError` if the lock is now free.
+        On success, raise :class:`GoneError`. If the lock is still held, return the reason.
         """
         time.sleep(self.settle_s)
         found = self._read_holder()
@@ -169,7 +174,8 @@ class Reclaim:
     def _unlink(self, holder: Holder) -> Obstacle:
         """Remove a lock file that a dead process, or this process, left behind.
 
-        Success raises :class:`GoneError`, which tells the caller to try the lock again. A failure is returned.
+        On success, raise :class:`GoneError`, which tells the caller to try to take the lock again. On failure, return
+        the reason.
         """
         try:
             os.unlink(self.path)

@@ -69,7 +69,8 @@ class Registry:
     def create(self) -> None:
         """Create an empty registry if there is none. An existing file is never replaced.
 
-        *Durability*: it is synced before it is linked, the folder after.
+        *Durability*: the content is written to a temp file and synced, then hard-linked into place. The folder is
+        synced last.
         *Errors*: :class:`RegistryWriteFailed`.
         """
         path = self.folder.registry
@@ -109,11 +110,11 @@ class Registry:
             remove_quietly(temp)
 
     def _is_missing(self) -> bool:
-        """Check that the registry is really missing, and not just being replaced.
+        """Return True if the registry is really missing, and not just being replaced.
 
         When an NFS client replaces a file that another process on its machine has open, it first renames the old file
-        to ``.nfs...``. The registry is then briefly missing. The writer holds the registry lock during that time, so
-        this check is repeated while the lock file exists.
+        to ``.nfs...``. The registry is then briefly missing, while the writer holds the registry lock. So if the lock
+        file exists, this looks again a few times before it returns True.
         """
         for pause in (0.0, *READ_PAUSES_S):
             if pause:
@@ -278,9 +279,10 @@ class Registry:
         return True
 
     def _check_boot(self) -> None:
-        """Refuse to write the registry if a clone of this machine is using the comm folder.
+        """Refuse to write the registry if a running clone of this machine (same host name and machine ID) also uses it.
 
-        Otherwise renew the stamp file by which a clone would detect this machine. This applies only to shared mounts.
+        If there is no clone, renew the file that shows this machine's activity, so that a clone can detect it in turn.
+        Do nothing unless the registry is on a mount that other machines share.
 
         *Errors*: :class:`RegistryWriteFailed`.
         """
@@ -334,11 +336,13 @@ def rename_checked(temp: str, path: str) -> None:
 
 
 def _finish_cut_off_write(folder: Folder, box: Box) -> bool:
-    """Restore a missing registry from a killed writer's complete temp file. Return whether a registry now exists.
+    """Restore a missing registry from the complete temp file that a killed writer left. Return whether it now exists.
 
     A writer can lose the registry only on NFS, by being killed in the middle of a rename (see
-    ``Registry._is_missing``). If a user moved the registry away instead, nothing is restored, and the caller creates an
-    empty one (sot-comm v1, registry.json).
+    ``Registry._is_missing``).
+
+    If the registry is missing because a user moved it away, restore nothing and return False. The caller then creates
+    an empty one (sot-comm v1, registry.json).
     """
     temp = folder.registry + ".tmp"
     try:
@@ -354,11 +358,12 @@ def _finish_cut_off_write(folder: Folder, box: Box) -> bool:
 
 
 def _was_moved_aside(folder: Folder, box: Box, since_s: float) -> bool:
-    """Check whether the registry is missing because a user moved it away, and not because a writer was killed.
+    """Return True if the registry is missing because a user moved it away, or False if a killed writer lost it.
 
-    On a local disk a rename is atomic, so a killed writer cannot lose the file, and a user must have moved it. On other
-    mounts, this looks in the comm folder for the renamed registry: a file that changed after ``since_s`` and has a name
-    that neither sot-comm programs nor the file system create.
+    On a local disk the result is always True: a rename is atomic there, so a killed writer cannot lose the file.
+
+    On other mounts, the result is True if the registry's folder has a file that could be the renamed registry. Such a
+    file changed after ``since_s``, and has a name that neither sot-comm programs nor the file system use.
 
     *Errors*: OSError.
     """

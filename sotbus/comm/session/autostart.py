@@ -1,8 +1,10 @@
-"""Starting this box's node on demand, exactly as ``sotbus setup`` recorded it (docs/setup.md).
+"""Starting this machine's node on demand, with the command that ``sotbus setup`` recorded (docs/setup.md).
 
-A started node inherits the start lock as its standard input, so the lock is held from before its first instruction
-until it exits. The size of the lock file counts the starts since a node was last ready, and its mtime is the time of
-the last one. Neither needs free disk space.
+A lock file keeps two processes from starting a node at once. The starting process locks it and passes it to the node as
+standard input, so the lock is held without a gap until the node exits.
+
+The same file tracks failed starts. Its size is the number of starts since a node last became ready, and its mtime is
+the time of the latest start. Both can be updated on a full disk.
 """
 
 from __future__ import annotations
@@ -76,8 +78,11 @@ def make_node_client(client: Client, name: str = "") -> NodeClient:
 def ensure_node(client: Client, wait_s: float) -> bool:
     """Start the node unless it is running, and return whether it accepts connections. Never raises.
 
-    If autostart is off, return False at once, without looking for a node. Nothing is started after ``sotbus node
-    stop``, shortly after a failed start, or for a caller that uses another config or comm folder than setup did.
+    If autostart is off, return False at once, even if a node is running. Otherwise a missing node is started, except:
+
+    - after ``sotbus node stop``;
+    - shortly after a failed start;
+    - if the caller uses a different config file or comm folder (``~/.sot-comm``) than ``sotbus setup`` did.
 
     :param wait_s: how long to wait for a starting node, in seconds; 0 starts it without waiting.
     """
@@ -170,11 +175,13 @@ def is_up(client: Client) -> bool:
 def start(launch: Mapping[str, Any], client: Client, wait_s: float, *, force: bool = False) -> bool:
     """Start the node as ``sotbus setup`` configured it, unless another process is already doing so.
 
-    Return whether the node accepts connections within ``wait_s`` seconds.
+    Return whether the node accepts connections within ``wait_s`` seconds. Nothing is started shortly after a failed
+    start, and the wait is cut short if the node has been starting for more than ``START_S`` seconds.
 
-    :param force: ignore earlier failures, and wait even for a slow start.
+    :param force: start even after a recent failure, and do not cut the wait short.
 
-    *Errors*: OSError, for example in an agent's sandbox, where the state folder is read-only and no node should start.
+    *Errors*: OSError, for example in an agent's sandbox, where the node's state folder is read-only. That is intended:
+    a node should not start in a sandbox.
     """
     began, started = time.monotonic(), False
     make_folders(launch["state"])

@@ -98,8 +98,9 @@ class Client(Context):
     def _session_in(self, root: str) -> Session:
         """Identify the calling session in the project at ``root``.
 
-        A subagent counts as its parent conversation. A second process on one conversation, and a script that an agent
-        runs with its own ``$SOT_COMM_SELF_FILE``, count as separate sessions.
+        A subagent is treated as the session of its parent conversation. Two kinds of caller get a separate session: a
+        second process that runs the same conversation as another, and a script that an agent runs with a
+        ``$SOT_COMM_SELF_FILE`` of the script's own.
         """
         session = session_here(self.folder, self.box, self.environ, root)
         if session.conversation and session.shared.pid and (parent := self._parent_of(session)):
@@ -125,9 +126,10 @@ class Client(Context):
         return ""
 
     def _is_script(self, session: Session) -> bool:
-        """Check whether the caller is a script that an agent runs with its own ``$SOT_COMM_SELF_FILE``.
+        """Check whether the caller is a script that an agent runs, with a ``$SOT_COMM_SELF_FILE`` of the script's own.
 
-        It is if the agent's hooks report to a different session record than the one for that file.
+        The variable selects a session record. The caller is such a script if the agent's hooks report the agent's
+        activity in some other record.
         """
         from sotbus.comm.session import record
 
@@ -213,16 +215,18 @@ class Client(Context):
     ) -> SelfFile:
         """Return this session's handle and project, after checking that it may use them.
 
-        The handle comes from the session's *self file*, which stores it between commands. An agent that has no self
-        file for this project keeps the handle of the project where it joined, which becomes this client's project. The
-        last resort is the self file that all sessions of this machine share. It applies if it names this project and no
-        other live session holds the handle.
+        The handle is the first of these that exists:
+
+        1. The handle in the session's *self file* for this project, which stores it between commands.
+        2. For an agent, its handle in another project. This client then switches to that project.
+        3. The handle that was last joined on this machine, if it is for this project and no other live session holds
+           it.
 
         :param agents: the registry's entries, if the caller has already read them.
-        :param adopt: take over a dead session's handle, so that no other session does.
+        :param adopt: in case 3, register this session as the handle's holder, so that no other session takes it too.
         :param check: fail if another session has since taken this session's handle.
-        :param reads: the caller only reads mail. That is allowed, with a note, even if the handle is registered to
-            another project.
+        :param reads: True if the caller only reads mail. A handle that is now registered to another project then causes
+            a note instead of an error.
 
         *Errors*: :class:`NotJoined`; :class:`GateRefused`.
         """
@@ -262,10 +266,10 @@ class Client(Context):
         raise self.not_joined(self)
 
     def _shared(self) -> SelfFile | None:
-        """Read the machine-wide self file, which holds the handle that was last joined on this machine.
+        """Return the handle and project that were last joined on this machine, from the file that its sessions share.
 
-        Return None if the caller is one of several conversations in a process, because another of them may have written
-        the file.
+        Return None if there is no usable file. Also return None if the caller is one of several conversations in a
+        process, because the handle may belong to another of them.
         """
         if self.session.shared_path is None or self.session.conversation:
             return None

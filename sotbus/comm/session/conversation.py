@@ -33,11 +33,12 @@ def find_conversation(harness: str, environ: Mapping[str, str], below: Iterable[
 
 
 def environ_of_daemon(harness: str, pid: int, proc: str = "/proc") -> dict[str, str]:
-    """Return the initial environment of an agent program's background daemon.
+    """Return the initial environment of the process ``pid``, if it is an agent program's background daemon.
 
-    The result is empty if the process is not such a daemon, or cannot be read. The daemon inherited its environment
-    from whichever terminal started it, so a ``$SOT_COMM_SELF_FILE`` or ``$SOT_WORKSPACE_ID`` in it does not identify
-    any of its conversations.
+    The result is empty for any other process, or if the environment cannot be read.
+
+    Such a daemon inherits the environment of whichever terminal started it, and passes it on to all its conversations.
+    Callers use the result to ignore a ``$SOT_COMM_SELF_FILE`` or ``$SOT_WORKSPACE_ID`` that was inherited that way.
     """
     try:
         arguments = arguments_of(pid, proc)
@@ -50,10 +51,11 @@ def environ_of_daemon(harness: str, pid: int, proc: str = "/proc") -> dict[str, 
 def named_above(harness: str, below: Iterable[int], proc: str = "/proc") -> str:
     """Return the conversation ID that an agent program set in the environment of the caller's ancestors, or ``""``.
 
-    The outermost process with an ID decides, because its descendants may have been given any environment. The initial
-    environment is used, which setenv(3) does not change (proc_pid_environ(5)).
+    The ID comes from the ancestor nearest to the agent program that has one, because processes further down may have
+    been started with a changed environment. Each ancestor's environment is read as it was at the ancestor's start, so
+    later setenv(3) calls have no effect (proc_pid_environ(5)).
 
-    :param below: the processes between the harness and the caller, outermost first.
+    :param below: the PIDs of the processes between the agent program and the caller, from the agent program down.
     """
     for pid in below:
         named = named_in(harness, environ_at_start(pid, proc))

@@ -39,12 +39,14 @@ HOST_SEPARATOR = "__"
 def former_hosts(folder: Folder, box: Box, config_folder: str, agents: dict[str, Any]) -> list[str]:
     """Return the host names that this machine had before, judging by its files.
 
-    On a local disk, the evidence for a name is a key file of that host, or its config file if that contains this
-    machine's ID. So is a registry entry whose self file is named after the host, if its session ran in this PID
-    namespace; that condition excludes containers that mount the folder.
+    Each of these is evidence for an earlier name:
 
-    On a shared mount, the only evidence is the file ``state/box.<host>.<machine-id>``, if this machine and not a clone
-    of it wrote that file (see :mod:`sotbus.comm.lock.boots`).
+    - On a local disk, a key file named after that host, or a config file named after it that contains this machine's
+      ID.
+    - On a local disk, a registry entry whose ``slot`` (the name of its session's handle file) begins with that host.
+      The session must have run in this PID namespace, which excludes containers that mount the folder.
+    - On any mount, the file ``state/box.<host>.<machine-id>``, if this machine wrote it and a clone did not (see
+      :mod:`sotbus.comm.lock.boots`).
 
     :param agents: the registry's entries.
     """

@@ -63,14 +63,16 @@ def choose_handle(
 ) -> tuple[str, str]:
     """Choose the handle for a join. Call with the registry lock held.
 
-    The order of preference is ``wanted``, ``previous``, the handle saved in the session's self file, the one in the
-    machine-wide self file, then a name derived from the project.
+    ``wanted`` is used if it is given. Otherwise the first available of these is: ``previous``, the handle saved for
+    this session, the handle last joined on this machine, and a name derived from the project.
 
-    Return ``(handle, "")``. If the derived name was taken, so that the handle got a number, return that name as the
-    second item: ``("api-vm-2", "api-vm")``.
+    Return ``(handle, "")``. If the derived name was taken, the handle gets a number, and the second item is the taken
+    name: ``("api-vm-2", "api-vm")``.
 
-    :param rows: for each handle that the daemon has been asked about, whether a session that it watches holds it.
+    :param rows: the daemon's answers so far, by handle. True means that the daemon knows a session with that handle.
     :param previous: the handle that a resumed conversation had, or ``""``.
+
+    *Errors*: SlotTaken if ``wanted`` is unavailable. With ``repin``, it is taken even from a live session.
     """
     session, project = client.session, client.project
 
@@ -180,10 +182,13 @@ def superseded(agents: Mapping[str, Any], handle: str) -> bool:
 
 
 def moved_rows(agents: Mapping[str, Any]) -> dict[Row, str]:
-    """Return the time at which each daemon-watched session (row) last joined through another sot-comm program.
+    """Return the time of each session's latest join through a sot-comm program other than sotbus.
 
-    When a session changes its handle, sotbus removes the old entry, but other programs leave it behind. Their entries
-    are recognized by having no ``slot``.
+    Sessions are keyed by workspace ID, host and project; those without a workspace ID are left out. Entries that other
+    programs wrote are recognized by having no ``slot`` field.
+
+    Such a program does not remove a session's old entry when the handle changes. :func:`has_moved` uses these times to
+    recognize the outdated entries.
     """
     found: dict[Row, str] = {}
     for _, entry in Entry.items(agents):
@@ -194,9 +199,10 @@ def moved_rows(agents: Mapping[str, Any]) -> dict[Row, str]:
 
 
 def has_moved(entry: Entry, moved: Mapping[Row, str]) -> bool:
-    """Check whether a registry entry that sotbus wrote is outdated.
+    """Check whether a registry entry that sotbus wrote is outdated, because its session has changed handles.
 
-    It is if the same daemon-watched session (row) has since joined under another handle, through another program.
+    This detects a session that has since joined through another sot-comm program, which leaves the old entry behind.
+    The session is recognized by its workspace ID, host and project.
 
     :param moved: the result of :func:`moved_rows`.
     """
@@ -245,10 +251,11 @@ class Joined:
 
     :param handle: the session's handle.
     :param others: the other handles in the registry.
-    :param beside: the derived handle, if it was unavailable because another session holds it; else ``""``.
-    :param left: the handles that the join released, each with its number of unread lines (None if unknown).
-    :param before: the root of the other project that last held the handle, or ``""``.
-    :param waiting: the senders of the unread mail that was already in the mailbox, even if ``fresh`` skipped it.
+    :param beside: the name that was taken, if the handle got a number: ``api-vm`` for ``api-vm-2``. Otherwise ``""``.
+    :param left: the session's earlier handles, now released, each with its count of unread messages (None if unknown).
+    :param before: the root folder of the project that last held ``handle``, if that was another project; else ``""``.
+    :param waiting: the senders of the unread mail that the join found in the mailbox. Collected only if the handle may
+        have been another project's, or if the join was asked to mark that mail as read (``fresh``).
     """
 
     __slots__ = ("before", "beside", "handle", "left", "others", "waiting")
@@ -283,22 +290,26 @@ def join(
 ) -> Joined:
     """Give the calling session a handle.
 
-    This writes its registry entry, the self file that stores the handle between commands, and an empty inbox. It also
-    creates a missing ``inbox-lock-manager`` file if this machine may, because other programs do not append without one.
-    The session's previous handle is released in the same registry write; its mailbox and cursor are kept.
+    This writes the session's registry entry, the self file that stores the handle between commands, and an empty inbox.
+    The session's previous handle is released in the same registry write; its mailbox and read position are kept.
 
-    :param name: the exact handle. The default is ``$SOT_COMM_NAME``, then the handle of this session or of the resumed
-        conversation, then a derived one.
-    :param repin: take over another project's self file, or the handle of another live session on this box.
+    Other sot-comm programs do not append to an inbox unless the file ``inbox-lock-manager`` says how to lock it. If
+    that file is missing and this machine may write it, it is created too.
+
+    :param name: the exact handle. The default is ``$SOT_COMM_NAME``, then the handle that this session or the resumed
+        conversation already had, then a name derived from the project.
+    :param repin: allow taking over another project's self file, or the handle of another live session on this machine.
     :param fresh: mark the mail that is already in the mailbox as read.
-    :param pid: the process that determines the session's lifetime; default the agent, or else the session leader.
-    :param ask: asks this box's daemon whether a session that it watches holds a handle, and returns its explanation if
-        so, else ``""``. Called only if no daemon watches the caller, without the registry lock, before any write.
-    :param watch: asks this box's node to watch a process (PID, start tick); returns the workspace ID, or ``""``.
+    :param pid: the process that determines the session's lifetime; by default the agent, or else the session leader.
+    :param watch: asks the node to keep the handle live while a process runs, given the PID and start time. It returns
+        the workspace ID that the node gives the session, or ``""``.
+    :param ask: asks this machine's daemon whether another session holds a handle. It returns the daemon's explanation
+        if so, else ``""``. It is called before any write, without the registry lock, and only if the caller has no
+        workspace ID.
 
-    *Durability*: entry and inbox are synced, and the inbox's folder.
-    *Errors*: :class:`SlotTaken` and :class:`BadHandle`, nothing written; registry errors; :class:`FolderError` if the
-    entry was written, but the self file or the inbox could not be.
+    *Durability*: the registry entry, the inbox and the inbox's folder are synced.
+    *Errors*: :class:`SlotTaken` and :class:`BadHandle`, before anything is written; registry errors;
+    :class:`FolderError` if the entry was written, but the self file or the inbox could not be.
     """
     session, project = client.session, client.project
     wanted = name if name is not None else client.environ.get("SOT_COMM_NAME") or None
@@ -328,9 +339,10 @@ def join(
     asked: dict[str, bool] = {}  # each handle that the daemon was asked about, and whether a row holds it
 
     def choose(agents: dict[str, Any]) -> tuple[str, str]:
-        """Choose a handle with :func:`choose_handle`.
+        """Choose a handle with :func:`choose_handle`, and return that function's result.
 
-        If the daemon must first confirm that the handle is free, also store it in ``taken["ask"]``.
+        If the daemon has yet to confirm that the handle is free, set ``taken["ask"]`` to the handle. :func:`join` then
+        asks the daemon and chooses again.
         """
         legacy.release_shared_entry(session, agents)
         handle, beside = choose_handle(client, agents, wanted, repin, asked, previous)
@@ -440,8 +452,10 @@ def _process(client: Client, pid: int) -> ProcessId:
 def _check_slot(client: Client, repin: bool) -> None:
     """Check that a join may overwrite the session's self file, which stores its handle between commands.
 
-    *Errors*: SlotTaken if ``$SOT_COMM_SELF_FILE`` or ``$SOT_WORKSPACE_ID`` selects a file that belongs to another
-    project; FolderError if the path holds some other kind of file.
+    :param repin: allow overwriting the self file of another project.
+
+    *Errors*: SlotTaken if ``$SOT_COMM_SELF_FILE`` or ``$SOT_WORKSPACE_ID`` selects the self file of another project;
+    FolderError if the file at that path is not a self file.
     """
     session, project = client.session, client.project
     # In the self-file folder, even a damaged file is a self file. Elsewhere, it could be anything.
@@ -490,16 +504,18 @@ def _write_identity(client: Client, identity: SelfFile) -> None:
 
 
 def leave(client: Client, name: str | None = None) -> tuple[str, str]:
-    """Release a handle by deleting its registry entry. The inbox and cursor are kept.
+    """Release a handle by deleting its registry entry. Its inbox and read position are kept.
 
-    If the handle is this session's, the self files that store it between commands are deleted too.
+    By default, release the calling session's handle, and also delete the files that store it between commands.
 
-    :param name: another handle, as ``list`` shows it (even an invalid one); only its entry is removed.
+    :param name: a handle to release instead, as ``sotbus list`` shows it, even if it is not valid. Only its registry
+        entry is deleted.
 
-    Returns the handle and what was found: ``removed``, ``absent``, or ``another's`` (the handle has been taken by
-    another session since, whose entry is left alone).
+    Return the handle and the outcome: ``removed``; ``absent`` if it had no entry; or ``another's`` if another session
+    has taken the caller's handle, in which case the entry is kept.
 
-    *Errors*: :class:`NotJoined` and :class:`BadHandle`, no file created; registry errors, nothing written.
+    *Errors*: :class:`NotJoined` and :class:`BadHandle`, before any file is created; registry errors, after which
+    nothing has been written.
     """
     identity = client.identity(check=False) if name is None else None
     try:

@@ -1,7 +1,10 @@
-"""Support for the session files of release 0.1.0.
+"""Support for the session files that old releases wrote.
 
-That release had no session records, and kept a session's ID and services in the node's state folder. Earlier releases
-also gave one self file, and so one handle, to all conversations of a harness process (``Session.retired``).
+Release 0.1.0 kept a session's ID and service names in the node's state folder, rather than in the session's record
+file.
+
+Old releases also saved a single handle for all the conversations in one agent process. ``Session.retired`` is the path
+of the file that holds such a handle.
 """
 
 from __future__ import annotations
@@ -42,9 +45,10 @@ def _read_note(state: str, session: Session, suffix: str) -> str:
 
 
 def release_shared_entry(session: Session, agents: Mapping[str, Any]) -> None:
-    """Remove an agent's process from the registry entry that an old release gave to all its conversations.
+    """Detach the agent's process from the single registry entry that an old release made for all its conversations.
 
-    The running process then no longer keeps the entry's handle live.
+    The entry is kept, but loses the fields that name the process. Otherwise its handle would stay live for as long as
+    the process runs.
 
     :param agents: the registry's entries, which are changed in place.
     """

@@ -1,13 +1,15 @@
 """A session's mail: finding its mailboxes, reading them as one stream, and deciding which mail needs attention.
 
-A session has its handle's inbox in the comm folder, and the mailboxes of its ID and its services in the node's state
-folder. Its record names them, so they can be read while no node runs.
+A session has up to three kinds of mailbox. Its handle's inbox is in the comm folder (``~/.sot-comm``). The node's state
+folder has one for the session's ID, and one for each service, which is a name that a session registers to receive mail
+under. The session's record file lists its ID and services, so all can be read while no node runs.
 
-A *claim* decides who may read a service's mailbox. At each registration the node writes a new claim beside the mailbox:
-``PID START NONCE``, or nothing after a release. The registering session copies the claim into its record, and reads the
-mailbox for as long as the two agree.
+A *claim* decides who may read a service's mailbox. Whenever a session registers the service, the node writes
+``PID START NONCE`` to a claim file beside the mailbox; it empties the file when the service is released. The session
+copies the claim into its record file, and may read the mailbox for as long as its copy matches the claim file.
 
-Unread mail *needs attention*, and so may wake a session or keep its turn from ending, unless it is quiet or expired.
+An unread message *needs attention* unless it has expired or its sender marked it as quiet. Such a message may wake an
+idle agent, or keep a working agent from ending its turn.
 """
 
 from __future__ import annotations
@@ -76,10 +78,13 @@ def read_claim(state: str, name: str) -> str | None:
 
 
 def holds_service(session: Session, state: str, name: str, claim: str) -> bool:
-    """Check whether a session currently holds the service ``name``, and so may read its mailbox. *Errors*: OSError.
+    """Check whether a session may read the mailbox of the service ``name``. *Errors*: OSError.
 
-    :param claim: the session's copy of the service's claim file, which must still match that file. If it is empty, as
-        under ``sotbus service run``, the file must name this process, the session's process or an ancestor.
+    The node records the service's current holder in a claim file. If there is no such file, return True.
+
+    :param claim: the content of the claim file when the session registered the service. The file must still match it.
+        Under ``sotbus service run``, ``claim`` is empty; the file must then name a running process that is this one,
+        one of its ancestors, or the session's.
     """
     current = read_claim(state, name)
     if current is None or claim:
@@ -93,9 +98,9 @@ class Mailbox:
     """One mailbox that a session reads.
 
     :param client: a client of the folder that contains the mailbox.
-    :param key: a handle, a session ID, or a service's name in lower case.
-    :param is_ours: checks that the session still owns the mailbox. It is called before each read, because a service or
-        a conversation can move while a reader waits.
+    :param key: the mailbox's recipient: a handle, a session ID, or a service's name in lower case.
+    :param is_ours: returns whether the session still owns the mailbox. It is called before each read: while a reader
+        waits for mail, another session can take over the service, or the session's ID can change.
     """
 
     __slots__ = ("client", "is_ours", "key")
@@ -137,8 +142,9 @@ class Mailbox:
 class Mailboxes(list[Mailbox]):
     """A list of mailboxes that are read together, with the handle's inbox first.
 
-    ``missing`` is the error for a mailbox that should be in the list but is unavailable. If the others have mail, it is
-    reported as a warning. Otherwise it is raised, because "no mail" might be wrong.
+    If a mailbox that belongs in the list is unavailable, ``missing`` holds the error that says why. A read that finds
+    mail in the other mailboxes reports the error as a warning. A read that finds none raises it, because the
+    unavailable mailbox might have mail.
     """
 
     missing: SotbusError | None = None
@@ -184,11 +190,11 @@ class Mailboxes(list[Mailbox]):
 
 
 def own_mailboxes(client: Client, *, adopt: bool = False, waits: bool = False) -> Mailboxes:
-    """Return the calling session's mailboxes, whether or not it has a handle.
+    """Return the calling session's mailboxes. A session without a handle can still have some, for its ID or services.
 
-    :param adopt: see :meth:`Client.identity`.
-    :param waits: the caller will wait for mail. Include the mailboxes in the state folder even if no node has run yet,
-        since one may start meanwhile.
+    :param adopt: allow taking over a dead session's handle; see :meth:`Client.identity`.
+    :param waits: True if the caller will wait for mail. The mailboxes that the node keeps are then included even if no
+        node has run yet, since one may start during the wait.
 
     *Errors*: NotJoined if the session has no mailbox; GateRefused.
     """
@@ -211,9 +217,10 @@ def own_mailboxes(client: Client, *, adopt: bool = False, waits: bool = False) -
 
 
 def mailboxes(client: Client, handle: str, *, waits: bool = True) -> Mailboxes:
-    """Return the calling session's mailboxes, given its handle or ``""``. Their files may not exist yet.
+    """Return the calling session's mailboxes. Their files may not exist yet.
 
-    :param waits: see :func:`own_mailboxes`.
+    :param handle: the session's handle, or ``""`` if it has none.
+    :param waits: True if the caller will wait for mail; see :func:`own_mailboxes`.
     """
     state, is_announced = find_state_folder(client)
     exists = os.path.isdir(f"{state}/mail")
@@ -282,9 +289,9 @@ def _service_mailbox(client: Client, state: str, name: str, claim: str) -> Mailb
 def _borrowed_id(client: Client, handle: str) -> str:
     """Return the session ID in a handle's registry entry, for a caller that has no ID of its own.
 
-    A new terminal can continue with the handle that was last joined on this machine. It then also reads the mail for
-    the ID of the session that joined. Return ``""`` if that session was an agent, because an agent's ID and its mail
-    stay with its conversation.
+    A new terminal can take over the handle that an earlier session joined under. With this ID, it also reads the mail
+    that was addressed to the earlier session's ID. Return ``""`` if the earlier session was an agent, because mail to
+    an agent's ID is only for that conversation.
     """
     entry = _entry(client, handle)
     return "" if entry is None or entry.harness else entry.instance
@@ -332,7 +339,8 @@ def merged(streams: Iterable[Iterable[T]], value_of: Callable[[T], Mapping[str, 
 def merged_lines(streams: Iterable[Iterable[bytes]], *, few: bool = False) -> Iterator[bytes]:
     """Merge the raw lines (without newlines) of several mailboxes by the time they were stored.
 
-    :param few: parse each line, because there are too few to justify compiling a regular expression.
+    :param few: True if there are only a few lines. Their time stamps are then found by parsing the JSON, which is
+        quicker than compiling the regular expression that is used otherwise.
     """
     stamp_of = (lambda _: None) if few else plain_lines.parse_stamp
     return merged(streams, lambda line: {"ts": ts} if (ts := stamp_of(line)) else message.parse(line) or {})
@@ -406,10 +414,10 @@ def _line_needs_attention(line: bytes, handle: str, now_s: float) -> bool:
 
 
 def attention_deadline(line: bytes, handle: str) -> str:
-    """Return the time stamp until which a mailbox line should wake its recipient.
+    """Return the time stamp until which an unread message may wake its recipient.
 
-    That is the message's expiry, or ``FOREVER`` if it has none. It is ``""`` for a quiet message, and for a line that
-    is not mail for the handle.
+    This is the message's expiry time, or ``FOREVER`` if it does not expire. Return ``""`` if the line should never wake
+    anyone: the sender marked it as quiet, or it is not mail for ``handle``.
     """
     if not message.counts(line, handle):
         return ""

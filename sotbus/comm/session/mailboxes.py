@@ -23,11 +23,12 @@ def list_mailboxes(
     services: Iterable[str],
     find_entry: Callable[[str], Entry | None] | None,
 ) -> list[tuple[str, str]]:
-    """Return the kind and key of each mailbox of a session: its handles first, then its IDs, then its services.
+    """Return ``(kind, name)`` for each mailbox of a session: its handles first, then its IDs, then its services.
 
-    :param handles: handles that may be the session's although its record lacks them. They come first.
+    :param handles: possible handles of the session, in addition to those in ``record``. They are listed first.
     :param services: the names of the services that the session currently holds.
-    :param find_entry: looks a handle up in the registry. Without it, handles that the session has lost are included.
+    :param find_entry: returns a handle's registry entry, so that handles that the session no longer holds can be left
+        out. If it is None, all handles are listed.
     """
     candidates = filter(None, dict.fromkeys((*handles, *record.handles.values())))
     return [

@@ -62,16 +62,16 @@ class Outbox:
     def send(self, to: str, text: str, *, broadcast: bool = False, message_id: str | None = None) -> bool:
         """Send a message. Return True if this process wrote it to the inbox, or False if a daemon did.
 
-        A daemon is used if this process may not append to the inbox, or the handle is not in this comm folder. This
-        box's daemon is tried first, then the hub's (``$SOT_RELAY_ENDPOINT``). There is no retry (sot-comm v1, The
-        wire).
+        A daemon (a node, or another sot-comm server) is asked if this process may not append to the inbox, or the
+        recipient is not in the registry. This machine's daemon is tried first, then the one at ``$SOT_RELAY_ENDPOINT``.
+        There is no retry (sot-comm v1, The wire).
 
         :param to: the recipient's handle.
-        :param broadcast: file a broadcast copy, whose ``to`` is empty.
-        :param message_id: an idempotency key: repeated calls file the message only once. Needs a node.
+        :param broadcast: mark the message as part of a broadcast, by leaving the stored ``to`` field empty.
+        :param message_id: an idempotency key: repeated calls store the message only once. Needs a node.
 
-        *Durability*: when this returns the line is on disk.
-        *Errors*: any :class:`SotbusError`. The message was not filed, unless the error has ``outcome_unknown`` set.
+        *Durability*: when this returns the message is on disk.
+        *Errors*: any :class:`SotbusError`. The message was not stored, unless the error has ``outcome_unknown`` set.
         """
         alone = self.file_here(to, text, broadcast=broadcast, message_id=message_id)
         if alone is None:
@@ -102,8 +102,8 @@ class Outbox:
     ) -> NoDaemonError | None:
         """Try to append a message directly to the recipient's inbox, without a daemon. Return None on success.
 
-        If a daemon is needed, write nothing and return a function. That function creates the error to raise if no
-        daemon is reachable. See :meth:`send` for the parameters.
+        If only a daemon can deliver the message, write nothing and return an error factory. The caller should then try
+        a daemon, and raise the factory's error if none is reachable. See :meth:`send` for the parameters.
         """
         client = self.client
         if to not in self._inboxes:
@@ -168,7 +168,10 @@ class Outbox:
         )
 
     def _inbox(self, to: str) -> Inbox:
-        """Return the recipient's inbox, set up with the current lock manager. *Errors*: FilingFailed."""
+        """Return the recipient's inbox, set up with the kind of file locking that currently applies to its folder.
+
+        *Errors*: FilingFailed if this machine may not append to inboxes.
+        """
         manager = self.client.writer_gate.manager()
         inbox = self._inboxes.get(to)
         if inbox is None or inbox.manager is not manager:

@@ -145,9 +145,10 @@ class Record:
         return ProcessId(self.pid, self.start, self.pidns, self.boot)
 
     def root_for(self, folder: str) -> str:
-        """Return the root of the innermost project that contains ``folder``, among those the session has joined in.
+        """Return the root folder of the session's project that contains ``folder``; the innermost one if several do.
 
-        If none contains it, return the project in which the session joined first, or ``""``.
+        The session's projects are those in which it has taken a handle. If none contains ``folder``, return the root of
+        the first one, or ``""`` if there are none.
         """
         around = [root for root in self.handles if f"{folder}/".startswith(f"{root}/")]
         return max(around, key=len) if around else next(iter(self.handles), "")
@@ -188,10 +189,10 @@ class Records:
     def note_takeover(self, handle: str, taker: str, wait_s: float) -> None:
         """Mark a handle as lost in the record files of the sessions that held it before. Best effort.
 
-        The registry shows a takeover only until the new holder leaves. Without this mark, the earlier holders would
-        then read the mail that the new holder left unread.
+        The registry shows that the handle has a new holder only until that session leaves. Without this mark, an
+        earlier holder would then treat the handle as its own again, and read the mail that was sent to the new holder.
 
-        :param taker: the key of the session that holds the handle now.
+        :param taker: the :attr:`Session.key` of the new holder, whose record is left unchanged.
         """
         for path in paths_in(self.current):
             if path == self.path(taker) or handle not in (read(path) or Record()).handles.values():
@@ -207,10 +208,12 @@ class Records:
     def remove_old(self, before_s: float = 0) -> None:
         """Remove the record files of sessions that are over. Best effort.
 
-        A record that is named after a process is removed once that process has exited. A record named after a
-        launcher's self file or a session ID can be reused, so it is removed only if last written before ``before_s``
-        (seconds since the epoch). A process with many conversations may run for months, so an ended conversation's
-        record is removed after ``ENDED_KEPT_S``.
+        A record that is named after a process is removed once that process has exited. It is also removed
+        ``ENDED_KEPT_S`` seconds after its conversation ended, because a process with many conversations may run for
+        months.
+
+        A record that is named after ``$SOT_COMM_SELF_FILE`` or a session ID may be used again by a later process. It is
+        removed only if its process has exited and it was last written before ``before_s`` (seconds since the epoch).
         """
         here = pid_namespace(os.getpid(), self._box.proc) or ""
         for path in paths_in(self.current) + (paths_in(self.by_id) if before_s else []):
@@ -276,8 +279,9 @@ def write(path: str, record: Record) -> None:
 def lock(path: str, wait_s: float) -> flock.FileLock:
     """Lock a session's record file against other writers.
 
-    After ``wait_s`` seconds, or on a mount without locks, the caller goes ahead unlocked. The next hook repairs a lost
-    update, whereas waiting for a suspended lock holder would disable the session.
+    If the lock is not free within ``wait_s`` seconds, or the mount has no locks, return without holding it. An update
+    may then be lost, but the agent's next hook repairs the record. Waiting longer would be worse: a suspended lock
+    holder would block the session.
 
     *Errors*: OSError if the lock file cannot be opened.
     """
@@ -338,7 +342,7 @@ class OwnRecordEditor:
 def _rebuild(client: RecordOwner) -> Record:
     """Reconstruct the state of a session whose record file is missing.
 
-    The sources are its registry entries and the files that release 0.1.0 wrote.
+    The state comes from the session's registry entries and, if release 0.1.0 left any, its files for the session.
     """
     from sotbus.comm.session import legacy
 

@@ -1,7 +1,10 @@
-"""A session's registration with this box's node, which gives it an address (docs/addressing.md).
+"""A session's registration with this machine's node, which gives the session an address (docs/addressing.md).
 
-:func:`join` and :func:`leave` wrap those of :mod:`sotbus.comm.session.join` and keep the node informed. A *row* is a
-session that a daemon watches. The requests about rows also work with another sot-comm daemon (sot-comm v1, The wire:
+:func:`join` and :func:`leave` call the functions of the same names in :mod:`sotbus.comm.session.join`, and also notify
+the node.
+
+A daemon can *watch* a session's process, which keeps the session's handle live while the process runs. sot-comm calls
+such a session a *row*. The requests about rows work with any sot-comm daemon, not only a node (sot-comm v1, The wire:
 ``agent.join``).
 """
 
@@ -56,11 +59,12 @@ def has_socket(client: Client) -> bool:
 
 
 def held_by_row(client: Client, handle: str) -> str:
-    """Ask the daemon whether a session that it watches (a row) already holds a handle.
+    """Ask this machine's daemon whether it knows of another session that holds ``handle``.
 
-    Return the daemon's explanation if so, and otherwise ``""``.
+    Return the daemon's explanation if so, and otherwise ``""``. If the request fails, also return ``""``; warn unless
+    no daemon is running or it does not support the request.
 
-    The request is ``agent.join`` with an empty ``workspace_id``. A failure is only a warning.
+    The request is sot-comm's ``agent.join`` with an empty ``workspace_id``.
     """
     if not has_socket(client):
         return ""
@@ -78,9 +82,9 @@ def held_by_row(client: Client, handle: str) -> str:
 
 
 def watch_process(client: Client, process: tuple[int, str]) -> str:
-    """Ask the node to keep a session's handle live for as long as its process runs.
+    """Ask the node to keep a session's handle live for as long as the session's process runs.
 
-    Return the workspace ID under which the node watches the process, or ``""`` on failure.
+    Return the ID that the node gives this registration (a workspace ID, in sot-comm's terms), or ``""`` on failure.
     """
     if not has_socket(client):
         return ""
@@ -126,10 +130,10 @@ def _registration(client: Client, handle: str, conversation: str) -> RegisterReq
 
 
 def register(client: Client, handle: str) -> None:
-    """Write the record file of a session that has just joined, and register it with the node if one is running.
+    """Write the record file of a session that has just joined, and register the session with the node if it is running.
 
-    A node that starts later reads the record. The handle becomes the session's label, unless it has one. A failure is
-    only a warning, because the session already has its handle.
+    A node that starts later finds the session through the file. If the session has no label (the name in its address)
+    yet, the handle becomes its label. On failure, warn instead of raising: the session can still use its handle.
     """
     has_node = has_socket(client)
     needs_record = has_node or client.session.harness or client.bus_name or client.edited
@@ -240,8 +244,9 @@ def register_session(client: Client, **named: str) -> str:
 def join(client: Client, **wanted: Any) -> membership.Joined:
     """Take a handle and register with the node; see :func:`sotbus.comm.session.join.join` for parameters and errors.
 
-    If a node is running, it watches the session's process, checks that no other watched session holds the handle, and
-    assigns the session's address. A node that does not respond causes only a warning.
+    If a node is running, it keeps the handle live while the session's process runs, checks that no other session it
+    knows of holds the handle, and assigns the session's address. If the node does not respond, the join still succeeds,
+    with a warning.
     """
     autostart.ensure_node(client, NODE_WAIT_S)
     joined = membership.join(
@@ -256,7 +261,7 @@ def join(client: Client, **wanted: Any) -> membership.Joined:
 
 
 def leave(client: Client, name: str | None = None) -> tuple[str, str]:
-    """Release a handle, then notify the node, whose cached registry may be up to 0.1 s old.
+    """Release a handle, then tell the node at once, because its cached registry could list the handle for 0.1 s more.
 
     See :func:`sotbus.comm.session.join.leave` for the result and errors.
     """

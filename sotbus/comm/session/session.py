@@ -1,11 +1,11 @@
-"""The calling session: its project, its self file, and the process or conversation that it belongs to.
+"""The calling session: its project, the file that stores its handle, and its process or conversation.
 
-Two sessions on one box that use one comm folder must never take each other's handle, so each has a self file of its
-own. :func:`session_here` names that file after the first of these that applies:
+The file that stores the handle between commands is the *self file*. Each session has its own, so that two sessions on
+one machine never take each other's handle. :func:`session_here` chooses the file by the first of these that exists:
 
-1. a *pin*: a path that a launcher has set in ``$SOT_COMM_SELF_FILE``;
-2. a *row*: a session that a daemon watches, with its ID in ``$SOT_WORKSPACE_ID``;
-3. the nearest agent harness among the ancestors, or its conversation if one harness process runs several;
+1. a *pin*: the file's path, which the program that started the session has set in ``$SOT_COMM_SELF_FILE``;
+2. a *row*: the ID under which a daemon tracks the session, in ``$SOT_WORKSPACE_ID``;
+3. the nearest ancestor process that is an agent program, or the calling conversation if that process runs several;
 4. the tmux pane;
 5. the terminal's session leader.
 """
@@ -44,9 +44,10 @@ It is needed for agent programs in which only some processes run several.
 
 
 class Project:
-    """The project that a process works in: the enclosing git checkout, or else its working directory.
+    """The project that a process works in: the enclosing git checkout, or else the process's working directory.
 
-    ``root`` is the canonical path. ``repo`` is the folder's name; outside a checkout, before symlinks are resolved.
+    ``root`` is the project folder's path, with symlinks resolved. ``repo`` is the project's name, which is the last
+    part of ``root``. Outside a checkout, it is the last part of the path as the shell shows it, which may be a symlink.
     """
 
     __slots__ = ("repo", "root")
@@ -109,16 +110,18 @@ def _is_checkout(folder: str) -> bool:
 class Session:
     """The identity of the calling session, and the checks that decide which registry entries it may use.
 
-    :param own_path: the session's own *self file*, which stores its handle between commands. Empty if its conversation
-        is unknown, in which case :meth:`check_named` refuses the call.
-    :param shared_path: the machine-wide self file, kept for other sot-comm clients; None if the session is identified
-        by ``$SOT_COMM_SELF_FILE`` or ``$SOT_WORKSPACE_ID``.
-    :param row: the workspace ID for its registry entry, or ``""``.
-    :param process: the PID and start tick that a join records; ``(0, "")`` if the process is unknown or shared.
-    :param harness: the name of the nearest agent program among the ancestors, or ``""``.
-    :param conversation: the harness's conversation ID if its process runs several conversations, else ``""``.
-    :param shared: the PID and start tick of the process that runs this conversation and others.
-    :param retired: the self file that earlier releases gave to all conversations of that process, or ``""``.
+    :param own_path: the path of the session's *self file*, which stores its handle between commands. Empty if the
+        agent's process runs several conversations and the calling one is unknown; :meth:`check_named` then fails.
+    :param shared_path: the path of the self file that all sessions of this machine share, which other sot-comm clients
+        read. None if the session is identified by ``$SOT_COMM_SELF_FILE`` or ``$SOT_WORKSPACE_ID``.
+    :param row: the ID under which a daemon tracks the session (its workspace ID), or ``""``.
+    :param process: the PID and start time of the session's own process; ``(0, "")`` if it is unknown or also runs other
+        conversations.
+    :param harness: the name of the nearest agent program among this process's ancestors, or ``""``.
+    :param conversation: the calling conversation's ID if the agent's process runs several conversations, else ``""``.
+    :param shared: the PID and start time of that process, or ``(0, "")``.
+    :param retired: the path of the single self file that old releases used for all conversations of that process, or
+        ``""``.
     """
 
     def __init__(
@@ -166,12 +169,15 @@ class Session:
         return ProcessId(pid, int(start or 0), self.pidns, self.box.boot_id or "")
 
     def is_alive(self, pid: int, start: int) -> bool:
-        """Check whether a process runs in this PID namespace, for :meth:`Entry.is_alive`."""
+        """Check whether the process with this PID and start time is running in the caller's PID namespace.
+
+        :meth:`Entry.is_alive` calls this to test the process that a registry entry names.
+        """
         return is_alive(pid, start, self.box.proc)
 
     @property
     def running_in(self) -> ProcessId:
-        """The process that the session runs in, whether or not other conversations share it."""
+        """The session's own process or, if it has none, the process that it shares with other conversations."""
         return self.process if self.process.pid else self.shared
 
     @property
@@ -208,10 +214,10 @@ class Session:
 
     @property
     def slot(self) -> str:
-        """The name of the file that stores this session's handle. A registry entry records it to identify its owner.
+        """The value that marks a registry entry as this session's: the name of the file that stores its handle.
 
-        If the file is not named after this host, its folder's inode number is appended. Unlike the folder's path, that
-        number is the same through every mount.
+        A file name that does not begin with this host's name may not be unique, so the inode number of the file's
+        folder is then appended. The folder's path would not do, because it can differ between mounts.
         """
         leaf = self._leaf
         if not leaf.startswith(self.box.declared_host + "__"):
@@ -225,16 +231,17 @@ class Session:
     def guarded(self) -> bool:
         """True if the session is identified by ``$SOT_COMM_SELF_FILE`` or ``$SOT_WORKSPACE_ID``.
 
-        Child processes inherit both variables, so such a session needs extra checks: :meth:`check_gate`, and a project
-        check at each join.
+        A child process inherits both variables, and could use the session's handle by mistake. Such a session is
+        therefore checked by :meth:`check_gate`, and each join checks that the saved handle does not belong to another
+        project.
         """
         return self.shared_path is None and not self.own_path.endswith(NOPANE)
 
     def entry_fields(self) -> dict[str, Any]:
-        """Return the registry fields that identify the session: its self file's name, its conversation and its process.
+        """Return the fields that identify the session in its registry entry: :attr:`slot`, conversation and process.
 
-        ``pidns`` is the PID namespace in which the PID is valid. A conversation has no ``pid`` of its own: the process
-        that it shares with others is ``shared_pid``.
+        The process is stored as ``pid`` and ``start``, or as ``shared_pid`` and ``shared_start`` if it also runs other
+        conversations. ``pidns`` is the PID namespace in which the PID is valid.
         """
         fields: dict[str, Any] = {"slot": self.slot}
         if self.conversation:
@@ -254,7 +261,10 @@ class Session:
         return bool(entry.belongs_to(slot=self.slot, process=self.process))
 
     def has_joined_as(self, entry: Entry) -> bool:
-        """Check whether a registry entry is this session's. For an agent, entries of other projects count too."""
+        """Check whether a registry entry belongs to this session.
+
+        For an agent, the entry may be in any project. For other sessions, it must be in the current project.
+        """
         if self.recorded_by(entry):
             return True
         if not self._agent_key or not entry.has_process(self.running_in.pid, self.running_in.start):
@@ -262,25 +272,26 @@ class Session:
         return entry.slot[:-ROOT_SUFFIX] == self._leaf[:-ROOT_SUFFIX]
 
     def is_process_of(self, entry: Entry) -> bool:
-        """Check whether a registry entry belongs to this session or names the same process, in any project."""
+        """Check whether a registry entry is this session's, or was written for the same process in any project."""
         return self.recorded_by(entry) or (entry.is_on(self.host) and bool(entry.belongs_to(process=self.process)))
 
     def taken_by_another(self, entry: Entry | None) -> bool:
-        """Check whether another session of this box holds a registry entry, and may be alive."""
+        """Check whether a registry entry belongs to another session on this machine that may still be running."""
         return entry is not None and not self.recorded_by(entry) and entry.may_be_alive(self)
 
     def may_adopt(self, entry: Entry) -> bool:
-        """Check whether this session may continue with the handle that was last joined on this machine.
+        """Check whether this session may take over the handle that was last joined on this machine.
 
-        ``entry`` is that handle's registry entry. The answer is no if another live session holds it. It is also no if
-        the entry belongs to one of several conversations in a process, because that can be resumed at any time.
+        ``entry`` is that handle's registry entry. Return False if another live session holds the handle. Also return
+        False if its holder is one of several conversations in a process, since such a conversation can be resumed at
+        any time.
         """
         return not entry.is_conversation and not self.taken_by_another(entry)
 
     def check_named(self) -> None:
-        """Check that the call identifies its conversation, if the agent's process runs several.
+        """Check that the calling conversation is known, if the agent runs several conversations in one process.
 
-        *Errors*: GateRefused.
+        *Errors*: GateRefused if the environment has no conversation ID.
         """
         if not self.own_path:
             from sotbus.comm.session.conversation import unnamed
@@ -288,15 +299,17 @@ class Session:
             raise unnamed(self.harness, self.shared.pid)
 
     def check_gate(self, entry: Entry | None, *, repin: bool = False) -> None:
-        """Check that this process has not merely inherited its identity from another agent or conversation.
+        """Check that this process is not using an identity that it inherited from another agent or conversation.
 
-        This concerns identities set by ``$SOT_COMM_SELF_FILE`` or ``$SOT_WORKSPACE_ID``. The call is refused if this
-        process's ancestors, up to and including the process that joined, contain more than one agent program. If the
-        process that joined is not an ancestor, all ancestors count.
+        Only an identity from ``$SOT_COMM_SELF_FILE`` or ``$SOT_WORKSPACE_ID`` can be inherited. The check fails in
+        these cases:
 
-        The call is also refused if another conversation joined with this identity and may still be alive, because all
-        conversations of one process inherit the same variables.
+        - There is more than one agent program among this process's ancestors, so one agent has started another.
+          Ancestors above the process named in ``entry`` are not counted.
+        - Another conversation joined with this identity and may still be alive. This can happen because all
+          conversations of one process see the same variables.
 
+        :param entry: the registry entry of the identity's handle, if there is one.
         :param repin: allow taking the identity over from another conversation.
 
         *Errors*: :class:`GateRefused`.
@@ -347,11 +360,12 @@ class Session:
 def session_here(folder: Folder, box: Box, environ: Mapping[str, str], root: str, parent: str = "") -> Session:
     """Identify the calling session from the environment and the process's ancestors.
 
-    :param root: the project root. The self file's name depends on it, so a terminal that moves between projects keeps a
-        handle in each.
-    :param parent: the parent conversation, to use when the environment names one of its subagents.
+    :param root: the project's root folder. It goes into the name of the file that stores the session's handle, so a
+        terminal has a separate handle in each project.
+    :param parent: if the caller is a subagent, the ID of its parent conversation. It replaces the subagent's own
+        conversation ID, which is the one in the environment.
 
-    *Errors*: :class:`FolderError` if the declared host name cannot be part of a file name.
+    *Errors*: :class:`FolderError` if this machine's host name (or ``$SOT_SELF_HOST``) cannot be part of a file name.
     """
     problem = host_problem(box.declared_host)
     pin, row = environ.get("SOT_COMM_SELF_FILE", ""), environ.get("SOT_WORKSPACE_ID", "")
@@ -416,12 +430,13 @@ def _conversation(harness: str, environ: Mapping[str, str], below: Sequence[int]
 
 
 def _hidden_harnesses(environ: Mapping[str, str]) -> tuple[str, str]:
-    """Identify a session by its environment alone, when its agent program may not be visible among the ancestors.
+    """Identify a session from environment variables alone, for when some of this process's ancestors are not visible.
 
-    Return a key for the session, and its conversation ID if the agent's process runs several conversations.
+    Return ``(key, conversation)``. The key names the session, and is ``""`` if no agent program set a conversation ID.
+    ``conversation`` is that ID if the agent's process runs several conversations, else ``""``.
 
-    The environment can hold the conversation IDs of several agent programs, if one agent started another. Any of them
-    might be inherited, so the key combines them all; only the innermost agent has that combination.
+    If one agent started another, the environment holds the conversation IDs of both, and does not show which is the
+    caller's. The key therefore combines all the IDs, which makes it unique to the innermost agent.
     """
     parts, conversations = [], []
     for kind in harnesses.known():

@@ -106,7 +106,10 @@ class Spawn:
         return self.handle
 
     def give_task(self, text: str, child: str = "") -> None:
-        """Send the session its first message. The message gets an ID if a node can authenticate the caller.
+        """Send the spawned session its first message.
+
+        The message goes through the node, which gives it an ID. If no node is running or the node refuses, it is sent
+        as plain mail to the handle, without an ID.
 
         :param child: the calling subagent, if a subagent is the sender.
 
@@ -126,7 +129,10 @@ class Spawn:
             outbox.send(self.handle, text)
 
     def _send_through_node(self, text: str, child: str) -> None:
-        """Send the task through the node. A caller without an address is registered, so that it can get a reply."""
+        """Send the spawned session its first message through the node.
+
+        If the node does not know the calling session, register it and send again. That gives it an address for replies.
+        """
         node, request = make_node_client(self._client), SendRequest(f"@{self.handle}", text, child=child)
         try:
             sent = node.call(request)
@@ -148,9 +154,10 @@ class Spawn:
 
     @property
     def _slot(self) -> str:
-        """The value by which the spawned session will identify its registry entry; see :attr:`Session.slot`.
+        """The value that marks a registry entry as the spawned session's; see :attr:`Session.slot`.
 
-        The provisional entry carries the same value, so that the session's join takes it over.
+        It is written into the entry that reserves the handle. When the session joins, it therefore recognizes that
+        entry as its own.
         """
         return f"{os.path.basename(self.self_file)}-{os.stat(self._client.folder.selves).st_ino}"
 
@@ -259,7 +266,10 @@ def _record_path(client: Client, handle: str) -> str:
 
 
 class TaskOutbox(Outbox):
-    """An outbox that also works for a caller without a handle. *Errors*: GateRefused, RegistryUnreadable."""
+    """The sender of a spawned session's first message. If the caller has no handle, it sends as ``ANONYMOUS``.
+
+    *Errors* of the constructor: GateRefused, RegistryUnreadable.
+    """
 
     def __init__(self, client: Client) -> None:
         try:
@@ -290,9 +300,10 @@ def _is_task(line: bytes, task: str) -> bool:
 def withdraw(client: Client, handle: str, task: str) -> None:
     """Mark a spawned session's first message as read, so that no later holder of the handle acts on it.
 
-    ``task`` is the message's :func:`digest`. All other unread mail stays unread, in order. A cursor cannot skip a line,
-    so if unread mail precedes that message, copies of all other unread lines are appended, and the cursor moves past
-    the originals.
+    ``task`` is the message's :func:`digest`. All other unread mail stays unread, in order.
+
+    A mailbox has only one read position, so a message after unread mail cannot be marked on its own. In that case the
+    other unread messages are appended again, and the read position moves to the first of these copies.
 
     *Errors*: SotbusError, OSError.
     """

@@ -21,12 +21,12 @@ if TYPE_CHECKING:
 
 
 def child_mailboxes(client: Client, named: str) -> Mailboxes:
-    """Return a list that holds the mailbox of one of this session's subagents.
+    """Return the mailbox of one of this session's subagents, as a list with one item.
 
-    :param named: the subagent's ID or name, optionally prefixed with ``PARENT/``. The node is needed to resolve a name,
-        or the ID of a subagent that is not running and has had no mail.
+    :param named: the subagent's ID or name, optionally prefixed with the session's own ID and ``/``. A name can be
+        looked up only while the node is running. So can an ID, if the subagent is not running and has never had mail.
 
-    *Errors*: NotJoined; BadRequest; NeedsNode; Refused (``not_recipient``) if the parent is another session.
+    *Errors*: NotJoined; BadRequest; NeedsNode; Refused (``not_recipient``) if the prefix names another session.
     """
     boxes = own_mailboxes(client, adopt=True)
     record = load_own_record(client)

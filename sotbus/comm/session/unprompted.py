@@ -38,9 +38,9 @@ class Terminal(NamedTuple):
 def unprompted(folder: Folder, box: Box, environ: Mapping[str, str]) -> list[Terminal]:
     """Return the agents that are open in a terminal but will not join until their first prompt. Scans all of /proc.
 
-    Terminals whose agents have joined are left out. A conversation that runs in an agent program's daemon does not
-    identify its terminal, so each such conversation is assumed to belong to the oldest remaining terminal of its
-    project.
+    Agents that have already joined are left out. Some agent programs run their conversations in a background daemon, so
+    a joined conversation cannot be traced to its terminal. For each such conversation, the oldest terminal of the same
+    project that is still in the list is left out.
     """
     terminals = list(_terminals(folder, box, environ))
     pids = {terminal.pid for terminal in terminals}
@@ -88,9 +88,9 @@ def _terminals(folder: Folder, box: Box, environ: Mapping[str, str]) -> Iterator
 
 
 def _terminal(pid: int, folder: Folder, box: Box, environ: Mapping[str, str]) -> Terminal | None:
-    """Describe a process if it is an agent in a terminal that joins this comm folder at its first prompt.
+    """Describe the process ``pid`` if it is an agent in a terminal, of a kind that joins only at its first prompt.
 
-    Otherwise return None.
+    Return None for any other process, and for an agent that would not join in ``folder``, the caller's comm folder.
     """
     process = read_process(pid, box.proc)
     kind = harnesses.named(process.harness) if process and process.terminal and not process.wrapper else None
