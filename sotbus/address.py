@@ -109,8 +109,8 @@ class Address:
 class AtHandle:
     """A handle written as ``@name``, which may be on any linked machine.
 
-    Its mail is routed by the rules of the sot-comm specification. The name is validated during routing, not by this
-    class.
+    Mail to a handle follows the routing rules of the sot-comm specification. This class accepts any name; the name is
+    validated when a message is routed.
     """
 
     name: str
@@ -131,9 +131,9 @@ def parse_target(text: str) -> Target:
 
 
 def without_label(text: str) -> str:
-    """Return the address in a sender's name as sotbus prints it: ``label · id@node``, perhaps in brackets.
+    """Extract the address from a printed sender: ``label · id@node`` becomes ``id@node``.
 
-    Any other text is returned unchanged.
+    Square brackets around the sender are removed too. A text that is not a printed sender is returned unchanged.
     """
     label, separator, address = text.partition(SEPARATOR)
     if not separator and "@" in text and text.startswith("[") and text.endswith("]"):  # a sender without a label

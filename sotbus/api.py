@@ -1,7 +1,7 @@
 """Everything that a plugin may import from sotbus: ``__all__`` is public, and every other module is private.
 
-Names are imported lazily, because commands that must start fast create lock managers: a plugin that
-imports only :class:`FlockManager` and :class:`Mount` from here loads neither pluggy nor trio.
+Each name is imported on first use, because plugins that lock inboxes are loaded by commands that must start fast. Such
+a plugin can import :class:`FlockManager` and :class:`Mount` from here without loading pluggy or trio.
 """
 
 from __future__ import annotations

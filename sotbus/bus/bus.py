@@ -103,8 +103,9 @@ async def open_bus_over(
 ) -> AsyncIterator[Bus]:
     """Open a bus like :func:`open_bus`, but with a custom client factory.
 
-    :param make: creates a client of the session for each thread; called in a worker thread.
-    :param join: the handle to join as.
+    :param make: returns a new :class:`Client` for this session. It is called in a worker thread, once for each of the
+        bus's three threads.
+    :param join: the handle to join as, or None to use the handle that the session already has.
     """
     _check_trio()
     alone = trio.CapacityLimiter(1)
@@ -171,7 +172,7 @@ def _request(to: str, text: str, id: str | None, key: str | None, expires_s: flo
 
 
 def _enter(client: Client, join: str | None, expertise: Sequence[str]) -> str:
-    """Prepare the comm folder for a new bus, and return the session's handle, marked as live. This blocks.
+    """Create the folder of inboxes if needed, mark the session's handle as live, and return the handle. This blocks.
 
     If ``join`` is given, join under that handle. Otherwise use the handle that the session already has.
     """
@@ -304,8 +305,9 @@ class Bus(Replier):
     async def reply(self, message: Message, text: str) -> Sent:
         """Reply to the session that sent a message, or to the sender's handle if the message has no ID.
 
-        *Durability*, *Errors* and *Cancellation*: as :meth:`send`. Also Refused with ``not_recipient`` for another
-        session's message, and with ``gone``, in which case the reply is kept with the message.
+        *Durability*, *Errors* and *Cancellation*: as :meth:`send`. Also Refused with the code ``not_recipient`` if
+        ``message`` was sent to another session, or ``gone`` if its sender has ended permanently. With ``gone``, the
+        reply is not delivered, but is kept in the message's thread.
         """
         if not message.id:
             return await self.send(f"@{message.sender}", text)
@@ -477,7 +479,7 @@ class Bus(Replier):
     async def _last_touch(self) -> None:
         """Update the handle's ``last_seen`` time when the bus closes, if the bus was used since the last update.
 
-        This makes a short-lived program count as live.
+        Without this, a program could exit before the background task has recorded its activity, and not count as live.
         """
         if self._used.is_set():
             self._used = trio.Event()

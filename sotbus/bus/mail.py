@@ -86,7 +86,7 @@ class Mail:
             reader.step()
 
     def close(self) -> None:
-        """End the iteration; an unconfirmed message will be returned again."""
+        """End the iteration. A message that was not yet marked as read stays unread, and will be returned again."""
         self._watch.close()
 
 
@@ -111,7 +111,7 @@ async def follow(
     :param worker: reads the mailboxes; a new one by default.
 
     *Errors*: SotbusError if an inbox cannot be read; whatever ``show`` and ``idle`` raise.
-    *Cancellation*: leaves nothing behind.
+    *Cancellation*: stops watching the mailboxes, which are unchanged.
     """
     worker = worker or await get_worker(boxes[0].client)
     followers = [Follower(box.client, box.key, unread=unread, is_ours=box.is_ours) for box in boxes]

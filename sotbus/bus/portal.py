@@ -61,8 +61,8 @@ class Portal:
 
         The caller takes no lock that the trio thread needs, so Ctrl-C cannot leave one held.
 
-        :param confirms: the work marks mail as read. It cannot be cancelled and later work waits for it, so that an
-            interrupted caller does not get that mail again.
+        :param confirms: true if ``work`` marks mail as read. It then ignores ``scope`` and cannot be cancelled, and
+            work that is started later waits for it. This keeps an interrupted caller from getting the same mail again.
         """
         done: Future[T] = Future()
 

@@ -1,4 +1,4 @@
-"""The comm folder client for a Python program that uses the bus.
+"""The client through which a Python program accesses the registry of handles and the inboxes.
 
 The program acts either as the session that it runs in, or under a name of its own.
 
@@ -79,8 +79,8 @@ class ProgramClient(Client):
 def self_leaf(host: str, name: str) -> str:
     """Return the name of the file that stores a named program's handle (its self file).
 
-    Underscores are replaced with ``%``, because in the name of such a file sot-comm treats ``__`` as the separator
-    before a session's ``workspace_id``.
+    Underscores are replaced with ``%``. Otherwise sot-comm would take a ``__`` in the file name for a separator, and
+    misread the rest as the session's ``workspace_id``.
     """
     return f"{host}.program.{name}".replace("_", "%") + ".txt"
 

@@ -57,9 +57,9 @@ class Replier(Protocol):
 class Message:
     """A received message. Fields that the stored line lacks are empty.
 
-    ``sender`` and ``to`` are handles without the ``@``; ``to`` is empty in a copy of a broadcast. ``ts`` is the
-    sender's clock, UTC to the second. ``unread`` says whether it counts as unread mail: sent to this handle by
-    another one, and not a reply that ``ask`` has already returned. ``raw`` is the whole stored object, including any
+    ``sender`` and ``to`` are handles without the ``@``; ``to`` is empty in a copy of a broadcast. ``ts`` is the time of
+    sending by the sender's clock, in UTC, to the second. ``unread`` is true if another handle sent the message to this
+    handle, unless it is a reply that ``ask`` has already returned. ``raw`` is the whole stored object, including any
     extra fields.
     """
 

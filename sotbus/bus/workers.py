@@ -48,8 +48,9 @@ class HandleSender:
     def send(self, to: str, text: str, *, broadcast: bool = False) -> tuple[Sent, NoDaemonError | None]:
         """Append a message to the recipient's inbox, if this process is allowed to write there.
 
-        Return the result of the send, and None if the message was appended. If a daemon must append it instead, the
-        second value is the error to pass to :meth:`hand_over`.
+        Return ``(sent, None)`` if the message was appended. Return ``(sent, alone)`` if nothing was written because a
+        node must append it. The caller then passes ``alone`` to :meth:`hand_over`, which uses it to build the error if
+        no node can be reached.
 
         *Errors*: those of :meth:`Outbox.file_here`, and :class:`NotJoined`.
         """
@@ -67,10 +68,11 @@ class HandleSender:
         return Sent(to, message.stamp(now)), alone
 
     def recent(self, to: str, text: str, *, broadcast: bool = False) -> tuple[Sent, NoDaemonError | None] | None:
-        """Return what :meth:`send` would return, if it is already known that a daemon must append this message.
+        """Return the result that :meth:`send` would give, if this process is known to be unable to append the message.
 
-        That is known if :meth:`send` could not append to this recipient's inbox within the last ``RECENT_S`` seconds.
-        Otherwise return None. This method sends nothing and reads no file, so it needs no worker thread.
+        That is known if, within the last ``RECENT_S`` seconds, :meth:`send` found that a node must append mail for
+        ``to``. If it is not known, return None. This method sends nothing and reads no file, so it needs no worker
+        thread.
         """
         alone = self._for_node.get((to, broadcast))
         if alone is None or time.monotonic() >= self._asked_at + RECENT_S:
@@ -79,9 +81,11 @@ class HandleSender:
         return Sent(to, message.stamp(self._clock())), alone
 
     def hand_over(self, to: str, text: str, alone: NoDaemonError, *, broadcast: bool = False) -> None:
-        """Ask a daemon, over a new connection, to append a message that this process must not append itself.
+        """Ask a node, over a new connection, to append a message that this process may not append to the inbox itself.
 
         See :meth:`Outbox.hand_over`.
+
+        :param alone: builds the error to raise if no node can be reached. It comes from :meth:`send`.
         """
         self._verified().hand_over(to, text, alone, broadcast=broadcast)
 
@@ -221,9 +225,10 @@ def _message_in(seen: Snapshot, line: bytes, handle: str) -> Message | None:
 def parts(seen: Snapshot, handle: str, *, again: bool = False) -> Iterator[Part]:
     """Split a mailbox's unread lines into one :class:`Part` per message, so that each can be marked as read alone.
 
-    A line with no message to show goes into the part of the preceding message, or else into the first part.
+    A line that has no message to show, such as an invalid one, is added to the part of the preceding message. If no
+    message precedes it, it is added to the first part.
 
-    :param again: include the replies that ``ask`` has already returned.
+    :param again: also make parts for the replies that ``ask`` has already returned; by default they are skipped.
     """
     shown: Message | None = None
     group: list[bytes] = []
@@ -253,7 +258,8 @@ def parts(seen: Snapshot, handle: str, *, again: bool = False) -> Iterator[Part]
 def mark_shown(boxes: Iterable[Mailbox], reply: Message) -> Mailbox | None:
     """Record that ``ask`` has already shown a reply, so that the reply no longer counts as unread.
 
-    Return the mailbox that the reply was sent to, or None if it is not among ``boxes``. *Errors*: SotbusError.
+    Return the reply's mailbox. If that is not one of the mailboxes in ``boxes``, record nothing and return None.
+    *Errors*: SotbusError.
     """
     box = next((box for box in boxes if box.owner is None and box.key == reply.to and reply.id), None)
     if box is not None:
@@ -265,6 +271,9 @@ def pass_over(client: Client, line: str, child: str = "") -> None:
     """Record that ``ask`` has already shown a reply, so that the next poll skips it.
 
     The mailbox's read position also moves past the reply, unless unread mail precedes it.
+
+    :param line: the reply, as it is stored in the mailbox.
+    :param child: the subagent that received the reply, or ``""`` if the session itself did.
 
     *Errors*: SotbusError.
     """
@@ -281,7 +290,8 @@ def pass_over(client: Client, line: str, child: str = "") -> None:
 class Follower:
     """A reader of an inbox's new lines that marks nothing as read: it keeps its position only in memory.
 
-    :param unread: start at the first unread line, rather than at the end of the inbox as of the first call.
+    :param unread: if true, the first call of :meth:`lines` returns the unread lines. If false, that call returns
+        nothing, and only lines that arrive after it are returned.
     :param is_ours: returns whether the session still owns the mailbox. While it does not, no lines are returned.
     """
 

@@ -126,7 +126,7 @@ def run_recipients(given: Namespace) -> int:
 
 
 def _rows(found: list[Listed]) -> Iterator[str]:
-    """Yield one line for each recipient. A session's handles appear on the session's line, beside its label."""
+    """Yield one table row for each recipient. A listed session's handles are shown in its row, not in their own."""
     sessions = {item.address.partition("@")[0] for item in found if item.kind == "instance"}
     rows = [item for item in found if item.instance not in sessions]
     handles: dict[str, list[Listed]] = {}

@@ -25,8 +25,9 @@ class BaseParser:
 
     A subclass provides :meth:`parse`, :meth:`note` and argparse's ``add_argument``.
 
-    The attribute ``read`` is the function that turns the command's words into arguments. If argparse would misread
-    those words, the command sets ``read`` to a function that marks or reorders them and then calls :meth:`parse`.
+    The attribute ``read`` is the function that turns the command's words into arguments. A command replaces it if
+    argparse would misread its words, such as message text that looks like an option. The replacement reorders the words
+    or marks them as plain text, and then calls :meth:`parse`.
     """
 
     usage_status = EX_USAGE
@@ -39,11 +40,11 @@ class BaseParser:
     _option_string_actions: dict[str, Any]
 
     def parse(self, words: list[str]) -> Namespace:
-        """Parse words into arguments. Words of free text must be prefixed with ``LITERAL``."""
+        """Parse words into arguments. A word with the prefix ``LITERAL`` is read as text, never as an option."""
         raise NotImplementedError
 
     def note(self, text: str) -> None:
-        """Warn the user that a valid command line may not mean what was intended."""
+        """Print the warning ``text`` about a valid command line, for example that an option was taken as text."""
         raise NotImplementedError
 
     def describe(self, description: str, examples: str) -> None:
@@ -68,7 +69,7 @@ class BaseParser:
             return None
 
     def option(self, word: str) -> str:
-        """Return the name of the option in a word, or ``""`` if this command has no such option."""
+        """Return ``--name`` for the word ``--name`` or ``--name=value``; ``""`` if this command has no such option."""
         name = word.partition("=")[0]
         return name if name in self._option_string_actions else ""
 
@@ -89,7 +90,10 @@ class BaseParser:
         return options, rest
 
     def config_first(self, words: list[str]) -> list[str]:
-        """Move ``--config FILE`` to the front: argparse cannot take it between two optional positionals."""
+        """Return the words with ``--config FILE`` moved to the front.
+
+        argparse fails to parse an option that stands between two positional arguments that may both be omitted.
+        """
         config, others, rest = [], [], iter(words)
         for word in rest:
             if self.option(word) == "--config":
@@ -101,9 +105,9 @@ class BaseParser:
     def parse_with_text(self, head: list[str], words: list[str]) -> Namespace:
         """Parse a command line that ends with free text, such as a message.
 
-        Options may follow the text only if it is ``-`` or a single argument that contains a space
-        (docs/command-line.md, Message text). ``--help`` after the text counts as text, or the command would succeed
-        without sending anything.
+        Options may follow the text only if the text is ``-`` or a single argument that contains a space
+        (docs/command-line.md, Message text). A ``--help`` after the text is always treated as text. Otherwise the
+        command would print its help and exit successfully without sending anything.
 
         :param head: the options and positional arguments before the text.
         :param words: the text, and any options after it.
@@ -123,7 +127,7 @@ class BaseParser:
 
 
 class InvalidArguments(UsageError):
-    """A usage error that carries the exit status that its command uses for such errors.
+    """A usage error with its own exit status, because commands differ in the status that they use for usage errors.
 
     ``usage``, if given, is a function that returns a synopsis to print before the error.
     """

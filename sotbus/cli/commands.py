@@ -263,7 +263,8 @@ def _read_send(parser: Parser, words: list[str], *, script: bool = False) -> Nam
 
     The target may also be ``--broadcast``, or several recipients before ``--``.
 
-    :param script: true for ``sotbus comm send``. The ``--`` before its text comes from :func:`_from_comm_send`.
+    :param script: true for ``sotbus comm send``. In that case a leading ``--`` is not reported as a misplaced target,
+        because :func:`_from_comm_send` inserted it, not the user.
     """
     options, rest = parser.split_options(words, until="--broadcast")
     to, first = [*rest, "", ""][:2]
@@ -307,7 +308,8 @@ def _with_text(parser: Parser, options: list[str], to: list[str], text: list[str
 
     In the result, ``text`` is one string, or None if the text is to be read from standard input.
 
-    :param strict: refuse a text that begins with an option's name. Otherwise it is sent, as sot-comm does.
+    :param strict: if true, a text that begins with an option's name is a usage error. If false, such a text is accepted
+        as the message, as in sot-comm.
     """
     if strict and text and (name := parser.option(text[0])):
         parser.parse([*options, "", ""])
@@ -340,7 +342,10 @@ def _no_target(parser: Parser, words: list[str]) -> UsageError:
 
 
 def _read_note(parser: Parser, words: list[str]) -> Namespace:
-    """Parse ``WORD [TEXT ...]``, for ``status`` and ``ack``. Valid options may precede or follow the text."""
+    """Parse the arguments of ``status`` or ``ack``: a work state or message ID, then an optional text.
+
+    Options may precede or follow the text.
+    """
     before, rest = parser.split_options(parser.config_first(words))
     between, text = parser.split_options(rest[1:])
     mentions_help = any(map(is_help, text[: [*text, "--"].index("--")]))  # --help counts as text here, as in a message
@@ -363,8 +368,8 @@ def _from_comm_send(words: list[str]) -> list[str]:
     ``--broadcast`` is recognized anywhere. An ``@word`` before any text is the target. Every other word is text,
     including ``--``.
 
-    ``--help`` and ``--id ID`` are recognized only as the first arguments. The original script sends nothing if they
-    come first, so recognizing them there breaks no working command.
+    ``--help`` and ``--id ID`` are recognized only as the first arguments. The original script has neither option, but
+    it sends nothing if one of them comes first. So no command line that works with that script changes its meaning.
     """
     if words[:1] in (["-h"], ["--help"]):
         return words[:1]
@@ -940,9 +945,9 @@ def _config(parser: Parser) -> None:
 
 
 class _Agents(tuple[str, ...]):
-    """The agent names that help and completion offer as choices. argparse accepts any other name too.
+    """The agent names that help and shell completion offer, as argparse ``choices`` that accept any value.
 
-    A plugin may add an agent, so the command checks the name itself.
+    Plugins can add agents that are not listed here. So the name is validated when the command runs, not by argparse.
     """
 
     def __contains__(self, _: object) -> bool:

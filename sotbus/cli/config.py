@@ -168,7 +168,8 @@ def _problems(file: str) -> list[Problem]:
 def _missing_extras(file: str, config: Config, plugins: Plugins) -> Iterator[Problem]:
     """Yield a problem for each optional dependency (extra) that the config needs but that is not installed.
 
-    If sotbus has an extra with the same name as a bundled plugin, the plugin needs that extra.
+    An enabled plugin that comes with sotbus needs the extra of the same name, if there is one. The HTTP settings need
+    the extra ``http``.
     """
     needs: list[tuple[str, str, tuple[str, ...]]] = [
         (item.name, f"the plugin {item.name!r}", ("plugins",))
@@ -352,9 +353,11 @@ def _path(given: Namespace, here: Box) -> int:
 def _state(file: str | None, is_first: bool, missing: bool) -> str:
     """Return the word that ``sotbus config path`` prints beside a possible config file.
 
-    For the selected file, the word is ``read`` if it exists, or else ``missing``; commands fail in that case. For any
-    other file, it is ``there``, ``absent`` or ``unknown``. It is ``-`` if ``file`` is None, for example because a
-    variable is not set.
+    - ``read``: this is the file that sotbus uses (``is_first``), and it exists.
+    - ``missing``: this is the file that sotbus uses, but it does not exist, so commands fail.
+    - ``there`` or ``absent``: sotbus does not use this file; it exists, or does not.
+    - ``unknown``: sotbus does not use this file, and cannot tell whether it exists.
+    - ``-``: ``file`` is None, for example because the environment variable that would name it is not set.
     """
     if file is None:
         return "-"

@@ -1,4 +1,7 @@
-"""The context of the running command: its machine, its client, and whether it was called as ``sotbus comm``."""
+"""The context of the running command: its machine, its client, and whether it is a ``sotbus comm`` command.
+
+The ``sotbus comm`` commands stand in for sot-comm's shell scripts, such as ``comm-send.sh``.
+"""
 
 from __future__ import annotations
 
@@ -34,15 +37,19 @@ def _not_joined(client: Client) -> NotJoined:
 def sending_child(client: Client, named: str | None) -> str | None:
     """Return the subagent to name as a message's sender, or None to name no subagent.
 
-    ``named``, the value of ``--as``, takes precedence. Without it, the result is the subagent that runs this command,
-    if any. The exception is an agent that runs several conversations in one process: the result is then None, because
-    the node detects the subagent itself.
+    The first rule that applies decides:
+
+    1. If ``named``, the value of ``--as``, is given, return it.
+    2. If the agent runs several conversations in one process, return None: the node detects the subagent itself.
+    3. Return the subagent that runs this command, or None if the command is not run by a subagent.
     """
     return named or (None if client.session.conversation else client.session.subagent or None)
 
 
 def open_client(*, new_config: bool = False, environ: Mapping[str, str] = os.environ) -> Client:
-    """Build a command's client from the config and the environment, and check the comm folder's owner.
+    """Build a command's client from the config and the environment.
+
+    Also check who owns the comm folder, which holds the registry and the inboxes.
 
     The config file comes from ``--config``, or else from the usual search (:func:`sotbus.config.loader.found`).
 
@@ -66,7 +73,10 @@ def open_client(*, new_config: bool = False, environ: Mapping[str, str] = os.env
 def load_client(
     notify: Callable[[str], None], *, new_config: bool = False, environ: Mapping[str, str] = os.environ
 ) -> Client:
-    """Build a client from the config and the environment. Unlike :func:`open_client`, do not touch the comm folder."""
+    """Build a client from the config and the environment.
+
+    Unlike :func:`open_client`, this does not access the comm folder, which holds the registry and the inboxes.
+    """
     from sotbus.comm.session.client import Client as CommClient
     from sotbus.config import loader as configuration
     from sotbus.plugin.assembly import assemble

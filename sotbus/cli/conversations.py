@@ -79,7 +79,9 @@ def run_thread(given: Namespace) -> int:
 
 
 def _print(lines: list[str], given: Namespace, client: Client, *, bounded: bool = False) -> None:
-    """Print messages in the format of ``poll``, with a placeholder for each pruned message.
+    """Print stored messages in the format of ``poll``.
+
+    A message that has been pruned (deleted from its mailbox) is shown as a placeholder, or omitted with ``--json``.
 
     :param bounded: print only the first part of a long text, as an agent's poll does.
     """

@@ -4,8 +4,8 @@ A command imports about 70 modules, and the standard importer spends longer on e
 run (docs/adr/0002-cold-start.md). This importer reads Python's usual bytecode files and keeps no cache. It leaves
 unusual cases, such as a missing or outdated file, to the standard importer.
 
-Without it, ``send``, ``reply`` and ``poll`` take 6 to 12 % longer. ``poll`` then misses its target, which is 2.5 times
-the start-up time of a bare Python (``benchmarks.cold``: 2.54 instead of 2.29).
+Without it, ``send``, ``reply`` and ``poll`` take 6 to 12 % longer. ``poll`` should take at most 2.5 times as long as
+starting a bare Python. In ``benchmarks.cold`` it takes 2.29 times as long with this importer, and 2.54 times without.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """``sotbus hook``: the command that an agent program runs when a session, a turn or a tool use begins or ends.
 
 A hook never makes the agent's turn fail. After an error the exit status is 0, and nothing is printed that the agent
-program would act on. The error is logged on standard error and in ``state/hooks.log`` in the comm folder.
+program would act on. The error is logged on standard error and in ``state/hooks.log`` in the comm folder (by default
+``~/.sot-comm``).
 """
 
 from __future__ import annotations

@@ -83,9 +83,9 @@ def run_init(given: Namespace) -> int:
 
 
 def _rename(old: str) -> None:
-    """Move this machine's files from its old host name to the current one.
+    """Move this machine's files from its former host name, ``old``, to the current one.
 
-    *Errors*: BadRequest if there is no record of the old name; any error from moving the files.
+    *Errors*: BadRequest if nothing shows that this machine was ever named ``old``; any error from moving the files.
     """
     old_config = configuration.host_file(os.environ, old)  # the old config might set the comm folder
     default = {"SOTBUS_CONFIG": old_config} if os.path.lexists(old_config) else {}
@@ -106,8 +106,8 @@ def _rename(old: str) -> None:
 def _write_record(client: Client) -> int:
     """Write ``inbox-lock-manager``, the file that says how inboxes are locked, and return the exit status.
 
-    Only the box that owns the comm folder (the hub) writes the file. A box that merely mounts the folder prints what
-    the hub has to do, if anything.
+    The file is in the comm folder, which holds the inboxes. Only the machine that owns that folder writes it. On a
+    machine that mounts the folder, this writes nothing, and prints a hint if the owner must correct the file.
     """
     folder, box, topology = client.folder, client.box, client.topology
     try:
@@ -138,8 +138,8 @@ def _write_record(client: Client) -> int:
 def _write_config(client: Client) -> None:
     """Create the config file if it is missing, and generate a machine ID if this machine has none.
 
-    The ID is written only to this host's own config file. It never goes into a file that other boxes may read through a
-    shared home folder.
+    The ID must be unique, so it is written only to a config file that this machine alone uses. It never goes into a
+    file that other machines may read through a shared home folder.
     """
     own = configuration.host_file(os.environ, client.box.declared_host)
     path = configuration.find(os.environ, client.box.declared_host) or own
@@ -168,9 +168,10 @@ def _write_config(client: Client) -> None:
 
 
 def _may_be_shared(path: str, own: str) -> bool:
-    """Return whether other boxes that share the home folder may also read the config file at ``path``.
+    """Return whether other machines that share the home folder may also read the config file at ``path``.
 
-    That is assumed for every file in the config folder except ``own``, this host's config file.
+    The result is true for every file in the config folder except ``own``, this machine's own config file. It is false
+    for files in other folders.
     """
     folder, leaf = os.path.split(os.path.abspath(path))
     return leaf != os.path.basename(own) and os.path.realpath(folder) == os.path.realpath(os.path.dirname(own))
@@ -204,14 +205,17 @@ def _with_machine_id(text: str, new_id: str) -> str | None:
 
 
 def _propose(new_id: str, what: str) -> None:
-    """Ask the user to add a machine ID to a file that init must not change."""
+    """Print a hint that asks the user to add the machine ID ``new_id`` to a config file by hand.
+
+    :param what: the instruction, such as ``add this to FILE``.
+    """
     output.err(
         f'hint: this machine has no machine ID, so no mail can be filed here; {what}:\n[box]\nmachine_id = "{new_id}"'
     )
 
 
 def _take_id(client: Client, new_id: str, path: str) -> None:
-    """Start using a newly written machine ID, and report it."""
+    """Set the client's machine ID to ``new_id``, and tell the user that the ID was saved in the file ``path``."""
     client.box.machine_id = new_id
     output.answer(f"machine  this machine has no /etc/machine-id; generated {new_id} and saved it in {path}")
 
@@ -240,10 +244,10 @@ def template(name: str) -> str:
 
 
 def write_wrappers(client: Client) -> None:
-    """Write the wrapper scripts ``bin/comm-*.sh`` and the ``VERSION`` file in the comm folder.
+    """Write the scripts ``bin/comm-*.sh``, which run ``sotbus comm``, and a ``VERSION`` file in the comm folder.
 
-    Nothing is written if another program owns those files. A box that mounts another box's comm folder writes only the
-    missing files.
+    The comm folder is ``~/.sot-comm`` by default. Nothing is written if another program installed such files there. If
+    the folder is mounted from another machine, existing files are kept and only missing ones are written.
     """
     folder = client.folder
     guest = gate.determine_role(folder, client.box, client.topology) == GUEST
@@ -267,7 +271,10 @@ def write_wrappers(client: Client) -> None:
 
 
 def _other_product(folder: str, version: str) -> str:
-    """Return the path of the first wrapper or ``VERSION`` file that another program wrote, or ``""``."""
+    """Return the path of a file that another program, not sotbus, installed; ``""`` if there is none.
+
+    The ``VERSION`` file at the path ``version`` is checked first, then the ``comm-*`` scripts in ``folder``.
+    """
     stamp = first_line(version)
     if stamp is not None and not stamp.startswith(STAMP):
         return version

@@ -65,7 +65,10 @@ class NodeKeyContext:
         return words
 
     def grant_words(self) -> list[str]:
-        """Return the options of ``sotbus keys trust`` that allow this node to send to addresses on the other box."""
+        """Return the permission options, such as ``--allow``, for the ``sotbus keys trust`` command that a peer runs.
+
+        They let this node send to addresses on that peer.
+        """
         role = self.role() or PEER
         return ["--allow", ",".join(GRANTS[role]), *{HUB: ["--default-route"], PEER: ["--no-view"]}.get(role, [])]
 
@@ -100,10 +103,12 @@ class NodeKeyContext:
         return self.plugins().identify(self.host, address) is not None
 
     def role(self) -> str | None:
-        """Return this box's role among the linked boxes: ``HUB``, ``LINKED`` or ``GUEST``.
+        """Return this machine's role in a group of machines: ``HUB``, ``LINKED`` or ``GUEST``.
 
-        The file system of the comm folder shows whether the box has its own folder (linked) or mounts the hub's
-        (guest). Return None if no topology is configured, or if the comm folder cannot be located.
+        The hub is the main machine, which the config or the environment names. A linked machine has its own comm folder
+        (the folder of inboxes), and a guest mounts the hub's. The folder's file system tells these two apart.
+
+        Return None if no such group is configured, or if the comm folder cannot be located.
         """
         config, box = self.config, self.box
         topology = Topology.of(os.environ, config.hub, config.own_folder)
@@ -288,7 +293,10 @@ def _fingerprint(peer: Peer) -> str:
 
 
 def _done(here: NodeKeyContext, *, servers: bool) -> int:
-    """Print which file was changed, and how to make a running node reload it."""
+    """Print the path of the changed peers file, and how to make a running node reload it. Return exit status 0.
+
+    :param servers: also remind the user to update the access lists of the message servers, such as NATS.
+    """
     output.answer(f"peers file  {output.shown(here.peers_file)}")
     if servers:
         output.answer("servers     to update their access lists, reload them with the output of 'sotbus config server'")

@@ -46,7 +46,7 @@ def columns(rows: Sequence[Sequence[str]], least: Sequence[int] = (0, 0, 0, 0)) 
 
 
 def omitted_note(count: int, status: str) -> str:
-    """Return the note that ends a list whose status filter left out some entries."""
+    """Return the last line of a filtered list, which says that ``count`` entries without ``status`` were left out."""
     return f"({count} more not {status}: search with --name TEXT, or list all with --status all)"
 
 

@@ -145,7 +145,10 @@ def _own_facts(client: Client) -> dict[str, Any]:
 
 
 def _mail_facts(client: Client) -> dict[str, Any]:
-    """Return the session's ID and unread count, which do not need a handle."""
+    """Return the ``whoami`` fields that are available even without a handle: the session's ID and unread count.
+
+    The result is empty if the session has no mailbox, or if its mail cannot be counted.
+    """
     client.notify = lambda _: None  # notes about the identity have already been printed
     try:
         unread = own_mailboxes(client).totals(output.err)[1]

@@ -51,7 +51,11 @@ class MessageFilter:
         self._thread = thread
 
     def find_thread(self, histories: Sequence[History]) -> None:
-        """Convert the filter's thread ID to upper case, if the mailboxes contain only that spelling of it."""
+        """Correct the filter's thread ID if the user typed it in lower case.
+
+        It is changed to upper case only if ``histories`` has a thread with the upper-case ID, and none with the ID as
+        typed.
+        """
         if self._thread:
             self._thread = canonical_id(
                 self._thread, lambda id_: any(_last(histories, 1, MessageFilter(None, None, "", id_)))

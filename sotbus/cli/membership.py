@@ -49,7 +49,10 @@ def _describe_left_mail(unread: int | None) -> str:
 
 
 def _describe_inherited_mail(joined: join.Joined, *, fresh: bool) -> str:
-    """Return the note about unread mail that a session finds when it takes over a mailbox."""
+    """Return the note about unread mail that a session finds when it takes over a mailbox.
+
+    :param fresh: true if ``join --fresh`` has marked that mail as read; the note then says that it was skipped.
+    """
     names = list(dict.fromkeys(f"@{name}" for name in joined.waiting))
     of = ", ".join(names[:3]) + (f" and {len(names) - 3} more" if len(names) > 3 else "")
     lines = f"{len(joined.waiting)} unread message{'s' if len(joined.waiting) > 1 else ''} from {of}"

@@ -83,7 +83,10 @@ OLD_S = 600
 
 
 def is_token(message_id: str) -> bool:
-    """Return whether a message ID is safe to print. Senders choose IDs, and could imitate other output with one."""
+    """Return whether a message ID is safe to print: 1 to 64 letters, digits or characters of ``._-:``.
+
+    A sender can choose the ID, and could otherwise use it to imitate other output.
+    """
     return 0 < len(message_id) <= 64 and not message_id.strip(f"{NAME_CHARACTERS}:")
 
 
@@ -107,7 +110,7 @@ class Ages:
         return f", {ago(age)}" if age is not None else ""
 
     def mark(self, ts: bytes) -> bytes:
-        """Return the age suffix for a timestamp, like :meth:`of`, but take and return bytes. Results are cached."""
+        """Return a timestamp's age as a suffix, such as ``, 3h ago``: a cached version of :meth:`of` for bytes."""
         known = self._known.get(ts)
         if known is None:
             known = self._known[ts] = self.of(ts.decode()).encode()
@@ -141,9 +144,9 @@ def as_text(value: dict[str, Any], raw: bool, ages: Ages | None = None, nickname
 
 
 def attested_ids(value: dict[str, Any]) -> list[str]:
-    """Return the ID of a stored message as a list of one item.
+    """Return ``[ID]`` for a stored message whose sender was verified by a node, and ``[]`` for any other.
 
-    The list is empty unless the message was sent to an address, that is, through a node.
+    Only messages that were sent to an address pass through a node that verifies the sender.
     """
     found = value["sotbus"].get("id") if message.attested_sender(value) else None
     return [found] if isinstance(found, str) else []

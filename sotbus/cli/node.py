@@ -157,9 +157,9 @@ def _delivery_lines(status: NodeStatus) -> list[str]:
 
 
 def _trouble(status: NodeStatus) -> str:
-    """Format the node's problem with the comm folder, and the number of requests in progress.
+    """Format the node's problem in accessing the comm folder (the folder of inboxes), as a status line's suffix.
 
-    Return ``""`` if the folder has no problem.
+    The suffix also gives the number of requests in progress. Return ``""`` if there is no problem.
     """
     trouble = output.shown(status.folder_trouble)
     return trouble and f": {output.colour(trouble, output.RED)}; {status.under_way} requests in progress"

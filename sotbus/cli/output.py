@@ -89,6 +89,8 @@ def err(text: str) -> None:
 def prompt(question: str, command: str) -> str:
     """Ask the user a question, and return the answer in lower case.
 
+    :param command: the name of the running command, for the error message.
+
     *Errors*: UsageError if standard input is not a terminal.
     """
     if sys.stdin is None or not sys.stdin.isatty():

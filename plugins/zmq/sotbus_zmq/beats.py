@@ -1,7 +1,7 @@
 """The heartbeats of all links that a listener has accepted, on one timer.
 
-Waking an idle process costs many times as much as one more ping. So the listener pings all its peers together, a little
-before each would ping by itself, and their pongs arrive together too.
+Waking an idle process costs far more than sending a ping. To wake less often, the listener pings all its peers at once,
+shortly before they would send pings of their own. Their pongs then also arrive at about the same time.
 """
 
 from __future__ import annotations

@@ -225,8 +225,8 @@ class DialAttempt:
 
 
 def _no_socket(error: zmq.ZMQError) -> Failure:
-    """Return the dial failure for a socket that could not be created because no file descriptor is left.
+    """Return the :class:`Failure` for a connection attempt that found no free file descriptor for its socket.
 
-    Treating this as a failed dial, rather than raising, keeps the other links up.
+    Raising ``error`` instead would stop the whole transport, and with it the links to the other peers.
     """
     return Failure("no socket", f"cannot open another socket: {error.strerror}")

@@ -73,13 +73,14 @@ class ZmqLink:
     :param peer: the name of the node, authenticated by its key.
     :param way: ``dialled`` or ``accepted``.
     :param send: sends a frame. It raises ``zmq.Again`` if the queue is full, and another ``zmq.ZMQError`` if the
-        connection has ended; the link's owner then reads the peer's last frames and closes the link.
+        connection has ended; the dialler or listener that owns the socket then reads the peer's last frames and closes
+        the link.
     :param inbound: handles the peer's requests.
     :param nursery: runs the request handlers, which may outlive the link.
     :param counts: the peer's statistics, shared by all its links.
     :param answering: the count of the peer's requests being handled, shared by all its links.
-    :param closed: called once when the link has ended. ``kind`` and ``why`` then give the cause, and ``bye`` the reason
-        to send to the peer.
+    :param closed: called once when the link has ended. The link's attributes ``kind`` and ``why`` then give the cause,
+        and its attribute ``bye`` gives the reason to send to the peer.
     """
 
     def __init__(
@@ -236,7 +237,10 @@ class ZmqLink:
         self._counts.bytes_out += len(data)
 
     def _try_put(self, kind: FrameKind, number: int, body: bytes = b"") -> None:
-        """Send a frame if the link is up. A full queue means that the peer is not reading, and closes the link."""
+        """Send a frame, or drop it if the link is down.
+
+        If the send queue is full, the peer is not reading, so the link is closed.
+        """
         if not self.up:
             return
         try:
@@ -255,7 +259,8 @@ class ZmqLink:
     def check(self, now: float, dead_after_s: float, *, stood_still: bool) -> bool:
         """Close the link if the peer has been silent for ``dead_after_s`` seconds. Return whether the link is up.
 
-        :param stood_still: this process was suspended for a while, which must not count as the peer's silence.
+        :param stood_still: true if this process was suspended since the last check. It could not hear the peer
+            meanwhile, so the silence is counted again from ``now``.
         """
         if stood_still:
             self.heard = now
@@ -292,7 +297,8 @@ class ZmqLink:
         Requests that still await an answer fail, with an error which says that the peer may have acted on them.
 
         :param kind: the category under which the statistics count the cause.
-        :param why: the cause as text, in which "it" is the peer.
+        :param why: the cause as text for the user. It calls the peer "it", as in "it is not reading from the
+            connection".
         :param bye: the reason to send to the peer.
         """
         if self.ended.is_set():

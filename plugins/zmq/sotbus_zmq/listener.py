@@ -72,9 +72,9 @@ class Accepted(NamedTuple):
 class Listener:
     """The ZeroMQ ROUTER socket that accepts connections from peers.
 
-    The constructor binds the socket. ``key`` is the key that this node had at that time.
+    The constructor binds the socket. The attribute ``key`` is this node's key pair at the time of binding.
 
-    :param peer_of: returns the peer that currently has a public key, or None.
+    :param peer_of: returns the trusted peer with a given public key, or None if there is no such peer.
 
     *Errors*: :class:`SotbusError` if the address cannot be bound.
     """
@@ -169,15 +169,16 @@ class Listener:
     def _has_link(self, tcp: Tcp) -> bool:
         """Return whether a TCP socket may belong to an established link.
 
-        If the socket of some link is unknown, the result is true for every socket.
+        If a link's socket could not be identified, any socket might be that link's, so the result is always true.
         """
         return any(accepted.tcp in (tcp, None) for accepted in self._accepted.values())
 
     async def _probe_closed(self, fd: int) -> None:
-        """Ping each link that used a file descriptor which was reported as closed, to find out whether it has ended.
+        """Find out which links have ended, after libzmq has reported that the file descriptor ``fd`` was closed.
 
-        The report alone is not enough: it arrives shortly before libzmq drops the connection, and a new connection may
-        already have reused the descriptor.
+        Wait briefly, then ping each link that used ``fd``; the ping fails if its connection is gone. The report alone
+        is not enough: it arrives shortly before libzmq drops the connection, and a new connection may already have
+        reused the descriptor.
         """
         await trio.sleep(BYE_S)
         for accepted in tuple(self._accepted.values()):
@@ -263,7 +264,8 @@ class Listener:
     def _drain(self) -> None:
         """Read the last frames of closed connections, then close their links.
 
-        The socket reads its connections in rotation, so no peer can delay this for long.
+        All connections share one socket, so other peers' frames are read too, up to a limit. The socket takes one
+        message from each connection in turn, so a busy peer cannot keep those last frames from being read.
         """
         if self._draining:
             return

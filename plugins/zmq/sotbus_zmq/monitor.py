@@ -70,7 +70,8 @@ def dial_failure(event: MonitorEvent, *, connected: bool) -> Failure | None:
 def refusal(event: MonitorEvent) -> str | None:
     """Return the statistics category for a monitor event that reports a refused connection; None for other events.
 
-    Unknown keys are not counted here: the authentication (ZAP) handler reports them to the transport.
+    A connection that was refused for an unknown key also gives None, because the authentication (ZAP) handler reports
+    it to the transport.
     """
     if event.event == zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL:
         return "broken off"

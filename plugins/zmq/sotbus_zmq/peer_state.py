@@ -81,9 +81,9 @@ class ZmqPeer:
         return tuple(self._links.values())
 
     def set_dialling(self, state: str, next_dial: float | None = None) -> None:
-        """Set the state of the outgoing connection attempts. It is reported as the peer's state while no link is up.
+        """Set the peer's state to ``state``, such as ``connecting`` or ``waiting``, unless a link is up.
 
-        :param next_dial: the time of the next dial, on trio's clock.
+        :param next_dial: the time of the next connection attempt, on trio's clock; None if none is planned.
         """
         self.next_dial = next_dial
         if state == CONNECTING:
@@ -166,7 +166,7 @@ class ZmqPeer:
         self.note(failure)
 
     def note(self, failure: Failure) -> None:
-        """Record a failed dial or a lost link."""
+        """Count a failed connection attempt or a lost link, and keep its description as the peer's latest failure."""
         self.counts.failures[failure.kind] += 1
         self.why = failure.words
 

@@ -80,7 +80,8 @@ class Pump:
     def drain(self, batches: float = math.inf) -> None:
         """Handle the waiting messages now, without waiting for the reader task. It may be called from a handler.
 
-        :param batches: read at most this many times ``BATCH`` messages, for a socket that peers keep filling.
+        :param batches: the maximum number of batches to read, each of up to ``BATCH`` messages. The reader task handles
+            the rest. Without a limit, peers that keep sending could keep this call from returning.
         """
         while self._drain():
             batches -= 1
@@ -129,9 +130,10 @@ TERM_S = 2.0
 
 
 async def end_context(context: zmq.Context[zmq.Socket[bytes]]) -> None:
-    """Terminate a context whose sockets are closed, waiting at most ``TERM_S``.
+    """Terminate a ZeroMQ context in a worker thread. The context's sockets must already be closed.
 
-    If no worker thread can be started, this blocks trio's thread for up to ``LINGER_MS``.
+    Stop waiting after ``TERM_S`` seconds. If no worker thread can be started, terminate the context in trio's thread
+    instead, which blocks it for up to ``LINGER_MS`` milliseconds.
     """
     with trio.CancelScope(shield=True), trio.move_on_after(TERM_S):
         try:

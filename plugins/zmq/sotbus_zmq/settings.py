@@ -13,7 +13,8 @@ class Settings:
 
     :param listen: ``tcp://ADDRESS:PORT`` to listen on, with an address of this box or ``*`` for all; None for no
         listener.
-    :param key_file: the former name of ``[node] key_file``; sotbus passes either on as ``box.key_file``.
+    :param key_file: the key file's path; an older alternative to the setting ``[node] key_file``. The plugin gets the
+        path from ``box.key_file``, whichever of the two is set.
     :param heartbeat_s: ping a peer that has been silent for this long.
     :param dead_after_s: disconnect a peer that has been silent for this long.
     :param reconnect_min_s: the delay before redialling a lost connection; it doubles after each attempt.

@@ -1,4 +1,4 @@
-"""A transport's statistics: plain values, times in seconds. Nothing in them is secret."""
+"""The counters and state that the transport reports about its peers. Times are in seconds; nothing is secret."""
 
 from __future__ import annotations
 
@@ -16,8 +16,9 @@ class Counts:
 
     :param asked: requests sent to the peer. Of these, ``answered`` got an answer and ``unknown`` have an unknown
         outcome.
-    :param not_sent: requests that were not sent, including the ``busy`` ones.
-    :param taken: the peer's requests that were handled; ``refused`` counts those rejected because of the limit.
+    :param not_sent: requests that were not sent. Of these, ``busy`` exceeded this node's limit on pending requests.
+    :param taken: the peer's requests that were handled; ``refused`` counts those rejected because too many of its
+        requests were already being handled.
     :param late: answers that arrived after their deadline.
     :param failures: lost connections and failed dials, by cause.
     :param round_trip_s: the last ping's round trip, None before the first pong; ``smoothed_s`` is the running mean.

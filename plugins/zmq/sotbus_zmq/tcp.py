@@ -34,7 +34,7 @@ class Tcp(NamedTuple):
 
     @classmethod
     def under(cls, frame: zmq.Frame) -> Tcp | None:
-        """Return the socket on which a message arrived, or None if it has closed meanwhile."""
+        """Return the TCP socket on which ``frame`` arrived, or None if that socket has closed since."""
         try:
             fd = int(frame.get(zmq.SRCFD))
             with _copy(fd) as copy:

@@ -53,8 +53,8 @@ NEW_KEY_HINT = "run 'sotbus keys new' to create one"
 class ZmqTransport:
     """A node's links: it dials the peers that have an address and, if so configured, listens for the others.
 
-    Requests to a peer that dials this node use the peer's connection. If both dial each other, both connections stay,
-    and requests use the older. Nothing is queued for a peer that is not connected.
+    A connection carries requests in both directions, whichever node opened it. If two nodes dial each other, both
+    connections stay open, and requests use the older one. Nothing is queued for a peer that is not connected.
 
     :param own_name: this node, ``<user>.<host>``.
     :param own_key: this node's key pair; None only if it has neither peers nor a listener.
@@ -101,7 +101,7 @@ class ZmqTransport:
         return cls(box.name, _load_key(box, settings), box.peers, settings)
 
     def prepare(self, box: BoxFacts) -> Callable[[], None]:
-        """Prepare a config reload: read the key file again, and validate the peers in ``box``.
+        """Prepare a config reload: read the key file again, and validate the new list of peers, ``box.peers``.
 
         Return a function that applies the new key and peers. That function cannot fail.
 
@@ -129,9 +129,10 @@ class ZmqTransport:
     async def request(self, node: str, request: bytes, deadline_s: float) -> bytes:
         """Send a request to a peer and return its answer.
 
-        Without a connection it fails at once, unless a dial is in progress: it then waits up to ``GRACE_S``.
+        If the peer is not connected, the request fails at once. The exception is a connection attempt in progress: the
+        request waits up to ``GRACE_S`` seconds for it, and fails if there is still no connection.
 
-        :param deadline_s: seconds from now.
+        :param deadline_s: how many seconds from now to wait for the answer.
 
         *Errors*: :class:`NotSentError` if it was not sent: unknown node, no connection, no time left, or too large.
         :class:`BusyError` (code ``busy``) if too many requests are in progress, here or at the peer.
@@ -184,7 +185,9 @@ class ZmqTransport:
     async def _send(self, state: ZmqPeer, request: bytes, deadline: float) -> tuple[ZmqLink, PendingRequest]:
         """Send a request to a peer, and return the link that was used and the pending request.
 
-        The older of the peer's two links is used, or the other if the older has just closed. *Errors*: NotSentError.
+        If the peer has two links, the older one is tried first. If it turns out to be closed, the other is used.
+
+        *Errors*: NotSentError.
         """
         while True:
             link = await state.link(deadline)
@@ -268,10 +271,10 @@ class ZmqTransport:
             state.set_dialling(DOWN)
 
     def _adopt(self, valid: tuple[Peer, ...], key: KeyPair | None) -> None:
-        """Replace the list of peers, and this node's key if one is given.
+        """Replace the list of peers with ``valid``, and this node's key pair with ``key`` unless that is None.
 
         New peers are dialled, removed ones are disconnected at once, and the others keep their connections. A new key
-        reconnects every peer. The list may be empty: a listener then refuses every connection.
+        reconnects every peer. If the list is empty, this node refuses every incoming connection.
         """
         gone, new = self._book.swap(valid)
         for state in gone:
@@ -336,7 +339,12 @@ class ZmqTransport:
 
 
 def _load_key(box: BoxFacts, settings: Settings) -> KeyPair | None:
-    """Load the box's key pair. Return None if the file is missing and no key is needed. *Errors*: KeyFileError."""
+    """Load this node's key pair from its key file.
+
+    Return None if the file is missing and the node needs no key, because it has no peers and does not listen.
+
+    *Errors*: KeyFileError.
+    """
     needed = bool(box.peers or settings.listen)
     try:
         os.lstat(box.key_file)
