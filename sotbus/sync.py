@@ -82,7 +82,10 @@ class Bus:
         self.close()
 
     def close(self) -> None:
-        """Close the bus once any send in progress has finished. Other threads' waiting calls end."""
+        """Close the bus once any send in progress has finished.
+
+        Calls that are waiting in other threads, for example for mail, stop waiting.
+        """
         self._portal.stop()
         self._portal.thread.join()
 
@@ -130,7 +133,10 @@ class Bus:
 
 
 class Mail:
-    """The iterator of :meth:`Bus.messages`, for one thread at a time. It can be resumed after Ctrl-C."""
+    """The iterator that :meth:`Bus.messages` returns. Use it from one thread at a time.
+
+    If Ctrl-C interrupts the iteration, the same iterator can be used to continue.
+    """
 
     def __init__(self, bus: Bus, handoff: Handoff) -> None:
         self._bus = bus

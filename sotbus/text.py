@@ -52,9 +52,11 @@ def ago(length_s: int) -> str:
 
 
 def _truncate(text: str, marked: str) -> tuple[str, bool]:
-    """Escape text and truncate it to ``MAX_QUOTED`` characters. Return the result and whether it is complete.
+    """Escape text and truncate it to ``MAX_QUOTED`` characters. Return the result, and True if nothing was cut off.
 
-    :param marked: printable characters to escape with a backslash.
+    Non-printable characters are always escaped.
+
+    :param marked: printable characters to escape as well, by putting a backslash in front.
     """
     parts: list[str] = []
     left = MAX_QUOTED

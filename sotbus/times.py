@@ -1,4 +1,7 @@
-"""Durations and points in time as people type them. Every option and API argument is parsed here."""
+"""Parsing of durations and points in time as people type them.
+
+Every command-line option and API argument that takes a duration or a time is parsed here.
+"""
 
 from __future__ import annotations
 

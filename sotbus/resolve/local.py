@@ -42,8 +42,8 @@ _RULES = (LIVE, PARKED, FORKS, BY_SERVICE, LIVE_HANDLE, PARKED_HANDLE, ENDED_HAN
 def rank(wanted: Instance | Name, claims: Iterable[Claim]) -> tuple[str, list[Claim]]:
     """Pick the candidate recipients that match a name or an ID best.
 
-    Return the best ranking rule that any candidate meets, and all candidates that meet it. Return ``("", [])`` if none
-    matches.
+    The rules in ``_RULES`` are tried in order. Return the first rule that any candidate meets, and all candidates that
+    meet it. Return ``("", [])`` if none matches.
     """
     by_rule: dict[str, list[Claim]] = {}
     for claim in claims:
@@ -112,13 +112,14 @@ LIST_HINT = "run 'sotbus recipients' to list addresses"
 class ResolvedTarget:
     """The result of resolving an address: the recipient, its mailbox, and the node that files the message.
 
-    :param kind: ``INSTANCE``, ``SERVICE``, ``HANDLE``, ``REMOTE``, or ``SUBAGENT`` for a subagent that is currently
-        working, and so gets the mail in its own mailbox.
-    :param address: the recipient's canonical address, or ``@name`` if that was the target.
+    :param kind: ``INSTANCE`` (a session), ``SERVICE``, ``HANDLE``, ``REMOTE`` (on another node) or ``SUBAGENT``. A
+        subagent has the kind ``SUBAGENT``, and a mailbox of its own, only while it is working.
+    :param address: the recipient's canonical address, or ``@handle`` if the sender used that form.
     :param waits: the reason why the mail will not be read at once, or ``""`` if the recipient is live.
     :param child: the subagent that the address names, if any. Unless ``kind`` is ``SUBAGENT``, its parent gets the
         mail, with a header that names the subagent.
-    :param node: the node to forward the message to, or ``ANY_BOX``; ``HERE`` if this node files it.
+    :param node: ``HERE`` if this node files the message. Otherwise the node to forward it to, or ``ANY_BOX`` if it is
+        not known which linked machine has the recipient.
     """
 
     kind: str
@@ -129,7 +130,10 @@ class ResolvedTarget:
 
     @property
     def mailbox(self) -> str:
-        """The mailbox's key among those of its kind: an ID, a handle, a service's name in lower case, ``P/child``."""
+        """The name that identifies the recipient's mailbox among the mailboxes of the same ``kind``.
+
+        It is a session ID, a handle, a service's name in lower case, or ``PARENT_ID/AGENT_ID`` for a subagent.
+        """
         if isinstance(self.address, AtHandle):
             return self.address.name
         if self.kind == SUBAGENT and self.child is not None:
@@ -165,9 +169,9 @@ class ResolveResult:
 def resolve(recipient: Recipient, directory: Directory, *, exact: bool = False) -> ResolveResult:
     """Resolve a recipient on this node. The sender's own session is a candidate like any other.
 
-    :param exact: never choose another session, service or handle in the recipient's place; used for replies. Mail for a
-        closed conversation is then queued even if forks of it are running, and mail for a subagent that the node no
-        longer knows goes to its parent.
+    :param exact: resolve as for a reply, which must reach the original sender and no substitute. Mail for a closed
+        conversation is then queued, even if forks (further processes that run the same conversation) are live. Mail for
+        a subagent that the node no longer knows goes to its parent session.
     """
     search = _Search(directory, exact=exact)
     try:
@@ -202,9 +206,9 @@ class _Search:
         return [session for session in sessions if self._in.is_live(session)]
 
     def _instance(self, wanted: Instance, subagent: Subagent | None = None) -> ResolvedTarget:
-        """Resolve a session ID.
+        """Resolve the session ID ``wanted``.
 
-        :param subagent: the original target, if the session gets the mail as that subagent's parent.
+        :param subagent: the subagent that the sender addressed, if ``wanted`` is its parent and gets the mail for it.
         """
         rule, best = rank(wanted, claims_on(wanted, self._in))
         if rule == LIVE and len(best) > 1 and not self._exact:  # a reply is safe: they share one mailbox
@@ -266,9 +270,10 @@ class _Search:
         return found[0] if found else None
 
     def _check_forks(self, wanted: Subagent) -> None:
-        """Raise Ambiguous if a subagent's parent is not running, but running forks of the parent have that subagent.
+        """Raise Ambiguous if a subagent's parent is not running, but a running fork of the parent has such a subagent.
 
-        The sender must then name one of the forks (``UUID~2``, ...).
+        A fork is a further process that runs the same conversation. Its ID is ``UUID~2``, ``UUID~3`` and so on. After
+        this error, the sender must use a fork's ID in the address.
         """
         seen = self._in.sessions.get(wanted.parent.uuid, ())
         if wanted.parent.fork > 1 or self._live(candidate for candidate in seen if candidate.instance == wanted.parent):
@@ -347,12 +352,12 @@ def subagent_header(child: Child) -> str:
 
 
 def for_parent(text: str, header: str = "") -> str:
-    """Prepare a message's text for a session's mailbox.
+    """Prepare a message's text for the mailbox of a session, which may be the parent of subagents.
 
-    If the text begins like the header of a subagent's mail, it is escaped with a backslash, so that it cannot pass as
-    one.
+    A parent can get mail that was sent to one of its subagents. Such mail begins with a header line that names the
+    subagent. So that a sender cannot forge that line, a backslash is put in front of a text that looks like it.
 
-    :param header: the real header to put in front, if the text was sent to a subagent.
+    :param header: the real header line to put in front, if the text was sent to a subagent.
     """
     body = f"\\{text}" if LIKE_HEADER.match(text) else text
     return f"{header}\n{body}" if header else body

@@ -19,9 +19,10 @@ class KnownNode(NamedTuple):
 
 
 def select(selector: str, nodes: Sequence[KnownNode]) -> list[str]:
-    """Return the names of the nodes whose name or nickname is ``selector``, or else of those whose host is.
+    """Return the names of the nodes that match ``selector``, the part of an address after the ``@``.
 
-    Only the user part of a name is case-sensitive.
+    It is compared with each node's name (``USER.HOST``) and nickname. If none matches, it is compared with each node's
+    host. Case is ignored, except in the ``USER`` part of a name.
     """
     lower = selector.lower()
     exact = [
@@ -33,8 +34,9 @@ def select(selector: str, nodes: Sequence[KnownNode]) -> list[str]:
 
 
 def may_select(selector: str, node: str) -> bool:
-    """Check whether the part of an address after the ``@`` (a node name or a host) could mean this node name.
+    """Return whether ``selector``, the part of an address after the ``@``, could mean the node named ``node``.
 
-    A name alone does not show where the user ends and the host begins, so any suffix after a dot matches.
+    A node's name is ``USER.HOST``, and a selector is either that name or the host. Both user and host may contain dots,
+    so any part of the name that follows a dot, up to the end, could be the host and matches.
     """
     return f".{node}".lower().endswith(f".{selector}".lower())

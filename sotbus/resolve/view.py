@@ -28,10 +28,13 @@ class Answer(NamedTuple):
 
 
 class Decision(NamedTuple):
-    """The result of resolving a name or an ID across nodes: the recipient or the error, and the ``rule`` that decided.
+    """The result of resolving a name or an ID across nodes.
 
+    :param outcome: the chosen recipient, or the error.
+    :param rule: a phrase that explains the outcome to the user.
     :param best: the candidate recipients that ranked first.
-    :param unreachable: the user's own nodes that did not answer, if a decision was possible without their answers.
+    :param unreachable: the user's own nodes that did not answer. It is set only if the ID was found on another of the
+        user's nodes, so that their answers were not needed.
     """
 
     outcome: Claim | SotbusError
@@ -46,7 +49,10 @@ def looked_up(wanted: Recipient) -> Instance | Name:
 
 
 def claim_address(claim: Claim, wanted: Recipient) -> Address:
-    """Build the full address, with ``@node``, of the chosen candidate, or of its subagent if one is ``wanted``."""
+    """Build the full address, with ``@node``, of the chosen candidate ``claim``.
+
+    If ``wanted`` is a subagent, the candidate is its parent session, and the subagent's address is returned.
+    """
     if isinstance(wanted, Subagent) and isinstance(claim.recipient, Instance):
         return Address(Subagent(claim.recipient, wanted.child), claim.node)
     return Address(claim.recipient, claim.node)
@@ -55,7 +61,8 @@ def claim_address(claim: Claim, wanted: Recipient) -> Address:
 def decide_own(wanted: Recipient, here: str, answers: Sequence[Answer]) -> Decision | None:
     """Resolve an ID using only the answers of the user's own nodes.
 
-    Return None if the answers of other users' nodes are needed too.
+    Return None if none of them lists the ID, or if ``wanted`` is a name. The caller must then consider the answers of
+    other users' nodes too.
     """
     if isinstance(wanted, Name):
         return None

@@ -43,7 +43,10 @@ FREE, BUSY, ENDED, REVOKED = "free", "busy", "ended", "revoked"
 
 
 def check_trio() -> None:
-    """Check that an old trio earlier on the import path does not shadow the installed one. *Errors*: SotbusError."""
+    """Check that the imported trio is recent enough. *Errors*: SotbusError.
+
+    An old trio on ``PYTHONPATH`` would be imported instead of the one that was installed with sotbus.
+    """
     if tuple(int(part) for part in trio.__version__.split(".")[:2]) < OLDEST_TRIO:
         oldest = ".".join(map(str, OLDEST_TRIO))
         raise SotbusError(
@@ -120,14 +123,14 @@ async def mount_limiter(path: str) -> trio.CapacityLimiter:
 
 
 class Worker:
-    """A runner of blocking jobs in a thread, one at a time, so that threads never share the objects that the jobs use.
+    """A runner of blocking jobs in a thread. It runs one job at a time, so the objects that jobs use need no locks.
 
-    :param limiter: the limiter of the mount that the jobs access.
+    :param limiter: caps the number of threads for the file system that the jobs access (see :func:`mount_limiter`).
     :param grace_s: how long a cancelled call waits for a job that has started, in seconds.
     :param bound_s: how long any call waits for a job that has started, in seconds; None for no limit.
     :param reads: whether the jobs only read, so that a KeyboardInterrupt need not wait for them.
 
-    ``begun`` counts the jobs so far.
+    ``begun`` is the number of jobs whose turn has come so far, including the current one.
     """
 
     def __init__(
@@ -147,16 +150,19 @@ class Worker:
         return self._mutex.value == 0
 
     async def run(self, work: Callable[[], T]) -> T:
-        """Run ``work`` in a thread after any earlier job, and return its result or raise its exception.
+        """Run ``work`` in a thread after any earlier work, and return its result or raise its exception.
 
-        *Errors*: :class:`NoThread` if the work could not start. :class:`MountHung` if it is still running after
-        ``bound_s``; it continues in its thread, and calls queued behind it get the same error without starting their
-        work.
+        *Errors*: :class:`NoThread` if the work could not start. :class:`MountHung` if it is still running after the
+        worker's ``bound_s`` seconds. The work then continues in its thread, and queued calls raise MountHung too,
+        without starting their work.
 
-        *Cancellation*: work that has not started never starts. Work that has started runs to completion and its result
-        is returned; the caller's next checkpoint raises Cancelled. If it does not finish within ``grace_s`` (a hung
-        mount), Cancelled is raised, and the next call waits until the work ends. A KeyboardInterrupt waits in the same
-        way, unless the work only reads, and is always raised.
+        *Cancellation*: work that has not started never starts. For work that has started, the call waits up to
+        ``grace_s`` seconds. If the work ends in that time, its result is returned, and the caller's next checkpoint
+        raises Cancelled. If not (a hung mount), this call raises Cancelled, and the next call waits until the work
+        ends.
+
+        A KeyboardInterrupt is always raised, even if the work ends in time. It is raised after the same wait, or at
+        once if the worker was created with ``reads=True``.
         """
         await self._acquire()
         self.begun += 1
@@ -180,8 +186,7 @@ class Worker:
     def _deadline(self) -> AbstractContextManager[trio.CancelScope | None]:
         """Return a cancel scope that enforces the worker's time limit, ``bound_s``.
 
-        Without a limit, return a null context instead: a cancel scope would add a tenth to the cost of running a
-        thread.
+        Without a limit, return a null context instead: a cancel scope would make each job's overhead about 10% larger.
         """
         return nullcontext() if self._bound_s == math.inf else trio.move_on_after(self._bound_s)
 
@@ -275,7 +280,8 @@ class _Job(Generic[T]):
     def leave(self) -> bool:
         """Record that the calling task no longer waits for the job, and return whether the job is still running.
 
-        The ``release`` callback is called when a running job ends, or at once if the job is not running.
+        The job's ``release`` callback lets the worker start its next job. It is called now if this job is not running,
+        and otherwise when this job ends.
         """
         if self.state == BUSY and not self.over.is_set():
             self._left = True

@@ -1,4 +1,7 @@
-"""Timers for periodic checks. They fire at the same moments, because waking an idle process costs more than a check."""
+"""Timers for periodic checks, aligned so that several checks run at the same moment.
+
+Waking an idle process costs more CPU time than a check does, so the checks share one wake-up.
+"""
 
 from __future__ import annotations
 

@@ -67,10 +67,11 @@ class MailWatch:
     async def wait(self) -> None:
         """Wait until a mailbox may have grown since the previous call returned. The first call returns immediately.
 
-        It may return without a new line, but never misses a line filed after the previous call returned.
+        It may return although there is no new mail. It always returns if a message was appended after the previous call
+        returned.
 
         *Errors*: :class:`trio.ClosedResourceError` once the watch is closed.
-        *Cancellation*: changes nothing.
+        *Cancellation*: a cancelled call has no effect, and can be repeated.
         """
         if self._next_check is None:
             await self._check()

@@ -29,9 +29,9 @@ START_S = 60.0
 
 
 class NodeControl:
-    """A controller that starts and stops the node for this process's config and environment.
+    """A controller that starts and stops the node. This process's config and environment determine which node.
 
-    It does not access the comm folder, whose mount may hang.
+    It never accesses the comm folder (by default ``~/.sot-comm``), so it works even if that folder's mount hangs.
 
     *Errors* of all methods: SotbusError, OSError.
     """
@@ -57,9 +57,11 @@ class NodeControl:
 
         No request is sent, so this works even if the node hangs.
 
-        :param recorded: find the socket with the environment that ``sotbus setup`` saved, if any, not the current one.
+        :param recorded: locate the socket using the environment variables that ``sotbus setup`` saved. If this is false
+            or none were saved, this process's variables are used.
 
-        *Errors*: SotbusError if the listener is not a sotbus node, or serves another comm folder.
+        *Errors*: SotbusError if the listener is not a sotbus node, or uses another comm folder (the folder of the
+        handles' mailboxes).
         """
         environ = self.record.node["environ"] if recorded and self.record.node else os.environ
         home = environ.get("SOT_COMM_HOME") or self.client.folder.root
@@ -104,9 +106,9 @@ class NodeControl:
         return pid
 
     def start(self) -> None:
-        """Start the node as ``sotbus setup`` recorded it, and wait until it accepts connections.
+        """Start the node with the command that ``sotbus setup`` saved, and wait until it accepts connections.
 
-        This also allows automatic starts again after :meth:`stop`.
+        After :meth:`stop`, commands do not start the node automatically. This method lifts that ban.
         """
         record = self.record
         remove_quietly(autostart.stop_marker(record.path))

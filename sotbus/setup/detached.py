@@ -16,10 +16,11 @@ from sotbus.node.process import Notifier
 
 
 class StartLock(Notifier):
-    """The node's handle on the locked file that keeps two commands from starting a node at once.
+    """The lock that keeps two commands from starting a node at once, as seen by the node that is being started.
 
-    The command that starts the node passes the file as standard input. The node truncates it to report that it is
-    ready. The file is moved to another descriptor, so that the node's child processes do not inherit the lock.
+    The starting command locks a file and passes it to the node as standard input. The node moves the file to another
+    descriptor, so that its child processes do not inherit the lock. When the node is ready, it tells the command by
+    truncating the file to zero bytes.
     """
 
     def __init__(self) -> None:
@@ -37,7 +38,8 @@ class StartLock(Notifier):
     def note_failure(self) -> None:
         """Record in the lock file that the node failed, which delays the next automatic start.
 
-        This applies even if the node had already reported that it was ready.
+        A lock file that is not empty means failure. So the file is extended to one byte if the node has already emptied
+        it to report that it was ready.
         """
         with suppress(OSError):
             os.ftruncate(self._lock, max(1, os.fstat(self._lock).st_size))

@@ -29,7 +29,10 @@ FINGERPRINT = "SOTBUS_FINGERPRINT"
 
 
 def describe(environ: Mapping[str, str], config: str, comm_home: str, state: str) -> dict[str, Any]:
-    """Return the command and environment that start the node on demand. *Errors*: OSError."""
+    """Return how to start the node: a dict of its ``command``, its ``environ`` and its ``state`` folder.
+
+    *Errors*: OSError.
+    """
     folders = f"{environ.get('PATH', '')}:{os.defpath}".split(":")
     names = (*INHERITED, *(name for kind in harnesses.known() for name in kind.harness.settings_variables))
     own = {name: environ[name] for name in names if environ.get(name)} | {

@@ -120,7 +120,8 @@ def restart(node: NodeControl) -> None:
 def record_config(node: NodeControl) -> None:
     """Update setup's saved start command, and any systemd unit, to use the config file that is in effect now.
 
-    The saved environment is kept, because this process may run over ssh and lack the user's usual variables.
+    The node's other saved environment variables are kept. They are not taken from this process, which may run over ssh
+    and lack the user's usual variables.
     """
     node.reload()
     record, environ = node.record, node.record.node["environ"]
@@ -142,7 +143,8 @@ def forget(node: NodeControl) -> None:
 def _node_environ(node: NodeControl) -> dict[str, str]:
     """Return this process's environment, but with the ``XDG_STATE_HOME`` that the node has used so far.
 
-    The node's stored mail is in that folder, so a new setup must not change it.
+    The node stores its mail under that folder. If running setup again changed the variable, the node would no longer
+    find the mail.
     """
     pid = node.pid(recorded=True)
     before = node.record.node.get("environ") or (environ_at_start(pid, "/proc") if pid else None) or os.environ
@@ -176,7 +178,8 @@ def _new_state(plan: SetupPlan, node: NodeControl, environ: Mapping[str, str], w
 def _config_path(node: NodeControl, shared: bool) -> str:
     """Return the config file that setup should edit.
 
-    If the home folder is shared, the box's own file is used instead of the common file, which other boxes read.
+    Normally this is the file that is in effect. But if several machines share the home folder and that file is common
+    to all of them, return the path of this machine's own config file, so that the others are not affected.
     """
     own = loader.host_file(os.environ, node.box.declared_host)
     way, path = loader.found(os.environ, node.box.declared_host) or (loader.HOST_FILE, own)

@@ -11,7 +11,8 @@ class SetupStep:
     """One change in a plan.
 
     :param apply: makes the change, and returns a few words on the result.
-    :param group: if the step fails, only the later steps of this group are skipped. Without a group, all are.
+    :param group: the name of a group of related steps. If this step fails, the later steps of its group are skipped. If
+        it fails and has no group, all later steps of the plan are skipped.
     """
 
     topic: str

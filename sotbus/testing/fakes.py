@@ -178,9 +178,11 @@ class Letter(NamedTuple):
 class FakeTransport:
     """One end of an in-memory transport, created by :meth:`pair`.
 
-    ``lose_requests`` and ``lose_answers`` set how many of the next outgoing requests and incoming responses are
-    dropped. ``delay_s`` delays each outgoing request. ``box`` holds the ``BoxFacts`` of the last config reload, or None
-    if there was none.
+    A test can set three attributes. ``lose_requests`` is how many of the next outgoing requests to drop, and
+    ``lose_answers`` how many of the next incoming responses. ``delay_s`` is the delay of each outgoing request, in
+    seconds.
+
+    ``box`` holds the ``BoxFacts`` that the last config reload passed to :meth:`prepare`, or None before any reload.
     """
 
     def __init__(self, name: str) -> None:
@@ -250,7 +252,10 @@ class FakeTransport:
                 far._inbound.down(self.name)
 
     def prepare(self, box: BoxFacts) -> Callable[[], None]:
-        """Simulate preparing a config reload: return a function that stores ``box`` in ``self.box``."""
+        """Simulate the first phase of a config reload, which changes nothing.
+
+        Return the function for the second phase, which applies the new config by storing ``box`` in ``self.box``.
+        """
 
         def commit() -> None:
             self.box = box
@@ -266,12 +271,12 @@ class FakeTransport:
 
 
 class FakeWaker:
-    """A fake ``Waker`` that records its calls. It handles the sessions that have a given environment variable.
+    """A fake ``Waker`` that records its calls. It can wake a session whose environment sets ``variable``.
 
-    :param variable: the environment variable that names the session. :meth:`facts` returns its value under the key
-        ``fake_session``.
+    :param variable: the name of the environment variable whose value identifies the session. :meth:`facts` returns its
+        value under the key ``fake_session``.
 
-    ``woken`` holds a (session, unread) pair for each wake.
+    ``woken`` holds a pair for each wake: the variable's value, and the number of unread messages.
     """
 
     FACT = "fake_session"

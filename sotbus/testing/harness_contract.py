@@ -35,7 +35,10 @@ OTHER_PROGRAMS = ("_posixsubprocess.", "_socket.", "_ssl.", "posix.fork", "posix
 
 @dataclass(frozen=True)
 class HarnessCall:
-    """An example call from an agent or a hook, with the conversation that it belongs to."""
+    """An example of the environment and hook input with which an agent, or one of its hooks, runs sotbus.
+
+    ``conversation`` is the conversation ID that the harness should find in them.
+    """
 
     environ: Mapping[str, str]
     hook_input: Mapping[str, object]
@@ -48,11 +51,12 @@ class HarnessExamples:
 
     :param commands: command lines that start the agent program.
     :param other_commands: similar command lines of other programs.
-    :param free: terminal screens with an empty input box; none if sotbus cannot wake the agent by typing.
+    :param free: terminal screens with an empty input box; leave it empty if sotbus cannot wake the agent by typing.
     :param not_free: screens on which typing would interfere, such as a running turn, a menu or a draft.
     :param calls: the environment and input of example calls to sotbus, by the agent or its hooks.
-    :param environ: the environment of a user with live sessions, if the harness keeps session files.
-    :param live: the sessions expected in that environment.
+    :param environ: environment variables that lead the harness to sample files in which the agent lists its live
+        sessions. Leave it empty if the agent keeps no such files.
+    :param live: the sessions that the harness should find with ``environ``.
     """
 
     commands: Sequence[Sequence[str]]

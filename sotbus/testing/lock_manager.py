@@ -67,10 +67,10 @@ class FakeLockManager:
                     self.held.remove(call)
 
     def fence(self, fd: int, bound_s: float) -> bool:
-        """Record the file's inode in ``fenced``. *Errors*: OSError.
+        """Record the inode of the open file ``fd`` in ``fenced``, and return False. *Errors*: OSError.
 
-        A real ``fence`` protects a write against a lost lock. The fake does not need to, because a local lock cannot be
-        lost.
+        A real ``fence`` protects a write to that file in case the writer has lost its lock, as can happen on a network
+        file system. This fake needs no such protection, because it uses a local lock, which cannot be lost.
         """
         del bound_s
         self.fenced.append(os.fstat(fd).st_ino)

@@ -39,8 +39,8 @@ NO_PEERS = BoxFacts("near", "contract", None, "/nowhere")
 class Ends:
     """Two connected ends of a transport, each with the name of the node that it serves.
 
-    ``box`` holds the ``BoxFacts`` that the ``near`` end was created from, for the test of a config reload. Set it if
-    the transport depends on its peers or its key.
+    The test of a config reload passes ``box`` to the ``near`` end. If the transport uses the list of peers or the
+    node's key from its ``BoxFacts``, set ``box`` to the ``BoxFacts`` with which ``near`` was created.
     """
 
     near: Transport

@@ -340,8 +340,8 @@ class Top(App[int]):
     def _reply(self, message: PastMessage | None) -> None:
         """Open the input line for a reply to the selected message.
 
-        If the screen is not showing a session's threads, there is no selected message. Show the user's own mail
-        instead, so that the user can select one.
+        Messages can be selected only on the page that shows a session's threads. On any other page, switch to the
+        threads of the user's own session instead, so that the user can select a message there.
         """
         if self._opened is None or self._overview is None:
             if (me := self._me()) is None:

@@ -23,7 +23,11 @@ EVENT_LINES = 4
 
 
 class Entry(NamedTuple):
-    """A list item in ``sotbus top``: a message on the threads page, or a failure or link on the failures page."""
+    """An item of a scrolling list in ``sotbus top``.
+
+    On the page that shows a session's threads, it is a message. On the page of failures, it is a failure or the state
+    of a link to another node.
+    """
 
     key: Hashable
     lines: list[StyledLine]
@@ -62,9 +66,10 @@ def latest_failures(events: Sequence[Event], width: int) -> list[StyledLine]:
 
 
 def thread_entries(messages: Sequence[PastMessage], names: Mapping[str, str]) -> Iterator[Entry]:
-    """Yield a list item with a unique key for each message on the threads page.
+    """Yield a list item, with a unique key, for each message on the page that shows a session's threads.
 
-    Mail to a handle has no ID, so two messages can be identical. The key therefore includes a copy number.
+    A message that was sent to a handle has no ID, so two such messages can be identical. To tell them apart, the key
+    includes the number of times that the same message has occurred so far.
     """
     copies: Counter[Hashable] = Counter()
     for message in messages:

@@ -47,10 +47,10 @@ class Piece(NamedTuple):
 
 
 def patience_s(burst: str) -> float:
-    """Return how long to wait for more terminal input before treating ``burst``, the input so far, as complete.
+    """Return how many seconds to wait for more terminal input before treating ``burst`` as complete.
 
-    The result is positive only if a paste or an escape sequence might be unfinished. Even if it is 0, the caller waits
-    ``BURST_S``.
+    ``burst`` is the input so far. The result is 0 unless a paste or an escape sequence in it might be unfinished. The
+    caller always waits at least ``BURST_S``, even if the result is 0.
     """
     if burst.rfind(START) > burst.rfind(END):
         return BRACKETED_S

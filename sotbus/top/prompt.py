@@ -1,7 +1,8 @@
 """The editor for the input line of ``sotbus top``. It only holds the text; the app passes it the keys and draws it.
 
-Textual's Input widget is not used, because it gets keys only while it has the focus, which moves asynchronously. Keys
-that arrive together, as over ssh, could then run as commands. It also drops all but the first line of a paste.
+Textual's Input widget is not used, for two reasons. First, it gets keys only while it has the focus, and the focus
+moves asynchronously. If the key that opens the input line arrived together with the text, as happens over ssh, the
+text's letters could run as commands. Second, the widget drops all but the first line of a paste.
 """
 
 from __future__ import annotations

@@ -71,7 +71,8 @@ class UserSender:
     async def mark_read(self, shown: int) -> None:
         """Mark the user's mail as read.
 
-        ``shown`` is the number of unread messages that the user has seen. If more are unread by now, none is marked.
+        ``shown`` is the number of unread messages that the user has seen. If the mailbox now has more unread messages
+        than that, all of them stay unread.
         """
         try:
             async with (await self._opened()).poll() as messages:
@@ -92,7 +93,10 @@ class UserSender:
                         show(message)
 
     def leave(self) -> None:
-        """Release the handle, if one was taken. Unread mail waits for the next run. *Errors*: SotbusError, OSError."""
+        """Release the handle, if one was taken. *Errors*: SotbusError, OSError.
+
+        If the session has unread mail, it is saved so that the next ``sotbus top`` can resume it and show the mail.
+        """
         if self.handle:
             client = _client(self.handle)
             try:

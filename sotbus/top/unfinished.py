@@ -1,7 +1,8 @@
 """Storage for sessions of ``sotbus top`` that ended with unread mail, so that the next run can resume them.
 
-Taking the same handle again is not enough, because a reply goes to the session ID that sent the question. Each such
-session is therefore saved as a file that is named after its ID and contains its handle.
+A reply is addressed to the ID of the session that asked, not to its handle. To read such replies, the next run needs
+the old session's ID as well as its handle. Each session is therefore saved as a file whose name is the ID and whose
+content is the handle.
 """
 
 from __future__ import annotations
@@ -45,9 +46,10 @@ def remembered(client: Client) -> dict[str, str]:
 
 @contextmanager
 def resuming(client: Client, instance: str) -> Iterator[None]:
-    """Give the client the session ID of an earlier ``sotbus top``. The caller joins the bus inside the ``with`` block.
+    """Make ``client`` use ``instance``, the session ID that an earlier ``sotbus top`` saved.
 
-    If the block succeeds, the saved ID is deleted. Otherwise the ID is kept for a later run.
+    The caller joins the bus inside the ``with`` block. If the block succeeds, the session has been resumed, so the file
+    in which it was saved is deleted. If the block raises, that file is kept for a later run.
 
     *Errors*: OSError.
     """

@@ -129,8 +129,8 @@ class Items(ScrollView, Generic[T], can_focus=False):
     def move(self, lines: int) -> None:
         """Move the selection down by ``lines`` lines, or up if the number is negative.
 
-        The selection lands on the first line of an item. Only an item that is taller than the screen is scrolled line
-        by line.
+        An item can have several lines. If the item that is reached fits on the screen, the selection moves to its first
+        line. Within a taller item, the selection can stop on any line, so that all of the item can be read.
         """
         if not self.items:
             return

@@ -1,6 +1,7 @@
 """A bridge between a daemon's socket and this process's standard input and output.
 
-Clients of sot-comm 0.6 open every connection by running such a command, and other boxes run it over ssh.
+A program can connect to the daemon by running a command that acts as this bridge. Clients of sot-comm 0.6 open every
+connection in that way, and other machines run the command over ssh.
 """
 
 from __future__ import annotations

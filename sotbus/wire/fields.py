@@ -58,7 +58,8 @@ def convert(kind: Any, value: Any) -> Any:
 class Result(dict[str, "Any"]):
     """A successful response, as a dict with typed attributes. It keeps any fields that a newer node has added.
 
-    A field with a default may be missing. A trailing underscore is not part of the name on the wire.
+    A response may omit a field that has a default. An attribute's trailing underscore is not part of its JSON key:
+    ``from_`` reads the key ``from``.
     """
 
     fields: ClassVar[dict[str, Any]] = {}
@@ -119,7 +120,7 @@ class Request(Generic[R]):
             raise TypeError(f"{type(self).__name__} takes {', '.join(self.fields) or 'no arguments'}")
 
     def may_cross(self) -> bool:
-        """Return whether the node may have to wait for other nodes, which gives the request a longer deadline."""
+        """Return whether this request may involve other nodes. If so, it gets a longer deadline."""
         return False
 
     def replace(self, **changes: object) -> Self:

@@ -42,7 +42,10 @@ class FrameLines:
         return bool(self._buffer or self._skip)
 
     def feed(self, data: bytes) -> None:
-        """Add received bytes, in a chunk of any size. At most one chunk and one line are ever buffered."""
+        """Add received bytes, in a chunk of any size.
+
+        If the caller takes all lines with :meth:`next` after each chunk, at most one chunk and one line are buffered.
+        """
         if self._skip:
             passed = min(self._skip, len(data))
             self._skip -= passed
@@ -50,7 +53,10 @@ class FrameLines:
         self._buffer += data
 
     def next(self) -> bytes | None:
-        """Return the next complete line without its line feed, or None. *Errors*: :class:`LineError` if too long."""
+        """Return the next line without its line feed, or None if no complete line has arrived yet.
+
+        *Errors*: :class:`LineError` if the line is too long.
+        """
         if not self._buffer:
             return None
         end = self._buffer.find(b"\n", self._searched)

@@ -36,10 +36,12 @@ class Filter:
         self.name = name
 
     def apply(self, rows: list[Listed]) -> tuple[list[Listed], int]:
-        """Filter a list of recipients. Return the matching entries, live ones first, and a count of omitted ones.
+        """Return the entries that pass the filter, live ones first, and the number of omitted recipients.
 
-        The count covers the recipients that match the name but not the status. A session and its handle are listed
-        separately but count as one recipient: both match the name if either does.
+        Only recipients that pass the name filter but fail the status filter count as omitted.
+
+        A session and its handle have separate entries, but are counted as one recipient. If either entry passes the
+        name filter, both do.
         """
         if self.name:
             wanted = self.name.removeprefix("@").casefold()

@@ -1,6 +1,7 @@
-"""The format of a stored message: one JSON object on one line of a mailbox (sot-comm v1, The inbox).
+"""The format of a stored message: one JSON object on one line of a mailbox (sot-comm v1, section "The inbox").
 
-:func:`encode` writes it, :func:`parse` reads it, and :func:`counts` says whether it is unread mail.
+:func:`encode` writes such a line, and :func:`parse` reads it. :func:`counts` says whether a line counts as mail for the
+mailbox's owner.
 """
 
 from __future__ import annotations
@@ -259,10 +260,10 @@ def is_strange(line: bytes) -> bool:
 def counts(line: bytes, handle: str) -> bool:
     """Return whether a line of a mailbox counts as mail for ``handle``.
 
-    It does if it is a valid message without NUL bytes, is addressed to the handle, and was not sent by it.
+    It does if it is a valid message without NUL bytes, addressed to ``handle`` and sent by someone else. The sender is
+    checked in the ``from`` field and, unless another node forwarded the message, in the ``origin`` field.
 
-    :param handle: the mailbox's owner: a handle, or another mailbox key such as a session ID. It is also compared with
-        the sender's ID in the message's ``origin``.
+    :param handle: the mailbox's owner: a handle, or another name of a mailbox such as a session ID.
     """
     if b"\0" in line:
         return False
@@ -277,9 +278,10 @@ def counts(line: bytes, handle: str) -> bool:
 
 
 def attested_sender(value: Mapping[str, Any], nickname: Callable[[str], str] = str) -> str:
-    """Format the sender that a node verified for a message as ``label · id@node``.
+    """Return a message's verified sender, formatted as ``label · id@node``.
 
-    Return ``""`` if the message has no ``origin`` field, in which the node records that sender.
+    The sender's node verifies who sent a message, and records that in the message's ``origin`` field. Return ``""`` if
+    the message has no such field.
 
     :param nickname: maps a node's name to the reader's nickname for it.
     """

@@ -24,7 +24,8 @@ PROBE = "sotbus:probe"
 class HelloRequest(Request[results.Hello], op="hello", for_agents=False):
     """The greeting that each of two linked nodes sends when their link comes up.
 
-    ``role`` is the role, such as hub, that the sending node assigns to the other node.
+    ``role`` is the role that the sending node has configured for the receiving node. For example, ``hub`` means that
+    the receiving node forwards mail between the user's machines.
     """
 
     role: str = ""
@@ -36,8 +37,8 @@ class FileRequest(Request[Result], op="comm.file", for_agents=False):
     :param broadcast: the message is a broadcast copy, stored with an empty ``to``.
     :param message_id: makes retries safe: a message with this ID is filed only once.
     :param forwarded: another node has forwarded the message, so it must not be forwarded again.
-    :param offer: a forwarding node (the hub) is offering the message to every linked machine. Each accepts it only if
-        the handle is in its own registry.
+    :param offer: the forwarding node does not know which machine has the handle, so it sends this request to all of its
+        linked machines. Each files the message only if the handle is in its own registry (list of handles).
     :param more: the message's other fields (:data:`sotbus.wire.message.FIELDS`).
     """
 
@@ -70,7 +71,7 @@ class FileRequest(Request[Result], op="comm.file", for_agents=False):
         return cls(sender, to, text, broadcast, more.pop("id", None), forwarded, offer, more)
 
     def payload(self) -> "dict[str, Any]":
-        """Return the payload to send. Older releases ignore ``offer`` and ``sotbus``."""
+        """Return the payload to send. Older releases of sotbus ignore its keys ``offer`` and ``sotbus``."""
         payload: dict[str, Any] = {"from": self.sender, "to": self.to, "text": self.text, "broadcast": self.broadcast}
         if self.forwarded:
             payload["forwarded"] = True
@@ -81,13 +82,13 @@ class FileRequest(Request[Result], op="comm.file", for_agents=False):
         return payload
 
     def attested_by(self, node: str | None, relays: "Callable[[str], bool]" = lambda _: False) -> "FileRequest":
-        """Return this request, dropping the sender's identity (``origin``) unless ``node`` may vouch for it.
+        """Return this request, without its ``origin`` (the sender's identity) if that cannot be trusted.
 
-        Only a sender's own node knows who the sender is. So the origin is kept only if it names ``node``, or a node for
-        which ``node`` may relay.
+        Only a sender's own node knows who the sender is. So ``origin`` is kept only if the request came from the node
+        that ``origin`` names, or from a node that may relay that node's messages.
 
-        :param node: the node that sent the request, or None if a session sent it.
-        :param relays: returns whether ``node`` may relay messages for a given other node.
+        :param node: the node that the request came from, or None if it came directly from a session.
+        :param relays: takes the name of another node, and returns whether ``node`` may relay its messages.
         """
         origin = self.more.get("origin")
         if origin is None or (isinstance(origin, dict) and (origin["node"] == node or relays(origin["node"]))):
@@ -96,11 +97,14 @@ class FileRequest(Request[Result], op="comm.file", for_agents=False):
 
 
 class JoinRequest(Request[Result], op="agent.join", for_agents=False):
-    """A request to assign a handle to a session whose process the node watches (a row, in sot-comm's terms).
+    """A request to assign a handle to a session, or only to check that the handle is free.
 
-    :param workspace_id: the node's ID for that session. If it is empty, the node only checks that the handle is free.
-    :param own_row: for that check, the calling session's own ``workspace_id``. A handle that the caller already holds
-        counts as free.
+    The session must be one whose process the node watches (see :class:`RowRequest`). sot-comm calls such a session a
+    row.
+
+    :param workspace_id: the node's ID for that session, or ``""`` to only check the handle.
+    :param own_row: the caller's own ``workspace_id``, for the check. A handle that the caller already holds counts as
+        free.
     """
 
     workspace_id: str
@@ -118,7 +122,10 @@ class JoinRequest(Request[Result], op="agent.join", for_agents=False):
         return cls(workspace_id, handle, own_row if isinstance(own_row, str) else "")
 
     def payload(self) -> "dict[str, Any]":
-        """Return the payload to send. Other daemons ignore ``sotbus``."""
+        """Return the payload to send.
+
+        ``own_row`` is sent under the key ``sotbus``, which other implementations of the sot-comm protocol ignore.
+        """
         payload: dict[str, Any] = {"workspace_id": self.workspace_id, "handle": self.handle}
         if self.own_row:
             payload["sotbus"] = {"row": self.own_row}
@@ -126,10 +133,10 @@ class JoinRequest(Request[Result], op="agent.join", for_agents=False):
 
 
 class RowRequest(Request[results.Row], op="sotbus.row", for_agents=False):
-    """A request that the node watch a local process, and keep its session's handle live while the process runs.
+    """A request that the node watch a local process, and keep its session's handle live until the process exits.
 
-    ``start`` is the process's start time in clock ticks. The result has the ``workspace_id`` of the watched session,
-    which sot-comm calls a row.
+    ``start`` is the start time of process ``pid``, in clock ticks. The result has ``workspace_id``, the node's ID for
+    the session. The sot-comm specification calls such a session a row.
     """
 
     pid: int
@@ -174,9 +181,9 @@ class HistoryRequest(Request[results.History], op="history"):
 class RegisterRequest(Request[results.Registered], op="register"):
     """A request to register the caller's session with the node.
 
-    The session lasts as long as the process that ``pid`` and ``start`` identify, which must be the caller, or its
-    ancestor or child. The default is the nearest agent program among the caller's ancestors. An omitted ``label`` or
-    ``handle`` is left unchanged.
+    The session lasts as long as one process, identified by ``pid`` and its start time ``start``. That process must be
+    the caller, or an ancestor or descendant of the caller. By default it is the nearest ancestor that is an agent
+    program. An omitted ``label`` or ``handle`` is left unchanged.
     """
 
     harness: str = ""
@@ -189,22 +196,28 @@ class RegisterRequest(Request[results.Registered], op="register"):
 
 
 class SyncRequest(Request[Result], op="sync"):
-    """A notification to the node that a session's record file has changed. ``key`` identifies the file."""
+    """A request that the node read a session's record file now, instead of at its next periodic check.
+
+    In that file, a session keeps its own ID, handles and activity. ``key`` identifies the file.
+    """
 
     key: str
 
 
 class ReleaseRequest(Request[Result], op="release"):
-    """A request to end the caller's session for good.
+    """A request to end the caller's session permanently.
 
-    ``ended`` gives the reason: ``released``, or ``closed`` if the agent program closed the conversation.
+    ``ended`` is ``closed`` if the agent program reported that it closed the conversation, and otherwise ``released``.
     """
 
     ended: str = "released"
 
 
 class EndProbeRequest(Request[Result], op="end_probe"):
-    """A request to remove the test sessions that the caller made for ``sotbus doctor --probe``, and their mail."""
+    """A request to remove the test sessions that ``sotbus doctor --probe`` created, and their mail.
+
+    Only the calling process's test sessions are removed.
+    """
 
 
 class ServiceRequest(Request[results.Services], op="service"):
@@ -230,9 +243,9 @@ class BindRequest(Request[results.Bound], op="bind"):
 
 
 class TurnRequest(Request[results.Bound], op="turn"):
-    """A notification that a subagent's turn begins or ends (``action`` is ``begin`` or ``end``).
+    """A notification that a subagent starts or stops working on a turn (``action`` is ``begin`` or ``end``).
 
-    The first notification for a subagent also makes it addressable, as :class:`BindRequest` does.
+    ``begin`` also gives the subagent an address if it has none yet, as :class:`BindRequest` does.
     """
 
     action: str
@@ -255,10 +268,10 @@ class SendRequest(Request[results.SendResult], op="send"):
     """A request to send a message to an address. Retries with the same ``id`` or ``key`` deliver it only once.
 
     :param child: send as this subagent of the caller's session.
-    :param tool: send as the subagent that is running the tool use with this ID.
+    :param tool: the ID of an agent's tool call in progress. The message is sent as the subagent that made that call.
     :param re: reply to the received message with this ID; ``to`` is then empty.
     :param expires_s: the message expires after this many seconds; 0 for never.
-    :param quiet: do not wake the recipient or keep it from ending its turn.
+    :param quiet: do not wake an idle recipient, and do not keep a working one from ending its turn.
     """
 
     to: str
@@ -276,9 +289,10 @@ class SendRequest(Request[results.SendResult], op="send"):
 
 
 class RecipientsRequest(Request[results.Recipients], op="recipients"):
-    """A request to list recipients, omitting the first ``skip``. If ``node`` is given, only matching nodes are listed.
+    """A request to list recipients, omitting the first ``skip`` of them.
 
-    ``status`` and ``name`` are a :class:`sotbus.wire.listing.Filter`.
+    If ``node`` is given, only the recipients on the matching nodes are listed. ``status`` and ``name`` filter the list,
+    as described in :class:`sotbus.wire.listing.Filter`.
     """
 
     skip: int = 0
@@ -335,7 +349,7 @@ class MailRequest(Request[results.Messages], op="mail"):
     """A request for the caller's mail, for a service that does not read its mailbox file directly.
 
     :param after: the mailbox position of the last message that the caller has received. Mail up to that position is
-        marked as read, and later mail is returned. If it is empty, the unread mail is returned.
+        marked as read, and later mail is returned. If ``after`` is empty, all unread mail is selected.
     :param peek: do not mark anything as read.
     """
 
@@ -344,7 +358,10 @@ class MailRequest(Request[results.Messages], op="mail"):
 
 
 class WaitRequest(Request[results.Woken], op="wait"):
-    """A request that the node answers only when it is time to wake the caller's session."""
+    """A request that waits until the caller's session should be woken.
+
+    The node also answers if a newer such request replaces this one, or if the session or the node ends.
+    """
 
 
 class NodeRequest(Request[results.Node], op="node"):
@@ -370,11 +387,12 @@ class MuteRequest(Request[results.Mutes], op="mute"):
 
 
 class PruneRequest(Request[results.Pruned], op="prune"):
-    """A request to clean up after ended sessions not seen for ``older_s`` seconds, for ``sotbus prune --ended``.
+    """A request to remove the data of sessions that have ended, for ``sotbus prune --ended``.
 
-    Each request handles one batch (page) of the sessions.
+    It applies to the sessions that were last seen more than ``older_s`` seconds ago. Each request handles one page of
+    them.
 
-    :param folder: the caller's comm folder, which must be the same as the node's.
+    :param folder: the caller's comm folder (by default ``~/.sot-comm``). The node must use the same one.
     :param apply: remove the sessions' data instead of only counting it.
     :param unread: also remove mailboxes with unread mail.
     :param after: the ``next`` value of the previous page.

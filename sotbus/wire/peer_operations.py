@@ -1,7 +1,7 @@
 """The requests that one node sends to another for mail to addresses (docs/protocol.md). Unknown fields are ignored.
 
-A request's ``sotbus`` field holds the optional message fields (:data:`sotbus.wire.message.FIELDS`). Among them,
-``origin`` identifies the original caller.
+A request's ``sotbus`` field holds the optional message fields (:data:`sotbus.wire.message.FIELDS`). One of them,
+``origin``, identifies the session or service on whose behalf the node sends the request.
 """
 
 from typing import Any
@@ -22,7 +22,7 @@ class PeerSend(Request[results.SendResult], op="send", for_agents=False):
     For a reply, ``to`` is empty and ``sotbus["re"]`` is the ID of the original message.
 
     :param to: a recipient on the receiving node, or ``recipient@node`` to have the message forwarded.
-    :param got: for a reply, the key of the mailbox in which the original message was received.
+    :param got: for a reply, identifies the mailbox that received the original message, for example by a session ID.
     :param once: the request might be retried, so the node must record the message's ID to avoid delivering it twice.
     :param live_only: refuse the message, instead of queueing it, if the recipient is not live.
     """
@@ -36,9 +36,9 @@ class PeerSend(Request[results.SendResult], op="send", for_agents=False):
 
 
 class PeerAck(Request[results.Acknowledged], op="ack", for_agents=False):
-    """A request that tells another node that its message was acknowledged.
+    """A request that tells the node of a message's sender that the recipient has acknowledged the message.
 
-    ``sotbus["re"]`` is the message's ID, and ``got`` is the key of the mailbox that received it.
+    ``sotbus["re"]`` is the message's ID. ``got`` identifies the mailbox that received it, for example by a session ID.
     """
 
     sotbus: dict[str, "Any"]
@@ -56,10 +56,12 @@ class PeerMessage(Request[results.Receipt], op="message", for_agents=False):
 
 
 class PeerRecipients(Request[results.Recipients], op="recipients", for_agents=False):
-    """A request for a node's own recipients, omitting the first ``skip``. ``to`` selects those with that name or ID.
+    """A request that another node list its own recipients, omitting the first ``skip`` of them.
 
-    ``status`` and ``name`` are a :class:`sotbus.wire.listing.Filter`, and ``states`` asks for each row's
-    ``harness`` and ``state``. Older nodes ignore all three.
+    If ``to`` is given, only the recipients with that name or ID are listed.
+
+    ``status`` and ``name`` filter the list, as described in :class:`sotbus.wire.listing.Filter`. If ``states`` is true,
+    each entry includes its ``harness`` and ``state``. Older nodes ignore ``status``, ``name`` and ``states``.
     """
 
     skip: int = 0

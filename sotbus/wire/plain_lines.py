@@ -110,18 +110,19 @@ def _is_utf8(block: bytes) -> bool:
 
 
 def runs(block: bytes) -> Iterator[tuple[bytes, bool]]:
-    """Split a block of mailbox lines into pieces, separating the lines that can be shown without a JSON parser.
+    """Split a block of mailbox lines into pieces, so that the simple lines can be shown without a JSON parser.
 
-    Yield ``(piece, plain)`` pairs. If ``plain`` is true, the piece has only messages in printable ASCII.
+    Yield ``(piece, plain)`` pairs, in order. If ``plain`` is true, every line of the piece is a simple message in
+    printable ASCII, which :func:`as_text` can format. Otherwise the piece must be parsed as JSON.
     """
     return _pieces(block, _consecutive(_SHOWN_WITHOUT_GROUPS)) if len(block) >= WORTH_BYTES else iter([(block, False)])
 
 
 def by_age(block: bytes, stamp: str) -> Iterator[tuple[bytes, bool]]:
-    """Split a block of mailbox lines into pieces, separating the messages that are older than ``stamp``.
+    """Split a block of mailbox lines into pieces, to find old messages quickly without a JSON parser.
 
-    Yield ``(piece, older)`` pairs. If ``older`` is true, every message in the piece is older. The other pieces may
-    contain older messages too.
+    Yield ``(piece, older)`` pairs, in order. If ``older`` is true, every message in the piece is older than the
+    timestamp ``stamp``. If it is false, the ages are unknown, and the caller must check each line.
     """
     is_worth_it = len(block) >= WORTH_BYTES and _is_utf8(block)
     return _pieces(block, _older(stamp)) if is_worth_it else iter([(block, False)])

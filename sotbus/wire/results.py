@@ -8,12 +8,13 @@ if TYPE_CHECKING:
 
 
 class Hello(Result):
-    """A node's response to the greeting (``hello``) of a linked node.
+    """A node's response to the greeting (``hello``) of a linked node, the caller.
 
-    ``role`` and ``allow`` are the role and the rights that the responding node gives the caller. ``node`` is its own
-    name, and ``caller`` its name for the caller.
+    ``role`` is the role that the responding node has configured for the caller, and ``allow`` lists what the caller may
+    do there. ``node`` is the responding node's name, and ``caller`` is the name by which it knows the caller.
 
-    Release 0.1.0 returns only the role. ``allow`` is missing if the link does not carry messages to addresses.
+    ``allow`` is missing if the link cannot be used for mail to addresses. A node of release 0.1.0 returns only
+    ``role``.
     """
 
     role: str = ""
@@ -66,10 +67,11 @@ class MailboxStatus(Result):
 
 
 class LinkStatus(Result):
-    """The state of a link.
+    """The state of a link to another node.
 
-    ``why`` is the reason that it is down, ``clash`` describes a conflict between the roles of its two ends, and
-    ``fault`` is any other problem that its transport reports.
+    ``why`` is the reason that the link is down. ``clash`` is set if the roles that the two nodes have configured for
+    each other do not fit together, and describes the conflict. ``fault`` is any other problem that the link's transport
+    reports.
     """
 
     node: str
@@ -89,7 +91,7 @@ class LinkStatus(Result):
 class NodeStatus(Result):
     """The fields of ``sotbus node --json`` that sotbus itself reads; docs/operations.md has all of them.
 
-    ``deliveries`` holds each plugin's own statistics, in any form.
+    ``deliveries`` holds the statistics of each plugin that delivers mail. The plugin chooses their keys and values.
     """
 
     node: str
@@ -125,8 +127,8 @@ class Status(Result):
 class WakeCheck(Result):
     """The result of checking whether a live agent can be woken.
 
-    If it can, ``waker`` names the method that would be used. Otherwise ``problem`` says why not, and ``hint`` gives the
-    remedy. ``busy`` says why the agent is busy.
+    If it can, ``waker`` names the way in which it would be woken. Otherwise ``problem`` says why not, and ``hint``
+    gives the remedy. ``busy`` is empty if the agent is idle, and otherwise says why it counts as busy.
     """
 
     id: str
@@ -182,11 +184,13 @@ class SendResult(Result):
 
 
 class Listed(Addressed):
-    """An entry in a list of recipients.
+    """An entry in a list of recipients: a session, subagent, service or handle.
 
-    For a handle, ``instance`` is the ID of the session that holds it. For a closed conversation that can be resumed
-    (``parked``), ``project`` names its last folder. ``harness`` and ``state`` are sent only to a linked node that
-    requests them for ``sotbus top``.
+    If the entry is a handle, ``instance`` is the ID of the session that holds it. ``parked`` is true for a closed
+    conversation that can be resumed; ``project`` then names the folder in which it last ran.
+
+    ``harness`` (the agent program) and ``state`` (what the session is doing) are set only if a linked node asked for
+    them, to show them in ``sotbus top``.
     """
 
     label: str
@@ -233,7 +237,10 @@ class Recipients(Result):
 
 
 class PrunedMailbox(Result):
-    """An ended session's mailbox that has unread mail, or a ``problem`` that keeps it from being examined."""
+    """A mailbox of an ended session that ``sotbus prune --ended`` reports to the user.
+
+    Either it has unread mail, or it could not be examined, and ``problem`` says why.
+    """
 
     kind: str
     key: str
@@ -296,7 +303,7 @@ class Receipt(Result):
 
 
 class Acknowledged(Result):
-    """The IDs of the acknowledged messages. Release 0.1.0 returns none."""
+    """The IDs of the acknowledged messages. A node of release 0.1.0 does not send them, so ``ids`` is then empty."""
 
     ids: list[str] = []
 
@@ -331,9 +338,9 @@ class Messages(Result):
 class Thread(Result):
     """One page of a thread of messages, as stored lines of JSON. A pruned message is an empty line.
 
-    ``copies`` is about the one message whose ID was given in the request. That message can be stored more than once,
-    for example in the mailboxes of a subagent and of its parent. The field maps each copy's ID to a phrase for the
-    user, such as "the mailbox of NAME". Release 0.1.0 omits it.
+    ``copies`` says where the message named in the request is stored. There can be several copies, for example in the
+    mailboxes of a subagent and of its parent. It maps each copy's ID to a description of its location, such as "the
+    mailbox of NAME". A node of release 0.1.0 omits ``copies``.
     """
 
     thread: str
@@ -372,8 +379,8 @@ class Session(Result):
 
     ``kind`` is ``instance`` (a session), ``service`` or ``handle``. ``box`` is the display name of its machine.
 
-    Only a ``local`` entry has a summary and figures about mail. ``oldest_s`` is the age of the oldest unread message,
-    ``why`` is the reason that it is still unread, and ``hint`` is the remedy.
+    ``summary`` and the fields about unread mail are set only if ``local`` is true. ``oldest_s`` is the age of the
+    oldest unread message, ``why`` is the reason that it is still unread, and ``hint`` is the remedy.
     """
 
     kind: str
@@ -395,8 +402,9 @@ class Session(Result):
 class Event(Result):
     """An event that ``sotbus top`` shows: a failed send, a notification, or an ongoing problem.
 
-    ``code`` is the send's error code, ``notice`` for a notification, or ``link`` or ``folder`` for an ongoing problem.
-    The event occurred ``count`` times, last at the Unix time ``at``. An ongoing problem has no time.
+    For a failed send, ``code`` is the error code. For a notification, it is ``"notice"``. For an ongoing problem, it is
+    ``"link"`` or ``"folder"``. The event occurred ``count`` times, last at the Unix time ``at``. For an ongoing
+    problem, ``at`` is 0.
     """
 
     code: str
@@ -410,8 +418,8 @@ class Event(Result):
 class Overview(Result):
     """One page of the data that ``sotbus top`` shows.
 
-    ``messages`` is a counter that only increases while the node's process, ``pid``, runs. The difference between two
-    overviews is therefore the number of messages in between.
+    ``messages`` is a running count of messages, and ``pid`` is the node's process ID. If two overviews have the same
+    ``pid``, the difference between their counts is the number of messages that arrived in between.
     """
 
     node: str
@@ -426,8 +434,9 @@ class Overview(Result):
 class PastMessage(Message):
     """A message in a session's history.
 
-    ``to`` is set if the session sent the message. ``sender`` is the sender's address as verified by a node, without
-    the label that ``from`` shows; it is empty if no node verified the sender.
+    ``to`` is the recipient if the session sent the message, and empty if it received it. ``sender`` is the sender's
+    address as verified by a node, or empty if no node verified it. Unlike ``from``, it does not include the sender's
+    label (display name).
     """
 
     to: str = ""

@@ -62,7 +62,7 @@ class PublishedOperation:
     :param needs: the required arguments.
     :param result: the JSON schema of the result.
     :param errors: its error codes, besides those that any request can return.
-    :param begins: whether it starts a conversation.
+    :param begins: whether it starts a new thread of messages, as ``send`` and ``ask`` do and ``reply`` does not.
     :param changes: whether it changes any state.
     """
 
