@@ -1,8 +1,9 @@
 """The table of known agent programs (harnesses), used to recognise them by their command lines.
 
-Plugins supply all entries; the core knows no agent program by name. A process has one table. The bundled harnesses are
-in it even if the config omits their plugins, so that sessions keep their identity. :mod:`sotbus.plugin.harnesses` fills
-the table from a cache, so most commands import no plugin.
+Plugins supply all entries; the core knows no agent program by name. A process has one table. The agent programs of the
+bundled plugins are in it even if the config omits those plugins. Otherwise their processes would no longer be
+recognised, and their sessions would change identity. :mod:`sotbus.plugin.harnesses` fills the table from a cache, so
+most commands import no plugin.
 """
 
 from __future__ import annotations
@@ -240,10 +241,11 @@ def _script_argument(argv: Sequence[str]) -> str:
 
 
 def _launched_by(code: str) -> str:
-    """Return the module or script that inline Python code runs as the main program, or ``""``.
+    """Return the module or script that the code of a ``python -c CODE`` command starts, or ``""`` if it starts none.
 
-    A launcher either calls an entry point, ``from MODULE import main``, or uses ``runpy``. The text is only searched:
-    it may be cut short, or be quoted inside another launcher's ``exec``, and ``ast`` and ``re`` are slow to import.
+    Two forms are recognised: ``from MODULE import main`` followed by ``main()``, and a call to ``runpy``. The code is
+    searched as a plain string, not parsed. It may be truncated or be quoted inside an ``exec`` call, and ``ast`` and
+    ``re`` are slow to import.
     """
     before, found, after = code.rpartition(" import main")
     if found and "main()" in after:

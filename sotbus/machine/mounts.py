@@ -1,8 +1,9 @@
-"""The mount that holds a path (proc_pid_mountinfo(5)), and the capabilities that plugins declare for its file system.
+"""Lookup of the mount that holds a path (proc_pid_mountinfo(5)), and of the capabilities of its file system.
 
 The core knows no file system by name: plugins describe each kind with a :class:`FileSystem`. These descriptions are
-facts about the machine, so each process has a single table of them. Those of the bundled plugins apply even if the
-config omits the plugin: that removes its lock manager, but an NFS mount still needs the same care.
+facts about the machine, so each process has a single table of them. A bundled plugin's descriptions apply even if the
+config omits the plugin. Omitting it disables the plugin's way of locking inboxes, but does not change how a file system
+such as NFS behaves.
 """
 
 from __future__ import annotations
@@ -156,11 +157,14 @@ class FileSystem:
 
     @property
     def coherent(self) -> bool:
-        """Whether this kernel sees every change immediately, so that inotify reports it and renames are atomic."""
+        """Whether every change to a file is visible here at once, so that inotify reports it and renames are atomic."""
         return self.one_machine and self.fresh_reads
 
     def open(self, path: str, flags: int, mode: int) -> int:
-        """Open a file that other writers also use, like open(2). *Errors*: OSError."""
+        """Open a file like open(2), and return its descriptor. *Errors*: OSError.
+
+        A plugin can override this if its file system needs extra steps to open a file that other processes also write.
+        """
         return os.open(path, flags, mode)
 
     def client_name(self) -> str:
@@ -195,8 +199,8 @@ def bundled() -> list[FileSystem]:
 def known() -> list[FileSystem]:
     """Return the descriptions of all known file systems, highest precedence first.
 
-    Third-party plugins take precedence, except over the file systems whose locking the sot-comm specification
-    prescribes.
+    First come the bundled descriptions of file systems whose locking the sot-comm specification prescribes, so that no
+    plugin can override them. Then come those of third-party plugins, and last the other bundled ones.
     """
     if not _added:
         return bundled()
@@ -213,9 +217,10 @@ def of_mount(mount: Mount | None) -> FileSystem:
 
 
 def of_lock(identity: str | None) -> FileSystem:
-    """Return the file system that a lock manager's identity string names in its first word, or ``UNKNOWN``.
+    """Return the file system that a locking service belongs to, or ``UNKNOWN``.
 
-    The string may have been read from a file, or sent by another machine.
+    :param identity: the string that identifies the service that locks the inboxes. Its first word is compared with each
+        file system's ``lock_name``. The string may have been read from a file, or sent by another machine.
     """
     name, space, _ = (identity or "").partition(" ")
     for kind in known() if name and space else ():

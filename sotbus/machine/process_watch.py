@@ -158,16 +158,16 @@ class Processes:
 
 
 class CallingProcess:
-    """The client process of a socket connection, identified by its pid and start time when it was accepted.
+    """The client process of a socket connection, identified by its pid and its start time.
 
-    The pid alone is not enough: a connection's credentials (unix(7), SO_PEERCRED) outlive the process, whose pid may
-    then be reused.
+    The start time is read when the connection is accepted. The pid alone is not enough: the connection keeps reporting
+    it (unix(7), SO_PEERCRED) after the process has exited, when a new process may have the same pid.
 
-    ``family`` caches the process's ancestors for the code that looks them up. ``conversation`` is the conversation ID
-    that the client gave in its ``hello``.
+    ``family`` is None until other code looks up the process's ancestors and caches them there. ``conversation`` is the
+    conversation ID that the client sent in its opening ``hello`` request.
 
-    :param pid: 0 if the process is in a pid namespace that this process cannot see.
-    :param pidfd: a pidfd for the process, if the kernel provides one. This object takes ownership of it.
+    :param pid: 0 if the client is in a pid namespace that is not visible from here.
+    :param pidfd: a pidfd for the client, if the kernel provides one. This object takes ownership of it.
     """
 
     __slots__ = ("_pidfd", "_proc", "conversation", "family", "pid", "start")

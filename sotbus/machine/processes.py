@@ -217,12 +217,13 @@ def read_process(pid: int, proc: str = "/proc") -> Process | None:
 class Ancestry:
     """A process's ancestors, nearest first, excluding the process itself.
 
-    ``readable`` is false if an ancestor could not be read or there are too many. ``complete`` is false in those cases
-    too, and also if the process is in a nested pid namespace, such as a container: an agent program outside it would be
-    invisible. ``terminal`` is the process's own controlling terminal.
+    - ``readable``: false if reading an ancestor failed, or if there are more than ``MAX_ANCESTORS``.
+    - ``complete``: true only if the chain is readable and reaches the machine's init process. It is false in a nested
+      pid namespace, such as a container, because an agent program outside the namespace would be invisible.
+    - ``terminal``: the controlling terminal of the process itself.
 
-    An ancestor that /proc hides (the mount option ``hidepid``) ends the chain. The chain is then readable, but complete
-    only if the hidden process is init.
+    If /proc hides an ancestor (the mount option ``hidepid``), the chain ends just below that ancestor. This leaves
+    ``readable`` true. ``complete`` is then false, unless the hidden ancestor is init.
     """
 
     __slots__ = ("chain", "complete", "readable", "terminal")
@@ -251,7 +252,10 @@ class Ancestry:
         return found
 
     def launcher_of(self, agent: Process) -> Process | None:
-        """Return the ancestor that started ``agent`` if it is the same agent program's daemon, or else None."""
+        """Return the daemon process that started the agent process ``agent``, or None if no daemon did.
+
+        Only the nearest agent program above ``agent`` is considered. It must be the same program, running as a daemon.
+        """
         above = next((process for process in self.chain[self.chain.index(agent) + 1 :] if process.harness), None)
         return above if above is not None and above.launcher and above.harness == agent.harness else None
 

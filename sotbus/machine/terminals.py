@@ -168,7 +168,8 @@ def _tmux(*words: str) -> str:
 class TerminalProgram(NewTerminal):
     """A terminal emulator that accepts ``-e COMMAND``.
 
-    Its window cannot be read, so the status and the output are those of the emulator, not of the command.
+    The contents of its window cannot be read. So :meth:`status` and :meth:`output` return the exit status and output of
+    the emulator process, not those of the command inside it.
     """
 
     def __init__(self, path: str, folder: str, environ: Mapping[str, str]) -> None:

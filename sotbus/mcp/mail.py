@@ -70,7 +70,9 @@ def read(client: Client, child: str = "") -> tuple[dict[str, Any], list[Callable
 
 
 def read_rest(client: Client, rest: str) -> dict[str, Any]:
-    """Return the next part of a truncated message, without marking anything as read.
+    """Return the next part of a message that an earlier tool result truncated. Nothing is marked as read.
+
+    :param rest: the ``rest`` value from that result, which identifies the message and the offset to continue from.
 
     *Errors*: BadRequest, NotFound, SotbusError.
     """
@@ -79,10 +81,10 @@ def read_rest(client: Client, rest: str) -> dict[str, Any]:
 
 
 def with_reply(client: Client, sent: dict[str, Any], line: str) -> dict[str, Any]:
-    """Build the result of the ``ask`` tool, by adding the reply to the result of sending the question.
+    """Build the result of the ``ask`` tool, by adding the reply to ``sent``, the result of sending the question.
 
-    :param line: the reply as the node returned it. The node omits a very long text, so the copy in the mailbox is used
-        if there is one.
+    :param line: the reply as a line of JSON from the node. The node leaves out a very long message text, so the reply
+        is read from the mailbox instead if it can be found there.
     """
     result = {**sent, "reply": None}
     if reply := parse_message(line.encode(), ""):

@@ -224,13 +224,14 @@ def _run(tool: Tool, new_call: Callable[[], Call]) -> tuple[dict[str, Any], Call
 
 
 def _build_call(open_client: OpenClient, given: dict[str, Any], meta: Mapping[str, object], added: object) -> Call:
-    """Build the :class:`Call` for a tool request, identifying the calling conversation and subagent by its metadata.
+    """Build the :class:`Call` for a tool request, identifying the calling conversation and subagent by ``meta``.
 
-    The metadata selects the conversation only if the agent program runs several conversations in one process. Any other
-    session is identified by its process.
+    ``meta``, the request's metadata, selects the conversation only if the agent program runs several conversations in
+    one process. Any other session is identified by its process.
 
-    :param added: the value of the tool argument named ``_meta``. The model could forge it, so it is used only if
-        sotbus's extension for this agent program always overwrites it.
+    :param added: more metadata, from the tool argument named ``_meta``. The language model writes tool arguments and
+        could forge this one. It is therefore ignored, except in an agent program where sotbus's extension overwrites
+        the argument on every call.
     """
     client = open_client(os.environ)
     kind, caller = _caller(client.session.harness, meta, added)
@@ -244,10 +245,12 @@ def _build_call(open_client: OpenClient, given: dict[str, Any], meta: Mapping[st
 def _caller(
     harness: str, meta: Mapping[str, object], added: object
 ) -> tuple[harnesses.HarnessKind | None, Mapping[str, str]]:
-    """Identify the caller of a tool from the request's ``_meta`` field.
+    """Identify the conversation or subagent that calls a tool, from the MCP request's ``_meta`` field.
 
-    Return the harness (the agent program) and the caller's IDs, or ``(None, {})`` if the field names no caller. If
-    ``harness`` is ``""``, the format of each known harness is tried in turn.
+    Return the agent program and the IDs found in the field, or ``(None, {})`` if the field names no caller.
+
+    :param harness: the name of the agent program whose format to expect. With ``""``, each known format is tried.
+    :param added: the tool argument named ``_meta``; see :func:`_build_call`.
     """
     for kind in (kind for kind in harnesses.known() if harness in ("", kind.name)):
         said = {**added, **meta} if harness and kind.harness.meta_argument and isinstance(added, dict) else meta

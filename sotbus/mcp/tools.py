@@ -29,12 +29,12 @@ ASK_S = 45
 class Call:
     """The arguments and state of one MCP tool call.
 
-    :param given: its arguments, named as the fields of the node's request.
-    :param tool: the harness's ID for this tool call, from which the node may identify the calling subagent.
-    :param thread: the calling subagent, if the harness names it.
-    :param on_written: callbacks that mark messages as read once the result has been written.
+    :param given: the tool's arguments, under the names that they have in the request to the node.
+    :param tool: the agent program's ID for this tool call, from which the node may identify the calling subagent.
+    :param thread: the calling subagent's ID, if the agent program supplies it. Codex calls a subagent a thread.
+    :param on_written: callbacks that mark messages as read once the result has been written to the agent.
     :param later: requests to the node that are made after those callbacks.
-    :param wait_s: how long the server waits for a reply to the message that the tool sent.
+    :param wait_s: the seconds to wait for a reply to the message that the tool sent.
     """
 
     client: Client
@@ -51,7 +51,10 @@ class Call:
 
     @property
     def child(self) -> str:
-        """The subagent that this call acts for: the one named in the arguments, else the caller; ``""`` for neither."""
+        """The subagent that this call acts for, or ``""`` if it acts for the session itself.
+
+        A subagent named by the ``child`` argument takes precedence over the subagent that made the call.
+        """
         record = load_own_record(self.client)
         thread = self.thread if record.activity else ""  # without hooks, subagents have no mailboxes
         return str(self.given.get("child") or record.tools.get(self.tool) or thread)
@@ -77,9 +80,9 @@ class Call:
 class Tool:
     """An MCP tool: an operation and the function that implements it.
 
-    A tool whose result contains messages (``has_mail``) returns only text, and no structured result. Agent programs
-    would prefer the structured result, and pass it on without the escaping that keeps a message from posing as
-    something else.
+    If ``has_mail`` is true, the tool's result contains messages, and is returned only as escaped text. MCP also allows
+    a structured copy of a result, but agent programs would then show the model that copy, unescaped. A message could
+    then pose as something other than mail.
     """
 
     operation: PublishedOperation

@@ -1,1 +1,1 @@
-"""The daemon of one user on one box: it owns a comm folder, answers for it, and carries mail over links."""
+"""The node: the daemon of one user on one machine. It delivers mail, wakes agents and talks to other nodes."""

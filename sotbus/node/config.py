@@ -139,7 +139,7 @@ def read(
 
 
 def listening_path(environ: Mapping[str, str], config: Config, host: str) -> str:
-    """Return the socket path to listen on, which clients try first.
+    """Return the path of the socket that the node listens on. It is the path that clients try first.
 
     *Errors*: ConfigError for an invalid ``$SOT_SOCKET``.
     """
@@ -156,10 +156,11 @@ def _client(environ: Mapping[str, str], config: Config) -> Client:
 
 
 def own_lock(folder: Folder, box: Box) -> str | None:
-    """Return the path of the node's lock file inside the comm folder.
+    """Return the path of the lock file that keeps a second node of this machine from serving the same mail folder.
 
-    Return None if other machines may mount the folder, since each of them runs its own node. The file name includes the
-    box's name, because containers that share a folder each run a node and often have no machine ID.
+    The file is inside that folder. Return None if other machines may mount the folder, since each of them runs its own
+    node. The file name has the host name as well as the machine ID. Containers that share a folder each run a node, and
+    often have no machine ID to tell them apart.
     """
     if not mounts.of_mount(box.mount_of(folder.root)).one_machine:
         return None
@@ -167,12 +168,13 @@ def own_lock(folder: Folder, box: Box) -> str | None:
 
 
 def claim_record(client: Client) -> str:
-    """Write the comm folder's lock-manager record at startup, if this box owns the folder.
+    """Write the file in the mail folder that says which locking service guards the inboxes. This is done at startup.
 
-    The record is a file that says which locking service guards the inboxes. By sot-comm's rules, only the box that owns
-    the folder (its hub) writes it. Return what was done: ``created``, ``current``, ``replaced`` or ``left``.
+    By sot-comm's rules, only the machine that owns the folder writes the file. Return ``created``, ``replaced``,
+    ``current`` (the file was already correct) or ``left`` (another machine owns the folder, so nothing was done).
 
-    *Errors*: :class:`FilingFailed` if the record cannot be read or written, or names another machine's locking service,
-    whose locks would not exclude this box's. The node still runs, and refuses every send with this error.
+    *Errors*: :class:`FilingFailed` if the file cannot be read or written. It is also raised if the file names another
+    machine's locking service, because both machines could then hold an inbox's lock at once. The node still runs, and
+    refuses every send with this error.
     """
     return gate.establish(client.folder, client.box, replace=True, topology=client.topology)

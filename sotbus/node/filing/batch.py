@@ -59,7 +59,8 @@ class Wait:
     def over(self) -> Awaitable[object]:
         """Return an awaitable that sleeps until :meth:`passed` is called.
 
-        The task that created this object must await it before any other task runs.
+        Await it in the task that created this object, with no other ``await`` since the creation. Otherwise
+        :meth:`passed` could try to wake the task when it is not sleeping here.
         """
         return trio.lowlevel.wait_task_rescheduled(self._abort)
 
@@ -132,12 +133,13 @@ def body_hash(filing: Filing) -> bytes:
 
 
 class WaitingFiling:
-    """A message that is waiting to be written to a mailbox, and later the result of the write.
+    """A message that is waiting to be written to a mailbox. After the write, it also holds the result.
 
-    Callers that send the same message ID share one object. ``key`` is the folder and the mailbox. ``deadline`` is the
-    latest of the callers' deadlines, on the :func:`elapsed_s` clock. Once ``done`` is true, ``error`` is None if the
-    message was filed. ``state`` changes only under the queue's lock; ``waits`` and ``done`` change only in the trio
-    thread.
+    Callers that send the same message ID share one object. ``key`` is the pair of folder and mailbox name. ``deadline``
+    is the latest of the callers' deadlines, on the :func:`elapsed_s` clock. ``waits`` has an entry for each waiting
+    caller. Once ``done`` is true, ``error`` is the failure, or None if the message is on disk.
+
+    ``state`` changes only under the queue's lock; ``waits`` and ``done`` change only in the trio thread.
     """
 
     __slots__ = ("asked_at", "body_hash", "deadline", "done", "error", "key", "line", "message_id", "state", "waits")
@@ -209,9 +211,9 @@ class FilingQueue:
                 self.bytes += len(waiting.line)
 
     def remove(self, waiting: WaitingFiling) -> bool:
-        """Withdraw a message from the queue.
+        """Withdraw a message from the queue, so that it is not written, and return True.
 
-        Return False if it has already left the queue, in which case it may be written to the mailbox.
+        Return False if it has already left the queue. It may then have been written to the mailbox, or be written soon.
         """
         with self.lock:
             if waiting.state != QUEUED:
@@ -248,12 +250,12 @@ class FilingQueue:
 
 @dataclass
 class WriteTarget:
-    """A folder of mailboxes that the node writes to, with the store and settings that writing needs.
+    """A folder of mailboxes that the node writes to, with the database and settings that writing needs.
 
-    :param manager: returns the lock manager to append under. It is called before each batch, and raises if this process
-        may not append.
-    :param store: records the filings that have a message ID.
-    :param known_as: the path that identifies the folder in the store; by default ``folder.root``.
+    :param manager: returns the lock manager, the service that provides the inbox locks. It is called before each batch,
+        and raises if this process may not write to the folder.
+    :param store: the node's database, which records the write of each message that has an ID.
+    :param known_as: the path that identifies the folder in the database; by default ``folder.root``.
     :param clock: returns seconds since the epoch, for the lines' timestamps.
     :param unread_limit: the limit on a mailbox's unread mail, or None for no limit.
     """
@@ -271,13 +273,15 @@ class WriteTarget:
 class GroupCommit:
     """The write of one batch of queued messages to a mailbox.
 
-    A worker thread calls :meth:`run`, and the trio thread then reads the results.
+    A worker thread calls :meth:`run`, and the trio thread then reads these attributes:
 
-    ``decided`` lists the finished filings in order. ``lines`` counts the lines written, ``syncs`` the syncs of the
-    inbox, and ``cut_bytes`` the bytes removed of a crashed writer's incomplete line. ``fault`` is an unexpected
-    exception, if any. ``lock_is_held`` is true if another process held the inbox lock at the last attempt.
+    - ``decided``: the messages that have succeeded or failed, in order.
+    - ``lines``, ``syncs``: the number of lines written, and of syncs of the inbox file.
+    - ``cut_bytes``: the size of the incomplete line that a crashed writer had left, and that this write removed.
+    - ``fault``: an unexpected exception, or None.
+    - ``lock_is_held``: whether another process held the inbox lock at the last attempt to take it.
 
-    :param waits: whether to wait for the inbox lock. If false and another process holds it, all filings stay queued.
+    :param waits: whether to wait for the inbox lock. If false and another process holds it, all messages stay queued.
     """
 
     def __init__(self, target: WriteTarget, handle: str, queue: FilingQueue, *, waits: bool) -> None:
@@ -313,9 +317,10 @@ class GroupCommit:
             self._decide(self._taken, FilingFailed(f"{why}; the outcome is unknown", outcome_unknown=True))
 
     def end(self) -> list[WaitingFiling]:
-        """Return the messages of this batch that have a result. Call this in the trio thread.
+        """Return the messages of this batch that have succeeded or failed. Call this in the trio thread.
 
-        If the worker thread is still stuck in the write, its messages fail with an unknown outcome.
+        If the worker thread is still stuck in the write, the messages that it is writing are returned too. They get an
+        error which says that their outcome is unknown.
         """
         why = "the node stopped while writing the message; the outcome is unknown"
         if hung := [waiting for waiting in self._taken if waiting.state == TAKEN]:
@@ -351,9 +356,11 @@ class GroupCommit:
         self.cut_bytes += count
 
     def _without_repeats(self, first: Sequence[WaitingFiling]) -> list[WaitingFiling]:
-        """Finish the queued messages whose ID was already filed, and return the other messages.
+        """Report success for the queued messages that an earlier send with the same ID has already written.
 
-        Such repeats are not written again, so they need not wait for the inbox lock.
+        Such repeats are not written again, so they need not wait for the inbox lock. A message fails here if its ID
+        belongs to a different message, or if the inbox cannot be searched for it. Return the messages that have no
+        result yet.
         """
         try:
             self._look_up(first)
@@ -397,16 +404,17 @@ class GroupCommit:
             self._known.update((filing, known.get(message_id)) for filing, message_id in named.items())
 
     def _is_same(self, filing: WaitingFiling, before: Intent) -> bool:
-        """Check whether a message has the same mailbox and content as ``before``, the earlier write with its ID.
+        """Return whether a message has the same recipient and content as ``before``, the earlier write with its ID.
 
-        The folder's path is not compared, because the folder may have moved since.
+        Only the names of the mailboxes are compared, not their paths, because the mail folder may have moved since.
         """
         return (before.mailbox, before.body_hash) == (self._handle, filing.body_hash)
 
     def _choose(self, offset: int) -> list[bytes]:
-        """Take a batch of messages from the queue, and return the lines to append at byte ``offset``.
+        """Take a batch of messages from the queue, and return the lines to append to the inbox at byte ``offset``.
 
-        The store first records that they are about to be written. This is called while the inbox lock is held.
+        Before returning, record in the store which message IDs are about to be written, for recovery after a crash. The
+        caller must hold the inbox lock.
         """
         self.lock_is_held = False
         now = elapsed_s()
@@ -441,9 +449,9 @@ class GroupCommit:
     def _sort(self, offset: int, lines: float, room: float) -> tuple[list[WaitingFiling], list[Intent]]:
         """Choose which messages of the batch to write.
 
-        Return them, and a write-ahead record (:class:`Intent`) for each that has a message ID. A message fails if its
-        ID belongs to another message, or if the mailbox is full. A message that an earlier attempt may have written is
-        set aside for :meth:`_settle`.
+        Return the chosen messages, and a write-ahead record (:class:`Intent`) for each of them that has a message ID. A
+        message fails instead if its ID belongs to another message, or if the mailbox is full. A message that an earlier
+        attempt may have written is not chosen either: :meth:`_settle` searches the inbox for it later.
 
         :param lines: how many more lines the mailbox accepts.
         :param room: how many more bytes it accepts.
@@ -470,9 +478,11 @@ class GroupCommit:
         return written, intents
 
     def _fail(self, error: SotbusError, first: Sequence[WaitingFiling]) -> None:
-        """Fail the batch's messages after an error in appending to the mailbox.
+        """Give ``error`` as the result to the batch's messages, after appending to the mailbox failed.
 
-        If their lines may have been written, the store's records of them stay open, so that a retry searches the inbox.
+        If no batch had been taken from the queue yet, the messages in ``first`` fail instead. If the lines may have
+        been written despite the error, the store keeps their outcome as unknown. A retry then searches the inbox before
+        it writes them again.
         """
         if not self._taken:
             self._decide_queued(first, error)

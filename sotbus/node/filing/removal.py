@@ -1,8 +1,9 @@
 """Removal of whole mailboxes while other processes may be sending to them or reading them.
 
 A cursor file, which stores the read position, must never outlive its mailbox: it would hide the first lines of a new
-mailbox with the same name. So the cursor is renamed first, and the rename is synced. If the process is killed then, a
-reader sees the old messages again, and the next removal finishes the job.
+mailbox with the same name. So the cursor file is first renamed to a name that readers ignore, and the rename is synced.
+Only then are the files deleted. If the process is killed in between, a reader sees the old messages as unread again,
+and the next removal deletes the remaining files.
 """
 
 from __future__ import annotations
@@ -98,11 +99,11 @@ def _unread(inbox: str, position: str, files: Sequence[str]) -> int:
 
 
 def remove(folder: Folder, mailboxes: Sequence[MailboxFiles]) -> None:
-    """Delete the files of these mailboxes. The caller must hold their locks.
+    """Delete the files of these mailboxes, including their lock files. The caller must hold their locks.
 
-    A process that is waiting for one of the locks then creates a new lock file.
+    Another process that was waiting for one of those locks creates a new lock file, since the old one is gone.
 
-    *Errors*: OSError; a later call finishes the removal.
+    *Errors*: OSError. Some files may then remain, and a later call deletes them.
     """
     with_cursor = [folder.cursor(mailbox.key) for mailbox in mailboxes if folder.cursor(mailbox.key) in mailbox.files]
     for path in with_cursor:

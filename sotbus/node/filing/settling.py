@@ -43,9 +43,10 @@ def line_hash(line: bytes) -> bytes:
 def ids_on_disk(path: str, intents: Sequence[Intent]) -> set[str]:
     """Return the IDs of the messages in ``intents`` whose lines are in the inbox at ``path``. No lock is taken.
 
-    A filed line may be missing if its mailbox or the whole folder was removed and recreated.
+    ``intents`` are the store's records of earlier writes. Even a successful write's line may be missing now, if the
+    mailbox or the whole folder was removed and recreated.
 
-    *Errors*: :class:`FilingFailed` where the inbox cannot be read.
+    *Errors*: :class:`FilingFailed` if the inbox cannot be read.
     """
     with IdSearch(path, {intent.message_id: intent.offset for intent in intents}) as search:
         return set(search.found)
@@ -56,9 +57,10 @@ def settle(store: Store, inbox: Inbox, intents: Sequence[Intent], bound_s: float
 
     Return the IDs of the messages that were found.
 
+    :param intents: the store's records of those writes.
     :param bound_s: seconds to wait for the inbox lock.
 
-    *Errors*: :class:`FilingFailed`; the intents then stay open.
+    *Errors*: :class:`FilingFailed`; the store then still lists the outcomes as unknown.
     """
     with IdSearch(inbox.path, {intent.message_id: intent.offset for intent in intents}) as search:
         inbox.append(search, bound_s)

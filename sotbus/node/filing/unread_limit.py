@@ -1,4 +1,7 @@
-"""The limit on unread mail in the state folder's mailboxes, so that mail for an absent session cannot fill the disk."""
+"""The limit on a mailbox's unread mail, so that mail for an absent session cannot fill the disk.
+
+It applies to the mailboxes of session IDs and services, which the node keeps in its own folder.
+"""
 
 from __future__ import annotations
 

@@ -87,15 +87,17 @@ class WriterStatistics:
 
 @dataclass
 class Workers:
-    """The thread limits, nursery and callbacks shared by the writers of one folder.
+    """The thread limits, nursery and callbacks shared by the mailbox writers of one folder.
 
-    :param threads: bounds the threads on the folder's mount, so that a mount that hangs holds up nothing else.
+    The callbacks must not raise.
+
+    :param threads: limits the threads that write to this folder, so that a hung mount cannot use up all threads.
     :param nursery: runs the tasks that wait for a free thread.
-    :param on_cut: called with the handle and the number of bytes removed of a crashed writer's incomplete line.
+    :param on_cut: called after a crashed writer's incomplete line is removed, with the handle and the line's size in
+        bytes.
     :param on_fault: called with the handle and an unexpected error. The affected messages fail.
-
-    The callbacks must not raise. A thread that waits for an inbox lock that another process holds counts against
-    ``lock_waiters`` instead of ``threads``, so that mailboxes whose locks are free are written meanwhile.
+    :param lock_waiters: limits the threads that wait for an inbox lock that another process holds. They do not count
+        against ``threads``, so that other mailboxes can be written meanwhile.
     """
 
     threads: trio.CapacityLimiter
@@ -142,18 +144,21 @@ class MailboxWriter:
         return now
 
     async def write(self, filing: Filing, deadline_s: float) -> Receipt:
-        """Append one message to the mailbox. Messages appear in the order of the calls.
+        """Append one message to the mailbox, and return its receipt. Messages appear in the order of the calls.
 
-        A message whose ID was already filed is not written again. If its ID is in flight, both calls share one result.
+        A message whose ID was already written is not written again. If another call is still waiting to write the same
+        ID, both calls share one result.
 
         :param deadline_s: the timeout, in seconds from now.
 
         *Durability*: the line is on disk when this returns.
+
         *Errors*: BadRequest; :class:`Busy` if the queue is full; :class:`Conflict` if the ID belongs to another
-        message; FilingFailed if this call did not file it. After a timeout, ``outcome_unknown`` is set if the write has
-        begun, or if the message stays queued for another caller with the same ID. The flag describes only this call: an
-        earlier call with an unknown outcome might have filed the message.
-        *Cancellation*: a queued filing is removed; one whose batch has begun may be filed.
+        message; FilingFailed if the write fails or times out. After a timeout, the error's ``outcome_unknown`` is true
+        if the message may still be written: the write has begun, or another caller is waiting for the same ID. A false
+        value means only that this call wrote nothing; an earlier call with the same ID might have.
+
+        *Cancellation*: a queued message is withdrawn. A message whose write has begun may still be written.
         """
         target, deadlines = self._target, self._workers.deadlines
         waiting = WaitingFiling(filing, self._key, message.stamp(target.clock()), elapsed_s() + deadline_s)
@@ -193,9 +198,9 @@ class MailboxWriter:
     def _join(self, asked: WaitingFiling) -> WaitingFiling:
         """Return the pending write that has the same message ID as ``asked``, so that both callers share it.
 
-        Its deadline becomes the later of the two.
+        The pending write's deadline is extended to that of ``asked``, if that is later.
 
-        *Errors*: Conflict.
+        *Errors*: Conflict if the two messages differ in sender, text or mailbox.
         """
         assert asked.message_id is not None
         there: WaitingFiling = self._target.store.flights[asked.message_id]
@@ -223,8 +228,8 @@ class MailboxWriter:
     def _begin(self, *, waits: bool = False) -> None:
         """Start a worker thread that writes the next batch.
 
-        Under light load the thread is started directly. Going through a trio task would add a tenth of the cost of a
-        sync.
+        Under light load the thread is started at once, because starting it from a new trio task would cost about a
+        tenth as much as a disk sync. After a large batch, or if no thread is free, :meth:`_begin_later` starts it.
 
         :param waits: whether to wait for the inbox lock, because another process held it at the last attempt.
         """
@@ -243,10 +248,10 @@ class MailboxWriter:
         return self._workers.lock_waiters if commit.waits else self._workers.threads
 
     async def _begin_later(self, commit: GroupCommit) -> None:
-        """Start a batch once a thread is free and the requests that have already arrived are queued.
+        """Start writing a batch, after letting other tasks queue their messages and waiting for a free worker thread.
 
-        A thread that starts while the trio thread is busy gains nothing. It waits for the GIL, and is woken in vain at
-        each system call of the trio thread.
+        Starting the worker while the trio thread is still handling requests would gain nothing. The worker would wait
+        for the GIL, and be woken in vain at each system call of the trio thread.
         """
         try:
             for _ in range(GATHER_PASSES):
@@ -294,7 +299,10 @@ class MailboxWriter:
     async def stop(self) -> None:
         """Fail the queued messages and wait for the current batch. The writer cannot be used afterwards.
 
-        *Cancellation*: none. It takes ``GRACE_S`` at most; filings whose batch goes on are FAILED, outcome unknown.
+        The wait lasts at most ``GRACE_S`` seconds. If the batch is still being written then, its messages fail with an
+        error which says that their outcome is unknown.
+
+        *Cancellation*: the wait cannot be cancelled.
         """
         self._stopping = True
         self._refuse_waiting("the node is stopping — nothing was appended")
@@ -348,8 +356,8 @@ class FolderWriter:
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Accept writes until cancelled.
 
-        *Cancellation*: queued filings fail. A running batch gets ``GRACE_S`` to finish; after that, its filings fail
-        with an unknown outcome.
+        *Cancellation*: queued messages fail. A batch that is being written gets ``GRACE_S`` seconds to finish. If it
+        takes longer, its messages fail with an error which says that they may have been written.
         """
         async with trio.open_nursery() as nursery:
             await nursery.start(self._workers.deadlines.run)
@@ -372,9 +380,10 @@ class FolderWriter:
     ) -> Awaitable[Receipt]:
         """Append a message to its recipient's mailbox; see :meth:`MailboxWriter.write`.
 
-        The mailbox key ``filing.to`` must be valid. The caller must await the result at once.
+        ``filing.to`` must be a valid mailbox name; it is not checked here. The caller must await the result at once.
 
-        :param manager: a plugin's function that returns the folder's lock manager. It replaces ``target.manager``.
+        :param manager: a plugin's function that returns the service that locks this folder's inboxes. If given, it
+            replaces ``self.target.manager`` for this write and all later ones.
         """
         if manager is not None:
             self.target.manager = manager
@@ -388,11 +397,11 @@ class FolderWriter:
         return writer.write(filing, deadline_s)
 
     async def was_filed(self, filing: Filing) -> bool:
-        """Check whether a message with the same ID and content is already in the recipient's mailbox.
+        """Return whether a message with the same ID and content is already in the recipient's mailbox.
 
-        This works even if the recipient has since left.
+        This works even if the recipient has since given up its handle.
 
-        *Errors*: FilingFailed, outcome unknown, if that cannot be determined now.
+        *Errors*: FilingFailed with ``outcome_unknown`` set, if the answer cannot be determined now.
         """
         message_id = filing.message_id
         if message_id is None:

@@ -120,9 +120,10 @@ class AgentService:
         return results.Registered(id=str(known.instance), address=f"{known.instance}@{self._recipients.node}")
 
     async def sync(self, request: ops.SyncRequest, _: Caller, bound_s: float) -> None:
-        """Update the node's tables from a session's record file now, instead of at the next periodic check.
+        """Reread a session's record now, instead of at the next periodic check, and update the node's tables from it.
 
-        Any caller may ask for this, since the node would read the file anyway.
+        The record is the file in which a session keeps its current ID, handles and activity. Any caller may ask for
+        this, since the node would read the file anyway.
         """
         self._router.view.changed()
         await in_thread(partial(self._reconciler.sync, request.key), bound_s, self._threads)
@@ -323,7 +324,10 @@ class AgentService:
         return results.FirstReply(line=line or "")
 
     async def mail(self, request: ops.MailRequest, caller: Caller, bound_s: float) -> results.Messages:
-        """Return a service's messages after the position ``request.after``, and mark the mail up to there as read.
+        """Return the calling service's messages that follow the position ``request.after``.
+
+        Unless ``request.peek`` is set, the messages up to that position are marked as read. The returned ones stay
+        unread.
 
         *Durability*: the mailbox's read position is updated before the response.
         """
@@ -359,7 +363,8 @@ class AgentService:
     async def history(self, request: ops.HistoryRequest, caller: Caller, bound_s: float) -> results.History:
         """Return the latest mail of the session at ``request.address``.
 
-        Any process that the node can inspect may ask, since it could read the mailbox files itself.
+        The caller need not be that session. Any local process whose entry in ``/proc`` the node can read may ask, since
+        such a process could read the mailbox files itself.
         """
         deadline = trio.current_time() + bound_s
         await in_thread(partial(self._auth.family, caller), bound_s, self._threads)

@@ -1,8 +1,9 @@
-"""Authentication of a client of ``agent.sock``: the session or service that it belongs to, and its mailboxes.
+"""Authentication of a client of the node's socket ``agent.sock``: finding its session or service, and its mailboxes.
 
-The kernel reports which process connected. The call belongs to the nearest registered process among that process and
-its ancestors. If the registered process is an agent program that runs several conversations, a variable that it put in
-the caller's environment selects the conversation. A client never names its own sender.
+The kernel reports which process connected. The node searches that process and then its ancestors for the first one that
+is registered as a session or service. Some agent programs run several conversations in one process. The conversation is
+then identified by an environment variable that the agent program set for the client. A client cannot choose the name
+that it sends under.
 """
 
 from __future__ import annotations
@@ -60,8 +61,9 @@ class Unattested(SotbusError):
 class ProcessChain:
     """A calling process and its ancestors, nearest first.
 
-    ``harnesses`` holds those of them that are agent programs, such as Claude Code. ``said`` is the conversation that
-    the caller claims to act for. In a Python program with several buses, it is the calling bus's ``@handle``.
+    ``harnesses`` lists the processes in the chain that are agent programs, such as Claude Code. ``said`` is the ID of
+    the conversation that the caller claims to act for. In a Python program that has opened several :class:`sotbus.Bus`
+    objects, ``said`` is instead the ``@handle`` of the calling one.
     """
 
     chain: tuple[Process, ...]
@@ -77,8 +79,8 @@ class ProcessChain:
     def session(self) -> tuple[ProcessId, ...]:
         """The processes of the caller's own session: the caller and its ancestors up to the nearest agent program.
 
-        Without an agent program, they end at the session leader (setsid(2)). A process further up either runs other
-        sessions too, or is an outer session in which this one is nested.
+        If no ancestor is an agent program, the last process is the Unix session leader (setsid(2)). Higher ancestors
+        are left out, because each of them either runs other sessions too or belongs to an enclosing session.
         """
         if self.harnesses:
             return self.ids[: self.chain.index(self.harnesses[0]) + 1]
@@ -86,9 +88,10 @@ class ProcessChain:
         return self.ids[:1] + tuple(takewhile(lambda member: _unix_session_id(member.pid) == session, self.ids[1:]))
 
     def below(self, process: ProcessId) -> list[int]:
-        """Return the pids of the caller and its ancestors below ``process``, outermost first.
+        """Return the pids on the path from the ancestor ``process`` down to the caller, in that order.
 
-        If the caller is ``process`` itself, return only its pid.
+        The list includes the caller but not ``process``. If the caller is ``process`` itself, the list holds only the
+        caller's pid.
         """
         at = self.ids.index(process) if process in self.ids else 0
         return [member.pid for member in reversed(self.ids[: max(1, at)])]
@@ -103,9 +106,9 @@ def _unix_session_id(pid: int) -> int:
 
 
 def read_process_chain(pid: int, processes: Processes, said: str = "") -> ProcessChain:
-    """Read the chain of a connected process and its ancestors from ``/proc``.
+    """Read a connected process and its ancestors from ``/proc``.
 
-    :param said: see :class:`ProcessChain`.
+    :param said: the conversation ID or ``@handle`` that the process claims to act for, or ``""``.
 
     *Errors*: :class:`Unattested` if any of the processes cannot be inspected.
     """
@@ -193,20 +196,22 @@ class Callers:
         return next((session.conversation for session in parents), named)
 
     def subagent(self, family: ProcessChain, owner: RegisteredSession) -> Child | None:
-        """Return the subagent of the session ``owner`` that is calling, or None.
+        """Return the subagent that is making the call, or None if no subagent of the session ``owner`` is recognised.
 
-        This works for agent programs that give a subagent's commands its ID in place of the conversation's ID.
+        Some agent programs pass the conversation's ID to each command in an environment variable, and put the
+        subagent's ID there when a subagent runs the command. Only such subagents are recognised.
         """
         if not (owner.shared and owner.harness and owner.process and owner.instance in self._children):
             return None
         return self._children.find(owner.instance, self._named(family, owner.process, owner.harness))
 
     def _named(self, family: ProcessChain, process: ProcessId, harness: str) -> str:
-        """Return the conversation ID that an agent program put in the caller's environment, or ``""`` if it set none.
+        """Return the ID of the conversation that a call comes from, or ``""`` if it is unknown.
 
-        If there is none and the caller is a direct child of the agent program, use the ID that the caller states. Such
-        a child might be a server that all conversations share. Its ID is trusted because only the agent program tells
-        it which conversation a call is for. The result is always valid Unicode.
+        The ID normally comes from a variable that the agent program put in the caller's environment. If there is no
+        such variable and the caller is a direct child of the agent program, the ID that the caller itself sent is used.
+        Such a child might be a server that all conversations share, so its environment cannot name one. The ID that it
+        sends is trusted because it can only have come from the agent program. The result is always valid Unicode.
         """
         named = named_above(harness, family.below(process), self.processes.proc)
         if not named and family.ids[1:2] == (process,):
@@ -250,10 +255,12 @@ class Authenticator:
     async def as_recipient(
         self, sender: Sender, caller: Caller, bound_s: float, work: Callable[[Sender], Awaitable[T]]
     ) -> T:
-        """Call ``work`` with the sender and its mailboxes, for a request that only a message's recipient may make.
+        """Run a request that only a message's recipient may make, and return its result.
 
-        The first attempt uses the mailboxes that the node already knows. If ``work`` refuses, the session's files are
-        read for its current mailboxes, and ``work`` is called again. So it must have no effect when it refuses.
+        ``work`` performs the request. It is passed ``sender``, the author of the request, with ``mailboxes`` filled in
+        from the node's memory. If it raises NotFound or ``not_recipient``, that list may be outdated, so it is read
+        afresh from the session's files and ``work`` is called again. ``work`` must therefore change nothing when it
+        raises those errors.
         """
         keys = self._own(sender)
         if caller.sender is None and sender.kind != SUBAGENT and (session := self.callers.session(self.family(caller))):
@@ -273,7 +280,10 @@ class Authenticator:
         return {(sender.kind, name.lower() if sender.kind == SERVICE else name)}
 
     async def with_mailboxes(self, sender: Sender, caller: Caller, bound_s: float) -> Sender:
-        """Return a copy of the sender with ``mailboxes`` filled in, to check which messages it has received."""
+        """Return a copy of ``sender`` whose ``mailboxes`` field lists the mailboxes in which it receives mail.
+
+        The node uses that list to check whether the author of a request was the recipient of a message.
+        """
         own = self._own(sender)
         if caller.sender is not None or sender.kind == SUBAGENT:
             return sender._replace(mailboxes=frozenset(own))
@@ -290,8 +300,9 @@ class Authenticator:
     def _services_around(self, family: ProcessChain, session: RegisteredSession | None) -> list[str]:
         """Return the names of the services whose mailboxes a calling process may use as its own.
 
-        A service counts if the caller or an ancestor in the same session holds it, unless that process is the session's
-        main process. The service named in the caller's environment counts if the caller or any ancestor holds it.
+        A service is included in two cases. First, its name is held by the caller or by an ancestor within the caller's
+        session, other than the session's main process. Second, the caller's environment names the service, and the name
+        is held by the caller or by any ancestor.
         """
         held_by = self._recipients.services.all_held_by
         near = [process for process in family.session if not session or process != session.process]
@@ -299,12 +310,14 @@ class Authenticator:
         return [name for process in family.ids for name in held_by(process) if process in near or name == running]
 
     async def sender(self, caller: Caller, bound_s: float, child: str = "", tool: str = "") -> Sender:
-        """Identify the sender of a call: its session or service, or a subagent of that session.
+        """Identify the sender of a call: the caller's session or service, or a subagent of that session.
 
-        :param child: the subagent that the session claims is calling, or ``""``.
-        :param tool: the ID of the tool call that the request is part of.
+        :param child: the subagent that the request names as its sender, or ``""``.
+        :param tool: the ID of the agent's tool call that made the request. Without ``child``, the sender is the
+            subagent that began this tool call, if there is one.
 
-        *Errors*: Unattested; Refused if the session has no such subagent.
+        *Errors*: Unattested if the caller cannot be identified; Refused unless ``child`` is empty or matches exactly
+        one subagent of the session.
         """
         if caller.sender is not None:
             return caller.sender
@@ -328,7 +341,10 @@ class Authenticator:
         return sender.child(user, TOOL) if user is not None else sender
 
     def session(self, caller: Caller) -> RegisteredSession:
-        """Return the caller's session, for a request about its subagents. *Errors*: Unattested; BadRequest."""
+        """Return the caller's session, for a request about that session's subagents.
+
+        *Errors*: Unattested if the caller cannot be identified; BadRequest if it is a service, which has no subagents.
+        """
         owner = self._owner(caller)
         if isinstance(owner, str):
             raise BadRequest(f"{owner} is a service, which has no subagents")
@@ -341,9 +357,10 @@ class Authenticator:
         return owner
 
     def family(self, caller: Caller) -> ProcessChain:
-        """Return the connected process and its ancestors, as they were at its first request.
+        """Return the connected process and its ancestors. They are read once for each connection, and then cached.
 
-        *Errors*: Unattested, also if the process has exited and another has inherited its connection.
+        *Errors*: Unattested if they cannot be inspected, or if the process that connected has exited, even when another
+        process has inherited its connection.
         """
         process = caller.process
         if process is None or not process.runs():
@@ -355,9 +372,10 @@ class Authenticator:
         return family
 
     def subject(self, family: ProcessChain, pid: int, start: int) -> tuple[ProcessId, str]:
-        """Return the process that a register request is for, and the name of its agent program (``""`` if it is none).
+        """Return the process that a request asks to register, and its agent program's name (``""`` if none).
 
-        If ``pid`` is 0, that is the nearest agent program above the caller, or else the caller itself.
+        ``pid`` and ``start`` identify the process. A ``pid`` of 0 selects the nearest agent program among the caller
+        and its ancestors, or the caller itself if there is no agent program.
 
         *Errors*: Refused if the process is neither in the caller's session nor a descendant of the caller.
         """

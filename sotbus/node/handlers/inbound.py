@@ -69,18 +69,19 @@ class NodeInbound:
         self.counts = {"requests": 0, "malformed": 0, "refused": 0, "busy": 0}
 
     def for_plugin(self, plugin: str) -> NodeInbound:
-        """Return a copy of this handler to pass to one delivery plugin's ``serve`` method.
+        """Return a copy of this handler for one plugin that connects nodes, to pass to that plugin's ``serve`` method.
 
-        All copies share their limits and counters, but each records which of its plugin's links are up.
+        All copies share their limits and counters. Each copy knows its plugin's name, so that a link that comes up or
+        goes down is recorded under the right plugin.
         """
         own = copy(self)
         own._plugin = plugin
         return own
 
     async def answer(self, peer: str, request: bytes) -> bytes:
-        """Handle a peer's request and return the encoded response. A malformed request gets an error response.
+        """Handle another node's request and return the encoded response. A malformed request gets an error response.
 
-        *Cancellation*: the request may be carried out.
+        *Cancellation*: the request may still take effect, although no response is returned.
         """
         self.counts["requests"] += 1
         age_s = self._standstill.age_s()

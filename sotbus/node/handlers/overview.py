@@ -100,10 +100,11 @@ class Events:
         self._watched_at = -math.inf
 
     def failed(self, new: Outgoing, error: SotbusError) -> None:
-        """Record a failed send, unless the failure is a normal part of routing.
+        """Record a failed send for ``sotbus top``, unless the failure is a normal part of routing.
 
-        Two failures are normal: a peer offers mail for a handle that is not on this box, or a peer's cache wrongly says
-        that the recipient is live on this node.
+        Two failures are normal, and are not recorded. Another node that is searching for a handle tries this machine,
+        and the handle is not here. Or another node sends to a session that its cache lists as live here, but that is
+        not live.
         """
         if error.code != NOT_LIVE and not (new.hop.offer and error.code == NotHere.code):
             self.refused(new.sender.label or new.sender.name, new.to, error)
@@ -118,7 +119,11 @@ class Events:
             self._add(NOTICE, bounded(sender), ": ".join(texts), "")
 
     def recent(self) -> list[Event]:
-        """Return the events, newest first. This also turns on the recording of notices for ``WATCHED_S`` seconds."""
+        """Return the events, newest first.
+
+        Notifications for the user are recorded only while somebody is looking, so this call also turns on their
+        recording for the next ``WATCHED_S`` seconds.
+        """
         self._watched_at = time.monotonic()
         return list(reversed(self._events.values()))
 
@@ -135,10 +140,11 @@ class Events:
 def read_history(boxes: Iterable[Mailbox], sender: str, receipts: Receipts) -> list[PastMessage]:
     """Return a session's or service's last ``LATEST`` sent and received messages, oldest first.
 
-    Fewer are returned if they do not fit into one response.
+    If they do not all fit into one response, the oldest are left out.
 
-    :param boxes: the mailboxes that hold the received messages.
-    :param sender: the session's ID or the service's name. Sent mail is found only if the node verified its sender.
+    :param boxes: the mailboxes (not machines) that hold the received messages.
+    :param sender: the session's ID or the service's name. A sent message is found only if the node identified the
+        process that sent it.
 
     *Errors*: SotbusError.
     """
@@ -249,9 +255,10 @@ class OverviewService:
         return await in_thread(work, deadline - trio.current_time(), self._thread)
 
     def _box_of(self, node: str) -> str:
-        """Return the name under which ``sotbus top`` shows a peer node.
+        """Return the name under which ``sotbus top`` shows another node.
 
-        That is its nickname if it has one. Otherwise it is its host, or its full name if it belongs to another user.
+        That is the node's nickname if it has one. Otherwise a node of this user is shown by its host name, and any
+        other node by its full name, such as ``alice.vm``.
         """
         peer = self._router.links.peers.get(node)
         return node if peer is None else peer.nickname or (peer.host if peer.same_user else node)
@@ -275,7 +282,7 @@ def _escape_surrogates(*results: Result) -> None:
 
 
 def _problems(status: NodeStatus, listed: Mapping[str, Listing]) -> Iterator[Event]:
-    """Yield an event, without a timestamp, for each current problem with the comm folder or a link."""
+    """Yield an event, without a timestamp, for each current problem with the shared mail folder or a link to a node."""
     if status.folder_trouble:
         yield Event(code="folder", subject="comm folder", detail=status.folder_trouble, hint=DOCTOR_HINT)
     for link in status.links:

@@ -49,7 +49,8 @@ PARKED_HINT = "resume it in its agent, and type a prompt if it stays parked"
 class UnreadCounts:
     """A cache of the unread mail counts of mailboxes.
 
-    ``handle_lines`` counts the lines that any process has appended to the handles' inboxes that are in the cache.
+    ``handle_lines`` is a running total of new messages to handles, whichever process wrote them. It grows whenever a
+    cached inbox of a handle is found to have more lines than before.
     """
 
     def __init__(self) -> None:
@@ -58,7 +59,7 @@ class UnreadCounts:
         self._now: dict[str, tuple[Version, Version, Version, Backlog | None]] = {}
 
     def begin(self) -> None:
-        """Start a new pass over the mailboxes, evicting those that the previous pass did not use."""
+        """Start a new pass over the mailboxes. Drop from the cache those that the previous pass did not read."""
         self._before, self._now = self._now, {}
 
     def of(self, box: Mailbox) -> Backlog | None:
@@ -94,9 +95,10 @@ def _version(path: str) -> Version:
 
 
 class Local(NamedTuple):
-    """A row of ``sotbus top``, with those of its mailboxes that this node can read.
+    """A row of ``sotbus top`` for a local session or service.
 
-    ``session`` is set only if this node is responsible for waking the session.
+    ``boxes`` lists the mailboxes of that session or service that this node can read. ``session`` is None unless this
+    node is responsible for waking the session.
     """
 
     row: Session
@@ -120,7 +122,7 @@ class LocalSessions:
         self._parked_at: object = None
 
     def mail_queued(self) -> None:
-        """Make the next listing check all closed conversations, because one of them has new mail."""
+        """Note that a closed conversation has new mail, so that the next :meth:`rows` call rechecks all closed ones."""
         self._parked_at = None
 
     def rows(self, agents: Mapping[str, Any], host: str, is_live: Callable[[str, Entry], bool]) -> list[Local]:

@@ -102,7 +102,10 @@ class PeerService:
         return results.Acknowledged(ids=[given["re"]])
 
     async def message(self, request: PeerMessage, caller: Caller, bound_s: float) -> results.Receipt:
-        """Return the receipt of a message that came from the peer, with local file paths removed."""
+        """Return the receipt (the delivery state) of a message that the requesting node sent here earlier.
+
+        Paths of local files are removed from the receipt.
+        """
         peer, deadline = self._links.peers[caller.name], trio.current_time() + bound_s
         rights.require(peer, REPLY if peer.may(REPLY) else SEND)
         given = _fields(request.sotbus, "id")
@@ -130,9 +133,13 @@ class PeerService:
         return found
 
     async def _responded_to(self, peer: Peer, sender: Sender, link_id: str, got: str, deadline: float) -> Indexed:
-        """Find the original message that a peer's reply or acknowledgement refers to.
+        """Find the original message that another node's reply or acknowledgement refers to.
 
-        *Errors*: Refused unless that message was sent to ``sender``, who is now responding.
+        :param sender: the author of the reply or acknowledgement.
+        :param link_id: the original message's ID, as the other node knows it.
+        :param got: the mailbox in which ``sender`` claims to have received the original.
+
+        *Errors*: Refused unless the original was addressed to ``sender``.
         """
         rights.require(peer, REPLY)
         bound_s = deadline - trio.current_time()

@@ -92,7 +92,10 @@ class Roster:
         return page
 
     async def matches(self, peer: Peer, wanted: Instance | Name, deadline: float) -> Recipients:
-        """Return this node's best matches for a name or an ID, including a service that is down."""
+        """Return the local recipients that best match a name or an ID, limited to those that ``peer`` may send to.
+
+        A registered service can match even if it is not running.
+        """
         snapshot = await self._router.snapshot(deadline)
         claims = claims_on(wanted, self._recipients.directory(snapshot.agents, self._router.is_live))
         rows = [
@@ -108,9 +111,10 @@ class Roster:
         return Recipients(recipients=self._visible(peer, rows, snapshot))
 
     def _visible(self, peer: Peer, rows: list[Listed], snapshot: RegistrySnapshot) -> list[Listed]:
-        """Return the recipients in ``rows`` that a peer may send to.
+        """Return the recipients in ``rows`` that the node ``peer`` may send to.
 
-        Handles are left out if this node is a guest in the comm folder, because the folder's hub lists them.
+        Handles are left out if this machine only mounts another machine's mail folder. The node of the machine that
+        owns the folder lists them.
         """
         listed = (row for row in rows if row.kind != HANDLE or not snapshot.guest)
         return [

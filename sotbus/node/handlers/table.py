@@ -107,9 +107,10 @@ class NodeService:
         """Perform a request and return its result. *Errors*: SotbusError.
 
         :param name: the operation's name.
-        :param age_s: how long ago the request may have been sent, in seconds.
+        :param age_s: how many seconds the request may have waited while the node's process was paused. This is
+            subtracted from the operation's time limit.
 
-        *Cancellation*: the request may be carried out.
+        *Cancellation*: the request may still take effect, although no result is returned.
         """
         known = name if name in OPERATIONS else "unknown"
         try:
@@ -160,16 +161,17 @@ class NodeService:
         return results.Peers(peers=await contact_peers(self.links, self.name, request.node))
 
     async def join(self, request: ops.JoinRequest, _: Caller, bound_s: float) -> None:
-        """Handle ``agent.join``: record that the session identified by ``workspace_id`` holds a handle.
+        """Record that a session holds a handle, for an ``agent.join`` request.
 
-        If ``workspace_id`` is empty, only check that the handle is free.
+        ``request.workspace_id`` is the ID that :meth:`row` gave the session. If it is empty, nothing is recorded: the
+        request only checks that no other such session holds the handle.
 
-        *Durability*: the handle's holder is synced to disk before the response.
+        *Durability*: the record is synced to disk before the response.
 
-        *Errors*: BadHandle; Refused: ``unknown_workspace``, ``held_by_row``, ``persist_failed``; FolderError; MountHung
-        after ``bound_s``.
+        *Errors*: BadHandle; Refused with ``unknown_workspace``, ``held_by_row`` (another session holds the handle) or
+        ``persist_failed``; FolderError; MountHung after ``bound_s`` seconds.
 
-        *Cancellation*: the session may have got the handle.
+        *Cancellation*: the handle may already have been assigned to the session.
         """
         begun = trio.current_time()
         try:
@@ -191,10 +193,11 @@ class NodeService:
     async def notice(self, payload: Mapping[str, Any], caller: Caller, _: float) -> dict[str, Any]:
         """Accept a notice, which is a notification for the user and never mail.
 
-        It is logged without its text, counted in ``notices``, and shown by a running ``sotbus top``. The response has
-        an empty ``receivers`` list, because sot-comm 0.6 clients treat a missing list as a failure.
+        The node logs that it arrived, but not its text. It is also counted in ``notices``, and shown by a running
+        ``sotbus top``. The response is ``{"receivers": []}``, because sot-comm 0.6 clients treat a response without
+        that key as a failure.
 
-        *Errors*: Refused with the code ``mail_requires_comm_file`` if the notice names a handle.
+        *Errors*: Refused with the code ``mail_requires_comm_file`` if the notice is addressed to a handle.
         """
         await trio.lowlevel.checkpoint()
         if names_handle(payload):
@@ -205,14 +208,15 @@ class NodeService:
         return {"receivers": []}
 
     async def row(self, request: ops.RowRequest, _: Caller, bound_s: float) -> results.Row:
-        """Assign a workspace ID to a joining session of this box, and start watching its process.
+        """Start monitoring the process of a local session, so that its handle stays live while the process runs.
 
-        sot-comm calls such a watched session a row.
+        Return the ID by which later requests name this session. The sot-comm protocol calls the monitored session a
+        "row", and its ID a "workspace ID".
 
-        *Durability*: the row is synced before the response.
+        *Durability*: the process and its ID are synced to disk before the response.
 
-        *Errors*: BadRequest; Refused if no such process runs on this box, or with ``persist_failed`` if the row cannot
-        be saved; MountHung after ``bound_s``.
+        *Errors*: BadRequest; Refused if no such process runs on this machine, or with ``persist_failed`` if the ID
+        cannot be saved; MountHung after ``bound_s`` seconds.
 
         *Cancellation*: the ID may have been assigned. Repeating the request returns the same ID.
         """
@@ -325,11 +329,14 @@ def operation_for(name: str, kind: str) -> Operation[NodeService, Any]:
 
 
 def names_handle(payload: Mapping[str, Any]) -> bool:
-    """Check whether a notice (a notification for the user) names a handle as its recipient.
+    """Return whether a notice (a notification for the user) is addressed to a handle.
 
-    Such a notice counts as mail (sot-comm v1, The wire). The specification does not say which key holds the recipient,
-    so all of these count: any value under an ``ADDRESSEE`` key, a handle under a ``NAMING`` key, and ``@handle`` under
-    any other key except ``NOTICE_TEXTS``. The last two count at any depth.
+    The sot-comm v1 specification treats such a notice as mail (section "The wire"), but does not say which key holds
+    the recipient. So the result is true in any of these cases:
+
+    - A top-level key listed in ``ADDRESSEE`` has a non-empty value.
+    - A key listed in ``NAMING``, at any depth, has a handle as its value.
+    - Any key, at any depth, has a value of the form ``@handle``. The free-text keys in ``NOTICE_TEXTS`` are skipped.
     """
     if any(payload.get(key) for key in ADDRESSEE):
         return True

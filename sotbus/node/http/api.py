@@ -170,11 +170,12 @@ class Api:
     ) -> dict[str, Any]:
         """Long-poll: call ``look`` until its result has a non-empty list under the key ``name``. Return that result.
 
-        The wait also ends after ``wait_s`` seconds, or when the client disconnects.
+        The wait also ends after ``wait_s`` seconds, or when the client disconnects. The latest result is then returned,
+        with its empty list.
 
-        :param where: the mailbox or message to watch for new mail; see :meth:`Waiters.next`.
+        :param where: the mailbox to watch for new mail, or the message to watch for replies; see :meth:`Waiters.next`.
 
-        *Errors*: Busy if too many requests are waiting; BadRequest; any error of ``look``.
+        *Errors*: Busy if too many requests are waiting; BadRequest if ``wait_s`` is too long; any error of ``look``.
         """
         if wait_s > LONGEST_WAIT_S:
             raise BadRequest(f"wait must be at most {LONGEST_WAIT_S:g}s")

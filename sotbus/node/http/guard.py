@@ -145,9 +145,10 @@ async def _received(request: Request) -> bytes:
 
 
 def _as_utf8(data: bytes, content_type: str) -> bytes:
-    """Check the body's content type, and convert the body to UTF-8.
+    """Check that a request's content type is JSON, and return its body as UTF-8.
 
-    A byte order mark takes precedence. The declared charset matters only if there are non-ASCII bytes.
+    A body with a UTF-8 or UTF-16 byte order mark is read accordingly, whatever charset the header declares. Any other
+    body is returned unchanged, but is refused if it has non-ASCII bytes and declares a charset other than UTF-8.
     """
     if content_type == JSON and data.isascii():  # the common case; parsing the header is slower than parsing the body
         return data

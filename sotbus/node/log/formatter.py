@@ -1,6 +1,7 @@
 """The formatting of the node's log as JSON or readable lines, and the summarising of repeated events.
 
-Message texts are never logged: a line has only the fields of :class:`Fields`, and none of them holds one.
+The text of mail is never logged: a line has only the fields listed in :class:`Fields`, and none of those is for mail
+text.
 """
 
 from __future__ import annotations
@@ -176,11 +177,12 @@ class _EventCount:
 
 
 class RepeatLimiter:
-    """A limit on the number of log lines for each event. Not thread-safe.
+    """A limit on each event's log lines per period of ``PERIOD_S`` seconds. Not thread-safe.
 
-    The first occurrences are written at once. Those over the limit are summarised in one line at the end of the period:
-    the last occurrence, with the count in ``repeated``. While the event keeps repeating, only summaries are written.
-    ``left_out`` is the number of suppressed events that have not been summarised yet.
+    Occurrences up to the limit are written at once. The rest are replaced by one summary line at the end of the period.
+    That line shows the last occurrence, with the number of occurrences in its ``repeated`` field. If the event keeps
+    repeating, later periods get only the summary line. ``left_out`` is the number of suppressed occurrences that have
+    not been summarised yet.
 
     :param clock: returns monotonic time in seconds.
     """
@@ -228,7 +230,8 @@ class RepeatLimiter:
     def _begin(self, going_on: Iterable[tuple[str, object]]) -> None:
         """Start a new rate-limiting period.
 
-        The events in ``going_on`` are still repeating, so they start at their limit and are only summarised.
+        :param going_on: the events that were still repeating when the last period ended. They get no lines of their own
+            in the new period, and appear only in its summary.
         """
         self._since = self._clock()
         self._counts = {key: _EventCount(lines=_most(key[0])) for key in going_on}

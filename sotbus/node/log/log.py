@@ -117,7 +117,10 @@ class Sink:
 
 
 def _opened(path: str) -> int:
-    """Open the log file for appending; a new one is 0600. A FIFO without a reader is an error. *Errors*: OSError."""
+    """Open the log file for appending, and return its descriptor. A new file gets mode 0600.
+
+    *Errors*: OSError, also if the path is a FIFO that no process is reading.
+    """
     return os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NOCTTY | os.O_NONBLOCK, 0o600)
 
 
@@ -214,7 +217,7 @@ class EventLog(QueueListener):
                 self._put(level, event, fields)
 
     def reopen(self) -> None:
-        """Reopen the file before the next line, after a rotation."""
+        """Ask the log's thread to reopen the log file before the next line. Call this after a log rotation."""
         self._reopening = True
 
     def close(self, wait_s: float = CLOSE_WAIT_S) -> None:
@@ -243,7 +246,8 @@ class EventLog(QueueListener):
     def handle(self, record: logging.LogRecord) -> None:
         """Write a log record to the log's file or descriptor.
 
-        No ``logging.Handler`` is used for this, because Python waits for each handler at exit.
+        No ``logging.Handler`` is used for this. Python waits for each handler at exit, so a blocked write would keep
+        the node from exiting.
         """
         if self._reopening:
             self._reopening = False
@@ -277,9 +281,10 @@ class EventLog(QueueListener):
 
 
 class _LibraryHandler(logging.Handler):
-    """A handler that logs the records of plugins and libraries as events. ``extra`` may set ``event`` and any field.
+    """A ``logging`` handler that turns the records of plugins and libraries into events in the node's log.
 
-    The message becomes ``reason``. Only the type of an exception is logged, because its text could quote mail.
+    A logging call's ``extra`` dict may set the event's name (under ``event``) and its fields. The record's message
+    becomes the ``reason`` field. Only the type of an exception is logged, because its text could quote mail.
     """
 
     def __init__(self, log: EventLog) -> None:
