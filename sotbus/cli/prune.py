@@ -1,6 +1,6 @@
 """``sotbus prune``: remove read messages, unused registry entries, ended sessions, or every copy of one message.
 
-The node does the work of ``--ended``. If no node is running, this command does the work itself.
+``--ended`` asks the node to remove the data of ended sessions. If no node is running, the command removes it itself.
 
 ``--message`` removes every copy of a message, or fails. There are two copies if a subagent left the message unread: one
 in the subagent's mailbox, and one under another ID in the mailbox of the subagent's session.
@@ -314,9 +314,11 @@ def prune_message(
 ) -> tuple[list[Plan], SotbusError | None]:
     """Find every copy of a message, and remove the copies if ``yes`` is true.
 
-    Return the pruning plan of each mailbox, and an error object if a copy would remain readable (otherwise None).
+    Return the pruning plan of each mailbox, and an error for the caller to report. The error is None unless the message
+    was not found or a copy cannot be removed.
 
-    *Errors*: SotbusError if a mailbox cannot be read or replaced. Another call then removes the remaining copies.
+    *Errors*: SotbusError if a mailbox cannot be read or replaced. Some copies may then remain; call this again to
+    remove them.
     """
     own = own_mailboxes(client)
     own.check(client.notify, has_mail=False)

@@ -31,7 +31,8 @@ def explained(error: SotbusError, cause: BaseException, *, is_script: bool) -> S
     The error code and the exit status are not changed.
 
     :param cause: the exception that was caught: the error itself, or the OSError that it describes.
-    :param is_script: true for ``sotbus comm``, whose messages are fixed by its specification; only the hint changes.
+    :param is_script: true if the command is ``sotbus comm``. The sot-comm specification prescribes that command's error
+        messages, so only the hint is changed.
     """
     is_misleading = isinstance(error, NotJoined | NeedsNode) or getattr(error, "unattested", False)
     if error.outcome_unknown or not (is_misleading or _was_denied(cause)) or not is_sandboxed():

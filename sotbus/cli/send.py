@@ -82,7 +82,10 @@ run_reply = run_send
 
 
 def _is_for_handle(given: Namespace, to: str) -> bool:
-    """Return whether this is a send to a handle, whose result is printed as sot-comm specifies."""
+    """Return whether this is ``sotbus send`` to an ``@handle``, or a broadcast to all handles.
+
+    The result of such a send is printed in the format that sot-comm specifies.
+    """
     return given.subcommand == "send" and (given.broadcast or to.startswith("@"))
 
 

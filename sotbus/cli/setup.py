@@ -69,10 +69,10 @@ def run_setup(given: Namespace) -> int:
 def apply(plan: SetupPlan) -> list[str]:
     """Run the steps of a setup plan, print each result, and return the topics of the steps that failed.
 
-    If a step fails, the remaining steps of its group are skipped. A failure that only asks the user to edit a file by
-    hand (ManualEditError) skips nothing in its group, so that one run shows all such edits.
+    If a step fails, the remaining steps of its group are skipped. The exception is a ManualEditError, which asks the
+    user to edit a file by hand: the group then continues, so that one run shows all such edits.
 
-    *Errors*: the error of a failed step that belongs to no group; such a failure stops the whole plan.
+    *Errors*: if a step that belongs to no group fails, the whole plan stops and an error is raised.
     """
     failed: list[str] = []
     skipped: set[str] = set()

@@ -165,7 +165,7 @@ class BlockedCall:
         self._blocked_s = 0.0
 
     def forget(self) -> None:
-        """Restart the timer at the next sample."""
+        """Discard the last observation of the thread, so that the next :meth:`sample` counts from zero."""
         self._last = None
 
     def sample(self) -> float:
@@ -219,8 +219,10 @@ def _read(path: str) -> bytes:
 class Watchdog:
     """A monitor that exits the process if one of the command's file system calls hangs.
 
-    Use it as a context manager while printing a result. That takes a lock, so either the command or the watchdog prints
-    a recipient's result, never both. ``on_timeout`` is called with the error just before a failed exit.
+    Before it exits, the watchdog prints the command's result, such as the outcome of a send. A command therefore prints
+    its own results inside ``with watchdog:``, which takes a lock, so that a result is never printed twice.
+
+    ``on_timeout`` is called with the error just before a timeout ends the process with a non-zero status.
     """
 
     def __init__(self) -> None:
@@ -270,7 +272,9 @@ class Watchdog:
             stopped.release()
 
     def bound(self, settings: Settings, folder: str) -> None:
-        """Set how long a file system call may block before the watchdog exits the process, based on ``settings``.
+        """Set how long a file system call may block before the watchdog exits the process.
+
+        The limit is the command's lock timeout plus ``touch_wait_s`` and ``mount_wait_s``, all from ``settings``.
 
         :param folder: the comm folder, which the timeout message names.
         """
@@ -288,11 +292,11 @@ class Watchdog:
         self._hint = f"{HINT}; {hint}" if hint else HINT
 
     def pause(self) -> None:
-        """Suspend the deadline until :meth:`progress`, while the command waits for the user or another program."""
+        """Suspend checking for hung calls until :meth:`progress`, while the command waits for the user or a program."""
         self._paused = True
 
     def progress(self) -> None:
-        """Resume the deadline after :meth:`pause`."""
+        """Resume checking for hung file system calls after :meth:`pause`."""
         self._paused = False
 
     def _watch(self, stopped: _thread.LockType, call: BlockedCall) -> None:

@@ -83,7 +83,8 @@ class NodeConnection:
     the daemon closed the connection without reading everything that was sent.
 
     :param hello: the greeting frame to send before the first request.
-    :param deadline: when to give up connecting and set ``ended``, by ``time.monotonic``.
+    :param deadline: a ``time.monotonic`` value. If there is no connection by then, ``ended`` is set and nothing is
+        raised.
 
     *Errors*: :class:`NoDaemonError` if nobody listens at ``path``, or if the socket is not private to this user.
     """

@@ -66,13 +66,13 @@ class KeptConnections:
     async def call(self, request: Request[R], fallback: Callable[[], object] | None = None) -> R:
         """Send a request on the connection that is kept open, and return its result.
 
-        If the connection fails and the node has certainly not read the request, it is retried with ``NodeClient.call``
-        in a thread.
+        If the connection fails and the node has certainly not read the request, the request is retried with
+        ``NodeClient.call`` in a thread.
 
         :param fallback: a blocking function to run instead of that retry.
 
-        *Cancellation*: once the request is sent, its response is still awaited, for at most 5 s, or 20 s if the request
-        may involve other nodes.
+        *Cancellation*: once the request is sent, a cancellation waits for the response. That takes at most 5 s, or 20 s
+        if the request may involve other nodes.
         """
         await trio.lowlevel.checkpoint_if_cancelled()  # there may be no other checkpoint before it is sent
         await enter(self._room)
@@ -206,7 +206,10 @@ class Multiplexer:
     async def call(self, request: Request[R], timeout_s: float, *, shield: bool) -> R:
         """Send a request and return its result.
 
-        *Errors*: as :meth:`NodeClient.call`; NoDaemonError if the node cannot have read the request.
+        :param shield: keep waiting for the response even if the calling task is cancelled.
+
+        *Errors*: NoDaemonError if the connection closed before the node read the request; otherwise as
+        :meth:`NodeClient.call`.
         """
         self._last_id += 1
         number, connection = self._last_id, self.connection
@@ -253,7 +256,8 @@ class Multiplexer:
     async def _read(self, pending: InFlightRequest) -> None:
         """Wait until a sent request is answered or the connection ends.
 
-        One waiting task at a time reads the socket for all. When it stops waiting, it wakes another task to take over.
+        Several tasks may be waiting here. Only one of them reads the socket, and it passes each response to its task.
+        When that reader leaves this method, it wakes another task to take over.
         """
         try:
             while pending.written and not (pending.answered or self.connection.ended):

@@ -27,8 +27,8 @@ def filter_locally(listing: Recipients, wanted: Filter) -> Recipients:
 def check_no_older_node(call: Callable[[Request[Status], float], Status], timeout_s: float) -> None:
     """Raise NeedsNode if a node of another version is running.
 
-    A client starts a node if it finds no ``agent.sock`` socket. Release 0.1.0 never creates that socket, so a node of
-    that release might be running even though the socket is missing.
+    A client starts a node if the socket ``agent.sock`` is missing. But a node of release 0.1.0 never creates that
+    socket, so this function asks for the version on the main socket. If that request fails, it raises nothing.
 
     :param call: the client's :meth:`~sotbus.client.node.NodeClient.call`.
     """

@@ -40,14 +40,16 @@ RELAY_ENDPOINT = "SOT_RELAY_ENDPOINT"
 class NodeClient:
     """A thread-safe, blocking client of a node.
 
-    The node's main socket is ``$SOT_SOCKET``, else ``socket``, else the default in the user's runtime folder. Requests
-    that are not part of the sot-comm protocol mostly go to the node's second socket, ``agent.sock``.
+    The path of the node's main socket is the first of these that is set: ``$SOT_SOCKET``, the ``socket`` argument, and
+    the default in the user's runtime folder. Requests that are not part of the sot-comm protocol mostly go to the
+    node's second socket, ``agent.sock``.
 
-    :param host: this box's declared host name.
+    :param host: the host name under which this machine appears in the registry.
     :param socket: ``unix:/path`` or an absolute path.
     :param agent_socket: the path of ``agent.sock``, by default beside the main socket.
-    :param comm_home: if no socket is named, first try the nodes whose lock files name this comm folder. A node that
-        was started with another ``$XDG_RUNTIME_DIR`` does not listen at this process's default path.
+    :param comm_home: the comm folder (such as ``~/.sot-comm``). If no socket path is set, the client first tries the
+        nodes whose lock files name this folder. That finds a node that was started with another ``$XDG_RUNTIME_DIR``,
+        and so does not listen at this process's default path.
     :param name: the caller's handle.
     :param conversation: the ID of the calling conversation, if the process acts for several.
     :param start: tries to start a node within a timeout in seconds, and returns whether a node now runs.
@@ -117,12 +119,13 @@ class NodeClient:
         return [*(path for path in others if path != own), own]
 
     def call(self, request: Request[R], timeout_s: float | None = None) -> R:
-        """Send a request and return its result. It is repeated only if the daemon has certainly ignored it.
+        """Send a request to the node and return its result. It is resent only if the node has certainly ignored it.
 
-        :param timeout_s: for connecting and the response; by default :func:`wait_for`. Starting a node may take
-            up to 5 s more.
+        :param timeout_s: the time limit for connecting and receiving the response; the default comes from
+            :func:`wait_for`. If a node must be started first, that may take up to 5 s more.
 
-        *Errors*: NeedsNode, BadRequest, TooLarge: nothing was sent. Refused, with the node's text; NoResponse.
+        *Errors*: NeedsNode, BadRequest or TooLarge, in which case nothing was sent; Refused if the node rejects the
+        request; NoResponse if it does not answer.
         *Cancellation*: KeyboardInterrupt closes the connection; the request may still be carried out.
         """
         timeout_s = wait_for(request) if timeout_s is None else timeout_s
@@ -145,10 +148,11 @@ class NodeClient:
             connection.close()
 
     def negotiate(self, for_agents: bool, deadline: float) -> bool:
-        """Try the newer protocol version after a :class:`ProtocolMismatch`, and return whether the daemon accepts it.
+        """Check whether the daemon accepts the newer protocol version, after it has rejected a request's version.
 
-        If it does, the client uses that version from now on, and the failed request may be sent again. The test sends a
-        ``hello`` without a request, because an older daemon serves a request even after refusing the ``hello``.
+        If it does, the client uses that version from now on, and the failed request may be sent again. The check sends
+        only the ``hello`` greeting. It sends no request, because an older daemon would carry out the request even after
+        rejecting the greeting.
         """
         older, newer = PROTOCOLS
         try:
@@ -230,7 +234,10 @@ class NodeClient:
         return found.destination
 
     def connect(self, timeout_s: float = RESPONSE_WAIT_S, for_agents: bool = False) -> NodeConnection:
-        """Connect without sending anything or starting a node. *Errors*: NoDaemonError, also after the timeout."""
+        """Connect to a running node and return the connection. Nothing is sent, and no node is started.
+
+        *Errors*: NoDaemonError if no node accepts the connection within ``timeout_s`` seconds.
+        """
         connection = self._open(for_agents, time.monotonic() + timeout_s)
         if connection.ended:
             connection.close()

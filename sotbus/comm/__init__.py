@@ -1,10 +1,11 @@
-"""sot-comm v1 on disk: the comm folder. Synchronous, and standard library only.
+"""The comm folder (``~/.sot-comm``) in the sot-comm v1 format. The code is synchronous and needs no other library.
 
-``__all__`` is public: a :class:`Client` of a folder takes part as one session (:func:`join`, :func:`leave`), sends
-through an :class:`Outbox`, and reads with :func:`look_at` and :func:`advance`. The modules below are private.
+The names in ``__all__`` are public, and the submodules are private. A :class:`Client` acts as one session in a folder:
+it calls :func:`join` and :func:`leave`, sends through an :class:`Outbox`, and reads with :func:`look_at` and
+:func:`advance`.
 
-A cold ``sotbus send`` runs this package, so its modules avoid the slow parts of the standard library (``typing``,
-``dataclasses``, ``pathlib``, ``subprocess``); see ``docs/adr/0002-cold-start.md``.
+Every ``sotbus send`` imports this package in a new process, so its modules avoid the slow imports of the standard
+library (``typing``, ``dataclasses``, ``pathlib``, ``subprocess``); see ``docs/adr/0002-cold-start.md``.
 """
 
 from __future__ import annotations

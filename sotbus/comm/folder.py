@@ -137,10 +137,12 @@ class Folder:
                 _check_owner(path, self)
 
     def tighten(self) -> str | None:
-        """Remove group and other permissions from the protocol's files. Return a warning, or None.
+        """Remove group and other permissions from the comm folder and the sot-comm files in it.
 
-        Skips ``/``, the home folder, a git checkout, and a root that is already private. The root is changed
-        last, so that an interrupted pass is repeated.
+        Return a warning for the user if that could not be done, and otherwise None.
+
+        Nothing is changed if the comm folder is ``/``, the home folder or a git checkout, or if it is already private.
+        The folder itself is therefore changed last, so that the next call repeats an interrupted pass.
         """
         root = os.path.realpath(self.root)
         if root in ("/", os.path.realpath(os.path.expanduser("~"))) or os.path.lexists(root + "/.git"):
@@ -158,7 +160,7 @@ class Folder:
 
     @staticmethod
     def _known_entries(root: str) -> Iterator[str]:
-        """Yield the paths of the protocol's files and folders, one level deep. Symbolic links are never followed."""
+        """Yield the paths that sot-comm defines in ``root`` and its direct subfolders. Symbolic links are skipped."""
         for entry in _entries(root):
             if entry.is_dir(follow_symlinks=False):
                 endings = FOLDER_ENDINGS.get(entry.name)
@@ -210,7 +212,7 @@ def create_file(path: str, flags: int = os.O_WRONLY, opener: Callable[[str, int,
 
 
 def open_regular(path: str, flags: int = os.O_RDONLY, mode: int = PRIVATE_FILE, *, follow: bool = False) -> int:
-    """Open a regular file, using the ``open`` function that suits its file system, and return the descriptor.
+    """Open a regular file with the ``open`` method of its file system's plugin, and return the descriptor.
 
     See :func:`sotbus.files.open_regular`.
 
@@ -267,7 +269,7 @@ def write_whole(fd: int, data: bytes) -> None:
 
 
 def read_file(path: str, *, follow: bool = False) -> bytes:
-    """Return a regular file's contents, using the ``open`` function that suits its file system.
+    """Return a regular file's contents. The file is opened with the ``open`` method of its file system's plugin.
 
     See :func:`sotbus.files.read_regular`.
 
@@ -365,8 +367,9 @@ def remove_left_temps(written: str, start: str) -> None:
 
     A temp file counts as abandoned if it is more than ``LEFT_S`` seconds older than the file ``written``.
 
-    :param written: a file that was just written.
-    :param start: the temp files' path prefix, which only hexadecimal digits and dots may follow.
+    :param written: the path of a recently written file, whose modification time serves as the current time.
+    :param start: the temp files' path prefix. A file is removed only if the rest of its name consists of hexadecimal
+        digits and dots.
     """
     folder, _, name = start.rpartition("/")
     try:
@@ -380,7 +383,10 @@ def remove_left_temps(written: str, start: str) -> None:
 
 
 def close_quietly(fd: int) -> None:
-    """Close a descriptor and ignore errors. Use it only if the file was just read, or has been synced."""
+    """Close a descriptor and ignore errors.
+
+    Use it only for a file that was not written to, or has been synced. Otherwise it could hide a failed write.
+    """
     try:
         os.close(fd)
     except OSError:
@@ -418,7 +424,10 @@ def _is_still_accessible(path: str) -> bool:
 
 
 def _make_private(path: str) -> None:
-    """Remove the permissions of group and others; :meth:`Folder.tighten` checks the result."""
+    """Remove all group and other permissions from a file or folder.
+
+    Errors are ignored, because the caller, :meth:`Folder.tighten`, checks the permissions afterwards.
+    """
     try:
         mode = stat.S_IMODE(os.lstat(path).st_mode)
         if mode & OTHERS:
@@ -431,8 +440,10 @@ def _check_owner(path: str, folder: Folder) -> None:
     """Refuse a comm folder or inbox folder that belongs to another user or is an untrusted symbolic link.
 
     The comm folder may be a symbolic link that this user owns. Any other link, and any other user's folder, is accepted
-    only if ``folder.trusted`` names its owner. Root must not create a comm folder inside an untrusted user's folder,
-    because that user could not open it. A folder that cannot be examined is not refused here.
+    only if ``folder.trusted`` names its owner.
+
+    A folder that is missing or cannot be examined is accepted, with one exception. The root user must not create a comm
+    folder inside an untrusted user's folder, because that user could not open it.
 
     *Errors*: :class:`FolderError`.
     """

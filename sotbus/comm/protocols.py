@@ -1,6 +1,7 @@
-"""The interface of a lock manager.
+"""The interface of a lock manager, which locks inboxes on one kind of file system.
 
-It needs ``typing``, which is slow to import, so modules on the cold path import it only for type checking.
+This module needs ``typing``, which is slow to import. Code that must start quickly (send, poll and the hooks) therefore
+imports this module only for type checking.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ class LockManager(Protocol):
     def identity(self) -> str:
         """A one-line name of the locking mechanism.
 
-        Writers have the same identity exactly if they exclude each other.
+        Two writers must have the same name if their locks exclude each other, and different names otherwise.
         """
 
     @property
@@ -31,9 +32,9 @@ class LockManager(Protocol):
     def fences_data(self) -> bool:
         """Whether a writer that lost its lock without noticing is prevented from writing.
 
-        This applies to the descriptors passed to :meth:`fence`.
+        Only writes through a descriptor that was passed to :meth:`fence` are prevented.
 
-        Also true if a lock cannot be lost silently: on a local disk it lasts as long as its process.
+        The value is also true if a lock can never be lost unnoticed, as on a local disk.
         """
 
     def hold(self, path: str, exclusive: bool, bound_s: float) -> AbstractContextManager[object]:
@@ -49,9 +50,11 @@ class LockManager(Protocol):
     def fence(self, fd: int, bound_s: float) -> bool:
         """Tie an open data file to the lock, so that a write to it fails if the lock has been lost silently.
 
-        Called under an exclusive hold, after the file was opened and before its length is read; the file is closed
-        before the hold ends, which unties it. Returns whether the lock can be lost at all (a lease that expires while
-        its holder is disconnected). If it cannot, this method does nothing.
+        A writer calls this while it has the exclusive lock from :meth:`hold`, after opening the data file and before
+        reading its length. The writer closes the file before it releases the lock; closing undoes this call.
+
+        Return True if the lock can be lost, because it expires while its holder is disconnected. Otherwise do nothing
+        and return False.
 
         :param bound_s: seconds to wait; at least one attempt is made.
 

@@ -1,10 +1,10 @@
 """Detection of cloned machines: those that share a comm folder and have the same host name and machine id.
 
-sot-comm considers a lock holder dead if it has "the same machine and host with a different boot". A running clone
-matches that too, and would lose its registry lock. On a shared mount, another boot therefore counts as ended only if
-its last activity predates this boot. Each machine writes its boot id to the *stamp* file
-``state/box.<host>.<machine-id>``, whose modification time is its last activity. If two clones are running, the second
-is refused.
+sot-comm considers a lock holder dead if it has "the same machine and host with a different boot". A process on a
+running clone matches that too, so its registry lock would be taken from it. On a shared mount, another boot therefore
+counts as ended only if its last activity predates this boot. Each machine writes its boot id to the *stamp* file
+``state/box.<host>.<machine-id>``, whose modification time shows the machine's last activity. If two clones are running,
+the second may not write to the folder.
 
 All times come from the file server's clock. One case goes undetected: a clone that has held the lock since before this
 machine booted.
@@ -80,7 +80,8 @@ class Boots:
     def is_over(self, path: str, now_s: float | None = None) -> bool:
         """Check whether a file was last written before this machine booted.
 
-        If so, its writer ran in an earlier boot, which has ended, and not on a running clone.
+        The file is one that was written under this machine's host name and id. If it is that old, its writer ran in an
+        earlier boot of this machine, and not on a running copy (a clone) of the machine.
 
         Return False if the file or a clock cannot be read.
 
@@ -101,7 +102,8 @@ class Boots:
     def is_own(self, path: str, live: bool) -> bool:
         """Check whether this machine, and not a clone of it, wrote the stamp file at ``path``.
 
-        The file is named after this machine's id, possibly with another host name.
+        A stamp file holds its writer's boot id, and its name holds a host name and a machine id. Return True if the
+        boot id is the current one, or if the file predates this boot and ``live`` is false.
 
         :param live: whether a session is live under the host name in the file's name. If so, a file with another boot
             id was written by a clone, and not by an earlier boot of this machine.
@@ -129,9 +131,10 @@ class Boots:
         return words
 
     def describe(self, boot: str, stamped_s: float, now_s: float) -> str:
-        """Describe the clone that wrote boot id ``boot`` to the stamp file, for an error message.
+        """Describe, for an error message, a running clone: another machine with this one's host name and machine id.
 
-        Return ``""`` if the stamp predates this boot or is older than ``ALIVE_S``, because its writer no longer runs.
+        The clone wrote its boot id ``boot`` to this machine's stamp file at time ``stamped_s``. Return ``""`` if that
+        was before this machine booted, or more than ``ALIVE_S`` seconds ago; the writer then counts as stopped.
 
         :param now_s: the current time in seconds since the epoch, by the clock that gave ``stamped_s``.
 

@@ -100,12 +100,13 @@ def open_folder(path: str) -> FileLock:
 
 
 def fence(fd: int, bound_s: float) -> None:
-    """Lock an open data file exclusively, polling for up to ``bound_s`` seconds. At least one attempt is made.
+    """Lock an open data file, such as an inbox, exclusively. Try at least once, and for up to ``bound_s`` seconds.
 
-    Where locks are leases that can expire, as on NFS, this makes writes to the file fail once the lock is lost. On a
-    local disk it excludes a writer whose separate lock file was removed. :func:`unfence` releases the lock.
+    Writers take this lock in addition to their separate lock file. On NFS, where locks can expire, it makes writes to
+    the file fail once the lock is lost. On a local disk it keeps two writers apart even if someone has removed the lock
+    file. :func:`unfence` releases the lock.
 
-    *Errors*: :class:`LockTimeoutError` past the bound; OSError.
+    *Errors*: :class:`LockTimeoutError` on a timeout; OSError.
     """
     if not try_lock(fd, fcntl.LOCK_EX):
         poll(fd, fcntl.LOCK_EX, time.monotonic() + bound_s)
@@ -121,9 +122,11 @@ def unfence(fd: int, owner: object = None) -> bool:
 
     Closing is not enough: a child forked meanwhile shares the open file, and would keep it locked.
 
-    :param owner: the object with which :func:`close_in_children` registered ``fd``, if it did.
+    :param owner: the same ``owner`` that was passed to :func:`close_in_children`; None if ``fd`` was not registered
+        there.
 
-    Return False in a forked child, where the descriptor has already been closed.
+    Return whether the caller should now close ``fd``. That is False in a forked child, where a registered descriptor
+    has already been closed.
     """
     if owner is not None:
         if _locked.get(fd) is not owner:
@@ -156,7 +159,10 @@ def poll(fd: int, kind: int, deadline: float) -> None:
 
 
 def pause(deadline: float) -> None:
-    """Sleep before the next attempt, but not beyond the deadline. *Errors*: :class:`LockTimeoutError` past it."""
+    """Sleep before the next attempt to take a lock, but not beyond the deadline.
+
+    *Errors*: :class:`LockTimeoutError` if the deadline has already passed.
+    """
     from random import uniform
 
     left = deadline - time.monotonic()

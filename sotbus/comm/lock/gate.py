@@ -77,7 +77,8 @@ def read(folder: Folder) -> ManagerRecord | None:
 def allows(record: ManagerRecord | None, own: str | None) -> bool:
     """Check whether a writer whose lock manager is named ``own`` may append to the inboxes.
 
-    The name must equal the one in the folder's lock record. A plain ``none``, without a machine id, never matches.
+    ``own`` must equal the name in ``record``, the parsed ``inbox-lock-manager`` file. Return False if either is None,
+    or if ``own`` is ``none``, which stands for an unknown kind of mount on a machine without an id.
     """
     return record is not None and own not in (None, "", NONE) and record.manager == own
 
@@ -97,17 +98,18 @@ def determine_role(folder: Folder, box: Box, topology: Topology) -> str:
 
 
 def establish(folder: Folder, box: Box, *, replace: bool, topology: Topology = NO_TOPOLOGY) -> str:
-    """Ensure that the folder's ``inbox-lock-manager`` file names this machine's lock manager.
+    """Ensure that the folder's ``inbox-lock-manager`` file names this machine's lock manager (way of locking).
 
-    Only the folder's owner (the hub) writes the file; on any other machine this does nothing.
+    Only the machine that owns the folder (the hub) writes the file; on any other machine this does nothing.
 
     Return ``created``, ``replaced``, ``current`` (it was already correct) or ``left`` (this machine is not the owner).
 
-    :param replace: replace an outdated file if this machine wrote it, as a starting hub and ``sotbus init`` do.
+    :param replace: overwrite a file that names another lock manager, provided that this machine wrote it.
+        ``sotbus init`` sets this, and so does the hub's node when it starts.
 
     *Durability*: the file is synced before it is linked or renamed into place.
-    *Errors*: :class:`FilingFailed`, with the recovery steps, if the file names another lock manager and is not
-    replaced, or cannot be created.
+    *Errors*: :class:`FilingFailed`, with the recovery steps, if the file cannot be created, or if it still names
+    another lock manager.
     """
     own = own_identity(folder, box)
     if topology.role(own, box.declared_host) == GUEST:
@@ -177,7 +179,7 @@ def refusal(folder: Folder, box: Box, own: str | None, record: ManagerRecord | N
 
 
 def _no_mount_reason(folder: Folder) -> str:
-    """Explain why this box has no lock manager for a folder."""
+    """Explain why this machine cannot choose a way of locking (a lock manager) for a folder."""
     try:
         if is_there(folder.inboxes):
             return f"the mount of {folder.inboxes} is unknown"
@@ -238,9 +240,10 @@ def guest_reason(folder: Folder, own: str | None, record: ManagerRecord | None, 
 
 
 def writer_manager(folder: Folder, box: Box, topology: Topology) -> LockManager:
-    """Return the lock manager under which this process may append to the folder's inboxes.
+    """Return the lock manager (the way of locking) that this process must use to append to the folder's inboxes.
 
-    If the folder has no ``inbox-lock-manager`` file and no hub is configured, this machine first creates the file.
+    The folder's ``inbox-lock-manager`` file must name that lock manager. If the file is missing, it is created first,
+    unless a hub (a machine that owns the folder) is configured.
 
     *Errors*: :class:`FilingFailed` if this process may not append; the hint says why, and how to fix it.
     """
@@ -289,7 +292,7 @@ def _hub_reason(folder: Folder, box: Box, own: str | None, record: ManagerRecord
 def reads_under_lock(folder: Folder, box: Box) -> LockManager | None:
     """Return the lock manager for this process's shared read locks, or None if it must read without locking.
 
-    *Errors*: OSError where the record cannot be read.
+    *Errors*: OSError if the folder's ``inbox-lock-manager`` file cannot be read.
     """
     manager = inbox_lock_manager(folder.inboxes, box)
     record = read(folder)
@@ -299,12 +302,13 @@ def reads_under_lock(folder: Folder, box: Box) -> LockManager | None:
 
 
 class WriterGate:
-    """A thread-safe cache of whether, and with which lock manager, this machine may append to inboxes.
+    """A thread-safe cache of :func:`writer_manager`, which decides whether and how this machine may lock inboxes.
 
-    Every append consults it. The result comes from :func:`writer_manager`.
+    Every append to an inbox consults this cache.
 
-    After ``RECENT_S`` the result is revalidated. It stays valid until the lock record, the inbox folder or the mounts
-    change. Polling an open mountinfo file shows a remount immediately (proc_pid_mountinfo(5)).
+    A result is reused unchecked for ``RECENT_S`` seconds. After that it is computed again if the file
+    ``inbox-lock-manager``, the inbox folder or the mounts have changed. To detect a remount at once, the cache polls an
+    open mountinfo file (proc_pid_mountinfo(5)).
     """
 
     def __init__(self, folder: Folder, box: Box, topology: Topology) -> None:
@@ -369,7 +373,10 @@ class WriterGate:
             return False
 
     def _read_fingerprint(self) -> tuple[int, ...] | None:
-        """Return a fingerprint of the inbox folder and the lock record, or None if either cannot be examined."""
+        """Return stat(2) fields that change if the inbox folder is replaced or the ``inbox-lock-manager`` file changes.
+
+        Return None if stat(2) fails for either.
+        """
         try:
             inboxes = os.stat(self.folder.inboxes)
             record = os.stat(self._record)

@@ -1,7 +1,8 @@
 """The registry lock's holder: its record, the files that store a record, and the proof that a holder is dead.
 
-A record is the line ``name:machine:boot:pidns:pid:start``. It is stored in the lock file, in reclaim markers, and in
-the temp file that is linked to either. See "The registry lock" in the sot-comm specification.
+A record is the line ``name:machine:boot:pidns:pid:start``. It is stored in the lock file, and in the marker files that
+a process creates to take over a dead holder's lock. Both are written as a temp file and then hard-linked into place.
+See "The registry lock" in the sot-comm specification.
 """
 
 from __future__ import annotations
@@ -129,8 +130,10 @@ def name_in_record(host: str) -> str:
 def own_record(box: Box, *, fresh: bool) -> Holder:
     """Build the identity that this process writes into the registry's lock file.
 
-    :param fresh: whether the mount guarantees fresh reads. If it does not, or /proc does not show this process, the
-        fields that could prove its death are left unknown.
+    :param fresh: whether reads on the registry's file system always return the latest data.
+
+    If ``fresh`` is false, or /proc does not show this process, only the host name and PID are filled in. Other
+    processes then can never prove this one dead, and so never take over its lock.
     """
     name = name_in_record(box.declared_host)
     pid = os.getpid()
@@ -165,12 +168,14 @@ def check_holder(
 ) -> tuple[str, str]:
     """Return whether the process that holds a lock is ``ALIVE``, ``DEAD`` or ``UNPROVABLE``, and the reason.
 
-    The first matching rule decides.
+    A holder from this boot and PID namespace is looked up by its PID. One from an earlier boot of this machine is
+    ``DEAD``. Any other is ``UNPROVABLE``, which means that it may still be running.
 
     :param me: the calling process's record.
     :param start_of: returns a local PID's start tick, or None if there is no such process. It may raise OSError.
-    :param is_over: returns whether the holder's boot has ended. It is called only for another boot with this machine id
-        and host name. On a local disk such a boot has always ended (:mod:`sotbus.comm.lock.boots`).
+    :param is_over: returns whether the holder's boot has ended. It is called only if the holder has this machine's id
+        and host name but another boot id. On a shared mount that could be a running clone of this machine; on a local
+        disk it is always an earlier boot (:mod:`sotbus.comm.lock.boots`).
     """
     if record is None:
         return UNPROVABLE, "its record names no holder"
@@ -193,7 +198,10 @@ def check_holder(
 
 
 def _state_here(record: Holder, start_of: Callable[[int], str | None]) -> tuple[str, str]:
-    """Return the state of a holder in this boot and PID namespace, and the reason, by looking up its PID."""
+    """Look up a lock holder's PID, and return ``ALIVE``, ``DEAD`` or ``UNPROVABLE`` with the reason.
+
+    The holder must be from this boot and this PID namespace.
+    """
     if not valid_pid(record.pid):
         return UNPROVABLE, f"its pid {record.pid} is invalid"
     try:
@@ -210,10 +218,11 @@ def _state_here(record: Holder, start_of: Callable[[int], str | None]) -> tuple[
 def link_record(target: str, folder: str, record: Holder) -> bool:
     """Create the lock or marker file ``target`` atomically, with a process's identity as its contents.
 
-    The identity is written to a temp file, which is then hard-linked. Return False if ``target`` already exists.
+    The identity is written to a temp file, which is then hard-linked to ``target``. Return True if ``target`` was
+    created, and False if it already exists.
 
-    Two processes of two containers may have the same record, so the temp file's name ends in random digits. An error
-    from link(2) is ignored if the link was in fact created, as happens when an NFS reply is lost.
+    Processes in different containers may have the same identity, so the temp file's name ends in random digits. An
+    error from link(2) is ignored if the link was in fact created, as happens when an NFS reply is lost.
 
     *Errors*: OSError. The temp file is removed in every case.
     *Cancellation*: KeyboardInterrupt removes the new target again.

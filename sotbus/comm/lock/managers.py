@@ -41,13 +41,14 @@ def acquire(
     polling: bool,
     opener: Callable[[str], FileLock] | None = None,
 ) -> FileLock:
-    """Lock the file at ``path``, waiting up to ``bound_s`` seconds. At least one attempt is made.
+    """Lock the file at ``path`` and return the lock. Try at least once, and wait for up to ``bound_s`` seconds.
 
     :param polling: try every 15 to 25 ms instead of waiting in the kernel's queue (:mod:`sotbus.comm.lock.waiter`).
     :param opener: opens ``path`` if it is not an ordinary lock file, such as a folder.
 
-    A lock file that was removed meanwhile excludes nobody, so the file now at ``path`` is locked instead. On NFS that
-    check could be stale, so the lock on the data file provides the exclusion there.
+    If the lock file is removed during the wait, its lock excludes nobody, so the file now at ``path`` is locked
+    instead. With ``polling``, as on NFS, this check is skipped because it could see stale data. There, writers exclude
+    each other by also locking the data file.
 
     *Errors*: :class:`LockTimeoutError` past the bound; OSError where the file cannot be opened or locked.
     *Cancellation*: an exception that arrives while waiting (KeyboardInterrupt) gives the lock up.
@@ -91,11 +92,12 @@ def is_fallback(identity: str) -> bool:
 class FlockManager:
     """A lock manager that uses flock(2).
 
-    :param fences_data: whether to lock the data file too. Pass false if that does not stop a writer that lost its lock.
+    :param fences_data: whether to lock the data file (the inbox) as well as the lock file, so that a writer that has
+        lost its lock cannot write. Pass false for a file system on which this does not work.
 
-    ``polling`` means that a held lock is retried instead of awaited in the kernel, and ``leased`` that a lock can
-    expire. Both come from the :class:`FileSystem` whose ``lock_name`` begins ``identity``. ``fences_data`` also implies
-    ``leased``, unless all writers are known to be on one machine.
+    ``polling`` is true if a busy lock is retried instead of awaited in the kernel. ``leased`` is true if a lock can
+    expire. Both are copied from the :class:`FileSystem` whose ``lock_name`` is at the start of ``identity``. ``leased``
+    is also true if ``fences_data`` is, unless all writers are known to be on one machine.
     """
 
     def __init__(self, identity: str, *, proves_fresh_read: bool = True, fences_data: bool = True) -> None:
@@ -157,7 +159,7 @@ def inbox_lock_manager(inbox_folder: str, box: Box) -> LockManager | None:
 
 
 def identity_of(mount: Mount | None, machine_id: str | None) -> str:
-    """Return the identity that the sot-comm specification gives to a mount's lock manager."""
+    """Return the name of the way in which files on a mount are locked, as the sot-comm specification spells it."""
     return choose(mount, machine_id).identity
 
 

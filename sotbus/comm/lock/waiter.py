@@ -25,7 +25,7 @@ MAX_WAITERS = 8
 
 
 class _LockRequest:
-    """One caller's request for a lock. Once ``over`` is set, it holds either the lock or an error."""
+    """One caller's request for a lock. Once the event ``over`` is set, either ``lock`` or ``error`` has the outcome."""
 
     __slots__ = ("error", "kind", "lock", "over")
 
@@ -37,7 +37,7 @@ class _LockRequest:
 
 
 class _Waiter:
-    """The thread that waits for one lock file, and the calls that it serves."""
+    """The thread that blocks in flock(2) on one lock file, and the queue of lock requests that it serves."""
 
     def __init__(self, key: tuple[int, int], path: str, reopen: Callable[[str], FileLock]) -> None:
         self.key = key
@@ -80,7 +80,7 @@ class _Waiter:
     def _give(self, lock: FileLock, kind: int, failure: OSError | None) -> bool:
         """Hand the acquired lock, or the error, to the first queued request. Return whether it was handed over.
 
-        A shared lock is not handed to a request for an exclusive one.
+        Return False if the queue is empty, or if the lock is shared and the first request needs an exclusive one.
         """
         with _mutex:
             if not self.calls or (failure is None and kind != fcntl.LOCK_EX and self.calls[0].kind != kind):
@@ -96,7 +96,7 @@ _waiters: dict[tuple[int, int], _Waiter] = {}
 
 
 def wait_for(lock: FileLock, path: str, kind: int, deadline: float, reopen: Callable[[str], FileLock]) -> FileLock:
-    """Lock the file at ``path``, queuing behind this process's other threads that are waiting for it.
+    """Lock the file at ``path`` and return the lock, queuing behind this process's other threads that wait for it.
 
     :param lock: the open lock file. This function takes ownership, and either releases or returns it.
     :param kind: ``fcntl.LOCK_EX`` or ``fcntl.LOCK_SH``; a call for a shared lock may get an exclusive one.

@@ -26,7 +26,7 @@ Signature = tuple[int, int, int, int]
 
 
 def read_block(fd: int, size: int, at: int) -> bytes:
-    """Read up to ``size`` bytes at offset ``at``. Reaching the end of the file is an error."""
+    """Read up to ``size`` bytes at offset ``at``. Raise OSError if ``at`` is at or beyond the end of the file."""
     block = os.pread(fd, size, at)
     if not block:
         raise OSError(errno.EIO, "the inbox was truncated while it was being read")
@@ -96,6 +96,6 @@ def end_of_last_line(fd: int, length: int) -> int:
 
 
 def read_signature(path: str) -> Signature | None:
-    """Return a file's signature, or None if the file cannot be opened. This may block."""
+    """Return a file's size, device, inode and modification time, or None if it cannot be opened. This may block."""
     there = fresh_stat(path)
     return there and (there.st_size, there.st_dev, there.st_ino, there.st_mtime_ns)

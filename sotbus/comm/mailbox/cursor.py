@@ -83,10 +83,10 @@ class Cursor:
 
 
 def of(folder: Folder, key: str) -> Cursor:
-    """Read a mailbox's cursor.
+    """Read a mailbox's cursor, which is its saved read position.
 
-    In the node's state folder, a missing cursor file is taken as missing at once. The check for a replacement in
-    progress is skipped there, because that folder is local, and might be too large to list.
+    If the cursor file is missing, :func:`read` normally lists its folder to see whether the file is only being
+    replaced. That is skipped in the node's state folder, which is local and might be too large to list.
     """
     return read(folder.cursor(key), is_local=folder.own_manager is not None)
 

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     class Work(Protocol):
         """An operation that :meth:`Inbox.append` runs under the lock instead of writing one line.
 
-        An OSError that it raises becomes a FilingFailed.
+        An OSError that the operation raises becomes a FilingFailed.
         """
 
         def under_lock(self, inbox: Inbox, fd: int, length: int, leased: bool) -> None: ...
@@ -129,9 +129,10 @@ class Inbox:
             self._close(fd)
 
     def _open_fenced(self, deadline: float) -> tuple[int, bool, int]:
-        """Open the inbox and lock the file itself, so that writes fail if the lock is a lease that expires.
+        """Open the inbox and lock the file itself, so that writes fail if the lock expires, as it can on NFS.
 
-        Return the descriptor, whether the lock is a lease, and -1 because the length has not been checked yet.
+        Return the descriptor, whether the lock can expire, and -1. The -1 takes the place of the file length that
+        :meth:`_open_locked` returns, and means that the caller must still check for an incomplete last line.
 
         *Errors*: :class:`sotbus.comm.lock.flock.LockTimeoutError` past the deadline; OSError.
         """
@@ -143,13 +144,15 @@ class Inbox:
             raise
 
     def _open_locked(self, deadline: float) -> tuple[int, bool, int]:
-        """Open and lock an inbox that only this machine writes, waiting for any writer whose lock file was removed.
+        """Open and lock an inbox that only this machine writes, once no other writer is active.
 
-        sotbus writers lock the inbox file itself. A prune may replace that file, so the locked file must still be at
-        its path. Other programs only open it, so an incomplete last line may belong to a live writer as long as any
-        process has the inbox open for writing.
+        Holding the separate lock file is not enough, because it may have been removed while another writer held it.
+        sotbus writers therefore also lock the inbox file itself, and try again if a prune has replaced that file. Other
+        programs do not take this second lock. So if the last line is incomplete, this method waits until no process has
+        the inbox open for writing.
 
-        Return the descriptor, whether the lock is a lease, and the file's length, or -1 if its last line is incomplete.
+        Return the descriptor, whether the lock can expire, and the file's length. The length is -1 if the last line is
+        incomplete.
 
         *Errors*: see :meth:`_open_fenced`.
         """
@@ -295,8 +298,9 @@ class Batch:
 def take_back(fd: int, length: int, blanks: int) -> None:
     """Roll back a failed append of several lines: truncate the file to ``length``, and add ``blanks`` blank lines.
 
-    A reader that takes no lock might already have moved its cursor past some of the removed lines. The blank lines keep
-    its line count valid. The hash in its cursor no longer matches, so it steps back one line and misses no later mail.
+    A reader that takes no lock might already have moved its cursor past some of the removed lines. A cursor holds a
+    line number and that line's hash. The blank lines keep the number valid. The hash no longer matches, so the reader
+    steps back one line and misses no later mail.
 
     Pass one less than the number of removed lines as ``blanks``. The last line needs no blank, because readers treat a
     cursor that has a hash and is one line past the end as being at the end. ``blanks`` is capped at the number of bytes

@@ -1,8 +1,8 @@
 """Pruning: removing old, read messages from an inbox while keeping its cursor valid.
 
-A pruned line becomes a blank line, so that the others keep their numbers. The last read line is kept, because the
-cursor holds its hash. The exception is a mailbox in the node's state folder, where that line can be removed by its
-message ID; the cursor then gets the blank line's hash.
+A pruned line becomes a blank line, so that the others keep their numbers. The cursor is the saved read position: a line
+number and that line's hash. The last read line is therefore kept, with one exception: a prune by message ID can remove
+it from a mailbox in the node's state folder. The cursor then gets the blank line's hash.
 
 The new inbox is written and synced beside the old one without the inbox lock, because read lines never change. Senders
 wait only for the copy of newly arrived lines and for the rename.
@@ -73,9 +73,9 @@ class Plan:
     The inbox has ``lines`` lines, of which ``shown`` have been read. Of those, ``pruned`` are removed, and ``recent``
     and ``undated`` are kept. Its ``size`` shrinks by ``freed``.
 
-    ``skipped`` is the reason that the inbox cannot be pruned, or ``""``. ``done`` is true once it has been replaced.
-    ``found`` holds the requested message IDs that it contains. ``blanks_last`` is true if the last read line is removed
-    too.
+    ``skipped`` is the reason that the inbox cannot be pruned, or ``""``. ``done`` is true once the pruned copy has
+    replaced the inbox. In a prune by message ID, ``found`` holds the IDs that were found in the inbox. ``blanks_last``
+    is true if the last read line is removed too.
     """
 
     def __init__(self, handle: str) -> None:
@@ -91,14 +91,17 @@ class Plan:
         self._blanks = self._position = 0
 
     def blank(self, size: int, lines: int = 1) -> None:
-        """Replace the next ``lines`` read lines, of ``size`` bytes including newlines, with blank lines."""
+        """Plan to replace the inbox's next ``lines`` lines with blank lines.
+
+        The recipient has already read these lines. ``size`` is their length in bytes, including newlines.
+        """
         self.shown += lines
         self._blanks += lines
         self._position += size
         self.freed += size - lines
 
     def keep(self, size: int, lines: int = 1) -> None:
-        """Keep the next ``size`` bytes, which contain ``lines`` read lines."""
+        """Plan to keep the inbox's next ``lines`` lines, which the recipient has read and which take ``size`` bytes."""
         self.shown += lines
         end = self._position + size
         if self.pieces and not self._blanks:
@@ -159,7 +162,7 @@ _is_time = lru_cache(maxsize=8)(is_time)
 
 
 def _plan_block(plan: Plan, block: bytes, oldest: str) -> None:
-    """Add a block of read lines to the plan, removing those older than the timestamp ``oldest``."""
+    """Extend the plan by a block of already read lines, marking those older than timestamp ``oldest`` for removal."""
     for run, is_old in plain_lines.by_age(block, oldest):
         if is_old:
             lines = run.count(b"\n")
@@ -174,7 +177,7 @@ def _plan_block(plan: Plan, block: bytes, oldest: str) -> None:
 
 
 def _plan_ids(plan: Plan, block: bytes, ids: Collection[str]) -> None:
-    """Add a block of read lines to the plan, removing the messages with these IDs."""
+    """Extend the plan by a block of already read lines, marking the messages with these IDs for removal."""
     if not _mentions(block, ids):
         plan.keep(len(block), block.count(b"\n"))
         return
@@ -204,9 +207,9 @@ def _parse_id(line: bytes) -> str | None:
 
 
 def _count_if_prunable(plan: Plan, line: bytes, oldest: str) -> bool:
-    """Return whether a read message is older than ``oldest``, and add it to the plan's matching counter.
+    """Return whether a message that has been read is older than the timestamp ``oldest``, and so can be pruned.
 
-    A line without a valid date is kept.
+    Also count it in ``plan.pruned``, ``plan.recent`` or ``plan.undated``. Return False if it has no valid date.
     """
     ts: object = plain_lines.parse_stamp(line)
     if ts is None and (value := message.parse(line)) is not None:
@@ -224,10 +227,10 @@ def _count_if_prunable(plan: Plan, line: bytes, oldest: str) -> bool:
 def check_manager(context: Context) -> None:
     """Check that this machine may replace inbox files, as pruning does.
 
-    The inboxes must be on a local disk, and the folder's ``inbox-lock-manager`` file must not name another way of
-    locking than this machine's.
+    The inboxes must be on a local disk, and this machine must lock them in the way that the file ``inbox-lock-manager``
+    prescribes for all writers. If that file is missing, a local disk is enough.
 
-    *Errors*: :class:`FolderError`; nothing was changed.
+    *Errors*: :class:`FolderError` if a condition is not met.
     """
     if context.folder.own_manager is not None:
         return
@@ -308,9 +311,9 @@ def prune(
 
 
 def _carry_out(context: Context, plan: Plan, history: History, progress: Progress | None) -> None:
-    """Write the new inbox beside the old one, sync it, and put it in place under the lock.
+    """Write the pruned inbox to a temp file and sync it, then take the inbox lock and rename it over the old inbox.
 
-    *Errors*: ChangedError, InboxBusy, FolderError; the temp file is removed.
+    *Errors*: ChangedError, InboxBusy, FolderError. The temp file is removed after any error.
     """
     path = context.folder.inbox(plan.handle)
     temp = f"{path}.prune.{os.getpid()}.{int.from_bytes(os.urandom(4), 'big')}"
@@ -354,11 +357,12 @@ def _write(fd: int, plan: Plan, history: History, progress: Progress | None) -> 
 
 
 def _replace(context: Context, plan: Plan, history: History, fd: int, temp: str) -> None:
-    """Validate the plan, copy newly arrived lines, and rename the new inbox into place. The lock must be held.
+    """Rename the pruned copy ``temp``, open as ``fd``, over the inbox. The inbox lock must be held.
 
-    A hard link keeps the old inbox until the folder is synced.
+    First check that the plan is still valid, and add any newly arrived lines to the copy. A hard link keeps the old
+    inbox until the folder is synced, so that it can be restored after a failure.
 
-    *Errors*: ChangedError or OSError, with the old inbox in place; FolderError if it could not be restored.
+    *Errors*: ChangedError or OSError, with the old inbox in place; FolderError if the old inbox could not be restored.
     """
     folder = context.folder
     path = folder.inbox(plan.handle)
@@ -401,9 +405,10 @@ def _put_back(handle: str, old: str, path: str, folder: str, error: BaseExceptio
 
 
 def _check(context: Context, plan: Plan, history: History, path: str, fd: int) -> int:
-    """Check that the inbox has not been replaced and its cursor has not moved back. Return the inbox's size.
+    """Check that the inbox still matches the plan, and return the inbox's current size in bytes.
 
-    *Errors*: ChangedError, OSError.
+    *Errors*: ChangedError if the inbox was replaced or truncated, its last line differs from the copy in ``fd``, or its
+    read cursor moved back; OSError.
     """
     now = os.lstat(path)
     if not os.path.samestat(now, os.fstat(history.fd)) or now.st_size < history.end:
@@ -418,7 +423,9 @@ def _check(context: Context, plan: Plan, history: History, path: str, fd: int) -
 
 
 def _locked(context: Context, handle: str, inbox_fd: int | None = None) -> AbstractContextManager[object]:
-    """Take the inbox's exclusive lock, and lock the open inbox too.
+    """Take the inbox's separate lock file exclusively, and return a context manager that releases it.
+
+    If ``inbox_fd`` is given, that descriptor of the inbox file itself is locked and released too.
 
     *Errors*: InboxBusy, FolderError, OSError.
     """

@@ -35,8 +35,9 @@ BACKWARD_BLOCK_BYTES = 1 << 16
 class Position:
     """A line boundary in an inbox: byte offset ``at``, which follows ``count`` lines.
 
-    ``last`` is the line before it, or ``b""`` if that was not read. ``cut_back`` is true if the cursor's last line has
-    been rolled back or replaced, in which case this is the position before that line.
+    ``last`` is the line that ends at the boundary, or ``b""`` if it was not loaded. ``cut_back`` is true if the last
+    line that the recipient read has since been removed or replaced. The position is then one line before the saved
+    cursor.
     """
 
     __slots__ = ("at", "count", "cut_back", "last")
@@ -127,13 +128,15 @@ class _InboxDescriptor:
 class Snapshot:
     """The unread lines of an inbox, as they were at one moment.
 
-    The snapshot begins at the position of the mailbox's ``cursor``: at byte ``start``, after ``offset`` lines.
-    ``before`` is the line just before that position; for ``cut_back``, see :class:`Position`.
+    ``cursor`` is the mailbox's saved read position. The snapshot begins there, at byte ``start``. ``offset`` is the
+    number of lines before that byte, and ``before`` is the last of those lines. ``cut_back`` is true if the last read
+    line has since been removed or replaced (see :class:`Position`).
 
     ``total`` counts all lines of the inbox. ``last`` is the last line, which occupies bytes ``last_start`` to ``end``
     of the file with this ``inode``. ``marks`` identify the replies that ``sotbus ask`` has already printed.
 
-    At most one block of lines is in memory; the others are read again, since lines never change.
+    At most one block of lines is in memory; the others are read from the file on demand. That is safe because lines
+    never change.
     """
 
     def __init__(
@@ -252,14 +255,14 @@ def take_snapshot(path: str, cursor: Cursor, hint: Hint | None = None) -> Snapsh
 class ReadLock:
     """A context manager that holds an inbox's shared lock.
 
-    It takes no lock if the inbox does not exist, or if this box may not append to it.
+    It takes no lock if the inbox does not exist, or if this machine locks files differently from the inbox's writers.
 
-    :param warn: called with a warning if locking fails, after which the read continues unlocked. With None, the failure
-        is an error.
+    :param warn: called with a warning if locking fails, after which the read continues unlocked. If ``warn`` is None,
+        the failure raises FolderError instead.
     :param waits: false to try the lock only once.
 
-    *Errors*: :class:`InboxBusy` where the lock is held past ``settings.inbox_read_wait_s`` seconds; FolderError, which
-    also replaces an OSError raised in the ``with`` block.
+    *Errors*: :class:`InboxBusy` if a writer holds the lock for more than ``settings.inbox_read_wait_s`` seconds.
+    FolderError if the inbox cannot be read, which includes any OSError in the ``with`` block.
     """
 
     def __init__(
@@ -307,12 +310,12 @@ def _unreadable(handle: str, error: OSError) -> FolderError:
 def look_at(
     client: Context, handle: str, warn: Callable[[str], None], *, waits: bool = True, after: Hint | None = None
 ) -> Snapshot:
-    """Return a snapshot of a mailbox's lines after its cursor.
+    """Return a snapshot of a mailbox's unread lines, which are those after its read cursor.
 
     See :class:`ReadLock` for ``warn``, ``waits`` and the errors.
 
-    :param after: begin after this line instead, if it is still there and beyond the cursor. Do not pass such a snapshot
-        to :func:`advance`.
+    :param after: the location of an unread line. The snapshot then begins after that line, unless the line is gone or
+        has been read meanwhile. Do not pass a snapshot taken with ``after`` to :func:`advance`.
     """
     folder = client.folder
     with locked_for_reading(client, handle, warn, waits=waits):
@@ -331,7 +334,7 @@ def look_at(
 
 
 def advance(client: Context, handle: str, seen: Snapshot) -> None:
-    """Move the cursor past a snapshot's lines. A poll does so after it has shown them.
+    """Mark a snapshot's lines as read, by moving the cursor past them. A poll does so after it has shown them.
 
     If the snapshot has no lines, nothing is written, unless the cursor is in the legacy timestamp format. Such a cursor
     is converted to a line count, because it could hide later mail that has an earlier timestamp.
@@ -363,9 +366,11 @@ def unread(seen: Snapshot, handle: str) -> int:
 
 
 def waiting(context: Context, handle: str, *, pass_over: bool) -> list[str]:
-    """Return the sender of each unread message in a newly joined mailbox; an empty list if it cannot be read.
+    """Return the sender of each unread message for a handle that has just joined.
 
-    :param pass_over: also move the cursor past these messages.
+    If the mailbox cannot be read, return an empty list, unless ``pass_over`` is set.
+
+    :param pass_over: also skip these messages, by marking them as read.
 
     *Errors*: FolderError if ``pass_over`` is set and the messages cannot be skipped.
     """
@@ -396,7 +401,7 @@ class History:
     """An open inbox with all its lines, read or not. Use it as a context manager.
 
     The lines up to byte ``end`` never change, and the unread ones begin at byte ``new_from``. Unlike a
-    :class:`Snapshot`, it does not count them, so reading the last lines of a large inbox is cheap.
+    :class:`Snapshot`, a history does not count the lines, so reading the last lines of a large inbox is cheap.
     """
 
     __slots__ = ("cursor", "end", "fd", "handle", "marks", "new_from")

@@ -50,12 +50,15 @@ def parse_message_id(line: bytes) -> str | None:
 
 
 class IdSearch:
-    """A search for message IDs that also syncs the lines it finds. Enter it, then pass it to ``Inbox.append``::
+    """A search of an inbox for message IDs, which also syncs the lines that it finds to disk.
+
+    Entering it searches without the inbox lock. ``Inbox.append`` then finishes the search under the lock, and appends
+    nothing::
 
         with IdSearch(inbox.path, {"id": 4096}) as search:
             inbox.append(search, bound_s)
 
-    :param begins: for each ID the offset where its line probably begins, or None.
+    :param begins: maps each wanted ID to the byte offset where its line probably begins, or to None if that is unknown.
 
     ``found`` has the offset and the line of each ID that was found.
 

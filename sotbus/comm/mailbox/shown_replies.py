@@ -55,7 +55,10 @@ def read(folder: Folder, key: str) -> frozenset[bytes]:
 
 
 def add(folder: Folder, key: str, message_id: str, ts: str) -> None:
-    """Mark a reply as shown. *Durability*: not synced. *Errors*: SotbusError."""
+    """Record that ``sotbus ask`` has printed a reply, so that a poll does not show it again.
+
+    *Durability*: the record is not synced to disk. *Errors*: SotbusError if it cannot be written.
+    """
     path = marks_path(folder, key)
     try:
         with open(open_regular(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT), "ab", buffering=0) as file:
@@ -65,9 +68,9 @@ def add(folder: Folder, key: str, message_id: str, ts: str) -> None:
 
 
 def remove_passed(folder: Folder, key: str, read_to: int) -> None:
-    """Delete a mailbox's file of already shown replies, once the whole mailbox has been read. Best effort.
+    """Delete the file that lists a mailbox's already shown replies, if the whole mailbox has been read.
 
-    ``read_to`` is the cursor's byte offset.
+    ``read_to`` is the byte offset up to which the mailbox has been read. Errors are ignored.
     """
     try:
         if os.stat(folder.inbox(key)).st_size == read_to:

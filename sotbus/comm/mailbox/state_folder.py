@@ -62,9 +62,10 @@ def announce_state(client: Located, state: str) -> None:
 
 
 def find_state_folder(client: Located) -> tuple[str, bool]:
-    """Return the path of the node's state folder, and whether a node has published that path in the comm folder.
+    """Return ``(path, is_published)`` for the folder in which the node keeps its own data (its state folder).
 
-    If no node has, the path comes from the config and the environment.
+    A node publishes that path in the comm folder (by default ``~/.sot-comm``). If none has done so, the path comes from
+    the config and the environment, and ``is_published`` is false.
     """
     try:
         announced = os.fsdecode(read_file(_announcement(client)))
@@ -80,10 +81,10 @@ def _announcement(client: Located) -> str:
 
 
 class StateMail(Folder):
-    """The mailboxes of one kind of recipient in the state folder.
+    """The mailboxes in the node's state folder for one kind of recipient: sessions, services or subagents.
 
-    A mailbox's key is an instance's ID, a service's name in lower case, or a subagent's ``P/agent_id``. A subagent's
-    key may contain any character, so it is hashed to form the file names.
+    A mailbox's key is a session's instance ID, a service's name in lower case, or ``<parent>/<agent_id>`` for a
+    subagent. A subagent's key may contain any character, so it is hashed to form the file names.
     """
 
     __slots__ = ()

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     class Observer(Protocol):
         """An object that can tell whether a local process is running.
 
-        In a command it is a ``Session``; in the node it is ``Processes``.
+        Commands use a ``Session`` object for this, and the node uses a ``Processes`` object.
         """
 
         @property
@@ -211,7 +211,10 @@ class Entry:
         return self.host.lower() == host.lower()
 
     def is_live(self, now_s: float | None = None) -> bool:
-        """Check whether ``last_seen`` is recent. This is sot-comm's rule, and the only one that works on every box."""
+        """Check whether the session was last seen less than ``LIVE_S`` seconds ago.
+
+        This is how sot-comm defines a live session. Unlike a check of the process, it works from any machine.
+        """
         return is_live(self.fields.get("last_seen"), now_s)
 
     def is_alive(self, observer: Observer) -> bool | None:
@@ -235,8 +238,8 @@ class Entry:
 
         If so, no other session may take its handle.
 
-        If :meth:`is_alive` cannot tell, ``last_seen`` decides. Return False for an entry that records neither a
-        process nor a conversation, such as one that the sot-comm scripts wrote.
+        If :meth:`is_alive` cannot tell whether the process runs, return whether ``last_seen`` is recent. Return False
+        for an entry that records neither a process nor a conversation, such as one that the sot-comm scripts wrote.
         """
         if not self.is_on(observer.host):
             return False
@@ -257,15 +260,16 @@ class Entry:
     ) -> bool | None:
         """Check whether this entry belongs to the session that the arguments describe.
 
-        If the caller and the entry both have a ``slot`` (the name of the file that stores the session's handle), that
-        decides, because it names one session in one project. Otherwise a match of either the session ID (``instance``)
-        or the process is enough. The process counts because the entry's ID can be outdated, as after an agent's
-        ``/clear`` on a full disk. Return None if the entry has nothing to compare with.
+        A ``slot`` is the name of the file that stores a session's handle, and identifies one session in one project. If
+        both the caller and the entry have a slot, return whether the two are equal. Otherwise a match of either the
+        session ID (``instance``) or the process is enough. The process is compared because the entry's ID can be
+        outdated: an agent's ``/clear`` changes the ID, and a full disk can prevent the entry's update. Return None if
+        the entry has nothing to compare with.
 
         :param process: compared by PID and start tick.
         :param conversation: the session's conversation in that process; ``""`` if the process runs only one. Without
-            this argument, a process that several conversations share is not compared, because it cannot tell them
-            apart.
+            this argument, a process that several conversations share is not compared, because the process alone does
+            not identify the session.
         """
         if slot and self.slot:
             return slot == self.slot
