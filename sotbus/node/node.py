@@ -294,10 +294,11 @@ class Node:
         )
 
     def _begin(self, client: Client) -> None:
-        """Prepare the comm folder for writing mail. This runs in a thread at startup.
+        """Prepare to write mail to the comm folder (``~/.sot-comm`` by default). This runs in a thread at startup.
 
-        It loads the sessions whose processes the node watches, and writes the lock-manager record. It then finds out
-        which of the previous run's interrupted writes reached their inboxes.
+        First load the sessions whose processes the node monitors. Then, if this box owns the folder, write the file
+        that says which locking service guards the inboxes. Finally, find out which of the previous run's interrupted
+        writes reached their inboxes.
         """
         self.rows.load()
         known_as = os.path.realpath(client.folder.root)  # the same whatever path leads to the folder

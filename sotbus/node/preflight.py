@@ -55,7 +55,12 @@ ASK_S = 2.0
 
 
 def comm_folder(setup: Setup) -> str:
-    """Check that the comm folder and its subfolders belong to this user or can be created. *Errors*: FolderError."""
+    """Check that the comm folder (``~/.sot-comm`` by default) and its subfolders are this user's or can be created.
+
+    Return the folder's path for the check's report, with a note if it does not exist yet.
+
+    *Errors*: FolderError.
+    """
     folder = setup.make_client().folder
     folder.check_owner()
     hint = "choose another folder with SOT_COMM_HOME, or comm.home in the config"
@@ -70,7 +75,7 @@ def comm_folder(setup: Setup) -> str:
 
 
 def socket_folders(setup: Setup) -> str:
-    """Check that the node's socket can be created in a private folder. *Errors*: FolderError."""
+    """Check that the node's socket can be created in a private folder, and return its path. *Errors*: FolderError."""
     check_socket_path(setup.socket)
     hint = "set node.socket in the config, or set XDG_RUNTIME_DIR to a folder that you own"
     for folder in dict.fromkeys((os.path.dirname(setup.socket), setup.runtime)):
@@ -87,9 +92,10 @@ def socket_folders(setup: Setup) -> str:
 
 
 def state(setup: Setup) -> str:
-    """Check that the node's state folder and database are usable.
+    """Check that the node's state folder and database are usable. Return the folder's path for the check's report.
 
-    The folder must be private and writable, or possible to create. The database need not exist yet.
+    An existing folder must be private and writable. A missing folder must be possible to create, and a note that says
+    so follows the path. The database need not exist yet.
 
     *Errors*: StoreError, FolderError.
     """
@@ -120,9 +126,9 @@ def require(setup: Setup) -> None:
 
 
 def socket_unclaimed(setup: Setup) -> None:
-    """Check that no other process is serving the socket or the comm folder.
+    """Check that no other process is serving this node's sockets or its comm folder (``~/.sot-comm`` by default).
 
-    *Errors*: NodeRunsError, naming the node; FolderError for a lock file that cannot be used.
+    *Errors*: NodeRunsError, which names the node that is already running; FolderError for an unusable lock file.
     """
     client = setup.make_client()
     root = client.folder.root
@@ -416,7 +422,8 @@ def _peers(setup: Setup, client: Client) -> Iterator[Line]:
 def _misplaced(setup: Setup, client: Client) -> Iterator[Line]:
     """Warn if the peers file lists boxes with the role ``linked``, although another box is configured as the hub.
 
-    Only the hub offers mail to linked boxes, so they would get none from this node.
+    The hub is the central box. Only the hub passes mail for unknown handles on to ``linked`` boxes, so they would get
+    none from this node.
     """
     topology, host = client.topology, setup.box.declared_host
     linked = [peer.name for peer in setup.peers if peer.role == LINKED]
@@ -440,7 +447,10 @@ def _clashes(setup: Setup, socket_path: str) -> Iterator[Line]:
 
 
 def _needs_hub(client: Client) -> str:
-    """Describe what would fail without a link to a hub. Return ``""`` if this node needs no hub."""
+    """Describe what would fail if this node had no link to a hub, the central box that it forwards mail to.
+
+    Return ``""`` if this node needs no hub.
+    """
     folder, box, topology = client.folder, client.box, client.topology
     manager = inbox_lock_manager(folder.inboxes, box)
     if manager is None:

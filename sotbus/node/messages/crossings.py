@@ -23,15 +23,16 @@ if TYPE_CHECKING:
 class Crossing(NamedTuple):
     """The record of one message that was sent to another node.
 
-    :param link_id: its ID on the link and on the other nodes; ``message_id`` is its ID here.
-    :param sender: the sender's ID at the node ``origin``.
-    :param via: the peer that it came from; ``""`` for a sender of this node.
-    :param peer: the peer that it went to, or ``ANY_BOX`` if it was offered to all linked boxes. Several of them
-        might file it.
-    :param kind: the kind of recipient, or ``REMOTE`` until the other node has reported it. Until then, ``recipient``
+    :param link_id: the ID by which other nodes know the message. ``message_id`` is its ID on this node.
+    :param sender: the sender's ID on the sender's node, which is ``origin``.
+    :param via: the peer that the message came from; ``""`` if the sender is on this node.
+    :param peer: the peer that the message went to, or ``ANY_BOX`` if it was offered to all linked boxes. In that case,
+        more than one box might file it.
+    :param kind: the kind of recipient, or ``REMOTE`` until the other node reports the kind. Until then, ``recipient``
         and ``node`` are as the sender wrote them. For mail that is routed by handle, ``recipient`` is ``@name``.
-    :param filed: whether the peer has confirmed it. A message that certainly failed has no record.
-    :param at: when it was sent, in seconds since the epoch.
+    :param filed: whether the peer has confirmed filing the message. If the send certainly failed, the record is
+        deleted.
+    :param at: when the message was sent, in seconds since the epoch.
     """
 
     link_id: str
@@ -55,9 +56,10 @@ class Crossing(NamedTuple):
         return Indexed(self.message_id, REMOTE, mailbox, 0, 0, *sent)
 
     def was_for(self, mailbox: str, responder: str) -> bool:
-        """Check whether this message was addressed to ``responder``, who replies to it or acknowledges it.
+        """Check that a reply or acknowledgement comes from the recipient to which this message was sent.
 
-        ``mailbox`` is where the responder claims to have received it.
+        :param mailbox: the mailbox in which the responder says that it received the message.
+        :param responder: the sender of the reply or acknowledgement.
         """
         names = (mailbox, responder, self.recipient.removeprefix("@"))
         mailbox, responder, recipient = (name.partition("/")[0].lower() for name in names)
@@ -93,7 +95,12 @@ class Crossings:
         self._node = node
 
     def record(self, crossing: Crossing, line: bytes) -> None:
-        """Record a message before it is sent, with the sender's copy if any. *Durability*: synced when this returns."""
+        """Record a message before it is sent to another node.
+
+        :param line: the message as a mailbox line, kept as the sender's copy; empty for a forwarded message.
+
+        *Durability*: synced when this returns.
+        """
         self._store.commit(_RECORD, (*crossing, line))
 
     def confirm(self, crossing: Crossing) -> None:
@@ -106,7 +113,10 @@ class Crossings:
         self._store.defer(sql, (*where, crossing.link_id, crossing.sender, crossing.origin))
 
     def forget(self, crossing: Crossing) -> None:
-        """Delete the record of a message that was certainly not filed, without waiting for the disk."""
+        """Delete the record of a message that the other node certainly did not file.
+
+        This returns before the deletion is on disk.
+        """
         self._store.defer(
             f"DELETE FROM crossings WHERE {_OWN_ROW}", (crossing.link_id, crossing.sender, crossing.origin)
         )

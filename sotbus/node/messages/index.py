@@ -78,10 +78,11 @@ VERSION = len(_MIGRATIONS)
 
 
 class Writes:
-    """A lock manager wrapper that tracks which mailboxes were written, so that only those need indexing. Thread-safe.
+    """A wrapper around a folder's mailbox locks that tracks which mailboxes were written and so need indexing.
 
-    Each exclusive lock counts as a write, so this works only for folders that no other process appends to. Mailboxes
-    are identified by their file names without the extension.
+    Each exclusive lock taken through it counts as a write. It cannot see other processes' locks, so it works only for
+    folders that no other process appends to. Mailboxes are identified by their file names without the extension.
+    Thread-safe.
     """
 
     def __init__(self, manager: LockManager) -> None:
@@ -170,9 +171,10 @@ class MessageIndex:
     def find(self, message_id: str, likely: Collection[tuple[str, str]] = ()) -> Indexed | None:
         """Find a message by ID, updating the index if needed. Return None if no mailbox has it.
 
-        The comm folder is searched last, because it may hang.
+        The handles' mailboxes are searched last, because their folder may be on a network mount that hangs.
 
-        :param likely: (kind, key) pairs of mailboxes to read before the others in their folder.
+        :param likely: the mailboxes that probably hold the message, as (kind, key) pairs. Each is read before the other
+            mailboxes of its kind.
         """
         found = self.known(message_id)
         for kind in self.clients:
@@ -262,9 +264,10 @@ class MessageIndex:
         return self._line_of(moved) if line is None and moved is not None else line
 
     def copies_of(self, entry: Indexed) -> list[Indexed]:
-        """Return the copies of a message that are still on disk.
+        """Return the index entries for a message's copies that are still on disk, including the original.
 
-        There can be two: one in a subagent's mailbox, and one that was moved to its parent session's.
+        There can be two: the original in a subagent's mailbox, and the copy that was made in the parent session's
+        mailbox because the subagent had not read it.
 
         *Errors*: SotbusError.
         """
@@ -296,7 +299,10 @@ class MessageIndex:
         return line if isinstance(more, dict) and more.get("id") == entry.message_id else None
 
     def mailboxes(self, kind: str, after: str = "") -> Iterator[str]:
-        """Yield the file stems of the indexed mailboxes of one kind, sorted by path."""
+        """Yield the file names, without extension, of the indexed mailboxes of one kind, sorted by path.
+
+        :param after: skip the files whose full name sorts at or before this string.
+        """
         folder = f"{self.clients[kind].folder.inboxes}/"
         last = folder + after
         query = "SELECT path FROM mailboxes WHERE path > ? AND path < ? ORDER BY path LIMIT 1000"
@@ -378,8 +384,8 @@ class MessageIndex:
     def _catch_up(self, kind: str, writes: Writes) -> None:
         """Find the mail that earlier runs of the node wrote but did not index.
 
-        The folder of the sessions' mailboxes is scanned in full only once. On later runs, only the mailboxes that the
-        ``active`` callback returns are checked.
+        This normally scans every mailbox of the given kind. For sessions' mailboxes, one complete scan is recorded in
+        the index. Later runs then check only the mailboxes that the ``active`` callback returns.
         """
         folder = self.clients[kind].folder
         if kind == INSTANCE and self._active and self._query("SELECT 1 FROM scanned WHERE folder = ?", folder.root):

@@ -94,7 +94,10 @@ def index_rows(kind: str, stem: str, block: bytes, number: int, at: int) -> list
 
 
 def _row(kind: str, stem: str, line: bytes, number: int, offset: int) -> Iterator[Sequence[object]]:
-    """Yield the index row for a line, or nothing if it is not a message with an ID and an origin."""
+    """Yield the index row for a mailbox line.
+
+    Yield nothing unless the line is a message with an ID and an ``origin`` field (the sender's ID and node).
+    """
     value: dict[str, Any] = message.parse(line) or {}
     more = value.get("sotbus")
     origin = more.get("origin") if isinstance(more, dict) else None

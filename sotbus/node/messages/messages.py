@@ -166,10 +166,10 @@ class MessageQueries:
         return lines + self.receipts.kept_for(entry.thread, names)
 
     def thread(self, sender: Sender, message_id: str, skip: int) -> Thread:
-        """Return one page of the thread that a message belongs to, oldest first, without the first ``skip`` lines.
+        """Return one page of the thread that a message belongs to, as mailbox lines, oldest first.
 
-        A pruned message's line is ``""``. The result's ``copies`` maps the ID of each readable copy of the message
-        ``message_id`` to a description of where that copy is stored.
+        The first ``skip`` lines are left out. A message that was pruned appears as ``""``. The result's ``copies``
+        describes where the message ``message_id`` is still stored, with one item for the ID of each copy.
         """
         reply = self.receipts.kept_reply(message_id)
         first = reply[0] if reply else message_id
@@ -242,7 +242,10 @@ def unknown(message_id: str) -> NotFound:
 
 
 def _decode_line(stored: bytes) -> str:
-    """Decode a stored line for a response, replacing its text if it is too long to send."""
+    """Decode a stored mailbox line for a response.
+
+    If the line is too long to send, the message text in it is replaced with a note to run ``sotbus log``.
+    """
     line = stored.replace(b"\0", b"").decode("utf-8", "replace")
     if len(json.dumps(line)) <= MAX_LINE_BYTES:
         return line

@@ -24,11 +24,11 @@ class Muted(Refused):
 class MuteLists:
     """The mute lists of all recipients of a node. Reads are thread-safe; changes block on the disk.
 
-    Recipients and senders are IDs: ``X``, ``X~2``, ``X/child``, or a service's name in lower case. A sender on another
-    node has ``@node`` after it.
+    Recipients and senders are identified by a session ID (``UUID``, or ``UUID~2`` for a fork), a subagent ID
+    (``UUID/child``), or a service's name in lower case. For a sender on another node, ``@node`` is appended.
 
     *Durability*: a change is synced when its method returns.
-    *Errors* of all that change them: StoreError; nothing has changed.
+    *Errors*: every method that makes a change may raise StoreError; nothing has changed.
     """
 
     def __init__(self, store: Store, clock: Callable[[], float]) -> None:

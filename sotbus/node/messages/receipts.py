@@ -71,9 +71,10 @@ class Receipts:
         self._clock = clock
 
     def filed(self, new: Outgoing, sent: Dispatch) -> None:
-        """Add a message that was just filed to the in-memory index ``recent``. No I/O.
+        """Add a message that was just filed to ``recent``, the in-memory cache for lookups by ID. No I/O.
 
-        Mail from unverified senders is skipped. So is mail for a subagent, since it may move to the parent's mailbox.
+        Mail from unverified senders is not added. Nor is mail for a subagent: it may move to the parent session's
+        mailbox, and the cached location would then be out of date.
         """
         if new.sender.kind == CLAIMED or not sent.mailbox or sent.kind not in (HANDLE, INSTANCE, SERVICE):
             return

@@ -55,7 +55,10 @@ WRITE_WAIT_S = 1.0
 
 
 class SocketLink(Protocol):
-    """The connection of another program's daemon, which connected to ``sotbus.sock`` to be offered mail."""
+    """A connection to ``sotbus.sock`` from another program's daemon.
+
+    Over it, this node asks the daemon to file mail for handles that this node does not have.
+    """
 
     opened_at: float
 
@@ -66,13 +69,14 @@ class Links:
     """A node's peers, the state of its links to them, and the means to send them requests.
 
     - ``deliveries``: the delivery plugins that reach peers, by name, in config order.
-    - ``hub``: the hub's node name, or None if no peer is the hub.
-    - ``clients``: daemons connected to the socket, by the name in their hello.
+    - ``hub``: the name of the peer with the role ``hub``, which gets the mail for unknown handles; or None.
+    - ``clients``: other boxes' daemons that are connected to the socket, by the name in their ``hello`` request.
     - ``up``: for each connected peer, the time at which each plugin's link came up.
-    - ``asked``, ``taken``: the rates of requests to and from each peer.
+    - ``asked``: the rate of requests sent to each peer.
+    - ``taken``: the rate of requests received from each peer.
     - ``called``: the role that each peer has configured for this node.
-    - ``offer_s``: the seconds that a linked box has to answer when it is offered mail for a handle.
-    - ``federated``: the peers that can be reached by address.
+    - ``offer_s``: the seconds that a linked box has to answer when it is asked to file mail for a handle.
+    - ``federated``: the peers that can be reached by ``NAME@NODE`` addresses.
     - ``in_view``: the peers on which names without ``@node`` are looked up.
     """
 
@@ -109,9 +113,10 @@ class Links:
         return node in self.federated and self.federated[node].may(right)
 
     def way_back(self, via: str, origin: str) -> str | None:
-        """Choose the peer to which a reply or acknowledgement for a remote message is sent.
+        """Choose the peer to send a reply or acknowledgement to, for a message that came from another node.
 
-        The first choice is the peer that the message came through, then the sender's node, then the default route.
+        Prefer ``via``, the peer that delivered the message, and then ``origin``, the sender's node. If neither is a
+        peer that can be reached by address, return the peer that is configured as the default route, or None.
         """
         return next((node for node in (via, origin) if node in self.federated), self.default_route)
 
@@ -135,9 +140,9 @@ class Links:
         return response
 
     def linked(self, without: str = "") -> list[str]:
-        """Return the names of the linked boxes, except ``without``.
+        """Return the names of the boxes to ask when mail is for an unknown handle, except the name ``without``.
 
-        These are the peers with the role ``linked``, and the daemons that connected to the socket to be offered mail.
+        These are the peers with the role ``linked``, and other boxes' daemons that are connected to this node's socket.
         """
         listed = (name for name, peer in self.peers.items() if peer.role == LINKED)
         return [name for name in dict.fromkeys([*listed, *self.clients]) if name != without]
@@ -160,12 +165,14 @@ class Links:
     async def ask(self, node: str, operation: Request[Any], bound_s: float = math.inf) -> Response:
         """Send a request to a peer and return its response, which may be an error response.
 
-        The timeout is the operation's own or ``bound_s``, whichever is shorter. Links that are up are tried first, then
-        the others, since a transport need not report its state. The next link is tried only if the request was
-        certainly not sent.
+        The timeout is the operation's standard timeout or ``bound_s``, whichever is shorter.
 
-        *Errors*: SotbusError: nothing was sent, unless ``outcome_unknown``.
-        *Cancellation*: the operation may be carried out.
+        Several delivery plugins may each have a link to the peer. Those that report their link as up are tried first.
+        The others are tried too, because a plugin need not report its state. The next plugin is tried only if the
+        request was certainly not sent.
+
+        *Errors*: SotbusError: nothing was sent, unless the error's ``outcome_unknown`` is true.
+        *Cancellation*: the peer may still carry out the operation.
         """
         bound_s = max(0.0, min(bound_s, DEADLINES_S[operation.op]))
         deadline = trio.current_time() + bound_s

@@ -1,4 +1,8 @@
-"""Queries for the recipients of other nodes. A node may list only its own recipients, and only a limited number."""
+"""Queries for the recipients of other nodes.
+
+The answers are not trusted. An entry for a recipient on a third node is dropped, and a list that is too long makes the
+query to that node fail.
+"""
 
 from __future__ import annotations
 

@@ -62,10 +62,10 @@ def make_peer_sender(origin: Mapping[str, Any], peer: Peer, here: str) -> Sender
 
 
 def may_respond(peer: Peer, sender: Sender, got: str, crossing: Crossing) -> bool:
-    """Check that a reply or acknowledgement comes from the link, node and recipient that the message went to.
+    """Check that a reply or acknowledgement comes from the peer, node and recipient that the message was sent to.
 
-    Mail for a handle might have been filed on any box that is linked to the hub. For such mail, any node is accepted if
-    the peer has the right to relay.
+    The peer may have passed mail for a handle on to another box. So for such mail the node is not checked, provided
+    that the peer has the right to relay other nodes' mail.
 
     :param sender: the sender of the reply or acknowledgement.
     :param got: the mailbox in which ``sender`` claims to have received the message.
@@ -82,7 +82,9 @@ def may_respond(peer: Peer, sender: Sender, got: str, crossing: Crossing) -> boo
 
 
 def may_reach(peer: Peer, kind: str, key: str, *aliases: str) -> bool:
-    """Return whether a peer's ``targets`` setting allows a recipient. A subagent counts as its session.
+    """Return whether a peer's ``targets`` setting allows it to reach a recipient.
+
+    A subagent is allowed if its parent session is.
 
     :param key: the recipient's name or ID.
     :param aliases: the recipient's other names: a session's ``@handle``, or a handle's session ID.

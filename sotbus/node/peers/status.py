@@ -31,9 +31,10 @@ DIALLED, DIALS_IN, DIALS_SOCKET = "is dialled", "dials in", "dials in over the s
 
 
 def link_statuses(links: Links) -> list[LinkStatus]:
-    """Return the status of each peer's link, followed by those of the boxes connected to the socket.
+    """Return the status of each peer's link, and then of each other box's daemon that is connected to the socket.
 
-    The round-trip time is the transport's last measurement or that of the last request, or None if there is neither.
+    A status has the round-trip time that the transport last reported, from its own measurement or from a request. That
+    time is None if the transport reported none.
     """
     now = trio.current_time()
 
@@ -115,7 +116,8 @@ async def _contact(links: Links, here: str, peer: Peer) -> PeerStatus:
 def _mismatch(peer: Peer, here: str, hello: Hello) -> str:
     """Explain why mail to ``NAME@NODE`` addresses cannot use the link to a peer, although the link is up.
 
-    Return ``""`` if it can, or if the link is not configured for such mail.
+    Return ``""`` if nothing is wrong: either addresses work, or this node's peers file does not enable them for the
+    peer.
     """
     if not peer.is_federated:
         return ""

@@ -81,9 +81,12 @@ class View:
         return UnknownNode(f"unknown node {selector}", hint=hint)
 
     def explicit(self, address: Address, *, forwarding: bool = False) -> ResolvedTarget | None:
-        """Choose the peer to send to for a ``NAME@NODE`` address. Return None if it names this node.
+        """Return the destination for a ``NAME@NODE`` address, or None if ``NODE`` is this node.
 
-        :param forwarding: the request comes from another node, so nicknames and the default route do not apply.
+        Mail for an unknown ``NODE`` goes to the peer that is configured as the default route, if there is one.
+
+        :param forwarding: true if the request comes from another node. This node's nicknames for its peers and its
+            default route are then not used.
 
         *Errors*: Ambiguous, UnknownNode.
         """
@@ -100,7 +103,10 @@ class View:
         return remote(address, route)
 
     async def inspect(self, to: ResolvedTarget, deadline: float) -> ResolveResult:
-        """Resolve an address by querying the node that it names, for ``sotbus resolve``. Sends skip this query."""
+        """Resolve a ``NAME@NODE`` address for ``sotbus resolve``, by asking ``NODE`` for its matching recipients.
+
+        A send does not ask first: it lets ``NODE`` resolve the name.
+        """
         assert isinstance(to.address, Address)
         wanted, node = to.address.recipient, to.address.node
         if node != to.node:
@@ -123,10 +129,11 @@ class View:
         """Resolve a name or ID that has no ``@node``, by asking the peers that are configured for such lookups.
 
         This node's own recipients are candidates too. Return the result, and whether all the best matches are on this
-        node. If they are, the local resolver makes the final choice.
+        node. If they are, the caller makes the final choice by resolving the name locally.
 
         :param claims: the matching recipients of this node.
-        :param is_guest: this node shares its comm folder with the hub, so both list the same handles.
+        :param is_guest: true if this box mounts the registry of another box (the hub). Both nodes then list the same
+            handles, which must be counted only once.
         """
         here, links = self._own.name, self._links
         users = {

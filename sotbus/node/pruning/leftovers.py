@@ -39,13 +39,13 @@ def old_entries(client: Client, agents: Mapping[str, Any], older_s: float) -> di
 
 
 class Leftovers:
-    """The files that ended sessions of this box have left in the comm folder.
+    """The search for files that this box's ended sessions have left in the comm folder (``~/.sot-comm`` by default).
 
     ``in_use`` holds the IDs, handles and other identifiers of the sessions whose files must be kept.
 
-    :param agents: the registry entries that are not being removed.
+    :param agents: the registry entries that stay. Their sessions' files are kept.
     :param before_s: the cutoff, in seconds since the epoch. A session counts as ended if it is not running and its
-        files have not changed since then.
+        files have not changed since the cutoff.
     """
 
     def __init__(self, client: Client, agents: Mapping[str, Any], before_s: float) -> None:

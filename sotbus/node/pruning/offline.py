@@ -26,9 +26,9 @@ if TYPE_CHECKING:
 
 
 def prune_offline(client: Client, request: PruneRequest) -> Pruned:
-    """Prune one page of mailboxes while no node is running; see :meth:`Pruner.run`.
+    """Prune one batch of mailboxes while no node is running; see :meth:`Pruner.run`.
 
-    This opens the node's database. A node that starts meanwhile waits until it is closed again.
+    This opens the node's database. A node that starts meanwhile waits until the database is closed again.
 
     *Errors*: those of :meth:`Pruner.run`; StoreHeld if a node has the database open.
     """

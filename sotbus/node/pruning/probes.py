@@ -32,7 +32,7 @@ The node's mailbox writer may still hold the lock shortly after it has answered 
 def is_probe(name: str) -> bool:
     """Check whether a handle belongs to a test session of ``sotbus doctor --probe``.
 
-    Their prefix contains a colon, which no real handle does.
+    Test handles start with a prefix that contains a colon. A real handle cannot contain a colon.
     """
     return name.startswith(PROBE)
 

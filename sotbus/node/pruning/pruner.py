@@ -217,9 +217,11 @@ class _Page:
         ]
 
     def _may_go(self, kind: str, mailbox: MailboxFiles) -> bool:
-        """Check whether a mailbox can be removed. If it is old enough but must be kept, add it to the prune's report.
+        """Check whether a mailbox can be removed.
 
-        Mail of the last 24 h is always kept, because the node searches it to recognize a retried send.
+        A mailbox that is old enough may have to stay because it has unread mail or a fault. It is then added to the
+        prune's report. A mailbox written in the last 24 h always stays, because the node searches it to recognize a
+        retried send.
         """
         if mailbox.written_at >= min(self._before_s, self._now_s - KEPT_S) or mailbox.read_at >= self._before_s:
             return False

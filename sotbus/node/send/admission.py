@@ -64,8 +64,8 @@ class Rates:
 class Admission:
     """The rate-limit and mute checks for new messages. A retry of an already filed message skips them.
 
-    :param rates: the limits for attested senders.
-    :param anonymous: the limits for anonymous senders.
+    :param rates: the rate limits for senders that are not anonymous.
+    :param anonymous: the rate limits for anonymous senders.
     """
 
     def __init__(self, mutes: MuteLists, rates: Rates, anonymous: Rates) -> None:

@@ -42,8 +42,8 @@ THREADS = 4
 class Deliveries:
     """The pipeline's delivery stage, which passes a message to the right writer, plugin or link.
 
-    :param writers: the node's folder writers, by kind of recipient. The comm folder's writer is used through a delivery
-        plugin; those of the state folder are used directly.
+    :param writers: the node's mailbox writers, by kind of recipient. The writer for handles is used through a delivery
+        plugin. Those for session IDs, services and subagents are called directly.
     """
 
     def __init__(
@@ -87,7 +87,10 @@ class Deliveries:
                 await run_in_thread(partial(self._hand_over.run, filing.to), self._threads)
 
     def _to_folder(self, filing: Filing, live: bool, bound_s: float) -> Awaitable[object]:
-        """Write a message to a handle's mailbox in the comm folder, using the first delivery plugin that reaches it."""
+        """Write a message to a handle's mailbox, using the first delivery plugin that can deliver to that handle.
+
+        If no plugin can, the node's own writer is used.
+        """
         writer = self._writers[HANDLE]
         for delivery, plain in self._plugins:
             if plain is not None:
@@ -97,9 +100,10 @@ class Deliveries:
         return writer.write(filing, bound_s)  # a plugin may provide only the lock manager
 
     async def _lending(self, writer: FolderWriter, delivery: Delivery, filing: Filing, bound_s: float) -> None:
-        """Call a delivery plugin's ``deliver`` method.
+        """Call a delivery plugin's ``deliver`` method, and lend the plugin the node's mailbox writer.
 
-        During the call, the context variable ``NODE_WRITER`` lets the plugin use the node's batching writer.
+        During the call, the plugin can get the writer from the context variable ``NODE_WRITER``. Its messages are then
+        written in batches with the node's other mail.
         """
         lent = NODE_WRITER.set((self._root, writer.write))
         try:
@@ -125,11 +129,13 @@ class Deliveries:
 def _for_folder(
     deliveries: Iterable[Delivery], root: str, node: str
 ) -> Iterable[tuple[Delivery, FolderDelivery | None]]:
-    """Yield the delivery plugins that may write to the comm folder ``root``, as pairs ``(plugin, plain)``.
+    """Yield a pair ``(plugin, plain)`` for each delivery plugin that may write to the mailbox folder ``root``.
 
-    Plugins for links or for other folders are skipped. ``plain`` is the :class:`FolderDelivery` if the plugin is an
-    unmodified one; the node can then call its own writer directly. Otherwise it is None: the plugin may have work to do
-    after the sync, so the response must wait for the plugin.
+    Plugins for links or for other folders are skipped.
+
+    If the plugin is a :class:`FolderDelivery` that overrides neither ``reaches`` nor ``deliver``, ``plain`` is that
+    object, and the node can bypass it and write the message itself. Otherwise ``plain`` is None. The node must then
+    call the plugin and wait for it, because it may have more to do after the message is on disk.
     """
     for delivery in deliveries:
         inner = getattr(delivery, "inner", delivery)

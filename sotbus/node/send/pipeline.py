@@ -110,7 +110,7 @@ class Waiters:
         self.may_miss |= error.outcome_unknown
 
     def close(self) -> None:
-        """End every wait: the node is stopping."""
+        """Wake all requests that are waiting for mail, so that they return. Call this when the node is stopping."""
         self._closed = True
         for event in self._events.values():
             event.set()

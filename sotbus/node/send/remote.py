@@ -62,10 +62,10 @@ MAX_WAITS = 200
 
 
 class Offered:
-    """The outcome of offering a message to one box, with the text and code of its response or error.
+    """The outcome of asking one box to file a message, with the text and code of its response or error.
 
-    An unexpected error code counts as no answer, because the box received the message and its fate is uncertain.
-    ``unsure`` is true if the box may have filed the message.
+    An unexpected error code gives the result ``NO_ANSWER``: the box received the message, but the code does not show
+    whether it filed it. ``unsure`` is true if the box may have filed the message.
     """
 
     __slots__ = ("code", "hint", "node", "result", "unsure", "words")
@@ -89,7 +89,10 @@ class Offered:
 
 
 async def forward(links: Links, hub: str, request: FileRequest, deadline: float) -> None:
-    """Send a message to the hub. *Errors*: the hub's own refusal; FilingFailed if it does not answer."""
+    """Forward a message for a handle to the hub, the central box that files it or passes it on.
+
+    *Errors*: the error that the hub answers with; FilingFailed if it does not answer.
+    """
     try:
         response = await links.ask(hub, request, deadline - trio.current_time())
     except (Busy, BadRequest):
@@ -154,10 +157,11 @@ def _refusal(to: str, results: Sequence[Offered]) -> SotbusError:
 
 
 class Remote:
-    """The sender of messages and follow-up requests to other nodes. Deadlines use trio's clock.
+    """The sender of messages, acknowledgements and receipt queries to other nodes. Deadlines use trio's clock.
 
-    *Durability*: a message's record is synced before the message is sent, since a reply may overtake the response.
-    *Errors*: SotbusError: nothing was filed, unless ``outcome_unknown``.
+    *Durability*: a message's record is synced before the message is sent, because the recipient's reply may arrive
+    before the other node has confirmed the send.
+    *Errors*: SotbusError: nothing was filed, unless the error's ``outcome_unknown`` is true.
     """
 
     def __init__(self, links: Links, receipts: Receipts) -> None:
@@ -196,7 +200,11 @@ class Remote:
         return sent._replace(kind=done.kind, mailbox="", address=f"{done.recipient}@{done.node}", waits=done.waits)
 
     async def file(self, new: Outgoing, sent: Dispatch) -> None:
-        """Send a message for an ``@handle`` to the hub, or offer it to all linked boxes in case one has the handle."""
+        """Send a message for an ``@handle`` to another box.
+
+        If ``sent.node`` is ``ANY_BOX``, ask every linked box to file the message if it has the handle. Otherwise
+        forward it to ``sent.node``, which is the central box (the hub).
+        """
         links, is_offer = self._links, sent.node == ANY_BOX
         boxes = links.linked(new.hop.peer) if is_offer else [sent.node]
         request = FileRequest(
@@ -220,9 +228,10 @@ class Remote:
     async def _recorded(
         self, new: Outgoing, sent: Dispatch, link_id: str, node: str, ask: Callable[[Crossing], Awaitable[Crossing]]
     ) -> Crossing:
-        """Record an outgoing message in the store, send it to another node with ``ask``, and record the result.
+        """Record an outgoing message in the store, send it to another node by calling ``ask``, and record the result.
 
-        A message that the other node has already confirmed is not sent again, unless it is for a handle.
+        Return the updated record. If the other node has already confirmed a message to an address, return the earlier
+        record and send nothing. A message to an ``@handle`` is sent again even then.
         """
         origin: Any = new.fields["origin"]
         thread, re = str(new.fields.get("thread", sent.message_id)), str(new.fields.get("re", ""))

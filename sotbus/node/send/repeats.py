@@ -1,9 +1,11 @@
-"""Deduplication by message ID or idempotency key: a repeated message is filed once and gets the first response.
+"""Deduplication by message ID or idempotency key: a retried message is filed once and gets the first response.
 
-A name may resolve differently the next time, so the message's destination (a :class:`Dispatch`) is stored before the
-message is delivered. Whether the line was then written is known from the write-ahead record (the intent) that the
-mailbox's writer commits under the inbox lock. A ``comm.file`` request names its mailbox itself and needs only that
-record, which saves it a commit.
+By the time of a retry, the recipient's name may refer to someone else. So the destination (a :class:`Dispatch`) is
+stored before delivery. The mailbox's writer also commits a write-ahead record (an intent) while it holds the inbox
+lock. A retry uses the intent to find out whether the message was written.
+
+A ``comm.file`` request (sot-comm's send to a handle) names the exact mailbox, so only its intent is stored. That saves
+one commit.
 """
 
 from __future__ import annotations
@@ -43,10 +45,11 @@ _SENT = ", ".join(Dispatch._fields)
 
 @dataclass(frozen=True)
 class IdempotencyKey:
-    """The fields that identify a repeated request.
+    """The fields by which a send request is recognised as a retry of an earlier one.
 
-    Requests with the same ``key`` are repeats only if they also have the same ``sender`` and ``target`` (the address as
-    written). A ``message_id`` must be unique across all senders.
+    ``key`` is the sender's idempotency key. Two requests with the same ``key`` match only if they also have the same
+    ``sender`` and ``target`` (the recipient's address as the sender wrote it). A ``message_id``, in contrast, must be
+    unique across all senders.
     """
 
     sender: str
@@ -59,9 +62,10 @@ class IdempotencyKey:
     def of(cls, new: Outgoing) -> IdempotencyKey | None:
         """Build the key by which retries of a message are recognised.
 
-        Return None if the message cannot be retried, or if its sender is unverified, as in a ``comm.file`` request.
+        Return None if the sender gave neither a message ID nor an idempotency key, or if the sender is unverified (as
+        in sot-comm's ``comm.file`` request).
 
-        *Errors*: BadRequest.
+        *Errors*: BadRequest for an invalid ID or key.
         """
         sender = new.sender
         if sender.kind == CLAIMED or not new.is_repeatable:
@@ -77,10 +81,10 @@ class IdempotencyKey:
 class Repeats:
     """The record of the last 24 hours' messages that have an idempotency key or a sender-chosen ID.
 
-    :param folder: the writer of the comm folder.
+    :param folder: the writer of the handles' mailboxes.
     :param is_taken: checks whether a given ID belongs to an older message that can still be replied to. It may block.
 
-    *Errors*: StoreError; :class:`Conflict` if the key or the ID is another message's.
+    *Errors*: StoreError; :class:`Conflict` if a different message has already used the key or the ID.
     """
 
     def __init__(self, store: Store, folder: FolderWriter, is_taken: Callable[[str], bool]) -> None:
@@ -92,11 +96,11 @@ class Repeats:
 
     @asynccontextmanager
     async def claim(self, once: IdempotencyKey, deadline: float) -> AsyncIterator[Dispatch | None]:
-        """Lock out other requests that send the same message, for the duration of the ``async with`` block.
+        """Hold a lock for the ``async with`` block, so that other requests that send the same message must wait.
 
-        Yield where an earlier attempt sent the message, or None if there was no earlier attempt.
+        Yield the record of an earlier attempt's destination, or None if there was no earlier attempt.
 
-        *Errors*: FilingFailed, outcome unknown, if such a request has not ended by the deadline.
+        *Errors*: FilingFailed, outcome unknown, if another request still holds the lock at the deadline.
         """
         mutex = self._sending.setdefault((once.sender, once.target, once.text_hash), trio.Lock())
         with trio.move_on_at(deadline) as waiting:

@@ -55,14 +55,16 @@ STEPS = {HERE: "live", ANY_BOX: "not registered here; a send would be offered to
 def route(
     handle: str, hop: Hop, snapshot: RegistrySnapshot, links: Links, host: str, is_live: Callable[[str, Entry], bool]
 ) -> str | SotbusError:
-    """Choose the node for a handle's mail (``HERE``, the hub or ``ANY_BOX``), or return the error.
+    """Choose where mail for a handle goes. Return ``HERE``, the hub's name, ``ANY_BOX`` or the error to report.
 
-    The checks are in sot-comm's order. If the handle is not in this box's registry, a linked box forwards the mail to
-    its hub, and the hub offers it to every linked box. A guest (a box that shares the hub's comm folder) also forwards
-    mail if it is not allowed to append to the inboxes itself.
+    The hub is the central box, to which the others link. The checks are in the order that sot-comm specifies:
 
-    A message is never forwarded or offered twice, whatever the nodes' roles. Otherwise nodes that are all linked to
-    each other would pass on mail for a mistyped handle for ever.
+    - A box that mounts the hub's mailboxes, but may not append to them, forwards the mail to the hub.
+    - Mail for a handle in this box's registry is filed ``HERE``, or refused if the handle is not live.
+    - Any other mail is forwarded to the hub. The hub itself offers it to every box linked to it (``ANY_BOX``).
+
+    A message is never forwarded twice or offered twice, whatever the nodes' roles. Otherwise mail for a mistyped handle
+    could circle for ever among nodes that are all linked to each other.
 
     :param host: this box's host name; see :attr:`Router.host`.
     :param is_live: see :meth:`Router.is_live`.
@@ -119,7 +121,10 @@ class Router:
         self._first_prompts = first_prompts
 
     async def snapshot(self, deadline: float, since: float | None = None) -> RegistrySnapshot:
-        """Return a recent registry snapshot, or one taken no earlier than ``since``."""
+        """Return a snapshot of the registry, which may come from the cache.
+
+        :param since: the earliest acceptable snapshot time, on trio's clock. If None, any recent snapshot will do.
+        """
         return (self.view.recent() if since is None else None) or await self._look(since, deadline)
 
     @property
@@ -130,8 +135,8 @@ class Router:
     def is_live(self, handle: str, entry: Entry) -> bool:
         """Check whether a handle's session is live. Any thread may call this.
 
-        A session whose process runs here is live even if its timestamp is old: the clock may have been set, or the
-        machine may have slept.
+        It is live if its registry entry has a recent ``last_seen`` time, or if its process runs on this box. The time
+        alone can be too old after the clock was changed or the machine slept.
         """
         return entry.is_live(self.view.client.clock()) or self._sees_alive(handle)
 
@@ -185,7 +190,8 @@ class Router:
     ) -> ResolveResult:
         """Resolve an address without ``@node`` on this node and on the peers that are configured for such lookups.
 
-        :param found: the local result, which also knows the IDs of sessions that have ended here.
+        :param found: the result of resolving it on this node alone. If that says that the session has ended, and no
+            peer has a match, that error is returned instead of "not found".
         """
         wanted = target.recipient
         if self.links.in_view:
@@ -204,9 +210,8 @@ class Router:
     async def resolve_for_peer(self, to: str, deadline: float, hop: Hop) -> ResolveResult:
         """Find the destination of a message that a peer sent: a local recipient, or the next node to forward it to.
 
-        A message is forwarded at most once.
-
-        *Errors*: also Refused.
+        *Errors*: those of the class; Refused if the peer lacks the right, if the message would be forwarded a second
+        time, or if it requires a live recipient and the recipient is not live.
         """
         address, peer = parse(to), self.links.peers.get(hop.peer)
         if peer is None:
@@ -330,9 +335,9 @@ class Router:
 def _polled_handle(address: Address, snapshot: RegistrySnapshot) -> str:
     """Return the handle from an address of the form ``handle:repo``, or ``""`` if the address is not of that form.
 
-    ``sotbus poll`` shows unverified senders in this form, so users copy it. The repo must match the handle's registry
-    entry, so that the label of an ended session is not mistaken for a handle. ``daemon`` is accepted too, because that
-    is the repo in mail that a node filed.
+    ``sotbus poll`` shows unverified senders in this form, so users copy it. ``repo`` must equal the repository name in
+    the handle's registry entry; otherwise the result is ``""``. This keeps an ended session's label from being mistaken
+    for a handle. ``repo`` may also be the word ``daemon``, which a node puts there in the mail that it files.
     """
     handle, colon, repo = str(address).removeprefix("[").removesuffix("]").partition(":")
     entry = Entry.find(snapshot.agents, handle)

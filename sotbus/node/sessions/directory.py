@@ -95,20 +95,20 @@ def _listed(
 ) -> Listed:
     """Build one entry of the ``sotbus recipients`` list.
 
-    :param waits: whether the recipient is not live, so that its mail must wait. It is then shown as parked (resumable),
-        unless it is a subagent, which is live during its turn and is never parked.
-    :param since: when it was first seen, in seconds since the epoch; 0 for handles and subagents.
-    :param busy: whether a live session is working; None if its harness does not show that.
+    :param waits: true if the recipient is not live, so that its mail must wait. It is then also shown as parked
+        (resumable), unless it is a subagent. A subagent is live only during its turn.
+    :param since: when the recipient was first seen, in seconds since the epoch; 0 for handles and subagents.
+    :param busy: whether a live session is working; None if its agent program does not report that.
     """
     parked = waits and kind != SUBAGENT
     return Listed(kind=kind, address=str(address), label=label, live=not waits, parked=parked, since=since, busy=busy)
 
 
 class LocalRecipients:
-    """All recipients that can be addressed at this node, whose canonical name is ``<user>.<host>``.
+    """All recipients that can be addressed at this node. The node's canonical name is ``<user>.<host>``.
 
-    :param shown: returns the live sessions found in the harnesses' own files, and may block. Unregistered sessions
-        have no address and are not listed.
+    :param shown: returns the live sessions found in the agent programs' own files, and may block. It is used to tell
+        which sessions are busy. A session that appears only there has no address and is not listed.
     """
 
     def __init__(
@@ -151,8 +151,8 @@ class LocalRecipients:
     def _ended_agent(self, entry: Entry) -> Instance | None:
         """Return the session ID in a registry entry if its agent has certainly ended, or else None.
 
-        A recent ``last_seen`` makes no difference. For scripts and programs the result is always None: their mail
-        belongs to the handle, and waits there for the next run.
+        An ended agent counts even if the entry's ``last_seen`` time is recent. If the entry is not an agent's, but a
+        script's or another program's, return None: that mail belongs to the handle, and waits there for the next run.
         """
         is_alive = entry.is_alive(self.instances.processes) if entry.harness else None
         if is_alive is False:
@@ -182,13 +182,13 @@ class LocalRecipients:
     def listed(
         self, agents: Mapping[str, Any], is_live: Callable[[str, Entry], bool], *, parked: bool = True
     ) -> list[Listed]:
-        """List each reachable recipient once: services, then handles, then sessions.
+        """List each reachable recipient once: services, then handles, then sessions. This blocks.
 
         Each running session is followed by its subagents.
 
-        This blocks. ``agents`` holds the registry's entries, and ``is_live`` checks one of them.
-
-        :param parked: include parked conversations and their handles.
+        :param agents: the registry's entries.
+        :param is_live: checks whether the session of a registry entry is live.
+        :param parked: also list the conversations that are not running but can be resumed, and their handles.
         """
         directory = self.directory(agents, is_live)
         busy: dict[tuple[object, str], bool | None]

@@ -46,11 +46,11 @@ It is effectively unlimited, because no sender waits for the write.
 
 
 class HandOver:
-    """The mover of unread mail from subagents to their parents. Call it from worker threads.
+    """The mover of unread mail from subagents to their parent sessions. Call it from worker threads.
 
-    ``waiting`` holds the mailboxes that the next :meth:`retry` will hand over.
+    ``waiting`` holds the mailboxes whose mail the next :meth:`retry` will move.
 
-    :param client: a client of any folder. Only a copy is used, which points to the subagents' folder.
+    :param client: the template for a new client that reads the subagents' mailboxes. Its own folder is ignored.
     :param targets: where this node files mail, by kind of recipient.
     """
 
@@ -123,9 +123,10 @@ class HandOver:
                 self.waiting.add(value["to"])
 
     def remove_old(self, before: float) -> None:
-        """Remove the subagent mailboxes that have no unread mail and were last written before ``before``.
+        """Remove the subagent mailboxes that have no unread mail and were last written before the time ``before``.
 
-        :param before: in seconds since the epoch. A mailbox is needed while the store keeps its message IDs.
+        :param before: in seconds since the epoch. It must be earlier than the oldest message IDs that the store keeps
+            for recognising retries, because the mailboxes of those messages are still needed.
 
         *Errors*: OSError.
         """
@@ -140,7 +141,7 @@ class HandOver:
     def _file(self, child: Child, mailbox: str, lines: bytes) -> None:
         """Write complete lines from a subagent's mailbox to its parent session's mailbox.
 
-        *Errors*: SotbusError; some of them may be filed.
+        *Errors*: SotbusError; some of the lines may already have been written.
         """
         target, parent = self._target, str(child.parent)
         queue = FilingQueue()
@@ -162,7 +163,10 @@ class HandOver:
 
 
 def _stems(folder: Folder) -> list[str]:
-    """Return the base names of the mailbox files, which also work as keys. *Errors*: OSError."""
+    """Return the names of a folder's mailbox files without ``.jsonl``. *Errors*: OSError.
+
+    Each name can be used as a mailbox key, as in ``folder.inbox(name)``.
+    """
     return [name.removesuffix(".jsonl") for name in os.listdir(folder.root) if name.endswith(".jsonl")]
 
 

@@ -1,7 +1,8 @@
-"""The table of instances: the agent sessions that this node has seen.
+"""The table of the agent sessions that this node has seen, which the code calls instances.
 
-An instance keeps its conversation's UUID, whichever process runs it. If a second process presents a conversation that
-is already running, it becomes a fork (``~2``, ``~3``, ...). Fork numbers are never reused.
+A session's ID is its conversation's UUID, whichever process runs it. If a second process registers a conversation that
+is already running, it gets a separate session, called a fork (``UUID~2``, ``UUID~3``, ...). Fork numbers are never
+reused.
 """
 
 from __future__ import annotations
@@ -32,9 +33,9 @@ _COLUMNS = "uuid, fork, harness, native, own_label, handle, cwd, pid, start, pid
 
 
 class Instances:
-    """All instances of one node. Thread-safe; changes are serialized and block on the disk.
+    """The table of the agent sessions that this node knows. Thread-safe; changes are serialized and block on the disk.
 
-    ``sessions`` and ``labels`` index them by UUID and by label, for :class:`~sotbus.resolve.directory.Directory`.
+    ``sessions`` indexes them by UUID and ``labels`` by label, for :class:`~sotbus.resolve.directory.Directory`.
 
     :param remember_s: how long to remember a session that is not running, in seconds.
 
@@ -124,13 +125,13 @@ class Instances:
         cwd: str = "",
         shared: bool = False,
     ) -> RegisteredSession:
-        """Add a session, or update a known one. The ``instance`` of the result is its address.
+        """Add a session, or update a known one, and return it. The result's ``instance`` is the session ID.
 
-        Any other conversation that the process ran before is parked, unless the process is ``shared``.
+        Unless ``shared`` is true, any other conversation that the process ran before is marked as not running.
 
-        :param conversation: the harness's ID for the conversation, or ``""`` if it has none.
+        :param conversation: the ID that the agent program (``harness``) gave the conversation, or ``""`` if none.
         :param label: None keeps the current label, and ``""`` removes it.
-        :param handle: the session's handle in the comm folder; None keeps the current one.
+        :param handle: the session's handle; None keeps the current one.
         :param shared: whether the process also runs other conversations.
         """
         with self._mutex:
@@ -301,8 +302,8 @@ class Instances:
     def _assign_uuid(self, harness: str, conversation: str, process: ProcessId, *, shared: bool) -> str:
         """Choose the UUID for a conversation.
 
-        That is the agent program's ID for it if that is a UUID, else the UUID that it was given before, else a new
-        UUID.
+        If the agent program's own ID, ``conversation``, is a UUID, use that. Otherwise reuse the UUID that was assigned
+        to the conversation earlier, or make a new one.
         """
         if UUID.fullmatch(conversation):
             return conversation.lower()

@@ -16,7 +16,9 @@ if TYPE_CHECKING:
 
 
 def build_record(handle: str, entry: Entry, process: ProcessId, now_s: float) -> Record:
-    """Build a session record from a registry entry. This also serves terminals that joined while no node ran.
+    """Build a session record for a session that has only a registry entry.
+
+    Such a session joined with release 0.1.0, or is a terminal that joined while no node ran.
 
     :param process: the entry's process, with the PID namespace and boot ID that the entry may lack.
     :param now_s: the current time, in seconds since the epoch.
@@ -31,10 +33,11 @@ def build_record(handle: str, entry: Entry, process: ProcessId, now_s: float) ->
 
 
 def park_departed_conversations(instances: Instances, agents: Mapping[str, Any], recorded: Collection[str]) -> None:
-    """Mark as not running the conversations of release 0.1.0 that have left.
+    """Mark as not running the conversations that joined with release 0.1.0 and have since ended.
 
     That release wrote no session record file, and ended a Codex conversation only by removing its registry entry. The
-    process, which runs several conversations, kept running. So a conversation with neither has left.
+    process shows nothing, because it keeps running other conversations. So a conversation in such a process counts as
+    ended if it has neither a record file nor a registry entry.
 
     :param agents: the registry's entries.
     :param recorded: the IDs of the sessions that have a record.

@@ -121,9 +121,10 @@ class Reconciler:
     def recover(self, mailboxes: str, forget_before_s: float) -> None:
         """At start-up, add the sessions that the store does not know, from their record files and the registry.
 
-        The store may be new, and sessions also start and end while no node runs.
+        The store can lack sessions because it is new, or because they started while no node ran.
 
-        :param mailboxes: the folder of the ID mailboxes, whose names show which fork numbers have been used.
+        :param mailboxes: the folder of the mailboxes that are named after session IDs. The file names show which fork
+            numbers (the 2 in ``UUID~2``) have been used.
 
         *Errors*: StoreError, OSError.
         """

@@ -32,11 +32,11 @@ MISSING, UNREADABLE = "missing", "unreadable"
 
 
 class RegistrySnapshot:
-    """The comm folder's registry and this node's right to append, at one moment.
+    """A snapshot of the registry of handles, and of whether this node may append to their inboxes.
 
-    :param manager: the lock manager for the inboxes, or None if this node must not append to them. ``refused`` then
+    :param manager: the object that locks the inboxes, or None if this node must not append to them. ``refused`` then
         says why.
-    :param guest: whether the folder belongs to another box.
+    :param guest: whether the folder with the registry and inboxes belongs to another box.
     :param agents: the registry's entries.
     :param trouble: ``MISSING`` or ``UNREADABLE`` if the registry could not be read.
     :param at: when the snapshot was taken, on trio's clock.

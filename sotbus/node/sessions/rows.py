@@ -1,12 +1,14 @@
-"""Rows, sot-comm's term for the sessions whose processes this node watches, and the heartbeat that keeps them live.
+"""Monitoring of sessions' processes, and the heartbeat that keeps their handles live while the processes run.
 
-A handle is held while its process lives. This host's registry entries name the process (``pid``, ``start``,
-``pidns``), so a node finds sessions that joined before it started without rewriting their entries. A row that declared
-its handle with ``agent.join`` is also kept in the store, because entries of sot-comm 0.6.6 name no process.
+sot-comm calls a monitored session a "row". Registry entries of this host name their process (``pid``, ``start``,
+``pidns``), so a node also finds the sessions that joined before it started, and need not rewrite their entries. Entries
+written by sot-comm 0.6.6 name no process. For that reason, a row that declares its handle with an ``agent.join``
+request is also saved in the node's store.
 
-The heartbeat updates ``last_seen`` of all these sessions in one registry write. It writes every minute, and at once
-when the set of sessions changes or the wall clock jumps (it was set, or the machine slept), because readers compare the
-stamps with that clock. A failed write is logged once, and the next pass tries again.
+The heartbeat updates the ``last_seen`` time of all these sessions in one registry write. It writes every minute, and at
+once when the set of sessions changes. It also writes at once when the wall clock jumps (it was set, or the machine
+slept), because readers compare ``last_seen`` with that clock. A failed write is logged once, and the next pass tries
+again.
 """
 
 from __future__ import annotations
@@ -74,12 +76,12 @@ def _without(row: WatchedRow, handle: str) -> WatchedRow:
 
 
 class Rows:
-    """The sessions on this box whose processes the node watches; sot-comm calls each a "row".
+    """The sessions on this box whose processes the node monitors, to keep their handles live.
 
-    Thread-safe; changes are serialized and block on the disk.
+    sot-comm calls each a "row". Thread-safe; changes are serialized and block on the disk.
 
     :param store: keeps the rows across restarts.
-    :param processes: shared with the other parts of the node, so that each process is watched once.
+    :param processes: the process monitor. Other parts of the node share it, so that no process is monitored twice.
 
     *Durability*: a row and its handle are synced before :meth:`give` and :meth:`declare` return.
     """
@@ -97,9 +99,10 @@ class Rows:
         return len(self._rows)
 
     def load(self) -> None:
-        """Load the watched sessions from the store, keeping those whose process is still alive.
+        """Load from the store the sessions whose processes the node monitors, and drop those that are not running.
 
-        A process from before the last boot is dead, and one in another pid namespace cannot be watched by this node.
+        A session is also dropped if its process is from an earlier boot, or is in another pid namespace, where this
+        node cannot check it.
 
         *Errors*: StoreError.
         """
@@ -109,9 +112,11 @@ class Rows:
             self._rows = {row.workspace_id: row for row in here if self._runs(row)}
 
     def give(self, pid: int, start: int) -> str:
-        """Start watching a process, unless it is watched already, and return the workspace ID that identifies it.
+        """Start monitoring a session's process, and return the workspace ID that the node assigns to it.
 
-        *Errors*: :class:`Refused` if the process is not running here, or with the code ``persist_failed``.
+        If the process is already monitored, return its existing ID.
+
+        *Errors*: :class:`Refused` if the process is not running on this box, or if saving fails (``persist_failed``).
         """
         if not is_alive(pid, start, self._box.proc):
             raise Refused(f"no process with pid {pid} and start time {start} is running on this box", "bad_request")
@@ -127,14 +132,14 @@ class Rows:
             return row.workspace_id
 
     def declare(self, workspace_id: str, handle: str, agents: Mapping[str, Any]) -> None:
-        """Assign a handle to a watched session (a row), taking it from any other that has it.
+        """Assign a handle to the session with this workspace ID, for an ``agent.join`` request.
 
-        This serves the ``agent.join`` request.
+        Any other session whose process this node monitors loses the handle.
 
         :param agents: the registry's entries.
 
-        *Errors*: BadHandle; :class:`Refused` with the code ``unknown_workspace`` or ``persist_failed``. After the
-        latter, the handle is assigned in memory, and the next change saves it.
+        *Errors*: BadHandle; :class:`Refused` with the code ``unknown_workspace`` or ``persist_failed``. After
+        ``persist_failed``, the handle is assigned in memory, and the next change saves it.
         """
         _check(handle)
         with self._changing:
@@ -148,12 +153,12 @@ class Rows:
             self._keep((left | {workspace_id: replace(row, handle=handle)}).values())
 
     def ask(self, handle: str, agents: Mapping[str, Any], own_row: str = "") -> None:
-        """Check that no other watched session (row) holds a handle.
+        """Check that no other session with a workspace ID holds a handle on this box.
 
-        This serves an ``agent.join`` request that names no row. It never waits for the store or for another thread's
-        change.
+        This serves an ``agent.join`` request that gives no workspace ID to assign the handle to. It never waits for the
+        store or for another thread's change.
 
-        :param own_row: the row of the session that asks; the handle may be its own.
+        :param own_row: the caller's own workspace ID. It is no error if that session holds the handle.
 
         *Errors*: BadHandle; :class:`Refused` with the code ``held_by_row``.
         """
@@ -163,7 +168,10 @@ class Rows:
             raise Refused(f"@{handle} is held by a row of this box ({holder})", "held_by_row")
 
     def holder(self, handle: str, agents: Mapping[str, Any]) -> str:
-        """Return the workspace ID of the running, watched session that holds a handle, or ``""`` if there is none."""
+        """Return the workspace ID of the running session on this box that holds a handle.
+
+        Return ``""`` if there is no such session, or if it has no workspace ID.
+        """
         for row in self._rows.values():
             if row.handle == handle and self._runs(row) and self._has_handle(row, agents):
                 return row.workspace_id
@@ -173,10 +181,10 @@ class Rows:
         return entry.workspace_id
 
     def _has_handle(self, row: WatchedRow, agents: Mapping[str, Any]) -> bool:
-        """Check whether the registry still gives a watched session the handle that it declared.
+        """Check whether the registry still gives a session the handle that it declared with an ``agent.join`` request.
 
-        A session declares its handle before it writes its registry entry, so the answer is yes if the entry has not
-        appeared yet. It is also yes if the entry names no process, which is how sot-comm 0.6.6 writes entries.
+        A session declares its handle before it writes its registry entry, so return True if the entry has not appeared
+        yet. Also return True if the entry names no process, as with entries written by sot-comm 0.6.6.
         """
         declared, entry = (row.workspace_id, row.handle), Entry.find(agents, row.handle)
         if entry is None:
@@ -185,9 +193,9 @@ class Rows:
         return entry.belongs_to(process=row.process) is not False
 
     def _adopted(self, workspace_id: str, agents: Mapping[str, Any]) -> WatchedRow | None:
-        """Build a watched session for a workspace ID that another program assigned.
+        """Build the record for monitoring a session that got its workspace ID from another program, not from this node.
 
-        Return None unless a registry entry has that ID and a running process.
+        Return None if no registry entry has both that ID and a running process.
         """
         for _, entry in Entry.items(agents):
             if entry.workspace_id == workspace_id and (process := entry.process) and entry.is_alive(self._processes):
@@ -195,11 +203,11 @@ class Rows:
         return None
 
     def _keep(self, rows: Iterable[WatchedRow]) -> None:
-        """Replace the set of watched sessions with those of ``rows`` that are running, and save it.
+        """Make ``rows`` the set of sessions that the node monitors, and save it. Sessions that have exited are dropped.
 
-        The caller holds ``_changing``.
+        The caller must hold the lock ``_changing``.
 
-        *Errors*: Refused with the code ``persist_failed``; the rows stay in memory, and the next change saves them.
+        *Errors*: Refused with the code ``persist_failed``; the new set stays in memory, and the next change saves it.
         """
         alive = tuple(row for row in rows if self._runs(row))
         self._rows = {row.workspace_id: row for row in alive}
@@ -214,11 +222,17 @@ class Rows:
             self._kept = alive
 
     def version(self) -> object:
-        """Return a value that changes whenever :meth:`held` may have another result for the same registry."""
+        """Return a value that changes when the monitored sessions or their processes change.
+
+        While this value and the registry stay the same, an earlier result of :meth:`held` is still valid.
+        """
         return self._processes.version(), self._rows
 
     def held(self, agents: Mapping[str, Any]) -> frozenset[str]:
-        """Return the handles of this box's running sessions, whether watched by the node or found in the registry."""
+        """Return the handles of this box's sessions whose process is running.
+
+        A session's process is known from its registry entry, or from this node's own table of monitored sessions.
+        """
         rows = list(self._rows.values())
         found = {
             row.handle for row in rows if row.handle in agents and self._has_handle(row, agents) and self._runs(row)
@@ -268,12 +282,12 @@ class Heartbeat:
         return handle in self._alive
 
     def trouble(self) -> str:
-        """Return the comm folder's current error, or ``""`` if it works. No I/O."""
+        """Describe why the heartbeat cannot use the folder with the registry, or return ``""`` if it can. No I/O."""
         waited_s = trio.current_time() - self._looks_since
         return f"no response for {waited_s:.0f}s" if waited_s >= HANG_S else self._trouble
 
     async def watch(self) -> None:
-        """Log when the folder hangs, and when it answers again, until cancelled."""
+        """Log when the heartbeat's access to the registry's folder hangs, and when it recovers. Run until cancelled."""
         root, since = self._client.folder.root, math.inf
         while True:
             await tick(LOOK_S)

@@ -95,10 +95,10 @@ class ServiceTable(Mapping[str, ServiceStatus]):
             self._registered = {name.lower(): _from_row(name, *rest) for name, *rest in rows}
 
     def recover(self, *, is_new_store: bool) -> None:
-        """Bring the store and the services' claim files, which name each service's process, into agreement.
+        """Bring the store and the services' claim files into agreement.
 
-        Each file also holds a backup of the service's registration, from which a new store is filled. Then missing or
-        outdated files are rewritten.
+        A claim file names a service's process, and holds a backup of its registration. If the store is new, the
+        registrations are first restored from these backups. Then each missing or outdated file is rewritten.
 
         *Errors*: StoreError, OSError.
         """
@@ -214,9 +214,9 @@ class ServiceTable(Mapping[str, ServiceStatus]):
     def release(self, name: str, family: Collection[ProcessId]) -> None:
         """Unregister a service. Its mailbox is kept for the next service with that name.
 
-        :param family: the caller and its ancestors. A running service's process must be one of them.
+        :param family: the calling process and its ancestors.
 
-        *Errors*: NotFound; Conflict if another process holds it.
+        *Errors*: NotFound; Conflict if the service's process is still running and is not in ``family``.
         """
         with self._mutex:
             there = self.registered(name)

@@ -160,9 +160,11 @@ class Children(Mapping[Instance, tuple[Child, ...]]):
                 self._tools.pop(parent, None)
 
     def begin_tool(self, parent: Instance, tool: str, agent_id: str) -> None:
-        """Attribute messages sent under this tool use ID to a subagent. No I/O.
+        """Record that a subagent is making the tool call with the ID ``tool``. No I/O.
 
-        *Errors*: BadRequest for an invalid ID; NotFound for a subagent without a turn.
+        Messages that are sent with that ID then count as the subagent's.
+
+        *Errors*: BadRequest for an invalid ID; NotFound if the subagent is not in a turn.
         """
         if not (tool.isprintable() and 0 < len(tool) <= MAX_TOOL_ID):
             raise BadRequest(f"a tool use ID must be 1 to {MAX_TOOL_ID} printable characters, not {quoted(tool)}")
@@ -183,7 +185,10 @@ class Children(Mapping[Instance, tuple[Child, ...]]):
             self._tools.get(parent, OrderedDict()).pop(tool, None)
 
     def user_of(self, parent: Instance, tool: str) -> Child | None:
-        """Return the subagent that a tool use belongs to, or None if it belongs to the session itself."""
+        """Return the subagent that made the tool call with the ID ``tool``.
+
+        Return None if no subagent is recorded for it. The call then counts as the parent session's.
+        """
         agent_id = self._tools.get(parent, OrderedDict()).get(tool)
         return self.find(parent, agent_id) if agent_id is not None else None
 
@@ -240,7 +245,12 @@ class Children(Mapping[Instance, tuple[Child, ...]]):
         return new
 
     def _oldest_idle(self, parent: Instance) -> str | None:
-        """Return the ID of the subagent to evict for a new one, or None if there is room. *Errors*: Busy."""
+        """Return the ID of the session's longest-idle subagent, which is to be evicted to make room for a new one.
+
+        Return None if the session has fewer than ``MAX_CHILDREN`` subagents.
+
+        *Errors*: Busy if it is at that limit and no subagent is idle.
+        """
         children = self._bound.get(parent, {})
         if len(children) < MAX_CHILDREN:
             return None

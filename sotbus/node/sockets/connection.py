@@ -1,7 +1,7 @@
-"""The connections on a node's sockets: the protocol of each (docs/protocol.md), and limits on their number and time.
+"""Client connections to a node's sockets: their protocol (docs/protocol.md), their timeouts and their maximum number.
 
-All clients are this user's processes. The limits keep a program that leaks connections, or sends very slowly, from
-locking out other clients or using unbounded memory.
+All clients are this user's processes. Without the limits, a program that leaks connections or sends very slowly could
+lock out other clients, or make the node use unbounded memory.
 """
 
 from __future__ import annotations
@@ -66,13 +66,13 @@ LOOK_S = 10.0
 class Connection:
     """One client's connection, which reads request frames and writes the responses.
 
-    ``hello`` is the payload of the client's first request, which sets ``name`` and ``is_link``. ``is_link`` is true for
-    another box's daemon, to which this node offers mail over this connection. ``opened_at`` and ``active_at`` are the
-    times of the accept and of the last frame, on trio's clock. ``is_watcher`` is true if the client holds the
-    connection open to wait for a reply or a wake.
+    - ``hello``: the payload of the client's first request. ``name`` and ``is_link`` are taken from it.
+    - ``is_link``: whether the client is another box's daemon. The node offers it mail over this connection.
+    - ``is_watcher``: whether the client holds the connection open to wait for a reply or for new mail.
+    - ``opened_at``, ``active_at``: the times of the accept and of the last frame, on trio's clock.
 
     :param wire: the server that answers the requests.
-    :param process: the connecting process, on ``agent.sock`` only.
+    :param process: the client's process if it connected to ``agent.sock``, otherwise None.
     """
 
     def __init__(
@@ -229,10 +229,11 @@ class Connection:
     async def ask(self, op: str, payload: dict[str, Any], bound_s: float) -> dict[str, Any]:
         """Send a request to the connected client, and return its response.
 
-        This is used to offer mail to another box's daemon, of another release, that has connected as a client.
+        The node uses this to offer mail to another box's daemon that has connected as a client. Such a daemon runs a
+        different release.
 
-        :param bound_s: the timeout for the write and the response, in seconds. Before it starts, the call may wait up
-            to ``WRITE_WAIT_S`` for other frames to be written.
+        :param bound_s: the timeout for writing the request and getting the response, in seconds. It does not include up
+            to ``WRITE_WAIT_S`` of waiting for earlier frames to be written.
 
         *Errors*: NotSentError, OutcomeUnknownError.
 
