@@ -90,18 +90,19 @@ class NotJoined(SotbusError):
 
 
 class GateRefused(NotJoined):
-    """The calling process inherited a session's identity, but is not allowed to use it: it runs under another agent.
+    """The calling process belongs to one agent, but tried to act as the session of another.
 
-    This happens when one agent starts a second one. The second agent and its commands must not act as the first.
+    This happens when one agent starts a second, which inherits the variables that identify the first agent's session.
+    The second agent and its commands are not allowed to use that session.
     """
 
     code = "op_denied"
 
 
 class SlotTaken(SotbusError):
-    """A join would take another session's handle, or the file in which that session remembers its handle.
+    """A join was refused, and nothing was written.
 
-    Nothing was written.
+    It would have taken another session's handle, or overwritten the file in which another session stores its handle.
     """
 
     code = "held_by_row"
@@ -169,7 +170,10 @@ class InboxBusy(SotbusError):
     exit_status = EX_TRY_AGAIN
 
     def for_scripts(self) -> InboxBusy:
-        """Return the error with the text that sot-comm specifies for ``sotbus comm``."""
+        """Return a copy of this error with the wording that the sot-comm specification prescribes for its scripts.
+
+        ``sotbus comm``, which stands in for those scripts, prints this wording.
+        """
         return InboxBusy(f"{self}; run comm-poll.sh again")
 
 
@@ -187,8 +191,8 @@ class NoThread(Busy):
 class Refused(SotbusError):
     """A node, or another sot-comm daemon, refused the request. The error's message and code come from that daemon.
 
-    ``candidates`` lists the addresses that match an ambiguous name. ``nodes`` lists the nodes that could not be asked.
-    ``unattested`` is true if the node could not identify the calling session.
+    If a recipient's name was ambiguous, ``candidates`` lists the matching addresses. ``nodes`` lists the linked nodes
+    that could not be asked about the name. ``unattested`` is true if the node could not identify the calling session.
     """
 
     candidates: tuple[str, ...] = ()

@@ -173,10 +173,12 @@ def sync_file(fd: int, *, data_only: bool = False) -> None:
 
 
 def give_away(fd: int, path: str, made: os.stat_result | None = None) -> bool:
-    """When running as root, give a new file or folder to its parent folder's owner, who could not otherwise open it.
+    """If running as root, change the owner of a new file or folder to the owner of its parent folder.
 
-    A file with content or a second hard link is left alone: it may be a secret of root's that someone linked here.
-    Return whether the owner changed.
+    That user could otherwise not open it. Return whether the owner changed.
+
+    A file that is not empty, or that has several hard links, keeps its owner. It may not be new at all, but a secret
+    file of root's that someone hard-linked to this path.
 
     :param made: the file's fstat(2), if the caller already has it.
     """

@@ -56,10 +56,11 @@ def clean_from(raw: str) -> str:
 
 
 def shown(label: str | None, attested: str) -> str:
-    """Format a sender for display as ``label · address``, or as the address alone without a label.
+    """Format a sender for display as ``label · address``, or as just the address if there is no label.
 
-    :param label: a result of :func:`clean`.
-    :param attested: the sender's address, which is never truncated: ``id@node``, ``name@node`` or ``anon@node``.
+    :param label: the name that the sender chose, as returned by :func:`clean`.
+    :param attested: the sender's address as verified by the node: ``id@node``, ``name@node`` or ``anon@node``. It is
+        never truncated.
     """
     return f"{label}{SEPARATOR}{attested}" if label else attested
 

@@ -65,10 +65,11 @@ def parse(file: str, data: bytes, cache: DocumentCache | None = None) -> tuple[s
 
 
 class TableReader:
-    """A validator for the tables of one document, which collects its ``problems``.
+    """A validator for the tables of one TOML file. It collects the errors that it finds in ``problems``.
 
-    :param lines: returns the document's line numbers; it is called only if there is a problem.
-    :param elsewhere: returns a hint that names the table in which an unknown key belongs, or ``""``.
+    :param lines: a function that returns the line number of each key. It is called only if there is an error.
+    :param elsewhere: a function that takes an unknown key's name, and returns a hint if the key belongs in another
+        table, or else ``""``.
     """
 
     def __init__(
@@ -152,7 +153,7 @@ def is_secret(key: object) -> bool:
 def shown(value: Any, *, inside: bool = True) -> str:
     """Format a value for an error message, truncated if it is long.
 
-    :param inside: whether to show a list's elements.
+    :param inside: true to show the elements of a list; false to write just "a list".
     """
     if isinstance(value, dict):
         return "a table"

@@ -50,14 +50,14 @@ _READERS: Mapping[object, Callable[[Any], object]] = {
 
 
 def typed_table(reader: TableReader, name: str, table: Mapping[str, object], cls: type[Made]) -> Made | None:
-    """Convert a plugin's table to its settings object. Return None if the table is invalid.
+    """Convert a plugin's config table to an instance of ``cls``. Return None if the table is invalid.
 
-    :param reader: collects the problems.
+    :param reader: records each problem that is found.
     :param name: the plugin's name.
     :param table: the raw table, ``config.plugin_tables[name]``; empty if the plugin has none.
-    :param cls: a frozen dataclass; each field is ``str``, ``int``, ``float``, ``bool``, ``list[str]``, ``tuple[str,
-        ...]``, or one of these or None. A field without a default is required. Its ``__post_init__`` may raise
-        ValueError to report a problem.
+    :param cls: a frozen dataclass. The allowed field types are ``str``, ``int``, ``float``, ``bool``, ``list[str]`` and
+        ``tuple[str, ...]``, each optionally with ``| None``. A field without a default is required. The class's
+        ``__post_init__`` may raise ValueError to report a problem.
 
     *Errors*: :class:`TypeError` if ``cls`` is not such a dataclass, which is a bug in the plugin.
     """

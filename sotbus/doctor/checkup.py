@@ -72,7 +72,10 @@ def all_checks() -> Sequence[tuple[str, Callable[[Place], Check]]]:
 
 
 def examine(name: str, check: Callable[[Any], Check], subject: Any) -> Check:
-    """Run one check and return its named result. An exception becomes a fault or a skipped result."""
+    """Call ``check(subject)``, and return the result with its name set to ``name``.
+
+    If the check raises :class:`NotChecked`, the result is "skipped". Any other exception gives a failed result.
+    """
     try:
         return replace(check(subject), name=name)
     except NotChecked as reason:

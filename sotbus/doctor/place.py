@@ -38,15 +38,16 @@ PROBE_FILES = ".sotbus-probe-"
 
 
 class Place:
-    """The installation that doctor examines: a comm folder, this box, and its config.
+    """The installation that doctor examines: a comm folder (``~/.sot-comm``), this box, and its config.
 
     :param folder: the comm folder, or None if its path is unknown; ``folder_problem`` then says why.
     :param config_path: the config file, or None if there is none.
     :param config_problem: the error from loading the config file, if any.
     :param plugin_names: the plugins in the config, or None for the bundled ones.
-    :param plugins: a function that loads the configured plugins and describes them; its SotbusError is a fault.
-    :param topology: says which box is the folder's hub; by default this one.
-    :param environ: locates the node's socket and the peers file; by default this process's environment.
+    :param plugins: a function that loads the configured plugins and describes them. If it raises SotbusError, the
+        ``plugins`` check fails.
+    :param topology: the config's ``[topology]`` settings, which say which box owns the folder.
+    :param environ: the variables used to find the node's socket and the peers file; by default this process's.
     :param clock: returns seconds since the epoch.
     """
 
@@ -99,9 +100,9 @@ class Place:
 
     @property
     def boots(self) -> Boots | None:
-        """The comm folder's record of this machine's boot IDs, which reveals a clone that uses the same host name.
+        """The boot IDs that the comm folder has recorded for this machine, used to detect a running clone of it.
 
-        It is None if the folder's mount is unknown or not shared.
+        It is None if no clone could be detected, for example because the folder is not on a shared mount.
         """
         try:
             return Boots.on(self.mount, self.folder, self.box)
@@ -120,12 +121,15 @@ class Place:
 
     @property
     def role(self) -> str:
-        """This box's role: ``HUB`` if it owns the comm folder, else ``GUEST``. *Errors*: :class:`NotChecked`."""
+        """This box's relation to the comm folder (``~/.sot-comm``). *Errors*: :class:`NotChecked`.
+
+        It is ``HUB`` if this box owns the folder, and ``GUEST`` if it mounts the folder of another box.
+        """
         return self.topology.role(self.identity, self.box.declared_host)
 
     @property
     def role_described(self) -> str:
-        """Text to append to a message, which says whether this box is the hub or a guest.
+        """A suffix for a check's message, saying whether this box owns the comm folder (hub) or only mounts it (guest).
 
         It is ``""`` if the config has no ``[topology]`` settings. *Errors*: :class:`NotChecked`.
         """
@@ -163,7 +167,10 @@ class Place:
 
     @cached_property
     def relay(self) -> NodeView:
-        """The state of the daemon at the hub's address (``$SOT_RELAY_ENDPOINT``), requested once."""
+        """The status of the daemon at ``$SOT_RELAY_ENDPOINT``, which forwards this box's mail if the box has no node.
+
+        It is requested on first use and then cached.
+        """
         from sotbus.doctor.checks.node_view import ask_relay
 
         return ask_relay(self.environ, self.box.declared_host)
@@ -197,9 +204,11 @@ class Place:
 
     @cached_property
     def registry_text(self) -> bytes:
-        """The raw bytes of ``registry.json``. An empty file is read again before ``b""`` is returned.
+        """The raw bytes of ``registry.json``.
 
-        *Errors*: :class:`NotChecked`.
+        The file may be empty only briefly, so an empty read is retried. The value is ``b""`` if the file stays empty.
+
+        *Errors*: :class:`NotChecked` if it cannot be read.
         """
         try:
             if os.path.isfile(self.folder.registry):
@@ -213,7 +222,7 @@ class Place:
 
     @cached_property
     def agents(self) -> dict[str, Any]:
-        """The registry's entries. *Errors*: :class:`NotChecked` where it cannot be read."""
+        """The registry's entries, keyed by handle. *Errors*: :class:`NotChecked` if the registry cannot be read."""
         try:
             agents: dict[str, Any] = json_text.parse(self.registry_text)["agents"]
         except json_text.NotARegistryError as error:

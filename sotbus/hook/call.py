@@ -1,10 +1,10 @@
 """One call of an agent's hook: its input, its time limit and its error log.
 
 The agent program waits for its hooks, so a hook that takes too long exits with status 0 to let the turn continue. A
-thread cannot abandon a call into a hung file system, so a second thread ends the process.
+timer thread ends the process, because the main thread may be stuck in a call to a hung file system.
 
-Errors go to standard error and to ``state/hooks.log`` in the comm folder. Hooks need their own log file because they
-run without a node, and agent programs do not show their standard error.
+Errors go to standard error and to ``state/hooks.log`` in the comm folder (``~/.sot-comm``). Hooks need their own log
+file because there may be no node to log for them, and agent programs hide a hook's standard error.
 """
 
 from __future__ import annotations
@@ -101,14 +101,15 @@ def end_after(bound_s: float) -> Callable[[], object]:
 
 
 class HookCall:
-    """The input and environment of one hook call from an agent program (the ``harness``).
+    """The input and environment of one hook call.
 
+    :param harness: the plugin for the agent program that ran the hook, such as Claude Code.
     :param given: the JSON object from standard input; empty if the input was invalid.
-    :param data: the raw input, which :meth:`restart` passes on.
+    :param data: the raw input, which :meth:`restart` passes to the restarted hook.
 
-    ``fields`` is the input with sotbus's field names. ``is_ignored`` is true if the harness plugin says to ignore the
-    call. ``environ`` is the environment with the conversation ID from the input, because a harness may omit that ID
-    from a hook's environment or leave an outdated one there.
+    ``fields`` is ``given`` translated to sotbus's field names. ``is_ignored`` is true if the plugin says to ignore the
+    call. ``environ`` is the hook's environment, with the conversation ID variable set from the input, because an agent
+    program may omit that variable or leave an outdated value in it.
     """
 
     __slots__ = ("_conversation", "_data", "_given", "environ", "fields", "harness", "is_ignored")
@@ -125,11 +126,11 @@ class HookCall:
         self._conversation = named or (kind.conversation(environ) if kind is not None else "")
 
     def restart(self) -> None:
-        """Re-execute this hook command with the conversation ID added to its environment, if that is necessary.
+        """Re-execute this hook command with the conversation ID in its environment, or return if that is unnecessary.
 
-        It is necessary if one agent process runs several conversations. The node then identifies a caller only by the
-        environment that the caller was started with. If no restart is needed, as in the restarted process, this
-        returns.
+        If one agent process runs several conversations, the node tells them apart by the ID in the calling process's
+        environment. The node sees only the environment that a process started with, so setting the variable later has
+        no effect. With other agents, and in the restarted process, this method does nothing.
 
         *Errors*: OSError.
         """
@@ -148,7 +149,10 @@ class HookCall:
 
     @property
     def is_interactive(self) -> bool:
-        """Whether the session is interactive. A hook must not keep a non-interactive run from exiting."""
+        """Whether the session waits for further prompts, unlike a one-off run such as ``claude -p``.
+
+        In a one-off run, a hook must not keep the agent from exiting.
+        """
         return self.harness.is_interactive(self.environ, self._given)
 
     @property

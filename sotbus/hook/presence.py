@@ -125,13 +125,14 @@ def gate_path(environ: Mapping[str, str], key: str) -> str:
 
 
 class Presence:
-    """An updater of one session's ``last_seen`` and work state in the registry, for use by hooks.
+    """The object through which hooks update a session's ``last_seen`` time and work state in the registry.
 
-    A small cache file, the gate file, limits how often it writes. The file holds the work state that the hooks last
-    set. Its modification time is set to when the next refresh is due, so a shell can check that without starting a
-    process (:meth:`sotbus.api.Installer.tool_gate`).
+    To avoid a registry write on every hook call, it keeps a small cache file, called the gate file. The content is the
+    work state that the hooks last set. The modification time is set to when ``last_seen`` must next be refreshed. A
+    hook's shell command can therefore see that nothing is due without starting sotbus
+    (:meth:`sotbus.api.Installer.tool_gate`).
 
-    :param key: the session's key in file names (:attr:`sotbus.hook.call.HookCall.key`).
+    :param key: the string that identifies the session in file names (:attr:`sotbus.hook.call.HookCall.key`).
     :param clock: returns seconds since the epoch.
     """
 
@@ -185,10 +186,10 @@ class Presence:
             self._save_state(WORKING)
 
     def rest(self, client: Client) -> None:
-        """Mark the session as idle at the end of a turn.
+        """Set the session's work state to idle at the end of a turn, if a hook set the current state.
 
-        Only a work state that the hooks set is replaced. A state that the agent declared is kept, and so is a working
-        state to which the agent added a summary.
+        A state that the agent chose with ``sotbus status`` is left unchanged. So is a ``working`` state that has a
+        summary, since only the agent adds one.
 
         *Errors*: NotJoined.
         """
@@ -201,7 +202,10 @@ class Presence:
             self._save_state()
 
     def forget(self) -> None:
-        """Remove the cache file that holds the hooks' last work state and the time of the next refresh."""
+        """Remove the session's cache file.
+
+        It holds the work state that the hooks last set, and the time at which ``last_seen`` is next due for a refresh.
+        """
         remove_quietly(self._path)
 
     def _saved_state(self) -> str:
@@ -213,9 +217,10 @@ class Presence:
             return ""
 
     def _save_state(self, state: str = "") -> None:
-        """Save the work state that the hooks set, and the time of the next refresh, in the session's cache file.
+        """Save ``state`` in the session's cache file, with the time at which ``last_seen`` is next due for a refresh.
 
-        After ``blocked`` a refresh is due at once, because the next event must end that state. Errors are ignored.
+        If ``state`` is ``blocked``, that time is now, so that the next hook call is not skipped and can set the session
+        back to working. Errors are ignored.
         """
         due_s = self._clock() + (0 if state == BLOCKED else REFRESH_EVERY_S)
         try:

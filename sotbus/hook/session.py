@@ -1,10 +1,10 @@
 """The hooks' handling of a session's start and end, and their updates of the session's record file.
 
-The record file holds the session's ID, handles and activity, and the node reads it. Every hook refreshes it first.
+The record file tells the node the session's ID, handles and activity. Every hook updates it before doing anything else.
 
-No hook relies on an earlier hook having run. Whichever runs first joins the bus, follows a change of conversation, or
-repeats an update that the node could not store. Most hooks find nothing to do, so the modules for joining are imported
-only when needed.
+No hook relies on an earlier hook having run. So any hook may have to join the bus, record that the agent has switched
+to another conversation, or repeat an update that the node could not store. This is rare, so the modules for joining are
+imported only when needed.
 """
 
 from __future__ import annotations
@@ -55,10 +55,10 @@ STATE_FILES_KEPT_S = 30 * 86400
 
 
 def report(event: str, call: HookCall, client: Client) -> None:
-    """Update the session's record file after a hook event, and join the bus if the session has not joined yet.
+    """Update the session's record file (its ID, handles and activity) after a hook event, joining the bus if needed.
 
-    The node reads record files periodically. It is asked to read this one at once only if the subagents changed, or if
-    an earlier such request failed.
+    The node picks up the change when it next reads the file, which it does periodically. This function asks it to read
+    the file immediately in two cases: the session's list of subagents changed, or an earlier such request failed.
 
     *Errors*: SotbusError, OSError.
     """
@@ -176,12 +176,13 @@ def _note_subagents(event: str, call: HookCall, record: Record) -> None:
 
 
 def establish(client: Client, record: Record, *, may_rejoin: bool) -> None:
-    """Ensure that the conversation that runs this hook has a handle and a session ID, joining the bus if necessary.
+    """Give the conversation that runs this hook a session ID and a handle.
 
-    The caller must have the session's record file open for editing.
+    If the session already has a suitable handle, it is registered under that. Otherwise it joins the bus.
 
-    :param may_rejoin: whether to join if the session has no handle. Pass false for a session that has joined before,
-        because it then left on purpose.
+    :param record: the session's record file, which the caller must have open for editing.
+    :param may_rejoin: false to do nothing instead of joining. Pass false if the session had a handle earlier: it can
+        only lack one now by having left on purpose.
 
     *Errors*: see :func:`sotbus.comm.session.register.join`.
     """

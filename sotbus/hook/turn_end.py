@@ -49,9 +49,11 @@ class TurnEnd:
     def reason(self, words: str) -> str:
         """Return the text that tells the agent why its turn must continue, or ``""`` if the turn may end.
 
-        A session without a registry entry may always end its turn. If the registry is unreadable, mail is checked
-        anyway. The turn also ends if the hook cannot save which mail it has announced, because the same mail would
-        otherwise extend every turn.
+        The result is ``""`` if the registry has no entry for the session's handle. If the registry cannot be read, the
+        mailboxes are still checked.
+
+        The result is also ``""`` if the hook cannot save which mail it has announced. Otherwise it would announce the
+        same mail again each time, and the turn would never end.
 
         :param words: the instruction that tells this agent how to read its mail.
         """
@@ -76,9 +78,11 @@ class TurnEnd:
             return True
 
     def _set_stop_at(self, handle: str | None, *, is_held: bool) -> None:
-        """Set ``stop_at`` in the session's registry entry if ``is_held`` is true, or else remove it.
+        """Set ``stop_at`` in the session's registry entry to the current time, or remove it. Errors are ignored.
 
-        The field briefly keeps the node and other programs from waking the session. Errors are ignored.
+        For a short while after that time, the node and other programs do not wake the session.
+
+        :param is_held: true to set the field, because this hook is keeping the turn from ending; false to remove it.
         """
         at = message.stamp(self._client.clock()) if is_held else ""
 
@@ -100,8 +104,8 @@ class TurnEnd:
     def _read(self, box: Mailbox, handle: str | None, warn: Callable[[str], None], after: Hint | None) -> Snapshot:
         """Read a mailbox's new lines.
 
-        If the mailbox is locked, set ``stop_at`` in the registry before waiting, so that nothing wakes the session
-        meanwhile. An unlocked mailbox is read without that step, which costs two disk syncs.
+        If a writer holds the mailbox's lock, first set ``stop_at`` in the registry, so that nothing wakes the session
+        while this hook waits. Setting the field costs two disk syncs, so it is skipped if the lock is free.
         """
         try:
             return box.read(warn, waits=False, after=after)
@@ -158,10 +162,10 @@ class TurnEnd:
 
 
 def _parse_ends(text: str, told: dict[str, int]) -> dict[str, Hint]:
-    """Parse the file in which an earlier turn-end check saved its position in each long mailbox.
+    """Parse the read positions that an earlier turn-end check saved for long mailboxes; return them by mailbox name.
 
-    Return the positions by mailbox name. A position is dropped if its line count differs from the count in ``told``,
-    which holds each mailbox's number of lines at the last announcement of mail.
+    :param told: the number of lines that each mailbox had when mail was last announced to the agent. A saved position
+        is returned only if it is at exactly that line.
     """
     try:
         rows = (line.split(" ", 5) for line in text.splitlines())
@@ -172,10 +176,11 @@ def _parse_ends(text: str, told: dict[str, int]) -> dict[str, Hint]:
 
 
 def _parse_totals(text: str, first: str) -> dict[str, int]:
-    """Parse the file that says how many lines each mailbox had when mail was last announced to the agent.
+    """Parse the saved line count of each mailbox, from when mail was last announced. Return the counts by mailbox.
 
-    Return the counts by mailbox name. Each line of the file is ``COUNT MAILBOX``. The line for ``first``, the handle's
-    inbox, has only the count, because other programs write it that way.
+    Each line of ``text`` is ``COUNT MAILBOX``, or just ``COUNT`` for the handle's inbox, as other programs write it.
+
+    :param first: the name of the handle's inbox, under which a count without a name is returned.
     """
     pairs = (line.partition(" ") for line in text.splitlines())
     return {

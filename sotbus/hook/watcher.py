@@ -41,9 +41,12 @@ def wait(call: HookCall, client: Client, note: Callable[[str], None]) -> int:
     """Wait until the node reports mail for this session, and return the hook's exit status.
 
     The status is ``WOKEN`` if there is mail. It is 0 if the session has ended, or if a newer ``wait`` hook has replaced
-    this one. Failures are retried, because an idle session runs no hook that could start another wait.
+    this one.
 
-    :param note: called with each new error that prevents waiting at the node.
+    If a request to the node fails, it is retried. Giving up would leave the session with no way to be woken, because an
+    idle agent starts no new hook.
+
+    :param note: called with the text of an error that prevents waiting, unless it repeats the previous one.
 
     *Errors*: GateRefused, OSError.
     """
@@ -97,7 +100,10 @@ def _take_over(call: HookCall, client: Client) -> bool:
 
 
 def _keep_live(client: Client) -> None:
-    """Refresh the handle's ``last_seen``, as a running node would. Errors are ignored."""
+    """Refresh ``last_seen`` in the registry, so that the handle stays live even if no node runs to refresh it.
+
+    Errors are ignored.
+    """
     try:
         touch(client, client.identity().handle)
     except SotbusError:

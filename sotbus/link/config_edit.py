@@ -21,9 +21,10 @@ _KEYS = {HUB_HOST: ("topology", "hub"), LISTEN: ("plugin", DEFAULT, "listen")}
 
 
 def add(hub: str, listen: str, document: Any) -> list[str]:
-    """Add the settings of a link to a parsed config file, and return the names of those that it did not have.
+    """Add the settings of a link to the parsed config file ``document``, and return the names of the new settings.
 
-    The default transport plugin is enabled. The hub and the listen address are set, unless they are ``""``.
+    This enables the default transport plugin, sets ``topology.hub`` to ``hub`` unless it is already set, and sets the
+    listen address to ``listen``. An argument that is ``""`` is skipped.
     """
     added = []
     if DEFAULT not in document.get("plugins", ()):
@@ -39,7 +40,10 @@ def add(hub: str, listen: str, document: Any) -> list[str]:
 
 
 def remove(settings: Collection[str], document: Any) -> None:
-    """Remove settings that :func:`add` made. The plugin stays enabled if the user has given it other settings."""
+    """Remove the named settings, which :func:`add` added, from the parsed config file ``document``.
+
+    The transport plugin is not disabled while its table still has other settings, which the user wrote.
+    """
     for setting in _KEYS.keys() & settings:
         documents.discard(document, _KEYS[setting])
     if PLUGIN in settings and DEFAULT in document.get("plugins", ()) and DEFAULT not in document.get("plugin", ()):

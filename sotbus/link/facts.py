@@ -21,13 +21,14 @@ from sotbus.wire.fields import convert
 class Facts:
     """A box's description of itself and its link settings, from which ``sotbus link`` plans a link.
 
-    :param hub, listen: the hub and the listen address in the box's config; ``""`` if not set.
+    :param hub: the host name of the box that forwards this box's mail, from the config; ``""`` if not set.
+    :param listen: the listen address in the config; ``""`` if not set.
     :param config: the path of the config file that linking will edit.
-    :param copy_of: the shared config file to copy to ``config`` first, if that does not exist yet.
+    :param copy_of: a config file that several boxes share. If ``config`` is missing, it starts as a copy of this file.
     :param is_set_up: whether ``sotbus setup`` has recorded how to start the box's node.
-    :param on_own_disk: whether the box's comm folder is on its own disk.
-    :param can_file: False if the box must not append to inboxes, because ``inbox-lock-manager`` names a locking
-        mechanism other than the one that the box uses.
+    :param on_own_disk: whether the comm folder (``~/.sot-comm``) is on a local disk of the box.
+    :param can_file: whether the box may append to inboxes directly. It may not if its way of locking them differs from
+        the one named in the comm folder's file ``inbox-lock-manager``.
 
     *Errors*: ValueError or BadRequest for an invalid value.
     """
@@ -90,9 +91,9 @@ class Facts:
 class Change:
     """The settings that one box must write to make a link.
 
-    :param entry: the entry for the other node in its peers file.
-    :param hub: the value for ``topology.hub``; ``""`` for a link between peers.
-    :param listen: where it listens for the other node; ``""`` if it only dials.
+    :param entry: the entry to add to this box's peers file, which describes the other node.
+    :param hub: the host name of the box that forwards mail (``topology.hub``); ``""`` if the two boxes are equals.
+    :param listen: the address that this box listens on; ``""`` if it connects to the other box instead.
     """
 
     entry: Peer

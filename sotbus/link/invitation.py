@@ -25,7 +25,10 @@ def write(box: Facts, address: str) -> str:
 
 
 def read(text: str) -> tuple[Facts, str]:
-    """Parse an invitation into the node and its address, ``""`` if it does not listen. *Errors*: BadRequest."""
+    """Parse an invitation, and return the inviting node's description and the address at which to connect to it.
+
+    The address is ``""`` if that node does not listen. *Errors*: BadRequest.
+    """
     try:
         version, user, host, address, key = text.split(",")
         if version == VERSION and (not address or endpoints.can_dial(address)):

@@ -138,9 +138,13 @@ class LocalBox:
     # Probes
 
     def choose_listen(self, port: int) -> str:
-        """Return the address that this box's node should listen on: the configured one, or else one with a free port.
+        """Return the address that this box's node should listen on.
 
-        :param port: the port that the user asked for, or 0 for any.
+        That is the address in the config, if there is one. Otherwise it is a wildcard address with ``port``.
+
+        :param port: the port that the user asked for, or 0 for any free port.
+
+        *Errors*: ConfigError if the config has an address with a port other than the one asked for.
         """
         if not self._listen:
             return probes.free_listen(port)
@@ -155,7 +159,8 @@ class LocalBox:
     def open_port(self, listen: str, token: str) -> bool:
         """Listen on an address so that the other box can test its connection; send ``token`` to whoever connects.
 
-        The port stays open until :meth:`end_probes`. Return False if this box's node already listens there.
+        Return True if the port was opened; it stays open until :meth:`end_probes`. Return False, without opening it, if
+        this box's node already listens there.
         """
         try:
             self._probes.enter_context(probes.answering(listen, token))
@@ -183,7 +188,11 @@ class LocalBox:
     # Changes
 
     def invite(self, listen: str, address: str) -> None:
-        """Save what a new invitation offers: this node's key, its listen address, and the address to dial."""
+        """Save this node's key and the two addresses of a new invitation, for a later ``sotbus link --accept``.
+
+        :param listen: the address that this node will listen on.
+        :param address: the address that the other box is told to connect to.
+        """
         self._begin()
         memo = self.memo
         memo.invited = [listen, address]
@@ -193,7 +202,11 @@ class LocalBox:
     def add(self, entry: str, hub: str, listen: str, ssh: list[str]) -> None:
         """Write this box's settings for a new link: its key file, its peers file and its config.
 
-        The config is written last, because a node cannot listen without a key and a peer.
+        The config is written last: it may tell the node to listen, which fails until the key and a peer are saved.
+
+        :param entry: the other node's entry for the peers file, as TOML text.
+        :param hub, listen: the values for the config (see :class:`sotbus.link.facts.Change`).
+        :param ssh: the ssh destination and the remote command that reach the other box, or an empty list.
         """
         [peer] = read_peers(entry)
         own, host = OwnNode.of(self.node.config, self.node.box.declared_host), self.node.box.declared_host
@@ -220,7 +233,10 @@ class LocalBox:
         self.node.reload()
 
     def remove(self, name: str) -> None:
-        """Remove a node from the peers file, and the config settings that links added and no other peer needs."""
+        """Remove the node ``name`` from the peers file.
+
+        Also remove each config setting that ``sotbus link`` added, unless a remaining peer needs it.
+        """
         self._begin()
         memo, rest = self.memo, [peer for peer in peers.read(self._peers) if not peer.is_called(name)]
         needed = {
@@ -275,7 +291,10 @@ class LocalBox:
             node_steps.record_config(self.node)
 
     def round_trip(self, name: str, wait_s: float) -> float:
-        """Wait until the node reaches a peer, and return the round trip in seconds."""
+        """Wait until this box's node is connected to the peer ``name``, and return the round-trip time in seconds.
+
+        *Errors*: SotbusError if the peer has not answered after ``wait_s`` seconds.
+        """
         deadline = time.monotonic() + wait_s
         while True:
             [peer] = autostart.make_node_client(self.node.client).call(PeersRequest(name)).peers
@@ -302,7 +321,10 @@ class LocalBox:
         self._lock.close()
 
     def close(self) -> None:
-        """Restore the files and the node, unless the changes were committed."""
+        """Undo this run's changes unless they were committed, and release the lock and any test port.
+
+        Undoing restores the files. It also restarts the node with them, or removes its setup if this run set it up.
+        """
         with self._lock, self._probes:
             restarted, self._restarted = self._restarted, False
             with self._undo:

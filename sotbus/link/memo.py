@@ -1,4 +1,7 @@
-"""The record of a box's links, with which ``unlink`` reaches the other box and restores the config."""
+"""The file in which ``sotbus link`` notes how it reached each linked box, and which config settings it added.
+
+``sotbus unlink`` reads it to log in to the other box and to remove those settings.
+"""
 
 from __future__ import annotations
 

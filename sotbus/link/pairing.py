@@ -166,7 +166,10 @@ class Pairing:
             self.say(line)
 
     def invite(self, options: Options) -> None:
-        """Print an invitation for the other person. No port opens until this box accepts their invitation."""
+        """Print an invitation, a line that the user sends to the owner of the box to be linked.
+
+        Both owners must exchange invitations. This box opens no port until its user accepts the one sent in return.
+        """
         listen, address = self._offer(options)
         self.here.do("invite", listen, address)
         self.here.do("commit")
@@ -224,9 +227,10 @@ class Pairing:
         self._show(f"- {note}" for note in notes)
 
     def unlink(self, node: str, destination: str | None, command: str) -> None:
-        """Remove the link with ``node``, on both boxes if possible.
+        """Remove the link with ``node`` on this box, and also on the other box if ssh can reach it.
 
-        :param destination: the ssh destination; None for the one that made the link, ``""`` to change only this box.
+        :param destination: the ssh destination of the other box. If None, the one that ``sotbus link`` saved is used,
+            or else one is guessed if both nodes belong to the same user. If ``""``, only this box is changed.
         """
         here, entry = self.here, _select(self.here.facts, node)
         if destination is not None:

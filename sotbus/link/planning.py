@@ -1,4 +1,7 @@
-"""Decide the roles, the rights and the direction of a link. These functions do no I/O."""
+"""Planning of a link: which box forwards mail (the hub), what each node may do, and which one listens.
+
+These functions do no I/O.
+"""
 
 from __future__ import annotations
 
@@ -22,9 +25,10 @@ GRANTS = {
 
 @dataclass(frozen=True)
 class Options:
-    """The options of ``sotbus link``. An option that is None keeps the value in an existing peers file entry.
+    """The command-line options of ``sotbus link``.
 
-    ``nickname``, ``allow`` and ``view`` apply only to the first box's entry for the second box.
+    ``nickname``, ``allow`` and ``view`` are written to the first box's peers file, in its entry for the second box. If
+    one of them is None, an existing entry keeps its value.
     """
 
     peer: bool = False
@@ -74,9 +78,10 @@ def why_peers(first: Facts, second: Facts, options: Options) -> str:
 
 
 def spoke_of_another(first: Facts, second: Facts, options: Options) -> Facts | None:
-    """Return whichever of the two boxes already has a third box as its hub, or None.
+    """Return the one of the two boxes whose hub, the box that forwards its mail, is some third box.
 
-    The other box must then link to that hub instead. The result is also None if the two are linked as equals.
+    The remaining box must then link to that third box instead. Return None if neither has such a hub, or if the new
+    link has no hub (see :func:`why_peers`).
     """
     if why_peers(first, second, options):
         return None
@@ -90,9 +95,10 @@ def spoke_of_another(first: Facts, second: Facts, options: Options) -> Facts | N
 def plan(
     first: Facts, second: Facts, routes: Mapping[str, DialRoute], options: Options, *, same_folder: bool = False
 ) -> tuple[Change, Change]:
-    """Plan the settings that each of two boxes must write to link them.
+    """Plan the link between two boxes, and return the settings that ``first`` and ``second`` must each write.
 
-    Neither box may have a third box as its hub, unless the two are linked as equals.
+    Usually one box becomes the other's hub, the box that forwards its mail. In that case the caller must have checked
+    that neither already has a third box as its hub (:func:`spoke_of_another`).
 
     :param routes: by node name, how each box can be reached from the other.
 
@@ -123,12 +129,12 @@ def plan(
 
 
 def plan_invited(own: Facts, other: Facts, address: str, listen: str, options: Options) -> Change:
-    """Plan the settings that a box must write to accept another node's invitation (``sotbus link --accept``).
+    """Plan the settings that the box ``own`` must write to accept an invitation from ``other`` (``link --accept``).
 
-    The invitation has no influence on the role or the rights that the other node gets.
+    ``other`` always gets the role ``peer``. Its rights are decided on this box; an invitation cannot ask for more.
 
-    :param address: the address at which to dial the other node, or ``""``.
-    :param listen: the address that this box promised to listen on in its own invitation, or ``""``.
+    :param address: the address at which to connect to ``other``, or ``""`` if it does not listen.
+    :param listen: the address that ``own`` promised to listen on in its own invitation, or ``""``.
 
     *Errors*: BadRequest.
     """
@@ -165,9 +171,10 @@ def _choose_hub(
 
 
 def _choose_listener(first: Facts, second: Facts, routes: Mapping[str, DialRoute], hub: Facts | None) -> Facts:
-    """Choose which of the two boxes listens for the other's connection.
+    """Choose which of the two boxes listens for the other's connection. Only a box in ``routes`` can be chosen.
 
-    Prefer the box that the other already dials successfully, then the hub, then a box that already has an open port.
+    Prefer a box whose working address is already in the other's peers file, then the box ``hub``, then a box whose
+    config already has a listen address.
     """
 
     def merit(box: Facts) -> tuple[bool, ...]:
@@ -178,7 +185,10 @@ def _choose_listener(first: Facts, second: Facts, routes: Mapping[str, DialRoute
 
 
 def _entry(box: Facts, other: Facts, role: str, options: Options, *, same_user: bool) -> Peer:
-    """Build ``box``'s peer entry for ``other``. Keep an existing entry's rights; otherwise use the role's defaults."""
+    """Build the entry that describes ``other`` in the peers file of ``box``.
+
+    If an existing entry already lists rights for ``other``, they are kept. Otherwise it gets the defaults for ``role``.
+    """
     old = box.entry_for(other)
     if old and not old.public_key:
         raise BadRequest(

@@ -29,7 +29,10 @@ MARK = ".link-probe."
 
 
 def bind(listen: str) -> socket.socket:
-    """Return a listening socket. For ``*`` it also accepts IPv6 where possible. *Errors*: OSError."""
+    """Return a socket that listens on the address ``listen``. *Errors*: OSError.
+
+    If the address's host is the wildcard ``*``, the socket accepts IPv4 and, where the system allows, IPv6.
+    """
     host, port = endpoints.split(listen)
     if host in ("*", "::") and socket.has_dualstack_ipv6():
         return socket.create_server(("", port), family=socket.AF_INET6, dualstack_ipv6=True)

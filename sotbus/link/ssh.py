@@ -57,9 +57,10 @@ SSH_FAILED, NOT_FOUND = 255, (126, 127)
 
 @contextmanager
 def connect(destination: str, command: str = "", *, is_guess: bool = False) -> Iterator[Side]:
-    """Connect to a box over ssh and yield its :class:`Side`. *Errors*: SotbusError.
+    """Connect to a box over ssh, and yield a :class:`Side` that runs link operations there. *Errors*: SotbusError.
 
-    :param command: how to run sotbus there, split into words as a shell would.
+    :param command: the command that starts sotbus on that box. It is split into words as a shell would split it.
+    :param is_guess: whether ``destination`` was guessed. If so, ssh gives up connecting after ``CONNECT_S`` seconds.
     """
     if not destination or destination.startswith("-") or " " in destination or not destination.isprintable():
         raise BadRequest(f"{quoted(destination)} is not an ssh destination", hint="use [USER@]HOST or an ssh alias")

@@ -24,9 +24,9 @@ def share_folder(first: Side, second: Side) -> bool:
 
 
 def routes(first: Side, second: Side, options: Options) -> dict[str, DialRoute]:
-    """Probe how each box can be reached from the other, and return the routes by node name.
+    """Test whether each box accepts connections from the other. Return the route to each that does, by node name.
 
-    *Errors*: SotbusError if there is no route and a box could not open its port.
+    *Errors*: SotbusError if neither can be reached and one of them failed to open its test port.
     """
     found, errors = {}, []
     for box, caller in ((second, first), (first, second)):

@@ -51,15 +51,15 @@ def first_line(path: str) -> str | None:
 class Box:
     """The identity and the mounts of one machine, as its own processes see them.
 
-    :param declared_host: ``$SOT_SELF_HOST`` verbatim, else the first label of the host name in lower case.
-    :param raw_host: first label of the host name with its case kept; handles are derived from it.
-    :param machine_id: first line of /etc/machine-id (the host UUID on macOS), else the configured one, else None.
+    :param declared_host: ``$SOT_SELF_HOST`` verbatim, else the host name up to its first dot, in lower case.
+    :param raw_host: the host name up to its first dot, with its case kept; handles are derived from it.
+    :param machine_id: first line of /etc/machine-id (the host UUID on macOS), else the ID in the config, else None.
     :param boot_id: the kernel's boot id, or None.
-    :param mountinfo_path: where the mounts are listed (proc_pid_mountinfo(5)).
+    :param mountinfo_path: the file that lists the mounts (proc_pid_mountinfo(5)).
     :param proc: the proc file system's mount point.
 
-    ``lock_managers`` holds the plugin functions that choose how files on a mount are locked. They are tried in order.
-    None stands for those of the bundled plugins.
+    The attribute ``lock_managers`` lists the plugin functions that choose how files on a mount are locked. They are
+    tried in order. If the attribute is None, the functions of the bundled plugins are used.
     """
 
     __slots__ = ("boot_id", "declared_host", "lock_managers", "machine_id", "mountinfo_path", "proc", "raw_host")
@@ -88,8 +88,9 @@ class Box:
     def here(cls, environ: Mapping[str, str], configured_machine_id: str | None = None) -> Box:
         """Read this machine's identity. A value that cannot be read is None; nothing is raised.
 
-        The machine id is /etc/machine-id's; the configured one is used only where that is missing.
-        ``$SOT_SELF_HOST`` and, for tests of other programs, ``$SOT_COMM_TEST_HOST`` are honoured.
+        ``configured_machine_id`` is used only if the system has no machine ID (``/etc/machine-id``). ``$SOT_SELF_HOST``
+        overrides ``declared_host``. ``$SOT_COMM_TEST_HOST``, which other programs' tests set, replaces the system's
+        host name.
         """
         node = environ.get("SOT_COMM_TEST_HOST") or os.uname().nodename
         raw = node.split(".", 1)[0]

@@ -21,9 +21,10 @@ _TOKENS = re.compile(r"""(?P<comment>#[^\r\n]*)|"(?:[^"\\]|\\.)*+"|'[^']*'|[\[\]
 class _Node:
     """The position of a value in YAML text.
 
-    PyYAML's own nodes are unsuitable: they give an alias the position of its anchor, and include later comments.
+    PyYAML's node objects cannot be used for this. They report an alias (``*name``) at the position of its anchor
+    (``&name``), and a value's range includes the comments that follow it.
 
-    :param entry: the offset of the value's key; in a list, the same as ``start``.
+    :param entry: the offset of the value's key. A list item has no key, so there it equals ``start``.
     :param opening: the offset of the opening bracket, if the value is written as ``[...]`` or ``{...}``.
     """
 

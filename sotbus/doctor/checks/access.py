@@ -21,10 +21,11 @@ def unreadable(path: str, error: OSError) -> Check:
 
 
 def denied(path: str) -> Check:
-    """Return the fault for a path that this user may not read and write.
+    """Return the failed check, with a remedy, for a path that this user may not read and write.
 
-    The remedy applies to the topmost parent folder without search permission, or else to the path itself. It suggests
-    chown only for something that root created in this user's folder, never for another user's files.
+    If the user may not enter one of the parent folders, the remedy is for the topmost such folder. Otherwise it is for
+    the path itself. ``chown`` is suggested only for something that root owns inside a folder of this user's, never for
+    another user's files.
     """
     at = _find_blocking_path(path)
     here, above = os.stat(at), os.stat(os.path.dirname(at) or "/")

@@ -32,7 +32,10 @@ Problem = tuple[str, str]
 
 
 def state_folder(place: Place) -> Check:
-    """Check that the node's state folder has its database, and the folders for mail to session IDs and to services."""
+    """Check that the node's state folder contains a usable database and the mail folders.
+
+    Those folders hold the mail that is addressed to a session ID or to a service, as opposed to a handle.
+    """
     settings = Settings(node_state=place.config.node_state)
     state, is_announced = find_state_folder(
         Client(place.folder, place.box, place.environ, settings, notify=lambda _: None)
@@ -81,9 +84,9 @@ def agents(place: Place) -> Check:
 
 
 def _limits(place: Place, installer: Installer) -> str:
-    """Describe the agent's settings that keep it from using sotbus in a shell, so that it needs the MCP tools.
+    """Return a sentence that says which of the agent's settings prevent it from running ``sotbus`` in a shell.
 
-    Return ``""`` if there are no such settings.
+    Such an agent must use the MCP tools instead. Return ``""`` if it has no such settings.
     """
     limits = harness_named(installer.name).shell_limits(place.environ)
     return f"{installer.title} must use the MCP tools for mail, because {' and '.join(limits)}" if limits else ""

@@ -57,7 +57,7 @@ def identity(place: Place) -> Check:
 
 
 def host_name(place: Place) -> Check:
-    """Check that the declared host name can be used in file names."""
+    """Check that this box's host name (``$SOT_SELF_HOST``, or else the system's) can be used in file names."""
     problem = host_problem(place.box.declared_host)
     if problem:
         return fault(
@@ -67,7 +67,10 @@ def host_name(place: Place) -> Check:
 
 
 def former_host(place: Place) -> Check:
-    """Check that this machine has no files under a former host name, where sessions and the node would miss them."""
+    """Check that no sotbus files are still named after a host name that this machine used to have.
+
+    Sessions and the node look only for files with the current host name, so they would not find those.
+    """
     config_folder = configuration.config_folder(place.environ)
     found = former_hosts(place.folder, place.box, config_folder, place.agents)
     if found:

@@ -78,8 +78,8 @@ def record(place: Place) -> Check:
 def record_manager(place: Place) -> Check:
     """Check that the file ``inbox-lock-manager`` names the locking mechanism that this box uses.
 
-    Only then may this box append to inboxes directly. A box that mounts another box's comm folder also passes if it can
-    forward its mail to that folder's hub.
+    Only then may this box append to inboxes directly. If the file names another mechanism, the check still passes when
+    the comm folder belongs to another box and this box can forward its mail to that one.
     """
     own, machine = place.identity, place.box.machine_id
     if own is None or own == NONE:
@@ -138,9 +138,9 @@ def _writer(found: gate.ManagerRecord) -> str:
 
 
 def registry_lock(place: Place) -> Check:
-    """Check that the registry lock is free or names the process that holds it.
+    """Check that the registry lock is free, or that the lock file names the process that holds it.
 
-    An older client locks with a folder, which does not name its holder.
+    The check fails if the lock is a folder. Older clients lock that way, and do not record the holder.
     """
     path = place.folder.registry_lock
     if os.path.isdir(path):
@@ -195,9 +195,10 @@ def registry_lock_age(place: Place) -> Check:
 
 
 def _holder_state(place: Place) -> tuple[Holder, str, str]:
-    """Return the registry lock's holder, its liveness, and the evidence for that.
+    """Return the registry lock's holder, whether that process is alive, dead or unknown, and the reason.
 
-    If the holder is dead, the lock is read again, because the holder may have released it just before exiting.
+    A holder is reported as dead only if a second read of the lock still names it. It might otherwise have released the
+    lock and exited normally after the first read.
 
     *Errors*: :class:`NotChecked` if no holder can be read.
     """
@@ -214,9 +215,10 @@ def _holder_state(place: Place) -> tuple[Holder, str, str]:
 def _predates_boot(place: Place) -> bool:
     """Return whether the registry lock was taken before this machine last booted.
 
-    This matters if the lock names this machine but another boot ID. Its holder then either ended with an earlier boot,
-    or runs on a clone of this machine. The current time comes from the machine's clock, because reading the file
-    system's clock would require creating a file.
+    This decides about a lock that has this machine's ID but a different boot ID. If the lock is older than the boot,
+    its holder is dead. Otherwise the holder may be running on a clone of this machine.
+
+    The current time comes from the machine's clock, because reading the file system's would require creating a file.
     """
     boots = place.boots
     return boots is None or boots.is_over(place.folder.registry_lock, place.clock())

@@ -86,7 +86,9 @@ def torn_tail(place: Place) -> Check:
 
 
 def _settled_tail_bytes(place: Place, handle: str, tail: int) -> int:
-    """Measure an inbox's incomplete last line again, making sure that it is not an append in progress.
+    """Return the length in bytes of an inbox's incomplete last line, after ruling out an append in progress.
+
+    :param tail: the length that the caller measured earlier.
 
     *Errors*: :class:`LockTimeoutError` if the inbox is being written; OSError.
     """

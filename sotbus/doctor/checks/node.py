@@ -26,7 +26,8 @@ AGAIN = "check the node's log, stop the node, then run 'sotbus serve'"
 def node(place: Place) -> Check:
     """Check that the node runs or could start, and that its peers file is valid.
 
-    Also check that every peer that is searched for names without ``@node`` is up, since such sends fail otherwise.
+    Also check the links to the peers on which a name without ``@node`` is looked up. While one of those peers is down,
+    every send to such a name fails.
     """
     found = _check_running(place)
     if place.node.absent:
@@ -44,10 +45,11 @@ def node(place: Place) -> Check:
 
 
 def _check_running(place: Place) -> Check:
-    """Check that the node is running and linked to its hub, unless this box can send and receive mail without that.
+    """Check that the node is running and connected to its hub (the box that forwards its mail), if it needs to be.
 
-    A stopped node is fine if the config has no ``[topology]`` settings, or if boxes share a home and have no links:
-    each box then appends to the inboxes directly. Agents with hooks always need a node.
+    A stopped node passes if the config has no ``[topology]`` settings. It also passes if this box has no links and
+    appends directly to the inboxes in a shared home folder. It always fails if an agent has sotbus's hooks installed,
+    because only the node wakes agents.
     """
     view = place.node
     if view.problem:
@@ -85,7 +87,10 @@ def _check_running(place: Place) -> Check:
 
 
 def _check_hub(place: Place) -> Check:
-    """Check the node on a box that is the hub. It must be reachable if it has a listen address or any peers."""
+    """Check the node on a hub, the box to which other boxes send their mail.
+
+    If it has a listen address or any peers, the node must be running and able to accept their connections.
+    """
     view = place.node
     if view.absent:
         if _listens(place) or _has_peer(place):
@@ -108,9 +113,9 @@ def _check_hub(place: Place) -> Check:
 
 
 def way_to_hub(place: Place) -> tuple[str, Check]:
-    """Check that this box's mail can reach its hub, and return the route and the result.
+    """Check that this box can send mail to its hub, the box that forwards it. Return a description and the result.
 
-    The route completes the sentence "its mail goes ...", and is ``""`` if there is none.
+    The description is a phrase such as "through this box's node to NAME", or ``""`` if mail cannot reach the hub.
 
     *Errors*: :class:`NotChecked` if the config or the comm folder is unusable.
     """
@@ -182,7 +187,10 @@ def _listens(place: Place) -> bool:
 
 
 def _has_peer(place: Place, role: str = "") -> bool:
-    """Return whether the peers file has a peer with this role, or any peer if it is empty. *Errors*: ConfigError."""
+    """Return whether the peers file lists a peer with this role. If ``role`` is ``""``, any peer counts.
+
+    *Errors*: ConfigError.
+    """
     return any(peer.role == role or not role for peer in place.peers)
 
 

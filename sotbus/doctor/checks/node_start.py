@@ -30,10 +30,13 @@ CHECKED_ELSEWHERE = ("box", "folder")
 
 
 def obstacle(place: Place, *, is_needed: bool) -> Check | None:
-    """Return a fault or warning if something keeps the stopped node from starting. *Errors*: SotbusError.
+    """Return a fault or warning if something keeps the stopped node from starting, or else None.
 
-    An unusable default state folder or socket path is only a warning if the box has never used a node and needs none.
-    Such a box often has its home on a network mount, and ``sotbus setup`` would choose another state folder.
+    If the default state folder or socket path is unusable, the result is a fault for a box that needs a node or has
+    used one. For any other box it is a warning: the usual cause is a home folder on a network mount, and
+    ``sotbus setup`` would solve that by choosing another state folder.
+
+    *Errors*: SotbusError.
     """
     # Sotbus does not start the daemon at a socket that the environment names.
     if not HAS_NODE or place.environ.get(SOCKET):

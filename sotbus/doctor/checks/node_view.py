@@ -26,13 +26,15 @@ ASK_S = 2.0
 
 @dataclass(frozen=True)
 class NodeView:
-    """A node's status, or the reason why it is unavailable. Exactly one of the first four fields is set.
+    """A node's status, or the reason why it is unavailable.
+
+    Exactly one of ``status``, ``absent``, ``problem`` and ``strange`` is set.
 
     :param status: the status, as ``sotbus node --json`` shows it.
-    :param absent: why no node could be contacted; no request was sent.
-    :param problem: why a running node gave no valid response.
-    :param strange: the response of a daemon that reports no status: another program, or a node that is stopping.
-    :param version_problem: how the node's version differs from this one, if it does.
+    :param absent: the reason why no connection to a node could be made.
+    :param problem: the reason why a running node gave no valid response.
+    :param strange: a response that contains no status. It comes from another program, or from a node that is stopping.
+    :param version_problem: how the node's sotbus version differs from this process's, if it does.
     """
 
     status: NodeStatus | None = None
@@ -66,12 +68,15 @@ class NodeView:
 
     @property
     def hub(self) -> LinkStatus | None:
-        """The node's link to its hub, if any. A node has at most one hub (:mod:`sotbus.config.peers`)."""
+        """The status of the link to the node's hub, the peer that forwards its mail; None if it has no hub.
+
+        A node has at most one hub (:mod:`sotbus.config.peers`).
+        """
         return next((link for link in self.links if link.role == HUB), None)
 
     @property
     def deaf(self) -> list[str]:
-        """The names of the node's delivery plugins that were restarted and whose transport is not listening."""
+        """The names of the delivery plugins that the node has had to restart, and that now accept no connections."""
         deliveries, restarts = (self.status.deliveries, self.status.restarts) if self.status else ({}, {})
         transports = {name: delivery.get("transport") for name, delivery in deliveries.items()}
         return [
@@ -111,9 +116,9 @@ def ask_node(environ: Mapping[str, str], box: Box, configured: str | None, folde
 
 
 def _describe_lock_holder(environ: Mapping[str, str], folder: Folder, box: Box) -> str:
-    """Describe a node that holds the comm folder's lock, or return ``""`` if no node does.
+    """Return a message about the running node that has locked the comm folder, or ``""`` if no node has.
 
-    This explains the case in which a node runs but cannot be reached at the usual socket.
+    Doctor uses this when nothing answers at the usual socket, to tell whether a node is running nevertheless.
     """
     if not any(find_node_sockets(environ, folder.root)) and not _had_node(folder):
         return ""  # the usual case, which avoids the imports below
@@ -139,7 +144,7 @@ def _had_node(folder: Folder) -> bool:
 
 
 def ask_relay(environ: Mapping[str, str], host: str) -> NodeView:
-    """Request the status of the daemon at ``$SOT_RELAY_ENDPOINT``, which takes mail if this box has no node."""
+    """Request the status of the daemon at ``$SOT_RELAY_ENDPOINT``. A box without a node sends its mail there."""
     try:
         daemon = NodeClient.relay(environ, host)
         if daemon is None:

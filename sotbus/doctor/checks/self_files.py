@@ -35,9 +35,10 @@ All conversations of one agent process shared such a file, and so one handle.
 
 
 def self_files(place: Place) -> Check:
-    """Check that every self file, which stores a session's handle, is readable and complete.
+    """Check the self files, in each of which a session stores its handle.
 
-    It must have a handle and a project root folder. Sessions ignore a file without a root.
+    Each file must be readable, and must name a handle and the project's root folder. Sessions ignore a file that names
+    no root folder.
     """
     names = _names(place)
     for name in names:
@@ -82,8 +83,9 @@ def self_handles(place: Place) -> Check:
 def shared_sessions(place: Place) -> Check:
     """Check that no running agent process on this box uses one handle for all its conversations.
 
-    Earlier releases of sotbus shared a handle in that way. ``sotbus join`` fixes it: it deletes the file that stores
-    the shared handle, and removes the fields that identify the process from the handle's registry entry.
+    Earlier releases of sotbus gave one handle to the whole process. The remedy is to run ``sotbus join`` in each
+    conversation. The first join deletes the file that stores the old handle, and removes the reference to the process
+    from that handle's registry entry.
     """
     slots = {handle: Entry.find_or_empty(place.agents, handle).slot for handle in place.agents}
     shared: dict[str, str] = {}

@@ -72,7 +72,10 @@ class Contender:
             return False
 
     def fence(self, fd: int, bound_s: float) -> bool:
-        """Delegate to the wrapped lock manager's ``fence`` method, unchanged. *Errors*: LockTimeoutError, OSError."""
+        """Make writes to the open file ``fd`` fail if the inbox lock is lost. Return whether that lock can expire.
+
+        This only calls the wrapped lock manager's ``fence``. *Errors*: LockTimeoutError, OSError.
+        """
         return self._manager.fence(fd, bound_s)
 
     @contextmanager

@@ -1,8 +1,11 @@
-"""Coordination of two processes, on one box or two, that run the same probes in lockstep.
+"""Coordination of two test processes, on one box or two, that run doctor's file system tests in lockstep.
 
-They exchange numbered files in a temporary folder in ``inbox/``. Each file is complete before it gets its name, and
-never changes. The reader modifies the folder before listing it, which forces an NFS client to ask the server even if it
-caches listings (nocto, actimeo). The exchange therefore relies on nothing that the probes test.
+They communicate through numbered files in a temporary folder in ``inbox/``. This must work even on a mount that fails
+the tests, so it relies on neither locks nor up-to-date caches:
+
+- Each file is complete before it gets its name, and never changes afterwards.
+- The reader modifies the folder before listing it. That forces an NFS client to ask the server, even if it caches
+  listings (mount options nocto and actimeo).
 """
 
 from __future__ import annotations
@@ -51,10 +54,12 @@ LEFT_S = 86_400.0
 
 @dataclass(frozen=True)
 class BoxDescription:
-    """The facts about itself that a box sends to the other box in ``doctor --peer``. Unknown values are ``""``.
+    """The description of itself that a box sends to the other box in ``doctor --peer``. Unknown values are ``""``.
 
-    ``lock_manager`` identifies how it locks files in ``inbox/``, and ``client`` is its name at the file server.
-    ``faults`` lists its own failed checks that affect sharing the folder, as (name, text, remedy, proved).
+    :param lock_manager: the mechanism by which the box locks files in ``inbox/``.
+    :param client: the name by which the file server knows the box.
+    :param faults: the box's failed checks that matter for sharing the folder. Each is a tuple of the check's name, its
+        message, its remedy, and whether the failure was conclusive.
     """
 
     version: str
@@ -70,16 +75,17 @@ class BoxDescription:
 
 
 class Pair:
-    """This process's connection to the other process of a two-process probe, such as a test of the inbox lock.
+    """This process's connection to the other process of a two-process test, such as that of the inbox lock.
 
-    :param root: the shared temporary folder if the other process has created it; None if this process will.
+    :param root: the temporary folder through which the two processes exchange messages. Pass None if this process is to
+        create it.
 
-    ``role`` says which of the two processes this is: ``FIRST`` or ``SECOND``. The processes coordinate through files in
-    ``root``. The probes work in ``folder``, a small comm folder below ``root``, which that coordination never lists.
+    ``role`` says which of the two processes this is: ``FIRST`` or ``SECOND``. ``folder`` is a small test copy of the
+    comm folder's layout, inside ``root``. The message exchange never lists it, so it cannot affect the tests there.
 
-    ``labels`` holds the names of the two processes for messages. ``parties`` describes their boxes, if they run on two.
-    ``remedy`` is the advice to print if locking fails between them. ``other`` is the other process, if this one started
-    it.
+    ``labels`` holds the display names of the two processes. ``parties`` describes their boxes, if they run on different
+    ones. ``remedy`` is the advice to print if locking fails between them. ``other`` is the other process, if this one
+    started it.
     """
 
     def __init__(self, place: Place, root: str | None = None) -> None:
@@ -127,11 +133,11 @@ class Pair:
                     shutil.rmtree(f"{inboxes}/{name}", ignore_errors=True)
 
     def find(self, wait_s: float) -> None:
-        """Find another ``doctor --peer`` run that is also searching, and agree with it on a temporary folder to share.
+        """Wait for another ``doctor --peer`` run, and agree with it on a temporary folder to share.
 
-        Each run offers its own folder, and keeps renaming it to show that the run is alive. When two runs see each
-        other, the one whose folder name sorts last withdraws its offer, and claims the other folder by renaming it. If
-        several runs try to claim a folder, only one rename succeeds, so no run ends up in two pairs.
+        Each run has its own temporary folder. It keeps renaming that folder, so that others can tell it from one left
+        by a killed run. When two runs see each other, they use the folder whose name sorts first. The other run claims
+        that folder by renaming it, and deletes its own. Only one such rename can succeed, so no run gets two partners.
 
         *Errors*: :class:`NotProved` if no other run appears within ``wait_s`` seconds; OSError.
         """
@@ -164,10 +170,10 @@ class Pair:
     def meet(self, **mine: Any) -> tuple[dict[str, Any], dict[str, Any]]:
         """Wait until the other test process also calls this method, and exchange keyword arguments with it.
 
-        Return the arguments of the ``FIRST`` process and those of the ``SECOND``.
+        Return two dicts: the keyword arguments of the ``FIRST`` process, and those of the ``SECOND``.
 
-        *Errors*: :class:`NotProved` in both processes if either passed the keyword ``error``. :class:`NotProved` also
-        if the other process has stopped; every later call then raises :class:`NotChecked`.
+        *Errors*: :class:`NotProved` if either process passed the keyword ``error``, or if the other process has
+        stopped. Once it has stopped, later calls raise :class:`NotChecked` instead.
         """
         if self._stop_reason:
             raise NotChecked(f"not run, because {self._stop_reason}")
@@ -211,8 +217,13 @@ class Pair:
     ) -> tuple[bool, bool]:
         """Test whether one of the two processes can take the inbox lock while the other holds it.
 
-        The process with the role ``holder`` enters the context manager ``hold``. Return whether the other process got
-        the lock during the hold, and whether it got the lock afterwards.
+        Both processes call this method. Return whether the lock could be taken while it was held, and whether it could
+        be taken after its release.
+
+        :param mail: the object with which this process requests the lock.
+        :param holder: the process that holds the lock, ``FIRST`` or ``SECOND``.
+        :param hold: returns the context manager with which that process holds the lock.
+        :param exclusive: whether the other process requests an exclusive lock during the hold, or a shared one.
 
         *Errors*: see :meth:`meet`; OSError.
         """
@@ -232,7 +243,10 @@ class Pair:
         return asker["beside"], asker["after"]
 
     def prove(self, proof: Callable[[Pair], Check]) -> Check:
-        """Run one probe; an error on either side aborts it on both. *Errors*: :class:`NotProved`, NotChecked."""
+        """Run the test function ``proof`` together with the other test process, and return its result.
+
+        An exception in either process aborts the test in both. *Errors*: :class:`NotProved`, NotChecked.
+        """
         self.meet()
         try:
             return proof(self)

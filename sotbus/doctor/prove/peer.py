@@ -73,7 +73,10 @@ def party_here(place: Place, own: Sequence[Check]) -> BoxDescription:
 
 
 def names(pair: Pair) -> Check:
-    """Check that the two boxes differ in host name, machine ID and client name at the file server."""
+    """Check that the two boxes have different host names and machine IDs.
+
+    Also check that they identify themselves to the file server by different client names, unless they share a kernel.
+    """
     (first, second), labels = pair.parties, pair.labels
     if first.machine and first.machine == second.machine:
         return fault(
@@ -99,9 +102,9 @@ def names(pair: Pair) -> Check:
 
 
 def own_checks(pair: Pair) -> Check:
-    """Check that neither box failed a local check that affects sharing the folder.
+    """Check that both boxes passed those of their own doctor checks that matter for sharing the comm folder.
 
-    *Errors*: :class:`NotProved` if all the faults are inconclusive.
+    *Errors*: :class:`NotProved` if some of those checks failed, but all of them inconclusively, as by a timeout.
     """
     found = [
         (not proved, f"{name} failed on {label} ({text})", f"on {label}: {remedy}")

@@ -80,7 +80,10 @@ def process(pair: Pair, work: str) -> Iterator[subprocess.Popen[bytes]]:
 
 
 def exclusion(pair: Pair) -> Check:
-    """Check that an exclusive inbox lock blocks the other test process, and that both never hold it at once."""
+    """Check that while one test process holds the inbox lock exclusively, the other cannot take it.
+
+    This is tested first in turns, and then with both processes competing for the lock.
+    """
     mail = pair.contender()
     wrong = _find_lock_violations(pair, mail, held=True)
     for _ in range(ROUNDS):
@@ -108,9 +111,11 @@ def readers(pair: Pair) -> Check:
 
 
 def _find_lock_violations(pair: Pair, mail: Contender, *, held: bool) -> list[str]:
-    """Let each test process in turn hold the inbox lock while the other requests it; return what went wrong.
+    """Let each test process in turn hold the inbox lock while the other requests it.
 
-    :param held: whether the lock is held exclusively.
+    Return a description of each request that was wrongly granted or refused.
+
+    :param held: true to hold the lock exclusively, false to hold it shared.
     """
     wrong = []
     for holder in SIDES:

@@ -30,9 +30,11 @@ NAME = "probe-mail"
 
 
 def run(place: Place) -> Check:
-    """Run the probe. It is skipped unless a node of this version serves the comm folder; no node is started.
+    """Send a test message and a reply through the running node, and return the result.
 
-    *Cancellation*: signals are delayed until the sessions are removed. *Errors*: NoThread.
+    The test is skipped unless a node of this sotbus version is already running for the comm folder.
+
+    *Cancellation*: signals are delayed until the two test sessions are removed. *Errors*: NoThread.
     """
     with signals.raised(), signals.held():
         [check] = checkup.run(place, [(NAME, _round_trip)])
@@ -76,7 +78,8 @@ def _require_node(place: Place) -> None:
 def _removed_afterwards(session: _ProbeSession) -> Iterator[None]:
     """Have the node remove this process's test sessions when the block ends.
 
-    The request is also made before the block, so that a node that is too old to support it is detected first.
+    The same request is also sent before the block. A node that is too old to remove sessions rejects it, so the check
+    is skipped before any session is created.
     """
 
     def remove() -> None:
@@ -110,7 +113,8 @@ def _step(action: str) -> Iterator[None]:
 class _ProbeSession:
     """A temporary session that sends or receives the test message.
 
-    It registers under its own name, as a program does, so it never acts as the session that runs doctor.
+    It registers under a name of its own, like a program that uses the Python API. It is therefore separate from the
+    terminal or agent session in which the user ran ``sotbus doctor``.
     """
 
     def __init__(self, place: Place, role: str) -> None:
@@ -129,7 +133,9 @@ class _ProbeSession:
     def send(self, to: str, text: str, re: str = "") -> str:
         """Send a message and return its ID.
 
-        The message is quiet, so no wake-up text is typed into the user's terminal.
+        It is sent with ``quiet``, so the node wakes nobody. A wake could type text into the user's terminal.
+
+        :param re: the ID of the message that this one replies to, if any.
         """
         return self.node.call(SendRequest(to, text, re=re, quiet=True), RESPONSE_WAIT_S).id
 
