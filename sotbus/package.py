@@ -47,8 +47,8 @@ def public_names(
 
     Each name is imported on first use, so that commands start quickly.
 
-    :param homes: maps each module to the space-separated names that it defines. The package's own entry lists its
-        submodules.
+    :param homes: maps a module's full name to the names to export from that module, separated by spaces. Names under
+        the key ``package`` are submodules, which are exported themselves.
     """
     home_of = {name: home for home, names in homes.items() for name in names.split()}
 

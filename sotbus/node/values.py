@@ -86,19 +86,21 @@ That daemon's own client waits 5 s in all, so a later response would not reach i
 
 @dataclass(frozen=True)
 class Indexed:
-    """The index record of a message in a mailbox.
+    """An entry of the node's message index, which finds a message's mailbox and line by the message's ID.
 
     :param kind: the mailbox's kind; see :mod:`sotbus.resolve.local`.
-    :param mailbox: the mailbox's key.
+    :param mailbox: the handle, ID or service name that identifies the mailbox.
     :param number: the line number, starting at 1. It never changes.
     :param offset: the line's last known byte offset.
     :param thread: the ID of the thread's first message.
-    :param re: the ID of the message that it replies to, or ``""``.
-    :param sender: the sender's ID at ``node``.
-    :param exp: its expiry time, or ``""``.
-    :param ts: the time when it was filed.
-    :param moved: for a subagent's mail, the ID that it gets if it is handed to the parent session; otherwise ``""``.
-    :param via: the peer that delivered it, or ``""``.
+    :param re: the ID of the message that this one replies to, or ``""``.
+    :param sender: the sender's ID.
+    :param node: the sender's node.
+    :param exp: the message's expiry time, or ``""``.
+    :param ts: the time when the message was stored.
+    :param moved: the new ID that the message gets if it is passed from a subagent's mailbox to the parent session's. It
+        is ``""`` for a message that is not in a subagent's mailbox.
+    :param via: the other node that passed the message to this one, or ``""``.
     """
 
     message_id: str
@@ -119,14 +121,16 @@ class Indexed:
 class Sender(NamedTuple):
     """The sender of a message or request, as identified by the node.
 
-    :param kind: ``instance``, ``service``, ``subagent``, ``anonymous`` or ``claimed``.
-    :param node: the node that vouches for it: this one, or the peer that sent the request.
-    :param handle: its handle in the comm folder, or ``""``.
-    :param repo: its project in the registry.
-    :param proof: how a subagent was identified: ``SAID`` or ``TOOL``.
-    :param is_remote: whether it is on another node, which has verified its identity.
-    :param mailboxes: the kind and key of each mailbox that it owns. Looking them up may need I/O, so they are only
-        filled in for requests about received messages.
+    :param kind: ``instance``, ``service``, ``subagent``, ``anonymous`` or ``claimed``. An instance is a session that is
+        known by its ID; a claimed sender gave a name that nobody verified.
+    :param node: the node that identified the sender: this one, or the peer that sent the request.
+    :param handle: the sender's handle, or ``""``.
+    :param repo: the sender's project name, as listed with its handle.
+    :param proof: how a subagent was identified: ``SAID`` if its session named it, or ``TOOL`` if the ID of a tool call
+        revealed it.
+    :param is_remote: whether the sender is on another node, which has verified the sender's identity.
+    :param mailboxes: the kind and key of each mailbox that the sender owns. Looking them up may need I/O, so they are
+        only filled in for requests about received messages.
     """
 
     kind: str
@@ -155,10 +159,10 @@ class Sender(NamedTuple):
 
     @property
     def principal(self) -> str:
-        """The name under which this sender's messages are counted for rate limits.
+        """The key under which this sender's messages are counted for rate limits.
 
-        A subagent uses its session's name. Anonymous senders with the same label share a name, and so also share their
-        idempotency keys.
+        A subagent shares its parent session's key. Anonymous senders that give the same label (display name) share a
+        key. They also count as one sender when the node checks whether a send is a retry.
         """
         if self.kind == ANONYMOUS:
             name = f"http:{self.label}"
@@ -197,7 +201,7 @@ class Sender(NamedTuple):
 
 @lru_cache(SENDERS_KEPT)
 def claimed(handle: str, node: str) -> Sender:
-    """Return the unverified sender that a ``comm.file`` request names."""
+    """Return a sender that is known only by the handle that it gave in its request. Nobody has verified the handle."""
     return Sender(CLAIMED, Name(handle), node, handle=handle)
 
 
@@ -210,7 +214,10 @@ class Hop(NamedTuple):
     """The route by which a message reached this node, with the flags that prevent forwarding loops.
 
     :param peer: the node that sent it here, or ``""`` for a local sender.
-    :param live_only: the peer chose this node from its cache, and wants a refusal if the recipient is not live.
+    :param forwarded: the message was forwarded once already, and must not be forwarded again.
+    :param offer: ``peer`` is offering the message to several nodes. Only one that has the recipient accepts it.
+    :param live_only: refuse the message, instead of queueing it, if the recipient is not live. ``peer`` sets this if it
+        relied on a cached location of the recipient, which may be out of date.
     """
 
     peer: str = ""
@@ -227,9 +234,10 @@ class Dispatch(NamedTuple):
 
     Most fields come from a ``ResolvedTarget``.
 
-    :param message_id: the message's ID, or ``""`` for plain sot-comm mail.
+    :param message_id: the message's ID, or ``""`` for mail to a handle that carries no ID.
     :param name: the message's ``from`` field. A retry keeps it, even if the sender has changed its handle.
-    :param header: text that names the addressed subagent, if the message goes to its parent session instead.
+    :param header: for a message to a subagent that goes to the parent session instead, a line that tells the parent
+        which subagent was addressed. Otherwise ``""``.
     """
 
     message_id: str
@@ -257,16 +265,16 @@ class Dispatch(NamedTuple):
 
 @dataclass(slots=True)
 class Outgoing:
-    """A message whose sender has been authenticated.
+    """A message that the node is about to deliver, after identifying its sender.
 
-    :param to: the target as written, or ``re:ID`` for a reply.
-    :param fields: the line's ``sotbus`` object without the ID (docs/protocol.md).
+    :param to: the recipient as the sender wrote it, or ``re:ID`` for a reply.
+    :param fields: the metadata to store under the message's ``sotbus`` key, except for the ID (docs/protocol.md).
     :param deadline: when the send times out, on trio's clock.
     :param id: the message ID, if the sender chose one.
-    :param key: the idempotency key.
-    :param assigned_id: the ID that the sending node gave the message, if that node will never retry it. Unlike ``id``,
-        it is not recorded for recognising retries.
-    :param unreachable: the user's own nodes that could not be asked while the address was resolved.
+    :param key: a string chosen by the sender, by which the node recognises a retry (the idempotency key).
+    :param assigned_id: the message ID, if another node chose it and will never retry the send. Unlike ``id``, it is not
+        recorded for recognising retries.
+    :param unreachable: the user's other nodes that did not answer while the recipient was looked up.
     """
 
     sender: Sender
@@ -314,9 +322,14 @@ class Outgoing:
         deadline: float,
         relays: Callable[[str], bool] = lambda _: False,
     ) -> Outgoing:
-        """Build an outgoing message from a ``comm.file`` request, made by a local client or by the node ``peer``.
+        """Build an outgoing message from a request to append to a handle's inbox (the ``comm.file`` operation).
 
-        :param relays: takes a third node's name, and returns whether the peer may vouch for that node's senders.
+        The request's ``origin`` (the sender's verified identity) is kept only if it names ``peer``, or a node for which
+        ``relays`` returns true.
+
+        :param node: this node's name.
+        :param peer: the node that made the request, or ``""`` for a local client.
+        :param relays: takes a node's name, and returns whether ``peer`` is trusted to forward that node's messages.
         """
         fields = request.more and request.attested_by(peer or None, relays).more
         sender = claimed(request.sender, peer or node)
@@ -342,11 +355,15 @@ class Outgoing:
 
 @dataclass(slots=True)
 class Caller:
-    """The source of a request. ``kind`` is ``AGENT``, ``HTTP``, one of ``CLIENTS``, or a linked node's role.
+    """The client or node that made a request.
 
-    The caller gives up after ``waits_s`` seconds, and the response must be ready within ``bound_s`` seconds.
-    ``process`` is the connected process on ``agent.sock``, and ``sender`` is the identified caller over HTTP.
-    ``disconnected`` returns once the caller has closed its connection.
+    :param kind: ``AGENT`` for a client of ``agent.sock``, ``HTTP`` for an HTTP client, or one of ``CLIENTS`` for a
+        client of the main socket. For another node, it is the role that this node gives that node.
+    :param waits_s: the seconds after which the caller gives up.
+    :param bound_s: the seconds within which this node must have its response ready.
+    :param process: the calling process, for a client of ``agent.sock``.
+    :param sender: the caller's identity, for an HTTP client.
+    :param disconnected: returns once the caller has closed its connection.
     """
 
     kind: str
@@ -363,15 +380,15 @@ Handler = Callable[[S, R, Caller, float], Awaitable[dict[str, Any] | None]]
 
 @dataclass(frozen=True)
 class Operation(Generic[S, R]):
-    """One entry of the node's operation table.
+    """A kind of request that the node accepts, with its parser and handler.
 
-    :param callers: the kinds of caller that may use it.
+    :param callers: the kinds of caller that may make this request.
     :param read: parses the payload into a typed request.
     :param handler: returns the response's fields other than ``ok``.
     :param bound_s: the handler's timeout, in seconds, or ``math.inf`` for none.
 
-    A request that might have waited longer than its caller's timeout before it was read is refused as expired. The
-    status request and operations without a timeout are exempt from that rule.
+    If the node reads a request so late that the caller may have given up, it refuses the request as expired. It never
+    does so for the status request, or if ``bound_s`` is ``math.inf``.
     """
 
     name: str

@@ -154,11 +154,11 @@ class AddressParts:
     def open(
         self, router: Router, folder: FolderWriter, make_workers: Callable[[], Workers], log: EventLog
     ) -> AgentService:
-        """Build the send pipeline, and return the handlers of ``agent.sock``.
+        """Build the objects that send messages, and return the service that handles requests on ``agent.sock``.
 
         This also creates the mailbox writers in ``self.writers``, which the caller must run.
 
-        :param folder: the writer of the comm folder's inboxes.
+        :param folder: the writer of the handles' mailboxes, which are in the comm folder (``~/.sot-comm``).
         """
         receipts = self._receipts
         self.writers = {kind: FolderWriter(target, make_workers()) for kind, target in self._targets.items()}
@@ -200,8 +200,8 @@ class AddressParts:
     def _wake_loop(self, router: Router, mail: SessionMail, log: EventLog) -> WakeLoop:
         """Build the loop that wakes idle sessions.
 
-        It tries a session's own ``sotbus hook wait`` process first, then the plugins in config order, and then the
-        user's wake command.
+        To wake a session, the loop first tries the ``sotbus hook wait`` process that the agent runs in the background.
+        It then tries the plugins' wakers in the config's order, and last the wake command, if the user configured one.
         """
         setup, watchers = self._setup, Watchers()
         wakers: list[tuple[str, Waker]] = [("hook", watchers)] if setup.config.wake_hook else []
@@ -230,9 +230,9 @@ class AddressParts:
     async def run(self) -> None:
         """Do the sessions' periodic upkeep until cancelled. *Errors*: SotbusError.
 
-        Each pass moves unread mail that finished subagents still have to their parent sessions. It also marks sessions
-        whose process has died as parked, removes test sessions that ``sotbus doctor --probe`` left, and saves the time
-        of each session's last call.
+        Each pass moves the unread mail of finished subagents to their parent sessions. It also marks sessions whose
+        process has died as parked (not running, but resumable), removes test sessions left by
+        ``sotbus doctor --probe``, and saves the time of each session's last request to the node.
         """
         thread = trio.CapacityLimiter(1)
         while True:
@@ -244,9 +244,10 @@ class AddressParts:
             await run_in_thread(self.instances.save_calls, thread)
 
     async def take_up_messages(self) -> None:
-        """Add new messages to the message index periodically, until cancelled.
+        """Periodically add new messages to the index that finds a message by its ID, until cancelled.
 
-        This gets them indexed before a prune can remove them from their mailboxes.
+        The index is built from the mailboxes, so a message must be added before it is deleted from its mailbox as old
+        mail.
 
         *Errors*: StoreError.
         """

@@ -28,11 +28,12 @@ def assemble(
     notify: Callable[[str], None],
     kind: Callable[..., AnyClient],
 ) -> AnyClient:
-    """Build a comm folder client from the config and the environment.
+    """Build the client that sends and reads mail in the comm folder (``~/.sot-comm``), from config and environment.
 
     This also registers the harnesses (adapters for agent programs) that the configured plugins provide.
 
-    :param box: this machine. It is updated with the config's machine ID and the plugins' lock managers.
+    :param box: the description of this machine. This function sets its lock managers from the plugins, and its machine
+        ID from the config if it has none.
     :param notify: receives messages for the user, including the errors of plugins.
     :param kind: the client's class, or a factory that takes the arguments of :class:`Client`.
 

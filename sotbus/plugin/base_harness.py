@@ -106,7 +106,11 @@ class BaseHarness:
 
     @property
     def has_own_test(self) -> bool:
-        """Whether a subclass overrides :meth:`runs_in`. If so, ``programs`` alone cannot recognise its processes."""
+        """Whether a subclass overrides :meth:`runs_in`.
+
+        If so, recognising the agent's processes takes a call to that method; matching the program names in ``programs``
+        is not enough.
+        """
         return type(self).runs_in is not BaseHarness.runs_in
 
     def runs_in(self, argv: Sequence[str]) -> bool:

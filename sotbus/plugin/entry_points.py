@@ -1,7 +1,8 @@
 """Discovery of installed plugins by their entry points, without importing the plugins or pluggy.
 
-A plugin is in the group ``sotbus``, which the node and the API load. It may also name the module of its lock
-manager in the group ``sotbus.lock_managers``, so that commands import only that module.
+Every plugin has an entry point in the group ``sotbus``; the node and the Python API load it from there. A plugin with a
+lock manager (which locks inbox files) may add a second entry point, in the group ``sotbus.lock_managers``. Commands
+then import only that entry point's module instead of the whole plugin.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Delivery into a comm folder. The ``filesystem`` and ``nfs`` plugins use it, and so may any other."""
+"""Delivery of messages by appending them to the mailbox files in a comm folder, such as ``~/.sot-comm``.
+
+The ``filesystem`` and ``nfs`` plugins use this module, and other plugins may too.
+"""
 
 from __future__ import annotations
 
@@ -54,16 +57,16 @@ def line_of(filing: Filing, ts: str) -> bytes:
 
 
 class FolderDelivery:
-    """A delivery that appends to the mailboxes of one comm folder, in a worker thread.
+    """A delivery that appends to the mailboxes of one comm folder (such as ``~/.sot-comm``), in a worker thread.
 
-    Used on its own, it appends one message at a time. When the folder's own node calls :meth:`deliver`, also through a
-    subclass or a wrapper, concurrent messages for a mailbox are appended together, with one lock acquisition and one
-    sync to disk.
+    Normally each call of :meth:`deliver` locks and syncs the mailbox separately. Inside the node that serves this
+    folder, concurrent messages for a mailbox share one lock acquisition and one sync. That holds even if the node calls
+    this class through a subclass or a wrapper.
 
     :param folder: the comm folder.
     :param node: the node that owns the mailboxes.
-    :param manager: returns the lock manager to use for the next append, or raises if this process is not allowed to
-        append. Several threads may call it at once.
+    :param manager: returns the lock manager with which to lock the mailbox for the next append. It raises if this
+        process is not allowed to append. Several threads may call it at once.
     :param limiter: limits the threads that wait on this folder's mount; a new limiter by default.
     """
 
@@ -83,12 +86,13 @@ class FolderDelivery:
 
     @classmethod
     def of(cls, facts: BoxFacts, kind: str, topology: Topology = NO_TOPOLOGY) -> FolderDelivery | None:
-        """Create a delivery into this box's comm folder, if the folder is on the given kind of mount.
+        """Create a delivery into this machine's comm folder (``facts.comm_home``), if its mount is of the given kind.
 
         Return None if the folder is on another kind of mount, or does not exist yet.
 
-        :param kind: the required prefix of the ``identity`` string of the folder's lock manager, such as ``nfs4``.
-        :param topology: overrides ``facts.topology``.
+        :param kind: the kind of mount, named by the way that files are locked on it, such as ``nfs4``. It matches if
+            the ``identity`` string of the folder's lock manager starts with it.
+        :param topology: says which machine owns the folder; ``facts.topology`` by default.
         """
         box = Box.here(os.environ, facts.machine_id)
         box.lock_managers = facts.lock_managers
@@ -100,16 +104,17 @@ class FolderDelivery:
         return cls(folder, facts.name, gate.manager)
 
     def reaches(self, destination: Destination) -> bool:
-        """Return whether the destination is a handle on this folder's node."""
+        """Return whether the destination's node is ``self.node``, and its mailbox name is a valid handle."""
         return destination.node == self.node and handles.is_handle(destination.mailbox)
 
     async def deliver(self, filing: Filing, deadline_s: float) -> Receipt:
         """Append a message to the recipient's inbox, and return after it is synced to disk.
 
-        A message with an ID is filed once: a repeat gets the same receipt for as long as its line is in the mailbox.
+        A message with an ID is appended only once. Delivering it again returns the same receipt, for as long as the
+        first copy is in the inbox.
 
-        *Errors*: BadHandle, BadRequest, TooLarge, Conflict (the ID belongs to another message), FilingFailed: not
-        filed, unless its ``outcome_unknown`` is set.
+        *Errors*: BadHandle, BadRequest, TooLarge, Conflict (the ID belongs to another message) or FilingFailed. The
+        message was then not stored, unless the error's ``outcome_unknown`` is set, in which case it may have been.
         *Cancellation*: an append that has started completes in its thread, and its receipt is still returned.
         """
         handles.check(filing.to)

@@ -252,8 +252,8 @@ class GuardedHarness(_Guard[Harness], BaseHarness):
     def _optional(self, name: str) -> Any:
         """Return an optional attribute or method of the plugin's harness object, or a default if the object lacks it.
 
-        The default in the :class:`Harness` protocol takes precedence over that in :class:`BaseHarness`, because
-        released plugins rely on it.
+        Both the :class:`Harness` protocol and :class:`BaseHarness` define defaults. If both have one for ``name``, the
+        protocol's is used, because existing plugins rely on the protocol's defaults.
         """
         if name in ("name", "parkable", "runs_in"):
             return getattr(self.inner, name)

@@ -28,9 +28,10 @@ def sotbus_settings() -> type | None:
 
 @hookspec
 def sotbus_file_systems() -> Sequence[FileSystem] | None:
-    """Return the file systems that the plugin describes. Called at the start of every command and node.
+    """Return a description of each kind of file system that the plugin supports, such as NFS; or None.
 
-    It must be in the module that the plugin names in the entry-point group ``sotbus.lock_managers``.
+    Called at the start of every command and node. Implement this hook in the module that the plugin names in the
+    entry-point group ``sotbus.lock_managers``, so that commands and the node both find it.
     """
 
 
@@ -47,9 +48,11 @@ def sotbus_lock_manager(mount: Mount | None, machine_id: str | None) -> LockMana
 
 @hookspec
 def sotbus_addresses(host: str, settings: object) -> Addresses | None:
-    """Return the peer addresses that the plugin's transport supports, or None. Called by the node and by ``keys``.
+    """Return a description of the peer address format that the plugin's transport supports, or None.
 
-    :param host: this box's host name.
+    Called by the node and by ``sotbus keys``.
+
+    :param host: this machine's host name.
     :param settings: the plugin's own settings.
     """
 
@@ -66,10 +69,12 @@ def sotbus_identity(settings: object) -> Identity | None:
 
 @hookspec
 def sotbus_server_config(box: BoxFacts, server: str, folder: str) -> str | None:
-    """Return the config for the transport's servers, or None. Called by ``sotbus config server``.
+    """Return the text of a config file for the server, such as NATS, through which the plugin connects nodes.
 
-    :param box: this box, with the peers that the servers must accept.
-    :param server: the server to configure; ``""`` if the user has not chosen one.
+    Return None if the plugin uses no server. Called by ``sotbus config server``, which prints the text.
+
+    :param box: facts about this machine, including the peers that the server must accept.
+    :param server: the server to configure, if there are several; ``""`` if the user has not chosen one.
     :param folder: where the server keeps its own credentials; ``""`` for the plugin's default.
     """
 

@@ -260,7 +260,10 @@ class Installer:
         return other
 
     def consider_profiles(self, folders: Iterable[str]) -> None:
-        """Add profile folders in which to look for sotbus, because the installer's own records may not list them."""
+        """Make this installer also look for sotbus in these profiles (the agent's folders of settings).
+
+        Use this for profiles in which sotbus may be installed although the installer has no record of it.
+        """
         self._possible_profiles = [*self._possible_profiles, *folders]
 
     def files_in_the_way(self) -> dict[str, str]:
@@ -308,7 +311,10 @@ class Installer:
         return done
 
     def hook_command(self, event: str) -> str:
-        """Return the shell command for one of sotbus's hook events, or for ``wait``."""
+        """Return the shell command that the agent runs as its hook for an event: ``sotbus hook EVENT ...``.
+
+        :param event: sotbus's name for the event, or ``wait`` for the background hook that wakes an idle agent.
+        """
         return shlex.join([*self.command, "hook", event, "--harness", self.name])
 
     @staticmethod
@@ -320,13 +326,14 @@ class Installer:
     def tool_gate(variable: str) -> str:
         """Return a shell test to put before the command of the ``tool`` hook, which runs after each tool use.
 
-        The test skips the hook while it has nothing to do, so that no program needs to start.
+        The test skips the command until the hook has work to do, which saves starting a program.
 
-        The hooks set a file's modification time to when their next work is due. The test compares that time with the
-        modification time of ``/proc/self``, which is the shell's start time. macOS has no ``/proc``, so there this
-        method returns ``""``, and the hook always runs.
+        sotbus's hooks keep a file for each conversation, and set its modification time to when their next work is due.
+        The test skips the command if that time is in the future. For the current time it uses the modification time of
+        ``/proc/self``, which is when the shell started. macOS has no ``/proc``, so there this method returns ``""``,
+        and the command always runs.
 
-        :param variable: the variable that holds the conversation's ID in the hook's environment.
+        :param variable: the name of the environment variable in which the hook receives the conversation's ID.
         """
         path = f"${{XDG_CACHE_HOME:-$HOME/.cache}}/sotbus/hook-${variable}"
         return "" if IS_MACOS else f'[ "{path}" -nt /proc/self ] || '
@@ -362,10 +369,11 @@ class Installer:
         return documents.edit(path, change, dry_run=dry_run)
 
     def edit_reversibly(self, path: str, change: Callable[[Any], T], *, suffix: str = "") -> T:
-        """Edit a settings file like :meth:`edit`, and remember its original state so that the edit can be undone.
+        """Edit a settings file like :meth:`edit`, and record what is needed to undo the edit cleanly.
 
-        When a later call deletes the additions, the file is restored, or deleted if it did not exist before. ``change``
-        may delete any tables and lists that it leaves empty: those that the user already had are put back.
+        To undo it, call this method again with a ``change`` that deletes what was added. The file then returns to its
+        original state, or is deleted if it did not exist before. That ``change`` may also delete tables and lists that
+        become empty; any that were in the original file are put back.
         """
         with self._ledger.baseline(path) as baseline:
             return documents.edit(path, change, suffix=suffix, baseline=baseline)

@@ -73,9 +73,10 @@ class Ledger:
 
     @contextmanager
     def baseline(self, path: str) -> Iterator[Baseline]:
-        """Yield the recorded original state of a settings file, and save any change to that record after the block.
+        """Yield a settings file's :class:`Baseline`, which records what was empty before sotbus edited the file.
 
-        The record is kept under the file's real path, so all symbolic links to one file share it.
+        If the ``with`` block changes the baseline, save it afterwards. It is saved under the file's real path, so all
+        symbolic links to one file share a baseline.
         """
         baselines, path = self._read(BASELINES, dict), os.path.realpath(path)
         baseline = Baseline.restore(baselines.get(path))
@@ -89,10 +90,13 @@ class Ledger:
         return any(_location(other) == _location(path) for _, other in self._all_files())
 
     def withdraw(self, paths: Iterable[str]) -> None:
-        """Delete installed files, and restore the user's files that they replaced. A file that is still shared stays.
+        """Delete installed files, and restore the user's files that they replaced.
 
-        Another profile or agent may share a file through a link. Each file is removed from the ledger at once: after a
-        failure, a second run must not delete a file that was restored.
+        A file stays on disk if another installation of sotbus, in another agent or folder of settings, uses it through
+        a symbolic link.
+
+        Each path is removed from the ledger as soon as it is handled. Otherwise a second run after a failure would
+        mistake a restored file for an installed one, and delete it.
         """
         for path in list(paths):
             backup = self.files()[path]

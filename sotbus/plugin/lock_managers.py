@@ -1,7 +1,8 @@
 """Loading of the configured plugins' lock managers, which lock inbox files, with as few imports as possible.
 
-Bundled plugins are called without pluggy. For a plugin in the entry-point group ``sotbus.lock_managers``, only the
-module named there is loaded. Any other plugin is loaded only if no earlier one has a lock manager for the mount.
+Bundled plugins are called directly, without pluggy. If a third-party plugin has an entry point in the group
+``sotbus.lock_managers``, only that entry point's module is imported. If it has none, the whole plugin is imported, but
+only when no plugin before it in the config can lock files on the inboxes' mount.
 """
 
 from __future__ import annotations
@@ -22,10 +23,12 @@ if TYPE_CHECKING:
 def resolve(
     names: Sequence[str], report: Callable[[SotbusError], None], cache: str = "", host: str = ""
 ) -> tuple[Factory, ...]:
-    """Return the plugins' lock manager factories, in the order to try them, and register their file systems.
+    """Return the named plugins' factories of lock managers (which lock inbox files), in the order to try them.
+
+    This also registers the kinds of file system that third-party plugins describe.
 
     :param cache: the folder of the entry-point cache; ``""`` to use none.
-    :param host: this box's host name, which selects its cache file.
+    :param host: this machine's host name. Each host has its own cache file.
 
     *Errors*: :class:`PluginError` for a plugin that is not installed, and for one that declares a lock manager and
     cannot be loaded.
@@ -54,8 +57,8 @@ def _bundled(package: str) -> Factory:
 def _on_demand(name: str, report: Callable[[SotbusError], None], installed: list[EntryPoint]) -> Factory:
     """Return a lock manager factory that loads its plugin on first use.
 
-    A broken plugin is reported and skipped. That is safe: if the comm folder needs this plugin's locks, the folder's
-    record of its lock type will not match, and the write is refused.
+    A broken plugin is reported and skipped. That cannot lead to a write with the wrong kind of lock: the folder with
+    the mailboxes records which kind its writers must use, and a write with any other kind is refused.
     """
     loaded: list[Factory] = []
 

@@ -56,8 +56,9 @@ Report = Callable[[SotbusError], object]
 class Plugins:
     """The loaded plugins of one process.
 
-    :param report: receives the error of a plugin that raises; the other plugins are still called.
-    :param settings: typed tables by plugin name, handed to that plugin as ``box.settings``.
+    :param report: called with the error if a plugin raises; the other plugins are still called.
+    :param settings: each plugin's parsed section of the config, by plugin name. A plugin's hooks receive its own
+        section as ``box.settings``.
     """
 
     def __init__(self, report: Report, settings: Mapping[str, object] | None = None) -> None:
@@ -85,10 +86,14 @@ class Plugins:
 
     @classmethod
     def load_lock_manager(cls, name: str, report: Report, installed: list[EntryPoint]) -> Plugins:
-        """Load only a plugin's module in the group ``sotbus.lock_managers``, and register its file systems.
+        """Load only the module that a plugin names in the entry-point group ``sotbus.lock_managers``.
 
-        *Errors*: :class:`PluginError`, as for :meth:`load`; also if the module has neither a lock manager nor file
-        systems, or its file systems are invalid, because continuing without them could be unsafe.
+        Register the kinds of file system that the module describes. Return a :class:`Plugins` that holds only this
+        module.
+
+        *Errors*: :class:`PluginError`, as for :meth:`load`. It is also raised if the module provides neither a lock
+        manager nor file system descriptions, or if a description is invalid, because writing to inboxes without them
+        could be unsafe.
         """
         plugins = cls(report)
         point = _single_entry_point(name, LOCK_GROUP, installed)
@@ -186,12 +191,13 @@ class Plugins:
         return found
 
     def lock_manager(self, mount: Mount | None, machine_id: str | None) -> LockManager | None:
-        """Return the lock manager of the first plugin that has one for the mount, or None.
+        """Return the first acceptable lock manager (which locks inbox files) that a plugin has for the mount, or None.
 
-        A lock manager's identity is a string that names its way of locking. If the sot-comm specification defines an
-        identity for this kind of mount, a manager with another identity is skipped. Any other mount has the fallback
-        identity ``none@...``. There a plugin may use an identity of its own, but not one that the specification defines
-        for another mount.
+        Each manager has an ``identity`` string that names its way of locking. If the sot-comm specification defines an
+        identity for this kind of mount, only a manager with that identity is acceptable.
+
+        On any other mount, a manager may have the fallback identity ``none@...``, or one that its plugin invented. It
+        may not have an identity that the specification defines for a different kind of mount.
         """
         specified = identity_of(mount, machine_id)
         asked = {"mount": mount, "machine_id": machine_id}
@@ -269,7 +275,10 @@ class Plugins:
         return None
 
     def server_configs(self, box: BoxFacts, server: str, folder: str) -> list[str]:
-        """Return each plugin's config text for its servers. *Errors*: the plugin's own SotbusError; PluginError."""
+        """Return the config texts that plugins generate for the servers, such as NATS, through which they link nodes.
+
+        *Errors*: a SotbusError that a plugin raises; PluginError for any other failure of a plugin.
+        """
         asked = {"server": server, "folder": folder}
         found = self._call_each("sotbus_server_config", lambda name: {"box": self.facts_for(box, name), **asked}, _fail)
         return [str(text) for _, text in found]
@@ -312,7 +321,12 @@ class Plugins:
     def _call_each(
         self, hook: str, arguments: Callable[[str], dict[str, Any]], report: Report | None = None
     ) -> Iterator[tuple[Loaded, Any]]:
-        """Call a hook on each plugin in order, and yield the plugin and its result. Skip None, and report errors."""
+        """Call a hook on each plugin in order, and yield the plugin with its result.
+
+        A plugin that returns None is skipped. A plugin that raises is skipped too, and its error is reported.
+
+        :param arguments: takes a plugin's name, and returns the hook's arguments for that plugin.
+        """
         report = report or self._report
         for plugin in self.loaded:
             if hook not in plugin.hooks:

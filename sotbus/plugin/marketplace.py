@@ -1,9 +1,12 @@
 """An installer for Claude Code's plugin format, which Codex reads too.
 
-It writes a marketplace (a local catalogue of plugins) into sotbus's own folder, with one plugin that has hooks, a skill
-and tools. The agent's plugin commands can install that plugin, but they would also reformat the settings file and fail
-on a read-only one. So they run in a temporary profile (folder of settings) that shares only the real profile's plugin
-folder, and the two entries that they write there are copied into the real settings.
+It writes a marketplace (a local catalogue of plugins) into sotbus's own folder. The marketplace has one plugin, with
+hooks, a skill and tools.
+
+The agent's own ``plugin`` commands install that plugin. They would reformat the user's settings file, and fail if it is
+read-only. So they are run with a temporary settings folder, but with the user's real plugin folder. They write two
+settings, which register the marketplace and enable the plugin. The installer copies these into the user's settings
+file.
 """
 
 from __future__ import annotations
@@ -175,8 +178,9 @@ class MarketplaceInstaller(Installer):
     def all_profiles(self) -> Sequence[Self]:
         """Return an installer for each of the agent's profiles (folders of settings) that setup and doctor must visit.
 
-        The default profile is added even if it is not recorded, because version 0.2.0 kept no list of profiles. It is
-        added only if it uses this installation's marketplace, since it may belong to another installation of sotbus.
+        sotbus 0.2.0 did not record which profiles it was installed in, so the agent's default profile is checked too.
+        That profile is added only if its settings name this installation's plugin marketplace. Otherwise it may belong
+        to another installation of sotbus.
         """
         with suppress(SotbusError):
             if self.for_profile(self._default_folder)._names_our_folder():

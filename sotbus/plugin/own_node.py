@@ -21,9 +21,12 @@ WITHOUT_IDENTITY = frozenset(BUNDLED_PLUGINS).difference(bundled_plugins("identi
 
 
 class OwnNode:
-    """This box's node: its user, host and optional identity.
+    """The name of this machine's node, as a user and a host.
 
-    *Errors*: ConfigError if the node has no valid name, or the config contradicts its identity.
+    :param identity: the name that a plugin took from a credential such as a certificate, or None. If given, it supplies
+        the user and the host.
+
+    *Errors*: ConfigError if the node has no valid name, or the config contradicts ``identity``.
     """
 
     def __init__(self, config: Config, declared_host: str, identity: Identity | None) -> None:
@@ -84,7 +87,10 @@ class OwnNode:
         return tuple(found)
 
     def peer_problem(self, peer: Peer, plugins: Plugins) -> str:
-        """Validate a peer entry that has an address. Return the problem as the end of a sentence, or ``""``."""
+        """Validate an entry of the peers file that has an address. Return the problem, or ``""`` if there is none.
+
+        The problem is worded to follow the entry's name in an error message, as in "has this node's name ...".
+        """
         from sotbus.config.peers import LACKS_KEY
         from sotbus.config.table import quoted
 

@@ -30,10 +30,11 @@ class Identity:
     """A node's identity, taken from a credential such as a certificate.
 
     :param user, host: the parts of the node's name.
-    :param owner: an ID of the user who owns the node. Two nodes belong to the same user exactly if it is equal.
-    :param address: the address that names this identity in a peers file.
-    :param check: for this node's own identity, describes the credential for ``sotbus doctor``. It raises SotbusError,
-        with a hint, if the credential needs attention.
+    :param owner: an ID of the user who owns the node. Two nodes belong to the same user if and only if they have the
+        same ``owner``.
+    :param address: the address under which other nodes list this node in their peers files.
+    :param check: a function that returns a description of the credential, for ``sotbus doctor``. Only the local node's
+        identity needs one. It raises SotbusError, with a hint, if the credential needs attention.
     """
 
     user: str
@@ -49,13 +50,19 @@ class Identity:
 
 @dataclass(frozen=True)
 class BoxFacts:
-    """Facts about this box: its declared host, user name, machine ID (None if it has none) and comm folder.
+    """Facts about this machine (the box) and its node, which are passed to a plugin's hooks.
 
-    ``settings`` is an instance of the type that the plugin's ``sotbus_settings`` returned, or None. ``peers`` are this
-    node's peers (:class:`sotbus.config.peers.Peer`), except those that another plugin connects to. ``config_folder``
-    holds the user's config files. ``key_file`` is the path of the node's key pair, for
-    :func:`sotbus.config.key_file.load_key_pair`; that file might not exist. ``topology`` says which machine owns the
-    comm folder (the hub); if it names none, this box is the owner.
+    :param host: the host name that sotbus uses for this machine.
+    :param user: the user's name.
+    :param machine_id: the machine's ID, or None if it has none.
+    :param comm_home: the comm folder, which holds the handles' mailboxes; by default ``~/.sot-comm``.
+    :param settings: an instance of the type that the plugin's ``sotbus_settings`` hook returned, or None.
+    :param peers: the other nodes that this node knows (:class:`sotbus.config.peers.Peer`), except those that another
+        plugin connects to.
+    :param config_folder: the folder with the user's config files.
+    :param key_file: the path of the node's key pair, for :func:`sotbus.config.key_file.load_key_pair`. The file might
+        not exist.
+    :param topology: says which machine (the hub) owns the comm folder. If it names no machine, this one is the owner.
     """
 
     host: str
@@ -83,12 +90,15 @@ class BoxFacts:
 
 @dataclass(frozen=True)
 class Addresses:
-    """The addresses that a plugin's transport supports: those with ``scheme`` before the first colon.
+    """The format of the addresses at which a plugin's transport connects to other nodes.
 
-    ``form`` is the format shown to users, such as ``tcp://HOST:PORT``. ``check`` validates an address without I/O, and
-    raises ValueError with the expected format. ``own`` is the address at which others connect to this node, or None if
-    it does not listen. ``identify`` returns the identity in a valid address, for transports whose peers need no public
-    key.
+    :param scheme: the text before the first colon of every such address.
+    :param form: the format as shown to users, such as ``tcp://HOST:PORT``.
+    :param check: validates an address without I/O. For an invalid one, it raises a ValueError that gives the expected
+        format.
+    :param own: the address at which others connect to this node, or None if this node does not listen.
+    :param identify: takes a valid address, and returns the :class:`Identity` of the node that it names. It is for
+        transports that identify peers by their addresses instead of by public keys.
     """
 
     scheme: str
@@ -115,12 +125,12 @@ class Destination:
 class Filing:
     """A message to be filed, that is, stored in a mailbox.
 
-    ``to`` is the key of the recipient's mailbox. If ``broadcast`` is true, the ``to`` field of the stored line is
-    empty.
-
-    A message with a ``message_id`` is filed once, however often it is repeated. ``node`` is the destination node, for
-    a delivery that reaches several. ``via`` is the node that forwarded the message, or ``""`` for a local sender.
-    ``more`` holds the sender's other fields, by their keys in the inbox line.
+    :param to: the name of the recipient's mailbox, such as a handle.
+    :param broadcast: store the message with an empty ``to`` field, which marks it as a copy of a broadcast.
+    :param message_id: if set, the message is stored only once, however often it is delivered.
+    :param node: the node that has the mailbox. A delivery plugin that can reach several nodes needs this.
+    :param via: the node that forwarded the message, or ``""`` for a local sender.
+    :param more: further fields to store with the message, by their JSON keys.
     """
 
     sender: str
@@ -323,13 +333,17 @@ class Waker(Protocol):
         """
 
     async def wake(self, recipient: Mapping[str, str], unread: int) -> WakeOutcome:
-        """Notify a session that it has unread mail. Return REFUSED if this waker does not handle the session.
+        """Notify a session that it has unread mail. Return a :class:`WakeOutcome`.
 
-        *Errors*: a SotbusError counts as HELD, and ``sotbus node`` shows its text as the reason.
+        The outcome is WOKEN on success, HELD to be called again later, OWED if the wake needs another call to finish,
+        or REFUSED if this waker does not handle the session.
+
+        *Errors*: raising SotbusError has the same effect as returning HELD. ``sotbus node`` shows the error's message
+        as the reason why the session was not woken.
 
         :param recipient: the result of :meth:`facts`, plus ``handle``, ``address``, ``harness``, ``conversation`` and
-            ``pid``, each ``""`` if the session has none. Its key ``owed`` is ``"1"`` if this call continues a wake that
-            returned OWED (partly done), and otherwise ``""``.
+            ``pid``. Each of those five is ``""`` if the session has none. The key ``owed`` is ``"1"`` if this call
+            continues a wake that returned OWED, and otherwise ``""``.
         :param unread: the number of unread messages.
         """
 

@@ -23,15 +23,15 @@ INSTANCE, SERVICE, HANDLE, SUBAGENT = "instance", "service", "handle", "subagent
 class RegisteredSession:
     """A session that has registered with this node, whether or not it is still running.
 
-    :param label: the label that the session chose, as returned by :func:`sotbus.label.clean`.
+    :param label: a name that the session chose and can be addressed by, normalised with :func:`sotbus.label.clean`.
     :param ended: ``closed`` or ``released`` if the session has ended for good, otherwise ``""``.
-    :param native: the harness's own conversation ID, if that is not a UUID.
-    :param handle: the handle that it joined as last. A session without a label is shown by this handle, for as
-        long as the handle's registry entry belongs to it.
-    :param process: the process that runs it; None once the node has recorded that it no longer runs.
+    :param native: the agent program's own ID for the conversation if that ID is not a UUID, otherwise ``""``.
+    :param handle: the session's most recent handle. A session without a label is displayed under this handle, for as
+        long as it still holds the handle.
+    :param process: the session's process; None once the node has recorded that the session is no longer running.
     :param shared: whether that process also runs other conversations.
-    :param since: when it first registered, in seconds since the epoch.
-    :param seen: when it last called the node, in seconds since the epoch.
+    :param since: when the session first registered, in seconds since the epoch.
+    :param seen: when the session last made a request to the node, in seconds since the epoch.
     """
 
     instance: Instance
@@ -59,20 +59,21 @@ class RegisteredSession:
 
 @dataclass(frozen=True)
 class ServiceStatus:
-    """A registered service name; ``up`` is true while a process or a token holds it."""
+    """A registered service. ``up`` is true while its process runs, or while it has a token for access over HTTP."""
 
     name: str
     up: bool
 
 
 class Claim(NamedTuple):
-    """A candidate for an address: one recipient that a node lists, with its state.
+    """A recipient that an address might refer to, with its node and whether it is running.
 
-    A recipient that is neither live nor parked keeps its name, but accepts no mail.
+    A recipient that is neither ``live`` nor ``parked`` keeps its name, but accepts no mail.
 
-    :param kind: ``INSTANCE``, ``SERVICE`` or ``HANDLE``.
-    :param parked: whether it is not running, but its conversation can be resumed.
-    :param dead: for a handle of this node whose agent is known to have exited, that agent's ID.
+    :param kind: ``INSTANCE`` (a session, known by its ID), ``SERVICE`` or ``HANDLE``.
+    :param parked: true if the recipient is not running, but its conversation can be resumed.
+    :param dead: the ID of the session that held this handle, if its process is known to have exited; otherwise None. It
+        is set only for this node's own handles.
     """
 
     kind: str
@@ -106,13 +107,15 @@ class Directory:
     """A snapshot of one node's recipients, indexed by ID, label and name.
 
     :param node: the node's canonical name.
-    :param sessions: the sessions by conversation UUID, in lower case. A second process that runs the same conversation
-        (a fork) is a separate session under the same key.
-    :param labels: the same sessions by label.
-    :param services: the services by name, in lower case.
+    :param sessions: lists of sessions, by their conversation's UUID in lower case. A list has several sessions if
+        several processes run that conversation.
+    :param labels: the same sessions, by the name (label) that each has chosen.
+    :param services: the services by their lower-case names.
     :param children: the subagents by the ID of their parent session.
-    :param parkable: the harnesses whose closed conversations can be resumed, so that mail for them waits.
-    :param is_live: checks whether a session's process is running. It is called during resolution, and never cached.
+    :param parkable: the names of the agent programs that can resume a closed conversation. Mail to such a conversation
+        is queued.
+    :param is_live: checks whether a session's process is running. It is called during resolution, and its result is
+        never cached.
     """
 
     node: str

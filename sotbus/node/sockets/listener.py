@@ -393,9 +393,9 @@ class Listening:
         return self._lock.lost_name
 
     def _claim_again(self) -> None:
-        """Recreate and lock the node's lock files after they or the socket were deleted. Call this in a worker thread.
+        """Recreate and lock any of the node's lock files that were deleted. Call this in a worker thread.
 
-        If the socket's folder is gone too, choose a new socket path first.
+        If the socket's folder was deleted, first choose a new path for the socket, because one lock file is next to it.
         """
         environ = self._setup.environ
         if not os.path.isdir(os.path.dirname(self.path)):

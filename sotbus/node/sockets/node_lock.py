@@ -1,6 +1,7 @@
-"""The lock files that prevent a second node on this box from using the same socket or comm folder.
+"""The lock files that keep two nodes on one machine from using the same socket or comm folder (``~/.sot-comm``).
 
-They are flock(2) locks that apply to one box only, because nodes of other boxes may share the home folder.
+They are flock(2) locks. They do not exclude nodes on other machines, because machines that share a home folder may each
+run a node.
 """
 
 from __future__ import annotations
@@ -66,12 +67,16 @@ class NodeRunsError(SotbusError):
 
 
 class NodeLock:
-    """The locks that keep a second node off a socket and a comm folder, held until :meth:`release` or process exit.
+    """The locks that keep a second node from using this node's socket or comm folder (``~/.sot-comm``).
 
-    One lock file is next to the socket. Two more, in the runtime folder, are named after the comm folder's path and
-    inode, so that it is recognised through symbolic links and bind mounts. They only exclude nodes with the same
-    runtime folder, so boxes that share a comm folder can each run a node. A comm folder on a local disk holds a fourth
-    lock file, which excludes nodes with other runtime folders.
+    They are held until :meth:`release` or process exit. One lock file, next to the socket, protects the socket.
+
+    Two more protect the comm folder. They are named after its real path and its inode, so that a node that reaches it
+    through a symbolic link or a bind mount finds the same lock. Both are in the runtime folder (this user's folder for
+    sockets on this machine), so machines that share a comm folder can each run a node.
+
+    If the comm folder is on a local disk, a fourth lock file is inside it. That one also excludes a node that uses a
+    different runtime folder.
     """
 
     def __init__(self, node: RunningNode, held: dict[str, int], own_lock: str | None = None) -> None:
@@ -83,13 +88,14 @@ class NodeLock:
     def take(
         cls, socket_path: str, comm_home: str, runtime_folder: str, host: str, own_lock: str | None = None
     ) -> NodeLock:
-        """Lock a socket and a comm folder for this node. If any lock fails, release the others.
+        """Take this node's locks on a socket and a comm folder, and return them. If one fails, release the others.
 
         The folders for the socket and the lock files are created if needed.
 
-        :param comm_home: the comm folder, which must exist.
-        :param runtime_folder: this user's folder for sockets on this box.
-        :param own_lock: the lock file in the comm folder itself, or None if other boxes may mount the folder.
+        :param comm_home: the comm folder (by default ``~/.sot-comm``), which must exist.
+        :param runtime_folder: this user's folder for sockets on this machine.
+        :param own_lock: the path of a further lock file, inside the comm folder. Pass None if other machines may mount
+            that folder.
 
         *Errors*: :class:`NodeRunsError` naming the node that holds a lock; FolderError.
         """
@@ -165,9 +171,11 @@ class NodeLock:
 
 
 def folder_lock_paths(runtime_folder: str, comm_home: str) -> list[str]:
-    """Return the paths of a comm folder's two lock files: one named after its real path, one after its inode.
+    """Return the paths of the two lock files that protect the comm folder ``comm_home`` (usually ``~/.sot-comm``).
 
-    *Errors*: FolderError where it cannot be read.
+    Both are in ``runtime_folder``. One is named after the comm folder's real path, the other after its inode.
+
+    *Errors*: FolderError if the comm folder cannot be read.
     """
     real = os.path.realpath(comm_home)
     try:

@@ -1,1 +1,1 @@
-"""The node's persistent state: its SQLite database, which includes the sessions whose processes it watches."""
+"""The node's persistent state, which is kept in one SQLite database."""

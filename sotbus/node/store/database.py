@@ -141,12 +141,13 @@ class StoreHeld(StoreError):
 
 
 def state_folder(environ: Mapping[str, str], configured: str | None, mountinfo: str | None) -> str:
-    """Return the node's state folder: the configured one, or else ``$XDG_STATE_HOME/sotbus`` if it is on a local disk.
+    """Return the folder for the node's database and mailboxes: ``configured``, or else ``$XDG_STATE_HOME/sotbus``.
 
-    :param configured: ``node.state`` of the config, which may be on any mount.
+    :param configured: the config's ``node.state``, if set. It is accepted even on a network mount.
     :param mountinfo: the text of proc_pid_mountinfo(5), or None if it is unreadable. The disk then counts as local.
 
-    *Errors*: :class:`ConfigError` that names ``node.state``.
+    *Errors*: :class:`ConfigError` if the default folder is on a network mount, or there is no home folder. It tells the
+    user to set ``node.state``.
     """
     path = state_path(environ, configured)
     if configured:
@@ -168,7 +169,8 @@ def state_folder(environ: Mapping[str, str], configured: str | None, mountinfo: 
 def network_mount(path: str, mountinfo: str | None) -> Mount | None:
     """Return the network mount that a path is on (or would be on, once created), or None for a local mount.
 
-    SQLite's write-ahead log works within one machine only, and a box with the same home must not use this store.
+    The node's database should not be on a network mount. SQLite's write-ahead log works within one machine only, and
+    another machine that mounts the same home folder must not open this node's database.
     """
     mount = find_mount(os.path.realpath(path), mountinfo) if mountinfo is not None else None
     return mount if mounts.of_mount(mount).network else None
@@ -225,7 +227,10 @@ def make_private(path: str) -> bool:
 def lock_store(path: str, is_brief: bool = False) -> int:
     """Lock the store, write this process's pid into the lock file, and return the lock's descriptor.
 
-    *Errors*: StoreHeld, StoreError.
+    :param is_brief: note in the lock file that the lock will be released within seconds, so that other processes wait
+        for it instead of failing.
+
+    *Errors*: StoreHeld if another process holds the lock; StoreError.
     """
     lock = path + ".lock"
     try:
@@ -248,12 +253,12 @@ def lock_store(path: str, is_brief: bool = False) -> int:
 
 
 def _try_lock(fd: int, kind: int) -> None:
-    """Take the store's lock.
+    """Take the store's lock with flock(2); ``kind`` is ``LOCK_EX`` or ``LOCK_SH``.
 
-    A failed attempt is retried once, in case another process was only testing the lock. If a prune holds the lock, the
-    wait is longer.
+    If another process holds the lock, retry once, in case it was only testing the lock. If the lock file says that the
+    holder will finish soon (it is deleting old mail), keep retrying for up to ``BRIEF_WAIT_S`` seconds.
 
-    *Errors*: OSError.
+    *Errors*: BlockingIOError if the lock is still held; any other OSError from flock(2).
     """
     deadline, is_last = time.monotonic() + BRIEF_WAIT_S, False
     while True:
@@ -269,11 +274,12 @@ def _try_lock(fd: int, kind: int) -> None:
 
 
 class RemovalGuard:
-    """A detector for the removal of the store's files while they are open.
+    """A check that the open store's files have not been removed or replaced.
 
-    Data written to a removed file would be lost when the process ends.
+    Data written to a removed file would be lost when the process ends. The files are the database, its write-ahead log
+    and its lock file.
 
-    :param path: the database, which must be open in WAL mode so that its log file exists.
+    :param path: the database. It must already be open, so that its write-ahead log exists.
 
     *Errors*: StoreError.
     """
@@ -360,7 +366,12 @@ def _pragma(database: sqlite3.Connection, name: str) -> int:
 
 
 def check(database: sqlite3.Connection, path: str, newest: int, *, whole: bool) -> None:
-    """Reject a database that is another program's, too new, or damaged. *Errors*: StoreError, sqlite3.Error."""
+    """Check that a database belongs to sotbus, and that its schema version is at most ``newest``.
+
+    :param whole: also scan the whole file for damage.
+
+    *Errors*: StoreError for another program's database or a newer schema; sqlite3.Error for a damaged file.
+    """
     version = _pragma(database, "user_version")
     empty = version == 0 and not database.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]
     if not empty and _pragma(database, "application_id") != APPLICATION_ID:

@@ -1,7 +1,9 @@
-"""The node's store: one SQLite database on a local disk, opened by the node or by an offline prune.
+"""The node's store: one SQLite database on a local disk, opened by the node or by a command that deletes old mail.
 
-For each message ID it records the line that is about to be written (the intent) and the result, so that a retried
-request is filed only once. It also keeps the watched sessions (rows) and their handles.
+Before a message is appended to a mailbox, the store records the planned write (the intent) under the message's ID.
+Afterwards it records whether the write succeeded. So a retried request does not append the message twice.
+
+The store also lists the sessions whose handles the node keeps live while their processes run (:class:`WatchedRow`).
 """
 
 from __future__ import annotations
@@ -106,10 +108,10 @@ class _Group:
 
 @dataclass(frozen=True)
 class WatchedRow:
-    """A session that the node watches by its process.
+    """A session whose handle the node keeps live for as long as the session's process runs.
 
-    :param handle: the last handle that the session declared with ``agent.join``. It is ``""`` if there is none, or if
-        another session has declared that handle since.
+    :param handle: the handle in the session's latest ``agent.join`` request. It is ``""`` if the session has made no
+        such request, or if another session has taken that handle since.
     """
 
     workspace_id: str
@@ -118,22 +120,23 @@ class WatchedRow:
 
 
 class Store:
-    """The open store. Thread-safe; its methods may block on the state folder's disk, unless they say otherwise.
+    """The node's open database. It is thread-safe, and its methods may block on the disk unless they say otherwise.
 
-    :param path: the database. Its folder is made, 0700, if it is missing.
-    :param clock: seconds since the epoch.
-    :param migrations: the schema's versions.
+    :param path: the database. Its folder is created with mode 0700 if it is missing.
+    :param clock: returns the seconds since the epoch.
+    :param migrations: the SQL statements that create each version of the schema.
     :param is_brief: the store will be closed within seconds, so other processes should wait for it instead of failing.
 
-    ``flights`` has the filings that are under way, by message ID, for the writers of this node's mailboxes. Only the
+    ``flights`` is a dict in which the node's mailbox writers keep their writes in progress, by message ID. Only the
     trio thread uses it.
 
-    *Durability*: an intent is synced when :meth:`intend` returns. A result is written with the next intent, or by
-    :meth:`flush` or :meth:`close`. If a crash comes first, the intent stays open and the next start settles it by its
-    inbox; so a sender need not wait for its result to be on disk.
-    *Errors*: of the constructor: :class:`StoreHeld` naming the process that has the store open; :class:`StoreError`,
-    also for a newer schema, another program's file, a damaged file, and a folder that is open to other users. Nothing
-    is ever repaired or moved aside.
+    *Durability*: the record of a planned mailbox write (an intent) is synced when :meth:`intend` returns. The write's
+    result is saved later: with the next intent, or by :meth:`flush` or :meth:`close`. If a crash loses the result, the
+    next start recovers it by looking for the message in the mailbox. So a sender need not wait for the result to be
+    saved.
+    *Errors*: the constructor raises :class:`StoreHeld` if another process has the store open, and names that process.
+    It raises :class:`StoreError` for other failures, including a newer schema, another program's file, a damaged file,
+    and a folder that other users can access. It never repairs or renames a file.
     """
 
     def __init__(
@@ -198,12 +201,13 @@ class Store:
         return [intent for intent in self._query(where, [folder, mailbox]) if intent.state == OPEN]
 
     def intend(self, intents: Sequence[Intent]) -> None:
-        """Record that these lines are about to be written to mailboxes. Concurrent callers share one transaction.
+        """Record planned writes of messages to mailboxes (intents). Concurrent callers share one transaction.
 
-        An intent replaces any earlier one with the same ID, which must not have been filed.
+        An intent replaces any earlier one with the same message ID. The caller must be sure that the earlier write did
+        not reach its mailbox.
 
         *Durability*: synced when this returns.
-        *Errors*: StoreError; the caller must not write the lines then.
+        *Errors*: StoreError; the caller must then not write the messages.
         """
         self._wait_for(_Ticket(intents))
 
@@ -252,16 +256,16 @@ class Store:
     # ---- rows
 
     def rows(self) -> tuple[WatchedRow, ...]:
-        """Return the watched sessions that the last :meth:`keep_rows` saved, in order. *Errors*: StoreError."""
+        """Return the sessions that :meth:`keep_rows` last saved, in the same order. *Errors*: StoreError."""
         with self._reading, sqlite_errors(self.path):
             found = self._reader.execute(f"SELECT {_ROW_COLUMNS} FROM rows ORDER BY rowid").fetchall()
         return tuple(WatchedRow(workspace_id, ProcessId(*process), handle) for workspace_id, *process, handle in found)
 
     def keep_rows(self, rows: Iterable[WatchedRow]) -> None:
-        """Replace the stored list of watched sessions, in one transaction.
+        """Save ``rows`` as the full list of sessions whose processes the node monitors, in one transaction.
 
         *Durability*: synced when this returns.
-        *Errors*: StoreError: the rows are as before.
+        *Errors*: StoreError; the previous list is then kept.
         """
         with self._writing, self._transaction():
             self._writer.execute("DELETE FROM rows")

@@ -92,11 +92,12 @@ class Activity:
         entry: Entry | None,
         shown: HarnessSession | None,
     ) -> str:
-        """Return a live session's work state, for display.
+        """Return the state to display for a live session, such as ``working``, ``blocked`` or ``idle``.
 
-        An agent that declared ``blocked`` or ``done`` keeps that state after its turn, although it can be woken.
+        If an agent set ``blocked`` or ``done`` with ``sotbus status``, that state is still shown after its turn ends.
+        The state does not keep the agent from being woken.
 
-        :param shown: the session according to its harness's files, or None if they do not list it.
+        :param shown: what the agent program's own files say about the session, or None if they do not list it.
         """
         if self._is_suspended(session):
             return SUSPENDED

@@ -92,11 +92,13 @@ BUSY_HINTS = {
 class Wake:
     """The record of one wake of a session.
 
-    :param totals: each mailbox's line count at the time, by mailbox name. The key ``PID`` holds the woken process's
-        pid.
+    :param totals: each mailbox's line count at the time, by mailbox name. One extra entry, under the key ``PID``, holds
+        the pid of the woken process, so that the wake can be disregarded if the conversation is resumed in another
+        process.
     :param at: the time of the wake, in seconds since the epoch.
     :param is_repeat: whether this was the second wake for the same unread mail.
-    :param by: the name of the waker if it has typed its prompt but has yet to press Enter, otherwise ``""``.
+    :param by: the name of the waker that has typed a prompt into the session's terminal and has yet to press Enter. It
+        is ``""`` if the wake is complete.
     """
 
     totals: Mapping[str, int]
@@ -343,9 +345,10 @@ class WakeLoop:
         return not last.is_repeat if is_old else bool(last.by)
 
     async def _ask(self, waker: Waker, session: RegisteredSession, unread: int, *, is_owed: bool) -> WakeOutcome:
-        """Call one waker and return its outcome, or HELD if it times out.
+        """Ask one waker to wake a session, and return the outcome. If it times out, return HELD (try again later).
 
-        :param is_owed: whether this waker has typed its text earlier and has yet to press Enter.
+        :param is_owed: whether this waker has already typed a prompt into the session's terminal, and has yet to press
+            Enter.
         """
         recipient, _ = await self._recipient(waker, session)
         with trio.move_on_after(WAKE_S):
@@ -399,10 +402,10 @@ class WakeLoop:
     async def explain(self, session: RegisteredSession, state: str, deadline: float) -> tuple[str, str]:
         """Explain why a live session has not read its mail. Return the reason and a hint, which may be empty.
 
-        :param state: the session's work state. It shows whether the session is working or waiting at a dialog, since
-            the agent program might report both as busy.
-        :param deadline: the time on trio's clock after which the wakers are not asked why they cannot reach the
-            session.
+        :param state: the session's displayed state, such as ``working`` or ``blocked``. It is needed because the agent
+            program may report only "busy", both for work and for waiting at a dialog.
+        :param deadline: a time on trio's clock. Until then, the wakers may be asked why they cannot reach the session.
+            After it, their last answer or a general reason is used.
         """
         if state == SUSPENDED:
             return "its process is suspended", "run 'fg' in its terminal"
@@ -449,7 +452,12 @@ class WakeLoop:
         self._obstacles.pop(key, None)
 
     def _refused(self, session: RegisteredSession, key: str, why: str) -> None:
-        """Record why a session was not woken. Log the reason once, after ``REFUSED_S`` seconds of failed wakes."""
+        """Record why a session was not woken. Log the reason once its wakes have failed for ``REFUSED_S`` seconds.
+
+        The reason is logged only once, even if the wakes keep failing.
+
+        :param key: the session's :func:`wake_key`.
+        """
         now = self._clock()
         since, before = self.why_not.get(key, (now, ""))
         self.why_not[key] = since, why

@@ -45,12 +45,13 @@ class Backlog(NamedTuple):
 
     :param total: the number of lines in the mailbox.
     :param unread: the number of unread messages.
-    :param asking: the line number and :func:`attention_deadline` of unread messages that warrant a wake, oldest first.
-        A message is left out as redundant if a newer one has the same or a later deadline.
+    :param asking: a (line number, expiry time) pair for each unread message that should wake the session, oldest first.
+        A message is left out if a newer one expires no earlier, because the newer one causes the wake anyway.
     :param last: the position of the last line, so that the next summary can continue from there.
     :param oldest: the time stamp of the first unread message.
-    :param marks: identifies the replies that do not count as unread, because ``sotbus ask`` has already shown them.
-    :param clear: the latest earlier summary without unread mail. If ``marks`` changes, counting restarts from there.
+    :param marks: an identifier for each reply that ``sotbus ask`` has already shown. These do not count as unread.
+    :param clear: the most recent summary of this mailbox that had no unread mail. If ``marks`` changes, ``unread`` may
+        be wrong, so the lines after that summary are counted again.
     """
 
     read_to: Cursor
@@ -115,9 +116,9 @@ class Waiting:
     """A summary of a session's unread mail, at least some of which warrants a wake.
 
     :param count: the number of unread messages in all the session's mailboxes.
-    :param totals: each mailbox's line count, by mailbox name. The key ``READS`` holds the number of reads that stopped
-        at their size limit and left mail unread.
-    :param is_new: whether any of the mail arrived after the last wake.
+    :param totals: each mailbox's line count, by mailbox name. One extra entry, under the key ``READS``, counts how
+        often the session read only part of its mail because of a size limit.
+    :param is_new: whether, since the last wake, more such mail has arrived or the ``READS`` count has risen.
     """
 
     count: int
@@ -143,7 +144,10 @@ class SessionMail:
         return self._reconciler.current(session)
 
     def last_record(self, session: RegisteredSession) -> Record | None:
-        """Return the cached contents of a session's record file, which may be a few seconds old. This does no I/O."""
+        """Return the cached copy of the file in which a session records its ID, handles and activity. No I/O.
+
+        The copy may be a few seconds old. Return None if there is no copy.
+        """
         return self._reconciler.cached(session)
 
     def mailboxes(self, session: RegisteredSession, agents: Mapping[str, Any]) -> list[Mailbox]:
@@ -229,7 +233,7 @@ class SessionMail:
 
 
 def _describe(session: RegisteredSession) -> Record:
-    """Build a substitute for a session's record file, from what the node's own tables say about the session."""
+    """Build a :class:`Record` (a session's ID, handles and process) from the node's data, without reading a file."""
     record = Record()
     record.instance, record.harness = str(session.instance), session.harness
     record.handles = record.left = {session.cwd: session.handle}  # the handle counts only if the registry agrees
@@ -246,9 +250,10 @@ def holds(session: RegisteredSession, handle: str, agents: Mapping[str, Any]) ->
 
 
 def request_notice(record: Record, waiting: Waiting) -> None:
-    """Make a busy session check for mail after its next tool call, unless it was already told about this mail.
+    """Make a busy session check for mail after its next tool call, unless it was already notified of this mail.
 
-    This backdates the file that limits how often the session's tool hook checks. Errors are ignored.
+    The hook that runs after each tool call checks for mail only once the modification time of the file ``record.gate``
+    has passed. So this function sets that time to the past. Errors are ignored.
     """
     if record.gate and any(
         name != READS and total > record.told.get(name, 0) for name, total in waiting.totals.items()
@@ -281,16 +286,20 @@ class Changes:
         self._sweep_at = 0.0
 
     def is_read(self, path: str) -> bool:
-        """Check whether a mailbox may belong to a running session. No I/O."""
+        """Return whether a running session reads its mail from the mailbox at ``path``. No I/O.
+
+        Also return True if that is unknown, because the sessions have changed since :meth:`since_last` last ran.
+        """
         return path in self._readers or self._version != self._current_version()
 
     def since_last(self, filed: Iterable[str], *, by_others: bool) -> set[str]:
-        """Return the keys of the sessions that changed or got mail since the last call.
+        """Return the :func:`wake_key` of each session that got mail or changed since the last call.
 
-        Sessions whose mailboxes are all empty are left out.
+        A session has changed if it is new, or if its registration, its list of mailboxes or its count of partial reads
+        is different. Sessions whose mailboxes are all empty are left out.
 
         :param filed: the paths of the mailboxes that this node has appended to.
-        :param by_others: also look for what other processes have written.
+        :param by_others: also look for mail that other processes have appended.
         """
         changed = self._reindex()
         paths = {*filed, *(path for key in changed for path in self._paths[key])}
@@ -307,7 +316,11 @@ class Changes:
         return self._instances.version, self._mail.version()
 
     def _reindex(self) -> set[str]:
-        """Rebuild the map from mailboxes to sessions if it is stale, and return the keys of the changed sessions."""
+        """Rebuild the map from mailboxes to sessions, if it is out of date.
+
+        Return the :func:`wake_key` of each session that is new, or whose registration, list of mailboxes or count of
+        partial reads differs from the last rebuild. Return an empty set if the map was up to date.
+        """
         version = self._current_version()
         if version == self._version:
             return set()

@@ -59,11 +59,12 @@ class Watchers:
         return len(self._waiting)
 
     async def wait(self, session: RegisteredSession, runs: Callable[[], bool]) -> Woken:
-        """Wait, on behalf of a ``sotbus hook wait`` process, until its session should wake.
+        """Wait, on behalf of a ``sotbus hook wait`` process, until its session should wake. Return why the wait ended.
 
-        If an older such process is waiting for the same session, its wait ends at once.
+        If an older ``sotbus hook wait`` process is waiting for the same session, the older one's wait ends at once.
 
-        :param runs: returns whether the waiting process still runs. A wake given to a killed process would be lost.
+        :param runs: returns whether the waiting process still runs. This is checked because a wake sent to a dead
+            process would be lost.
 
         *Cancellation*: the process is no longer registered as waiting.
         """
@@ -96,7 +97,7 @@ class Watchers:
         return watcher is not None and watcher.runs()
 
     def end_without(self, is_live: Callable[[RegisteredSession], bool]) -> None:
-        """End the wait of each ``sotbus hook wait`` process that has exited, or whose session is no longer live."""
+        """End each pending :meth:`wait` whose ``sotbus hook wait`` process has exited, or whose session is not live."""
         for key, watcher in tuple(self._waiting.items()):
             if not (watcher.runs() and is_live(watcher.session)):
                 self._end(key, ENDED)
@@ -150,7 +151,10 @@ class CommandWaker:
         return {}
 
     async def wake(self, recipient: Mapping[str, str], unread: int) -> WakeOutcome:
-        """Run the program. Return WOKEN if it exits with 0, HELD if it is rate-limited, and otherwise REFUSED."""
+        """Run the user's wake command. Return WOKEN if it exits with status 0, and REFUSED if it fails.
+
+        If the command has been run too often recently, do not run it, and return HELD (try again later).
+        """
         try:
             self._rates.take("")
         except RateLimited:
