@@ -29,7 +29,8 @@ MESSAGE_BYTES = MAX_BYTES - 500
 def first_page(snapshots: Sequence[Snapshot], render: Render) -> tuple[list[Snapshot], int]:
     """Select the oldest new messages that fit into the output of one poll. At least one is always selected.
 
-    Return the mailbox snapshots shortened to those messages, and the number of non-empty lines that were left out.
+    Return the mailbox snapshots shortened to those messages, and the number of mailbox lines that were left out, not
+    counting empty ones.
     """
     taken: list[list[bytes]] = [[] for _ in snapshots]
     used = 0

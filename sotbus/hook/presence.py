@@ -219,8 +219,8 @@ class Presence:
     def _save_state(self, state: str = "") -> None:
         """Save ``state`` in the session's cache file, with the time at which ``last_seen`` is next due for a refresh.
 
-        If ``state`` is ``blocked``, that time is now, so that the next hook call is not skipped and can set the session
-        back to working. Errors are ignored.
+        The tool hook is skipped until the refresh is due. For ``blocked`` it is due at once, so that the next hook call
+        can set the session back to working. Errors are ignored.
         """
         due_s = self._clock() + (0 if state == BLOCKED else REFRESH_EVERY_S)
         try:

@@ -798,7 +798,7 @@ def test_a_killed_join_is_completed_by_the_next(world: World, name: str, pinned:
         else:
             nothing_there(world)
 
-    def join() -> str:
+    def join_with_expertise() -> str:
         return join.join(client, expertise=["x"]).handle
 
     def check(point: KillPoint) -> None:
@@ -812,7 +812,7 @@ def test_a_killed_join_is_completed_by_the_next(world: World, name: str, pinned:
         assert not there or inbox.read_bytes() == files["inbox/a-vm.jsonl"]
         assert point.answered is None or (point.answered == "a-vm" and written and all(files_there) and inbox.exists())
         check_lock_is_whole(world)
-        assert by_another_process(join) == "a-vm"
+        assert by_another_process(join_with_expertise) == "a-vm"
         found = document(registry.read_bytes())
         assert others_of(found) == others
         assert check_entry(world, found, old)
@@ -824,7 +824,7 @@ def test_a_killed_join_is_completed_by_the_next(world: World, name: str, pinned:
         check_what_lies_about(world)
 
     calls = ["link", "write", "fsync", "rename", "unlink", "write", "rename", "open", "fsync", "answer"]
-    survive(name, join, prepare=prepare, check=check, calls=calls)
+    survive(name, join_with_expertise, prepare=prepare, check=check, calls=calls)
 
 
 @pytest.mark.spec("S9")

@@ -202,8 +202,9 @@ def mend(topology: Topology, role: str, first: str = "") -> str:
 
 
 def guest_remedy(folder: Folder, record: ManagerRecord | None, topology: Topology) -> str:
-    """Return advice for a machine that uses another's comm folder (a guest) and may not append to its inboxes.
+    """Return advice for a guest that is not allowed to append to the comm folder's inboxes.
 
+    A guest is a machine that mounts another machine's comm folder.
     The advice says how to fix the mount, or where else to send from.
     """
     hub = topology.hub_name

@@ -1,6 +1,7 @@
 """Taking a lock file with a timeout, and choosing the lock manager for a mount (sot-comm v1, The inbox).
 
-A lock manager excludes a folder's other writers; :class:`sotbus.comm.protocols.LockManager` is its interface. Lock
+A lock manager is an object that takes locks in the way that one kind of file system needs, such as flock(2) on a local
+disk. :class:`sotbus.comm.protocols.LockManager` is its interface. Lock
 files are opened read-write and never removed.
 """
 

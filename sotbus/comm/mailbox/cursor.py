@@ -135,7 +135,10 @@ def _is_recent(temp: str) -> bool:
 
 
 def written_form(count: int, last_line: bytes) -> bytes:
-    """Return the contents of a cursor file: ``<count> <crc>-<len>``, or ``0``."""
+    """Return the contents of a cursor file: ``<count> <crc>-<len>``, or ``0`` if ``count`` is zero.
+
+    ``<crc>`` and ``<len>`` are the checksum and the length of ``last_line``.
+    """
     return f"{count} {cksum(last_line)}".encode() if count else b"0"
 
 
