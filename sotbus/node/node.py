@@ -239,10 +239,7 @@ class Node:
         self.log.info("stopped", node=setup.name, up_s=round(trio.current_time() - self.started_at, 1))
 
     def status(self) -> NodeStatus:
-        """Collect the status that ``sotbus node`` shows, without I/O. It contains no message text and no key.
-
-        The counters can lag slightly: a message is counted just after its sender has got the response.
-        """
+        """Collect the status that ``sotbus node`` shows, without I/O. It contains no message text and no key."""
         now = trio.current_time()
         total, each = WriterStatistics(), {}
         for writer in self.addresses.writers.values():

@@ -135,7 +135,7 @@ def test_the_answer_names_what_was_wrong(nodes: NodeWorld, node: NodeProcess) ->
         record.with_name("away").rename(record)
         assert wire.ask("comm.file", LATER) == {"ok": True}
     assert [line["msg"] for line in nodes.lines("far")] == ["later"]
-    until(lambda: "filed" in nodes.state()["filings"])  # counted just after the response
+    until(lambda: "filed" in nodes.state()["filings"])
     counts = nodes.state()["filings"]
     assert (counts["not_here"], counts["no_live_session"], counts["filed"]) == (1, 1, 1)
 
