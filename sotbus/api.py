@@ -55,11 +55,14 @@ if TYPE_CHECKING:
     from sotbus.plugin.protocols import HarnessSession as HarnessSession
     from sotbus.plugin.protocols import Identity as Identity
     from sotbus.plugin.protocols import Inbound as Inbound
+    from sotbus.plugin.protocols import JobOutcome as JobOutcome
+    from sotbus.plugin.protocols import JobStatus as JobStatus
     from sotbus.plugin.protocols import LockManager as LockManager
     from sotbus.plugin.protocols import NotSentError as NotSentError
     from sotbus.plugin.protocols import OutcomeUnknownError as OutcomeUnknownError
     from sotbus.plugin.protocols import Prompt as Prompt
     from sotbus.plugin.protocols import Receipt as Receipt
+    from sotbus.plugin.protocols import Scheduler as Scheduler
     from sotbus.plugin.protocols import Screen as Screen
     from sotbus.plugin.protocols import Transport as Transport
     from sotbus.plugin.protocols import WakeOutcome as WakeOutcome
@@ -90,7 +93,8 @@ __all__, __getattr__, __dir__ = public_names(
         "sotbus.plugin.installer": "Installer Rules",
         "sotbus.plugin.marketplace": "MarketplaceInstaller",
         "sotbus.plugin.protocols": "Addresses BoxFacts Delivery Destination Filing Harness HarnessSession Identity "
-        "Inbound LockManager NotSentError OutcomeUnknownError Prompt Receipt Screen Transport WakeOutcome Waker",
+        "Inbound JobOutcome JobStatus LockManager NotSentError OutcomeUnknownError Prompt Receipt Scheduler Screen "
+        "Transport WakeOutcome Waker",
         "sotbus.comm.folder": "Folder",
         "sotbus.comm.registry.handles": "is_handle",
         "sotbus.errors": "BadHandle BadRequest FilingFailed NoLiveSession NoThread NotHere SotbusError TooLarge",

@@ -7,6 +7,7 @@ the result is false or empty, so that one broken plugin never stops a send or a 
 from __future__ import annotations
 
 import dataclasses
+import math
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from types import UnionType
@@ -23,9 +24,12 @@ from sotbus.plugin.protocols import (
     Harness,
     HarnessSession,
     Inbound,
+    JobOutcome,
+    JobStatus,
     LockManager,
     Prompt,
     Receipt,
+    Scheduler,
     Screen,
     Transport,
     WakeOutcome,
@@ -33,6 +37,7 @@ from sotbus.plugin.protocols import (
     member,
 )
 from sotbus.text import bounded
+from sotbus.wire.message import to_valid_unicode
 
 if TYPE_CHECKING:
     from sotbus.plugin.installer import Installer
@@ -212,6 +217,65 @@ class GuardedWaker(_Guard[Waker]):
         """Return whether the waker could wake this session; None if the waker has no ``check`` method."""
         with self._naming("check"):
             return bool(await self.inner.check(recipient)) if hasattr(self.inner, "check") else None
+
+
+class GuardedScheduler(_Guard[Scheduler]):
+    """A wrapper of a plugin's :class:`Scheduler` that turns its exceptions and invalid results into PluginError."""
+
+    FALLBACK_INTERVAL_S = 30.0
+
+    @property
+    def name(self) -> str:
+        return self._ask("name", lambda: str(self.inner.name), "")
+
+    @property
+    def interval_s(self) -> float:
+        return self._ask("interval_s", lambda: float(self.inner.interval_s), self.FALLBACK_INTERVAL_S)
+
+    def detect(self, environ: Mapping[str, str]) -> Mapping[str, str] | None:
+        return self._ask("detect", lambda: self.inner.detect(environ), None)
+
+    def is_submission(self, argv: Sequence[str]) -> bool:
+        return self._ask("is_submission", lambda: bool(self.inner.is_submission(argv)), False)
+
+    def submitted_id(self, line: str) -> str | None:
+        with self._naming("submitted_id"):
+            found = self.inner.submitted_id(line)
+            return None if found is None else str(found)
+
+    def find(self, job_id: str) -> JobStatus | None:
+        with self._naming("find"):
+            found = self.inner.find(job_id)
+            return None if found is None else _checked_status(found)
+
+    def query(self, jobs: Sequence[JobStatus]) -> Sequence[JobStatus]:
+        with self._naming("query"):
+            found = [_checked_status(status) for status in self.inner.query(jobs)]
+            if [status.id for status in found] != [job.id for job in jobs]:
+                raise ValueError("the result must have one status for each job, in the same order")
+            return found
+
+    def cancel(self, job: JobStatus) -> None:
+        with self._naming("cancel"):
+            self.inner.cancel(job)
+
+
+def _checked_status(status: JobStatus) -> JobStatus:
+    """Return a copy of a plugin's job status that has the declared types, so that it can be stored and sent.
+
+    *Errors*: AttributeError, TypeError, ValueError.
+    """
+    texts = {name: to_valid_unicode(str(getattr(status, name))) for name in ("id", "state", "name", "log", "detail")}
+    if status.duration_s is not None and not math.isfinite(status.duration_s):
+        raise ValueError("duration_s must be finite")
+    return JobStatus(
+        **texts,
+        outcome=None if status.outcome is None else JobOutcome(status.outcome),
+        exit_status=None if status.exit_status is None else int(status.exit_status),
+        signal=None if status.signal is None else int(status.signal),
+        duration_s=None if status.duration_s is None else max(0.0, float(status.duration_s)),
+        memo=to_valid_unicode(str(status.memo)),
+    )
 
 
 def _texts(several: Iterable[object] = ()) -> tuple[str, ...]:

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 import pluggy
 
 from sotbus.machine.mounts import FileSystem, Mount
-from sotbus.plugin.protocols import Addresses, BoxFacts, Delivery, Harness, Identity, LockManager, Waker
+from sotbus.plugin.protocols import Addresses, BoxFacts, Delivery, Harness, Identity, LockManager, Scheduler, Waker
 
 PROJECT = "sotbus"
 
@@ -94,6 +94,17 @@ def sotbus_wake(box: BoxFacts) -> Waker | None:
     """Return a waker, which notifies idle sessions of mail, or None. Called once at node start.
 
     :param box: facts about this box, including the plugin's settings.
+    """
+
+
+@hookspec
+def sotbus_scheduler(settings: object) -> Scheduler | None:
+    """Return the plugin's :class:`Scheduler`, the adapter for a batch system, or None.
+
+    Called once at node start, and by ``sotbus run``, ``sotbus jobs cancel`` and ``sotbus setup``. It must not fail if
+    the batch system is absent.
+
+    :param settings: the plugin's own settings.
     """
 
 

@@ -21,7 +21,14 @@ from sotbus.machine import harnesses, mounts
 from sotbus.machine.mounts import Mount
 from sotbus.plugin import hookspecs
 from sotbus.plugin.entry_points import GROUP, LOCK_GROUP, EntryPoint, described, entry_points, offers
-from sotbus.plugin.guards import GuardedDelivery, GuardedHarness, GuardedLockManager, GuardedTransport, GuardedWaker
+from sotbus.plugin.guards import (
+    GuardedDelivery,
+    GuardedHarness,
+    GuardedLockManager,
+    GuardedScheduler,
+    GuardedTransport,
+    GuardedWaker,
+)
 from sotbus.plugin.protocols import Addresses, BoxFacts, Delivery, Identity, LockManager, Waker
 
 TYPE_CHECKING = False
@@ -300,6 +307,11 @@ class Plugins:
         """Return each plugin's name and :class:`Waker`, wrapped to catch its errors, in the config's order."""
         found = self._call_each("sotbus_wake", lambda name: {"box": self.facts_for(box, name)})
         return [(plugin.name, GuardedWaker(plugin.described, made, self._report)) for plugin, made in found]
+
+    def schedulers(self) -> list[tuple[str, GuardedScheduler]]:
+        """Return each plugin's name and :class:`Scheduler`, wrapped to catch its errors, in the config's order."""
+        found = self._call_each("sotbus_scheduler", lambda name: {"settings": self.settings.get(name)})
+        return [(plugin.name, GuardedScheduler(plugin.described, made, self._report)) for plugin, made in found]
 
     def harnesses(self) -> list[tuple[str, GuardedHarness]]:
         """Return each plugin's name and :class:`Harness`, wrapped to catch its errors, in the config's order."""

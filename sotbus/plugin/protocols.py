@@ -213,6 +213,43 @@ class HarnessSession:
     waiting: bool | None = field(default=None, compare=False)
 
 
+class JobOutcome(Enum):
+    """The way in which a job ended. ``UNKNOWN``: it is over, but nothing shows whether it succeeded."""
+
+    SUCCEEDED = "succeeded"
+    FAILED = "failed"
+    CANCELLED = "cancelled"
+    UNKNOWN = "unknown"
+
+
+@dataclass(frozen=True)
+class JobStatus:
+    """The known facts about a job at one moment.
+
+    :param id: the scheduler's ID for the job.
+    :param state: the scheduler's own word for the job's state, such as ``PENDING`` or ``TIMEOUT``.
+    :param outcome: None until the job has ended for good.
+    :param name: the job's name in the scheduler.
+    :param log: the path of the job's output file, or ``""`` if it is unknown.
+    :param detail: one line for the user, such as the failed tasks of an array or why the outcome is unknown.
+    :param exit_status: the exit status, if the job's command exited by itself.
+    :param signal: the number of the signal that ended the job's command.
+    :param duration_s: how long the job ran, once it has ended.
+    :param memo: private data of the scheduler plugin, which the node stores and passes to the next query.
+    """
+
+    id: str
+    state: str = ""
+    outcome: JobOutcome | None = None
+    name: str = ""
+    log: str = ""
+    detail: str = ""
+    exit_status: int | None = None
+    signal: int | None = None
+    duration_s: float | None = None
+    memo: str = ""
+
+
 class NotSentError(SotbusError):
     """A transport did not send the request: the peer has not seen it, and it may be sent again."""
 
@@ -346,6 +383,57 @@ class Waker(Protocol):
             continues a wake that returned OWED, and otherwise ``""``.
         :param unread: the number of unread messages.
         """
+
+
+@runtime_checkable
+class Scheduler(Protocol):
+    """A batch system, such as Slurm, whose jobs a node can track.
+
+    :meth:`find`, :meth:`query` and :meth:`cancel` may block, and must have a timeout. The node calls the first two in
+    worker threads, perhaps at the same time. They raise :class:`SotbusError` if the batch system gives no valid answer.
+    """
+
+    @property
+    def name(self) -> str:
+        """The prefix of this scheduler's jobs in ``sotbus track NAME:ID``: lower-case letters and digits."""
+
+    @property
+    def interval_s(self) -> float:
+        """The minimum time between two calls of :meth:`query`, in seconds."""
+
+    def detect(self, environ: Mapping[str, str]) -> Mapping[str, str] | None:
+        """Look for the batch system in the user's environment, for ``sotbus setup``. Return None if it is absent.
+
+        Otherwise return the settings for ``[plugin.NAME]`` with which a node finds it without that environment.
+        """
+
+    def is_submission(self, argv: Sequence[str]) -> bool:
+        """Return whether this command line submits a job and exits, as ``sbatch`` does. No I/O."""
+
+    def submitted_id(self, line: str) -> str | None:
+        """Return the job ID in one line of a submission's standard output, or None if the line has none. No I/O.
+
+        *Errors*: SotbusError if the line names a job that this scheduler cannot track.
+        """
+
+    def find(self, job_id: str) -> JobStatus | None:
+        """Return the status of the job that has this ID now, or None if there is none.
+
+        :param job_id: as the user typed it. The result's ``id`` is the canonical spelling.
+        """
+
+    def query(self, jobs: Sequence[JobStatus]) -> Sequence[JobStatus]:
+        """Return the current status of each job, in the same order, using one query for all of them.
+
+        A failed query is never a job's end: raise instead. A job that the batch system has certainly forgotten, or
+        whose ID now belongs to another job, ends as ``UNKNOWN``. A job that will run again has not ended.
+
+        :param jobs: the last known statuses. Several may have the same ``id``. A job that was just submitted may have
+            only its ``id``.
+        """
+
+    def cancel(self, job: JobStatus) -> None:
+        """Ask the batch system to cancel a job, but never a later job with the same ID. Only commands call this."""
 
 
 @runtime_checkable
