@@ -11,8 +11,9 @@ from sotbus.cli.watchdog import watchdog
 from sotbus.comm.session import register
 from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.client import Client
+from sotbus.comm.session.job_identity import without_identity
 from sotbus.comm.session.session import find_project
-from sotbus.comm.session.spawn import IDENTITY_VARIABLES, Spawn, Spawned
+from sotbus.comm.session.spawn import Spawn, Spawned
 from sotbus.errors import SotbusError, UsageError
 from sotbus.machine import harnesses, terminals
 from sotbus.wire.operations import StatusRequest
@@ -62,11 +63,7 @@ def _start(client: Client, spawn: Spawn, program: str, command: list[str], folde
     agent = harnesses.named(harnesses.recognise_harness(command[:1]))
     if agent:
         command = list(agent.harness.spawn_command(command, has_task=has_task, has_node=_has_node(client)))
-    identity = set(IDENTITY_VARIABLES)
-    for kind in harnesses.known():
-        identity |= {kind.variable, *kind.variables, *kind.harness.identity_variables}
-    environ = {name: value for name, value in client.environ.items() if name not in identity}
-    environ |= {"SOT_COMM_SELF_FILE": spawn.self_file, "PWD": folder}
+    environ = without_identity(client.environ) | {"SOT_COMM_SELF_FILE": spawn.self_file, "PWD": folder}
     terminal: terminals.NewTerminal
     if environ.get("TMUX"):
         terminal = terminals.TmuxWindow(spawn.handle)

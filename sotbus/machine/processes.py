@@ -20,6 +20,18 @@ DEAD_STATES = ("Z", "X")
 MAX_ANCESTORS = 64
 """Maximum length of a chain of ancestors. A longer chain is treated as unreadable."""
 
+ENVIRON_BYTES = 1 << 21
+"""Maximum number of bytes to read of a process's environment; see the default limit in execve(2)."""
+
+JOB_VARIABLE = "SOTBUS_JOB"
+"""The environment variable that marks the processes of a job. Its value is different for each job."""
+
+SUPERVISOR_SCRIPT = "/sotbus/jobs/supervisor.py"
+"""The end of the path of the script that is the parent of a local job."""
+
+ANCESTRY_ATTEMPTS = 3
+"""How often to read a chain of ancestors, in case one of them exits meanwhile, as a background command's shell does."""
+
 INITIAL_PID_NAMESPACE = "darwin" if IS_MACOS else "4026531836"
 """The inode number of the pid namespace outside all containers (Linux ``PROC_PID_INIT_INO``).
 
@@ -77,9 +89,12 @@ class Process:
     :param wrapper: whether it is an interpreter that runs the agent program, perhaps with a native binary as its child.
     :param server: whether it is a private server that the agent program's terminal interface started.
     :param launcher: whether it is the agent program's daemon, which starts a process for each conversation.
+    :param supervisor: whether it is the supervisor of a job.
     """
 
-    __slots__ = ("harness", "launcher", "parent", "pid", "server", "session", "start", "terminal", "wrapper")
+    __slots__ = (
+        "harness", "launcher", "parent", "pid", "server", "session", "start", "supervisor", "terminal", "wrapper",
+    )  # fmt: skip
 
     def __init__(
         self,
@@ -93,6 +108,7 @@ class Process:
         wrapper: bool,
         server: bool = False,
         launcher: bool = False,
+        supervisor: bool = False,
     ) -> None:
         self.pid = pid
         self.parent = parent
@@ -103,6 +119,7 @@ class Process:
         self.wrapper = wrapper
         self.server = server
         self.launcher = launcher
+        self.supervisor = supervisor
 
 
 def stat_fields(pid: int | str, proc: str = "/proc") -> list[str] | None:
@@ -149,6 +166,19 @@ def arguments_of(pid: int, proc: str = "/proc", max_bytes: int = -1) -> list[str
         return [word for word in macos.arguments(pid) if word]
     with open(f"{proc}/{pid}/cmdline", "rb") as file:
         return [os.fsdecode(word) for word in file.read(max_bytes).split(b"\0") if word]
+
+
+def environ_at_start(pid: int, proc: str = "/proc") -> dict[str, str]:
+    """Return a process's initial environment; empty if it has exited or is not dumpable (PR_SET_DUMPABLE(2const))."""
+    try:
+        if IS_MACOS:
+            return macos.environ(pid)
+        with open(f"{proc}/{pid}/environ", "rb") as file:
+            data = file.read(ENVIRON_BYTES)
+    except OSError:
+        return {}
+    pairs = (entry.decode("utf-8", "surrogateescape").partition("=") for entry in data.split(b"\0"))
+    return {name: value for name, _, value in pairs if name}
 
 
 def start_ticks(pid: int | str, proc: str = "/proc") -> str | None:
@@ -211,7 +241,21 @@ def read_process(pid: int, proc: str = "/proc") -> Process | None:
     wrapper, server = bool(name) and is_interpreter(argv), bool(name) and is_server(name, argv)
     launcher = bool(name) and is_launcher(name, argv)
     parent, session, terminal = int(fields[1]), int(fields[3]), int(fields[4])
-    return Process(pid, parent, session, fields[19], name, terminal, wrapper=wrapper, server=server, launcher=launcher)
+    supervisor = is_interpreter(argv) and next((word for word in argv[1:] if word[0] != "-"), "").endswith(
+        SUPERVISOR_SCRIPT
+    )
+    return Process(
+        pid,
+        parent,
+        session,
+        fields[19],
+        name,
+        terminal,
+        wrapper=wrapper,
+        server=server,
+        launcher=launcher,
+        supervisor=supervisor,
+    )
 
 
 class Ancestry:
@@ -221,18 +265,20 @@ class Ancestry:
     - ``complete``: true only if the chain is readable and reaches the machine's init process. It is false in a nested
       pid namespace, such as a container, because an agent program outside the namespace would be invisible.
     - ``terminal``: the controlling terminal of the process itself.
+    - ``job``: the marker of the job that the process is part of, or ``""``. The chain then ends with the job.
 
     If /proc hides an ancestor (the mount option ``hidepid``), the chain ends just below that ancestor. This leaves
     ``readable`` true. ``complete`` is then false, unless the hidden ancestor is init.
     """
 
-    __slots__ = ("chain", "complete", "readable", "terminal")
+    __slots__ = ("chain", "complete", "job", "readable", "terminal")
 
     def __init__(self, chain: list[Process], readable: bool, complete: bool, terminal: int = 0) -> None:
         self.chain = chain
         self.readable = readable
         self.complete = complete
         self.terminal = terminal
+        self.job = ""
 
     def layers(self) -> list[Process]:
         """Return the ancestors that are agent programs, nearest first, with one process for each agent.
@@ -261,7 +307,29 @@ class Ancestry:
 
 
 def ancestry(pid: int, proc: str = "/proc") -> Ancestry:
-    """Collect a process's ancestors, from its parent to the root of the process tree. Never raises."""
+    """Collect a process's ancestors, from its parent to the root of the process tree or of its job. Never raises."""
+    for _ in range(ANCESTRY_ATTEMPTS):
+        found = _all_ancestors(pid, proc)
+        if found.readable:
+            break
+    chain = found.chain
+    supervised = next((at + 1 for at, process in enumerate(chain) if process.supervisor), 0)
+    found.job = _job_marker(pid, proc)
+    if supervised:  # the job may have cleared its environment
+        del chain[supervised:]
+        markers = (_job_marker(process.pid, proc) for process in chain)
+        found.job = found.job or next(filter(None, markers), "unknown")
+    elif found.job:  # a scheduler's job, or a process that has outlived its parent
+        while chain and _job_marker(chain[-1].pid, proc) != found.job:
+            chain.pop()
+    return found
+
+
+def _job_marker(pid: int, proc: str) -> str:
+    return (os.environ if pid == os.getpid() else environ_at_start(pid, proc)).get(JOB_VARIABLE, "")
+
+
+def _all_ancestors(pid: int, proc: str) -> Ancestry:
     chain: list[Process] = []
     try:
         fields = stat_fields(pid, proc)

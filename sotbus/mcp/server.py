@@ -17,12 +17,11 @@ from mcp.server.lowlevel.server import Server
 from mcp.server.stdio import stdio_server
 
 from sotbus.client.kept import ReplyWaits
-from sotbus.comm.session.conversation import environ_at_start
 from sotbus.comm.session.record import load_own_record
 from sotbus.comm.session.register import register_session, sync
 from sotbus.errors import BadRequest, NotJoined, SotbusError
 from sotbus.machine import harnesses
-from sotbus.machine.processes import ancestry
+from sotbus.machine.processes import ancestry, environ_at_start
 from sotbus.mcp.mail import escaped
 from sotbus.mcp.resource import MailResource
 from sotbus.mcp.tools import TOOLS, Call, Tool, answered

@@ -90,7 +90,7 @@ class BaseHarness:
     identity_variables: Sequence[str] = ()
     """Other environment variables that identify a session, besides those in ``variables``.
 
-    A session that ``sotbus spawn`` starts inherits neither set.
+    A job, or a session that ``sotbus spawn`` starts, inherits neither set.
     """
 
     settings_variables: Sequence[str] = ()

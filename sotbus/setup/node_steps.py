@@ -12,12 +12,12 @@ from typing import Any
 from sotbus.comm.folder import remove_quietly
 from sotbus.comm.mailbox.state_folder import state_path
 from sotbus.comm.session.autostart import stop_marker
-from sotbus.comm.session.conversation import environ_at_start
 from sotbus.config import documents, loader
 from sotbus.config.node_name import own_user
 from sotbus.errors import ConfigError
 from sotbus.machine import HAS_NODE, NO_NODE
 from sotbus.machine.mounts import find_mount, of_mount
+from sotbus.machine.processes import environ_at_start
 from sotbus.node.config import DATABASE
 from sotbus.node.store.database import check_folder, make_folder, network_mount
 from sotbus.plugin.harnesses import is_configured

@@ -10,9 +10,9 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from sotbus.comm.session.client import Client
-from sotbus.comm.session.conversation import environ_at_start
 from sotbus.config import loader
 from sotbus.machine.box import Box
+from sotbus.machine.processes import environ_at_start
 from sotbus.plugin.assembly import assemble
 from support import fork_server
 

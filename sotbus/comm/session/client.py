@@ -243,6 +243,7 @@ class Client(Context):
         if own is not None and own.root == root:
             entry = Entry.find(agents, own.handle) if agents is not None else None
             session.check_gate(entry)
+            session.check_not_barred(own.handle, entry)
             if check:
                 self._check_still_ours(own, entry, reads)
             return own

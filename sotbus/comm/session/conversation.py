@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from sotbus.comm.session.self_file import row_leaf
 from sotbus.errors import GateRefused
-from sotbus.machine import IS_MACOS, harnesses
-from sotbus.machine.processes import arguments_of
+from sotbus.machine import harnesses
+from sotbus.machine.processes import arguments_of, environ_at_start
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -17,10 +17,6 @@ if TYPE_CHECKING:
 
 MAX_NAME_CHARACTERS = 64
 """Maximum length of a conversation ID in a file name. A longer ID is replaced by its hash."""
-
-
-ENVIRON_BYTES = 1 << 21
-"""Maximum number of bytes to read of a process's environment; see the default limit in execve(2)."""
 
 
 def find_conversation(harness: str, environ: Mapping[str, str], below: Iterable[int] = (), proc: str = "/proc") -> str:
@@ -62,21 +58,6 @@ def named_above(harness: str, below: Iterable[int], proc: str = "/proc") -> str:
         if named:
             return named
     return ""
-
-
-def environ_at_start(pid: int, proc: str) -> dict[str, str]:
-    """Return a process's initial environment; empty if it has exited or is not dumpable (PR_SET_DUMPABLE(2const))."""
-    try:
-        if IS_MACOS:
-            from sotbus.machine import macos
-
-            return macos.environ(pid)
-        with open(f"{proc}/{pid}/environ", "rb") as file:
-            data = file.read(ENVIRON_BYTES)
-    except OSError:
-        return {}
-    pairs = (entry.decode("utf-8", "surrogateescape").partition("=") for entry in data.split(b"\0"))
-    return {name: value for name, _, value in pairs if name}
 
 
 def named_in(harness: str, environ: Mapping[str, str]) -> str:

@@ -73,20 +73,25 @@ def choose_handle(
     :param previous: the handle that a resumed conversation had, or ``""``.
 
     *Errors*: SlotTaken if ``wanted`` is unavailable. With ``repin``, it is taken even from a live session.
+    GateRefused if the caller is a job and ``wanted`` is its agent's handle.
     """
     session, project = client.session, client.project
 
     def held(handle: str) -> bool:
-        return session.taken_by_another(Entry.find(agents, handle)) and not superseded(agents, handle)
+        entry = Entry.find(agents, handle)
+        return session.is_barred_from(handle, entry) or (
+            session.taken_by_another(entry) and not superseded(agents, handle)
+        )
 
     def free(handle: str) -> bool:
         root = Entry.find_or_empty(agents, handle).root
-        if rows.get(handle) or other_spelling(agents, handle):
+        if rows.get(handle) or other_spelling(agents, handle) or held(handle):
             return False
-        return handle not in agents or (root == project.root and not held(handle))
+        return handle not in agents or root == project.root
 
     if wanted is not None:
         check_spelling(agents, wanted)
+        session.check_not_barred(wanted, Entry.find(agents, wanted))
         if held(wanted) and not repin:
             entry = Entry.find_or_empty(agents, wanted)
             raise SlotTaken(
@@ -531,6 +536,7 @@ def leave(client: Client, name: str | None = None) -> tuple[str, str]:
             found.append(ABSENT)
             return False
         entry = Entry.find_or_empty(agents, handle)
+        client.session.check_not_barred(handle, entry)
         if identity is not None and (
             entry.root not in ("", identity.root)
             or client.session.taken_by_another(entry)

@@ -8,6 +8,8 @@ one machine never take each other's handle. :func:`session_here` chooses the fil
 3. the nearest ancestor process that is an agent program, or the calling conversation if that process runs several;
 4. the tmux pane;
 5. the terminal's session leader.
+
+In a job, only the job's own processes count as ancestors, and the outermost of them replaces 4 and 5.
 """
 
 from __future__ import annotations
@@ -113,7 +115,8 @@ class Session:
     :param own_path: the path of the session's *self file*, which stores its handle between commands. Empty if the
         agent's process runs several conversations and the calling one is unknown; :meth:`check_named` then fails.
     :param shared_path: the path of the self file that all sessions of this machine share, which other sot-comm clients
-        read. None if the session is identified by ``$SOT_COMM_SELF_FILE`` or ``$SOT_WORKSPACE_ID``.
+        read. None if the session is identified by ``$SOT_COMM_SELF_FILE`` or ``$SOT_WORKSPACE_ID``. A job ignores
+        it.
     :param row: the ID under which a daemon tracks the session (its workspace ID), or ``""``.
     :param process: the PID and start time of the session's own process; ``(0, "")`` if it is unknown or also runs other
         conversations.
@@ -140,7 +143,10 @@ class Session:
     ) -> None:
         self.own_path = own_path
         self._leaf = to_valid_unicode(os.path.basename(own_path))
-        self.shared_path = shared_path if shared_path != own_path else None
+        self._is_guarded = shared_path is None and not own_path.endswith(NOPANE)
+        self.shared_path = None if shared_path == own_path or ancestors.job else shared_path
+        self.barred = ancestors.job.split(":")[1:]
+        """In a job, the handles of the session that started it."""
         self.row = row
         self.harness = harness
         self.ancestry = ancestors
@@ -235,7 +241,7 @@ class Session:
         therefore checked by :meth:`check_gate`, and each join checks that the saved handle does not belong to another
         project.
         """
-        return self.shared_path is None and not self.own_path.endswith(NOPANE)
+        return self._is_guarded
 
     def entry_fields(self) -> dict[str, Any]:
         """Return the fields that identify the session in its registry entry: :attr:`slot`, conversation and process.
@@ -287,6 +293,24 @@ class Session:
         any time.
         """
         return not entry.is_conversation and not self.taken_by_another(entry)
+
+    def is_barred_from(self, handle: str, entry: Entry | None) -> bool:
+        """Check whether this is a job, and a handle with this registry entry is one that a job may never use.
+
+        That applies to the handles of the session that started the job, even after that session has ended. Since that
+        session may change its handle later, it also applies to any agent's handle, unless the caller is an agent too.
+        """
+        if not self.ancestry.job:
+            return False
+        return handle in self.barred or (entry is not None and bool(entry.harness) and not self.harness)
+
+    def check_not_barred(self, handle: str, entry: Entry | None) -> None:
+        """Check that :meth:`is_barred_from` allows a handle. *Errors*: GateRefused."""
+        if self.is_barred_from(handle, entry):
+            raise GateRefused(
+                f"@{shown(handle)} belongs to another session, and a job may not use it; nothing was written",
+                hint="run 'sotbus join --name NAME' with another name, or send with 'sotbus send --from NAME'",
+            )
 
     def check_named(self) -> None:
         """Check that the calling conversation is known, if the agent runs several conversations in one process.
@@ -379,7 +403,11 @@ def session_here(folder: Folder, box: Box, environ: Mapping[str, str], root: str
     harness = layers[0] if layers else None
     process = shared = session_leader = (0, "")
     conversation, hidden = "", ""
-    if harness is None:
+    if harness is None and ancestors.job:
+        process = _outermost(ancestors)
+        process = process if process[0] else (os.getpid(), start_ticks(os.getpid(), box.proc) or "")
+        hidden = f"job-{pid_namespace(os.getpid(), box.proc) or 0}-{process[0]}-{process[1]}"
+    elif harness is None:
         if not ancestors.complete:
             hidden, conversation = _hidden_harnesses(environ)
         if not conversation:

@@ -33,9 +33,6 @@ if TYPE_CHECKING:
     from sotbus.comm.session.client import Client
     from sotbus.comm.session.session import Project
 
-IDENTITY_VARIABLES = ("SOT_WORKSPACE_ID", "SOT_COMM_NAME", "SOT_COMM_EXPERTISE", "SOTBUS_SERVICE")
-"""Variables that identify the caller's session. A spawned session must not inherit them."""
-
 ANONYMOUS = "sotbus-spawn"
 """The sender name on a spawned session's first message, if the caller has no handle and no node delivers it."""
 
@@ -66,7 +63,7 @@ class Spawn:
         """
         client, project = self._client, self._project
         if name is not None:
-            handles.check(name)
+            client.session.check_not_barred(handles.check(name), None)
         project.check()
         client.ensure()
 
@@ -83,7 +80,9 @@ class Spawn:
                 )
             self.handle = name or handles.beside(
                 handles.derive(project.root, client.box.raw_host, agents),
-                lambda handle: handle not in agents and not other_spelling(agents, handle),
+                lambda handle: (
+                    not (handle in agents or handle in client.session.barred or other_spelling(agents, handle))
+                ),
             )
             check_spelling(agents, self.handle)
             agents[self.handle] = {

@@ -8,12 +8,11 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.comm.registry import handles
-from sotbus.comm.session.conversation import environ_at_start
 from sotbus.comm.session.record import Records
 from sotbus.comm.session.session import find_project
 from sotbus.errors import SotbusError
 from sotbus.machine import harnesses
-from sotbus.machine.processes import arguments_of, pid_namespace, read_process
+from sotbus.machine.processes import arguments_of, environ_at_start, pid_namespace, read_process
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence

@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING
 from sotbus.comm.mailbox.state_folder import FOLDERS, find_state_folder
 from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session.client import Client
-from sotbus.comm.session.conversation import environ_at_start
 from sotbus.comm.session.record import Record, Records
 from sotbus.comm.session.unprompted import unprompted
 from sotbus.comm.settings import Settings
 from sotbus.doctor.check import Check, NotChecked, fault, ok, some
 from sotbus.machine import HAS_NODE
 from sotbus.machine.installation import install_hint
+from sotbus.machine.processes import environ_at_start
 from sotbus.node.wake.activity import SUSPENDED
 from sotbus.plugin.harnesses import harness_named, is_configured, sessions_in_all_profiles
 

@@ -18,10 +18,11 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import trio
 
 from sotbus.address import Name
-from sotbus.comm.session.conversation import environ_at_start, named_above
+from sotbus.comm.session.conversation import named_above
 from sotbus.comm.session.mail import SERVICE_VARIABLE
 from sotbus.errors import BadRequest, Refused, SotbusError
-from sotbus.machine.processes import Ancestry, Process, ancestry, pid_namespace, read_process
+from sotbus.machine.harnesses import is_shared
+from sotbus.machine.processes import Ancestry, Process, ancestry, environ_at_start, pid_namespace, read_process
 from sotbus.node.sessions.directory import own_entry, session_label
 from sotbus.node.values import SAID, TOOL, Sender, in_thread
 from sotbus.resolve.errors import NotFound
@@ -48,13 +49,21 @@ INSPECT_THREADS = 8
 
 
 class Unattested(SotbusError):
-    """The node cannot identify the caller's session, so the caller may query but not send."""
+    """The node cannot identify the caller's session, so the caller may query but not act as a session."""
 
     code = "op_denied"
     unattested = True
 
     def __init__(self, why: str) -> None:
         super().__init__(f"the caller is not in a session: {why}", hint="run 'sotbus join' or 'sotbus register' first")
+
+
+class NoSession(Unattested):
+    """The caller is known to be in no session, so it may act anonymously.
+
+    Every other :class:`Unattested` caller may be part of a session that the node cannot determine, such as an agent in
+    its sandbox.
+    """
 
 
 @dataclass(frozen=True)
@@ -110,10 +119,12 @@ def read_process_chain(pid: int, processes: Processes, said: str = "") -> Proces
 
     :param said: the conversation ID or ``@handle`` that the process claims to act for, or ``""``.
 
-    *Errors*: :class:`Unattested` if any of the processes cannot be inspected.
+    *Errors*: :class:`Unattested` if any of the processes cannot be inspected, or if the process is in another pid
+    namespace. The latter is :class:`NoSession`, unless the node sees an agent program among the ancestors.
     """
-    if pid == 0 or (pid_namespace(pid, processes.proc) or "") != processes.pidns:
-        raise Unattested("its process is in another pid namespace")
+    elsewhere = "its process is in another pid namespace"
+    if pid == 0:
+        raise NoSession(elsewhere)
     try:
         own = read_process(pid, processes.proc)
     except OSError:
@@ -122,6 +133,8 @@ def read_process_chain(pid: int, processes: Processes, said: str = "") -> Proces
     if own is None or not above.readable:
         raise Unattested("cannot inspect its process or one of its ancestors")
     chain = (own, *above.chain)
+    if (pid_namespace(pid, processes.proc) or "") != processes.pidns:
+        raise (Unattested if any(member.harness for member in chain) else NoSession)(elsewhere)
     ids = tuple(processes.named(member.pid, int(member.start)) for member in chain)
     return ProcessChain(chain, ids, tuple(Ancestry(list(chain), readable=True, complete=True).layers()), said)
 
@@ -141,7 +154,7 @@ class Callers:
         ``family``, the caller and its ancestors, is searched for the nearest registered process. The search stops at an
         unregistered agent program, because its calls do not belong to the sessions above it.
 
-        *Errors*: :class:`Unattested`.
+        *Errors*: :class:`NoSession` if there is none; :class:`Unattested` if that cannot be determined.
         """
         for process, process_id in zip(family.chain, family.ids, strict=True):
             sessions = self._instances.run_by(process_id)
@@ -153,8 +166,11 @@ class Callers:
             if service is not None:
                 return service
             if process in family.harnesses:
-                raise Unattested(f"{process.harness} (process {process.pid}) is not registered")
-        raise Unattested("none of its ancestor processes is registered")
+                is_known = not is_shared(process.harness) or self._named(family, process_id, process.harness)
+                raise (NoSession if is_known else Unattested)(
+                    f"{process.harness} (process {process.pid}) is not registered"
+                )
+        raise NoSession("none of its ancestor processes is registered")
 
     def session(self, family: ProcessChain) -> RegisteredSession | None:
         """Return the session that a calling process runs in, or None.
@@ -227,7 +243,7 @@ class Callers:
 
         :param family: the calling process and its ancestors.
 
-        *Errors*: Unattested if that ID is missing or not registered.
+        *Errors*: Unattested if that ID is missing; NoSession if it is not registered.
         """
         harness = sessions[0].harness
         named = self.conversation(family, process, harness)
@@ -235,7 +251,7 @@ class Callers:
             if named and named.lower() in (session.instance.uuid, session.native.lower()):
                 return session
         what = f"the conversation {named} is not registered" if named else "the caller's conversation is unknown"
-        raise Unattested(f"{what}, and this {harness} process runs several conversations")
+        raise (NoSession if named else Unattested)(f"{what}, and this {harness} process runs several conversations")
 
 
 class Authenticator:
@@ -316,8 +332,8 @@ class Authenticator:
         :param tool: the ID of the agent's tool call that made the request. Without ``child``, the sender is the
             subagent that began this tool call, if there is one.
 
-        *Errors*: Unattested if the caller cannot be identified; Refused unless ``child`` is empty or matches exactly
-        one subagent of the session.
+        *Errors*: :class:`NoSession` if the caller is in no session, and may act anonymously; Unattested if its session
+        cannot be determined; Refused unless ``child`` is empty or matches exactly one subagent of the session.
         """
         if caller.sender is not None:
             return caller.sender

@@ -10,9 +10,8 @@ import time
 from typing import TYPE_CHECKING
 
 from sotbus.comm.registry.entry import Entry
-from sotbus.comm.session.conversation import environ_at_start
 from sotbus.comm.session.record import BLOCKED, IDLE, WORKING
-from sotbus.machine.processes import is_stopped
+from sotbus.machine.processes import environ_at_start, is_stopped
 from sotbus.wire import message
 
 if TYPE_CHECKING:

@@ -19,9 +19,9 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from sotbus.comm.registry.entry import Entry
-from sotbus.comm.session.conversation import environ_at_start
 from sotbus.comm.session.record import BLOCKED, WORKING
 from sotbus.errors import PluginError, SotbusError
+from sotbus.machine.processes import environ_at_start
 from sotbus.node.wake.activity import BUSY, REASONS, SUSPENDED
 from sotbus.node.wake.mail import holds, request_notice
 from sotbus.node.wake.wakers import wake_key, watcher_key

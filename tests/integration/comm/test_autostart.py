@@ -13,7 +13,7 @@ from support.world import until
 
 from sotbus.comm.session import autostart
 from sotbus.comm.session.autostart import ensure_node
-from sotbus.comm.session.conversation import environ_at_start
+from sotbus.machine.processes import environ_at_start
 from sotbus.setup import launch
 from sotbus.setup.record import SetupRecord
 
