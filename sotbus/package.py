@@ -27,6 +27,7 @@ BUNDLED_PLUGINS = {
     "hermes": "harness",
     "antigravity": "harness",
     "tmux": "wake",
+    "slurm": "scheduler settings",
 }
 """The hooks that each bundled plugin implements, without ``sotbus_``. Plugin NAME is in the package ``sotbus_NAME``.
 

@@ -9,9 +9,9 @@ A suite is a class of pytest tests. Subclass it under a name that pytest collect
         def manager(self):
             return MyLockManager()
 
-The suites need pytest, and all except those for lock managers and harnesses need pytest-trio (the extra ``test``). The
-fakes need neither, because names are imported on first use. See ``docs/write-a-plugin.md`` for a tutorial. ``__all__``
-is public; the modules below are private.
+The suites need pytest, and those for deliveries, transports and wakers need pytest-trio (the extra ``test``). The fakes
+need neither, because names are imported on first use. See ``docs/write-a-plugin.md`` for a tutorial. ``__all__`` is
+public; the modules below are private.
 """
 
 from __future__ import annotations
@@ -35,6 +35,8 @@ if TYPE_CHECKING:
     from sotbus.testing.lock_manager import FakeLockManager as FakeLockManager
     from sotbus.testing.lock_manager import Hold as Hold
     from sotbus.testing.lock_manager_contract import LockManagerContract as LockManagerContract
+    from sotbus.testing.scheduler import FakeScheduler as FakeScheduler
+    from sotbus.testing.scheduler_contract import SchedulerContract as SchedulerContract
     from sotbus.testing.transport_contract import Ends as Ends
     from sotbus.testing.transport_contract import TransportContract as TransportContract
     from sotbus.testing.waker_contract import WakerContract as WakerContract
@@ -42,7 +44,7 @@ if TYPE_CHECKING:
 if "pytest" in sys.modules:
     import pytest
 
-    for _kind in ("delivery", "harness", "lock_manager", "transport", "waker"):
+    for _kind in ("delivery", "harness", "lock_manager", "scheduler", "transport", "waker"):
         # A failing suite shows the values, as an author's own tests do.
         pytest.register_assert_rewrite(f"{__name__}.{_kind}_contract")
 
@@ -54,6 +56,8 @@ __all__, __getattr__, __dir__ = public_names(
         "sotbus.testing.harness_contract": "HarnessCall HarnessContract HarnessExamples",
         "sotbus.testing.lock_manager": "FakeLockManager Hold",
         "sotbus.testing.lock_manager_contract": "LockManagerContract",
+        "sotbus.testing.scheduler": "FakeScheduler",
+        "sotbus.testing.scheduler_contract": "SchedulerContract",
         "sotbus.testing.transport_contract": "Ends TransportContract",
         "sotbus.testing.waker_contract": "WakerContract",
     },

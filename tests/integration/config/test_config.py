@@ -19,6 +19,7 @@ from hypothesis import strategies as st
 from sotbus_claude.settings import ClaudeSettings
 from sotbus_nats.settings import NatsSettings
 from sotbus_opencode.settings import OpencodeSettings
+from sotbus_slurm.settings import SlurmSettings
 from sotbus_zmq.settings import Settings as ZmqSettings
 from support.plugin_settings import settings_of
 from support.world import World, held
@@ -236,8 +237,9 @@ def test_every_file_of_conf_loads(path: Path) -> None:
 def test_the_reference_file_has_every_key_and_shows_the_defaults(file, examples):
     text = re.sub(r"^# ([a-z_]+ = .+|\[.+\])$", r"\1", (CONF / "reference.toml").read_text(), flags=re.MULTILINE)
     text = text if examples else re.sub(r".*# example\n", "", text)
-    made, default = read(file, text.replace("plugins = [", 'plugins = ["zmq", "nats", ')), Config()
-    for name, kind in (("zmq", ZmqSettings), ("claude", ClaudeSettings), ("opencode", OpencodeSettings)):
+    made, default = read(file, text.replace("plugins = [", 'plugins = ["zmq", "nats", "slurm", ')), Config()
+    kinds = {"zmq": ZmqSettings, "claude": ClaudeSettings, "opencode": OpencodeSettings, "slurm": SlurmSettings}
+    for name, kind in kinds.items():
         if examples:
             assert set(made.plugin_tables[name]) == {field.name for field in fields(kind)} - {"key_file"}
         else:
@@ -247,7 +249,7 @@ def test_the_reference_file_has_every_key_and_shows_the_defaults(file, examples)
     if examples:
         assert set(made.given) >= {key.attribute for key in config.KEYS}
         return
-    assert made.plugins[2:] == default.plugins
+    assert made.plugins[3:] == default.plugins
     assert Folder.of({}, made.comm_home).root == Folder.of({}).root
     for name in set(made.given) - {"plugins", "plugin_tables", "comm_home"}:
         assert getattr(made, name) == getattr(default, name), name

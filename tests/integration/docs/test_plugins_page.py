@@ -43,7 +43,7 @@ from sotbus.testing import (
 )
 
 PAGE = (ROOT / "docs" / "plugins.md").read_text()
-PROTOCOLS = ("LockManager", "Delivery", "Inbound", "Transport", "Waker", "Harness")
+PROTOCOLS = ("LockManager", "Delivery", "Inbound", "Transport", "Waker", "Scheduler", "Harness")
 
 
 def hooks() -> dict[str, list[str]]:
@@ -241,6 +241,18 @@ class TestTheExampleOfAWaker(WakerContract):
         yield {"SSH_TTY": os.ttyname(tty)}
         os.close(terminal)
         os.close(tty)
+
+
+def test_the_example_of_a_scheduler_follows_a_job(tmp_path: Path) -> None:
+    module = example("sotbus_scheduler")
+    spool = module.sotbus_scheduler(module.Settings(str(tmp_path)))
+    assert isinstance(spool, api.Scheduler)
+    assert spool.find("7") is None
+    (tmp_path / "7").touch()
+    job = spool.find(spool.submitted_id("7\n"))
+    assert job.outcome is None
+    (tmp_path / "7").write_text("3\n")
+    assert spool.query([job]) == [api.JobStatus("7", "DONE", api.JobOutcome.FAILED, exit_status=3)]
 
 
 class TestTheExampleOfAHarness(HarnessContract):

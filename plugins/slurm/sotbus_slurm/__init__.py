@@ -1,0 +1,1 @@
+"""The ``slurm`` plugin: tracking of Slurm jobs from a login node. Its hooks are in :mod:`.hooks`."""

@@ -1,0 +1,94 @@
+"""The facts about a tracked job that must outlive Slurm's records. They travel in ``JobStatus.memo``."""
+
+from __future__ import annotations
+
+import json
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
+
+from sotbus_slurm.ids import format_tasks, parse_tasks
+from sotbus_slurm.records import SlurmRecord
+
+REQUEUE_GAP_S = 3600
+"""The longest time from the end of a run to its requeue. Job IDs take far longer to come round again."""
+
+
+@dataclass
+class JobHistory:
+    """A job's identity, which tells it from a later job with the same ID, and the states of an array's tasks.
+
+    :param uid: the owner, or None if the job has not been seen yet.
+    :param first_submitted, last_submitted: the range of its records' submit times when it was first seen.
+    :param tasks: the last state seen of each task of an array.
+    :param started, ended: the earliest start and the latest end of those tasks.
+    :param is_partial: whether tasks may have been purged before the array was first seen.
+    :param waiting_since: when the controller was first found to lack a result that accounting may still supply.
+    """
+
+    uid: int | None = None
+    folder: str = ""
+    first_submitted: int = 0
+    last_submitted: int = 0
+    tasks: dict[int, str] = field(default_factory=dict)
+    started: int | None = None
+    ended: int | None = None
+    is_partial: bool = False
+    waiting_since: int | None = None
+
+    @classmethod
+    def load(cls, memo: str) -> JobHistory:
+        saved = json.loads(memo or "{}")
+        tasks = {task: state for state, text in saved.pop("tasks", {}).items() for task in parse_tasks(text)}
+        return cls(**saved, tasks=tasks)
+
+    def dump(self) -> str:
+        return json.dumps(vars(self) | {"tasks": {state: format_tasks(own) for state, own in self.by_state().items()}})
+
+    def by_state(self) -> dict[str, list[int]]:
+        groups = defaultdict(list)
+        for task in sorted(self.tasks):
+            groups[self.tasks[task]].append(task)
+        return groups
+
+    def identify(self, records: Sequence[SlurmRecord]) -> None:
+        """Take these records as the job's own from now on."""
+        self.uid, self.folder = records[0].uid, records[0].folder
+        self.first_submitted = min(record.submitted for record in records)
+        self.last_submitted = max(record.submitted for record in records)
+
+    def owns(self, record: SlurmRecord) -> bool:
+        """Return whether a record of ``squeue`` is of this job. A requeue gives a job a new submit time."""
+        if self.uid is None:
+            return True
+        is_requeued = record.restarts > 0 and record.folder == self.folder
+        return record.uid == self.uid and (record.submitted <= self.last_submitted or is_requeued)
+
+    def last_runs(self, records: Sequence[SlurmRecord]) -> list[SlurmRecord]:
+        """Select this job's records from those of ``sacct``: the last run of each task or component, oldest first.
+
+        If the job has not been seen yet, it is taken to be the latest that had the ID.
+        """
+        ordered = sorted(records, key=lambda record: (record.submitted, record.started or 0))
+        runs: dict[object, SlurmRecord] = {}
+        for record in ordered:
+            key = (record.tasks, record.component)
+            if self.uid is None:
+                is_own = (record.uid, bool(record.tasks)) == (ordered[-1].uid, bool(ordered[-1].tasks))
+            elif record.submitted <= self.last_submitted:
+                is_own = record.uid == self.uid and record.submitted >= self.first_submitted
+            else:
+                ended = runs[key].ended if key in runs else None
+                is_own = record.uid == self.uid and ended is not None and record.submitted <= ended + REQUEUE_GAP_S
+            if is_own:
+                runs.pop(key, None)
+                runs[key] = record
+        return list(runs.values())
+
+    def note_tasks(self, records: Iterable[SlurmRecord]) -> None:
+        for record in records:
+            self.tasks.update(dict.fromkeys(record.tasks, record.state))
+            if record.nodes and record.started and record.state != "PENDING":
+                self.started = min(record.started, self.started or record.started)
+                if record.outcome and record.ended:
+                    self.ended = max(record.ended, self.ended or 0)

@@ -1,0 +1,144 @@
+"""Finding and running Slurm's client programs."""
+
+from __future__ import annotations
+
+import os
+import secrets
+import shutil
+import subprocess
+from collections.abc import Callable, Collection, Mapping
+
+from sotbus.api import SotbusError
+from sotbus_slurm.ids import SlurmId
+from sotbus_slurm.records import ACCOUNTING_FIELDS, QUEUE_FIELDS, SlurmRecord, parse_accounting, parse_queue
+from sotbus_slurm.settings import SlurmSettings
+
+SYSTEM_FOLDER = "/usr/bin"
+
+SIGNS_OF_A_CLUSTER = (
+    "/etc/slurm/slurm.conf",
+    "/etc/slurm-llnl/slurm.conf",
+    "/run/slurm/conf",
+    "/run/munge/munge.socket.2",  # all that a login node has if it finds its config through DNS
+)
+"""A distribution's package may be installed on a machine that is in no cluster. Then none of these exists."""
+
+IGNORED_VARIABLES = ("SQUEUE_", "SACCT_", "SCANCEL_", "SLURM_CLUSTERS", "SLURM_JSON", "SLURM_YAML")
+"""Prefixes of the variables that would filter the jobs, change the format or make ``scancel`` ask."""
+
+FIXED_VARIABLES = {
+    "SLURM_TIME_FORMAT": "%s",
+    "SLURM_BITSTR_LEN": "0",  # do not shorten lists of array tasks
+    "LC_ALL": "C",
+}
+
+NO_SUCH_JOB = "Invalid job id specified"
+"""The error of ``squeue`` if it is asked for a single job that it lacks. A dead controller has the same exit status."""
+
+NO_ACCOUNTING = "accounting storage is disabled"
+
+
+def detect(environ: Mapping[str, str]) -> dict[str, str] | None:
+    """Return the settings that locate the user's Slurm, or None. Run nothing: without a config, Slurm queries DNS."""
+    squeue = shutil.which("squeue", path=environ.get("PATH", os.defpath))
+    if squeue is None:
+        return None
+    folder = os.path.dirname(os.path.abspath(squeue))
+    found = {"programs": folder}
+    if conf := environ.get("SLURM_CONF"):
+        found["conf"] = os.path.abspath(conf)
+    if server := environ.get("SLURM_CONF_SERVER"):
+        found["conf_server"] = server
+    is_packaged = os.path.realpath(folder) == SYSTEM_FOLDER
+    return None if is_packaged and not (conf or server or any(map(os.path.exists, SIGNS_OF_A_CLUSTER))) else found
+
+
+class SlurmPrograms:
+    """The programs of one cluster. Each method runs one, and raises SotbusError if it fails or takes too long."""
+
+    def __init__(self, settings: SlurmSettings) -> None:
+        self._settings = settings
+
+    def queue(self, jobs: Collection[int], timeout_s: float, uid: int | None = None) -> list[SlurmRecord]:
+        """Return the controller's records of these jobs.
+
+        :param uid: the owner of all the jobs, if known. Without it, the controller sends every job of the cluster.
+        """
+        delimiter = _new_delimiter()
+        fields = ",".join(f"{field}:0{delimiter}" for field in QUEUE_FIELDS)
+        arguments = ["--noheader", "--all", "--states=all", f"--Format={fields}", _jobs_option(jobs)]
+        if uid is not None:
+            arguments.append(f"--user={uid}")
+        output = self._run("squeue", arguments, timeout_s, NO_SUCH_JOB if len(jobs) == 1 else None)
+        return _parsed("squeue", parse_queue, output, delimiter)
+
+    def accounting(self, jobs: Collection[int], timeout_s: float) -> list[SlurmRecord]:
+        """Return the database's records of every run of every job that had these IDs, if the cluster has accounting."""
+        if not self._path("sacct"):
+            return []
+        delimiter = _new_delimiter()
+        arguments = ["--noheader", "--parsable", f"--delimiter={delimiter}", f"--format={','.join(ACCOUNTING_FIELDS)}"]
+        arguments += ["--allocations", "--duplicates", _jobs_option(jobs)]
+        return _parsed("sacct", parse_accounting, self._run("sacct", arguments, timeout_s, NO_ACCOUNTING), delimiter)
+
+    def cancel(self, job: SlurmId, timeout_s: float) -> None:
+        self._run("scancel", [str(job)], timeout_s)
+
+    def _path(self, program: str) -> str | None:
+        folder = self._settings.programs
+        return shutil.which(os.path.join(folder, program))
+
+    def _run(self, program: str, arguments: list[str], timeout_s: float, harmless: str | None = None) -> str:
+        """Return a program's output, or ``""`` if it fails with an error that contains ``harmless``."""
+        if not (path := self._path(program)):
+            raise SotbusError(
+                f"{program} is not in {self._settings.programs or 'PATH'}",
+                hint="run 'sotbus setup' in a shell that has Slurm, or set plugin.slurm.programs in the config",
+            )
+        environ = {name: value for name, value in os.environ.items() if not name.startswith(IGNORED_VARIABLES)}
+        located = {"SLURM_CONF": self._settings.conf, "SLURM_CONF_SERVER": self._settings.conf_server}
+        if any(located.values()):
+            environ = {name: value for name, value in (environ | located).items() if value or name not in located}
+        try:
+            done = subprocess.run(
+                [path, *arguments],
+                env=environ | FIXED_VARIABLES,
+                stdin=subprocess.DEVNULL,
+                capture_output=True,
+                timeout=timeout_s,
+                check=False,
+            )
+        except subprocess.TimeoutExpired:
+            raise SotbusError(
+                f"{program} did not answer within {timeout_s:g} s", hint="check Slurm with 'scontrol ping'"
+            ) from None
+        except OSError as error:
+            raise SotbusError(f"cannot run {path}: {error.strerror}") from error
+        if done.returncode == 0:
+            return done.stdout.decode(errors="replace")
+        complaint = done.stderr.decode(errors="replace").strip()
+        if harmless and harmless in complaint:
+            return ""
+        last_line = complaint.rpartition("\n")[2][:200]
+        raise SotbusError(f"{program} failed: {last_line or f'exit status {done.returncode}'}")
+
+
+def _new_delimiter() -> str:
+    """Return a field delimiter that no job's name or path can contain, because nobody knew it before this query."""
+    return f"|{secrets.token_hex(8)}|"
+
+
+def _jobs_option(jobs: Collection[int]) -> str:
+    return f"--jobs={','.join(map(str, sorted(jobs)))}"
+
+
+def _parsed(
+    program: str, parse: Callable[[str, str], list[SlurmRecord]], output: str, delimiter: str
+) -> list[SlurmRecord]:
+    try:
+        return parse(output, delimiter)
+    except ValueError as error:
+        raise SotbusError(
+            f"cannot read the output of {program}: {error}",
+            hint=f"if {program} is a wrapper, set plugin.slurm.programs to the folder of the real program",
+        ) from error

@@ -1,0 +1,178 @@
+"""The job records that ``squeue`` and ``sacct`` print: the fields to ask for, and their parsers.
+
+Only fields that Slurm 22.05 has are used. ``--json`` is avoided: it needs optional plugins, and its schema changes with
+each release.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+
+from sotbus.api import JobOutcome
+from sotbus_slurm.ids import SlurmId, parse_tasks
+
+OUTCOMES = {
+    "COMPLETED": JobOutcome.SUCCEEDED,
+    "CANCELLED": JobOutcome.CANCELLED,
+    **dict.fromkeys(
+        ("FAILED", "TIMEOUT", "NODE_FAIL", "OUT_OF_MEMORY", "PREEMPTED", "DEADLINE", "BOOT_FAIL"), JobOutcome.FAILED
+    ),
+}
+"""The final states. A job in any other state, even one that a later Slurm adds, is followed until Slurm purges it.
+
+A job that will run again never rests in one of these: it goes from ``COMPLETING`` to ``PENDING``.
+"""
+
+QUEUE_FIELDS = (
+    *("JobID", "ArrayJobID", "ArrayTaskID", "HetJobID", "HetJobOffset", "State", "exit_code", "SubmitTime"),
+    *("StartTime", "EndTime", "TimeUsed", "UserID", "NodeList", "Name", "RestartCnt", "Reason", "UserName"),
+    *("BatchFlag", "WorkDir", "STDOUT"),
+)
+
+ACCOUNTING_FIELDS = (
+    *("JobIDRaw", "JobID", "State", "ExitCode", "Submit", "Start", "End", "Elapsed", "UID", "NodeList", "JobName"),
+)
+
+_ABSENT = ("", "N/A", "n/a", "(null)", "None", "None assigned")
+_ACCOUNTING_ID = re.compile(r"([0-9]+)(?:_\[?([^\]]*)\]?|\+([0-9]+))?")
+_DURATION = re.compile(r"(?:(?:([0-9]+)-)?([0-9]+):)?([0-9]+):([0-9]+)")
+
+
+@dataclass(frozen=True)
+class SlurmRecord:
+    """One record: a job, a component, an array's task, or several tasks that have not started.
+
+    Times are in seconds since the epoch. The fields from ``restarts`` on come only from ``squeue``.
+
+    :param raw_id: the record's own job ID. Each task that starts gets a new one, except the last.
+    :param job: the ID of the whole array or heterogeneous job, or else ``raw_id``.
+    :param nodes: empty unless the job has started.
+    :param output: the pattern of the output file's name, or None if this is not a batch job.
+    """
+
+    raw_id: int
+    job: int
+    tasks: frozenset[int]
+    component: int | None
+    state: str
+    exit_status: int
+    signal: int
+    submitted: int
+    started: int | None
+    ended: int | None
+    duration_s: int | None
+    uid: int
+    nodes: str
+    name: str
+    restarts: int = 0
+    reason: str = ""
+    user: str = ""
+    folder: str = ""
+    output: str | None = None
+
+    @property
+    def outcome(self) -> JobOutcome | None:
+        return OUTCOMES.get(self.state)
+
+    def belongs_to(self, wanted: SlurmId) -> bool:
+        return (
+            self.job == wanted.job
+            and (wanted.task is None or wanted.task in self.tasks)
+            and wanted.component in (None, self.component)
+        )
+
+
+def parse_queue(output: str, delimiter: str) -> list[SlurmRecord]:
+    """Parse the output of ``squeue`` for ``QUEUE_FIELDS``. *Errors*: ValueError."""
+    records = []
+    for row in _rows(output, delimiter, QUEUE_FIELDS):
+        exit_status, signal = _exit_code(row["exit_code"])
+        het_job = _number(row["HetJobID"])
+        record = SlurmRecord(
+            raw_id=int(row["JobID"]),
+            job=het_job or _number(row["ArrayJobID"]) or int(row["JobID"]),
+            tasks=parse_tasks(row["ArrayTaskID"]) if _text(row["ArrayTaskID"]) else frozenset(),
+            component=int(row["HetJobOffset"]) if het_job else None,
+            state=row["State"],
+            exit_status=exit_status,
+            signal=signal,
+            submitted=int(row["SubmitTime"]),
+            started=_number(row["StartTime"]),
+            ended=_number(row["EndTime"]),
+            duration_s=_duration(row["TimeUsed"]),
+            uid=int(row["UserID"]),
+            nodes=_text(row["NodeList"]),
+            name=row["Name"],
+            restarts=int(row["RestartCnt"]),
+            reason=_text(row["Reason"]),
+            user=row["UserName"],
+            folder=row["WorkDir"],
+            output=None if row["BatchFlag"] == "0" else _text(row["STDOUT"]),
+        )
+        records.append(record)
+    return records
+
+
+def parse_accounting(output: str, delimiter: str) -> list[SlurmRecord]:
+    """Parse the output of ``sacct`` for ``ACCOUNTING_FIELDS``. *Errors*: ValueError."""
+    records = []
+    for row in _rows(output, delimiter, ACCOUNTING_FIELDS):
+        if "..." in row["JobID"] or row["JobID"].count("[") != row["JobID"].count("]"):
+            continue  # sacct has cut a long list of tasks short, so their fate stays unknown
+        if not (found := _ACCOUNTING_ID.fullmatch(row["JobID"])):
+            raise ValueError(f"invalid job ID {row['JobID'][:40]!r}")
+        exit_status, signal = _exit_code(row["ExitCode"])
+        record = SlurmRecord(
+            raw_id=int(row["JobIDRaw"].partition("_")[0]),
+            job=int(found[1]),
+            tasks=parse_tasks(found[2]) if found[2] else frozenset(),
+            component=int(found[3]) if found[3] else None,
+            state=row["State"].partition(" ")[0],  # "CANCELLED by 1000"
+            exit_status=exit_status,
+            signal=signal,
+            submitted=int(row["Submit"]),
+            started=_number(row["Start"]),
+            ended=_number(row["End"]),
+            duration_s=_duration(row["Elapsed"]),
+            uid=int(row["UID"]),
+            nodes=_text(row["NodeList"]),
+            name=row["JobName"],
+        )
+        records.append(record)
+    return records
+
+
+def _rows(output: str, delimiter: str, fields: Sequence[str]) -> Iterator[dict[str, str]]:
+    """Split output in which each field ends with the delimiter. Newlines mean nothing, since a name may have some."""
+    *values, rest = output.split(delimiter)
+    if rest.strip() or len(values) % len(fields):
+        raise ValueError(f"unexpected output {output.replace(delimiter, '|')[-80:]!r}")
+    for start in range(0, len(values), len(fields)):
+        values[start] = values[start].rpartition("\n")[2]
+        yield dict(zip(fields, values[start : start + len(fields)], strict=True))
+
+
+def _text(value: str) -> str:
+    return "" if value in _ABSENT else value
+
+
+def _number(value: str) -> int | None:
+    return int(value) if value.isdecimal() else None
+
+
+def _duration(value: str) -> int | None:
+    if not (found := _DURATION.fullmatch(value)):
+        return None
+    days, hours, minutes, seconds = (int(part or 0) for part in found.groups())
+    return ((days * 24 + hours) * 60 + minutes) * 60 + seconds
+
+
+def _exit_code(value: str) -> tuple[int, int]:
+    """Return the exit status and the signal, given ``STATUS:SIGNAL`` or the raw wait status of an older ``squeue``."""
+    status, colon, signal = value.partition(":")
+    if colon:
+        return int(status), int(signal)
+    raw = _number(value) or 0
+    return (0, raw & 0x7F) if raw & 0x7F else (raw >> 8 & 0xFF, 0)

@@ -1,0 +1,33 @@
+"""The table ``[plugin.slurm]``."""
+
+from __future__ import annotations
+
+import math
+import os
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True)
+class SlurmSettings:
+    """The rate of queries, and the location of Slurm for a node that lacks the user's environment.
+
+    :param interval_s: the minimum time between two queries, in seconds.
+    :param programs: the folder of ``squeue``, ``sacct`` and ``scancel``. If it is empty, ``PATH`` is searched.
+    :param conf, conf_server: the values of ``SLURM_CONF`` and ``SLURM_CONF_SERVER`` for those programs.
+    """
+
+    interval_s: float = 30.0
+    programs: str = ""
+    conf: str = ""
+    conf_server: str = ""
+
+    def __post_init__(self) -> None:
+        if not 0 < self.interval_s < math.inf:
+            raise ValueError(f"interval_s is {self.interval_s:g}; expected more than 0")
+        for name in ("programs", "conf"):
+            given = getattr(self, name)
+            if given and ("\0" in given or not os.path.isabs(os.path.expanduser(given))):
+                raise ValueError(f'{name} is {given!r}; expected an absolute path, or one that begins with "~"')
+            object.__setattr__(self, name, os.path.expanduser(given))
+        if not self.conf_server.isprintable():
+            raise ValueError(f"conf_server is {self.conf_server!r}; expected HOST or HOST:PORT")
