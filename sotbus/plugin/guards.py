@@ -233,7 +233,11 @@ class GuardedScheduler(_Guard[Scheduler]):
         return self._ask("interval_s", lambda: float(self.inner.interval_s), self.FALLBACK_INTERVAL_S)
 
     def detect(self, environ: Mapping[str, str]) -> Mapping[str, str] | None:
-        return self._ask("detect", lambda: self.inner.detect(environ), None)
+        def settings() -> dict[str, str] | None:
+            found = self.inner.detect(environ)
+            return None if found is None else {str(key): str(value) for key, value in found.items()}
+
+        return self._ask("detect", settings, None)
 
     def is_submission(self, argv: Sequence[str]) -> bool:
         return self._ask("is_submission", lambda: bool(self.inner.is_submission(argv)), False)

@@ -104,7 +104,7 @@ def sotbus_scheduler(settings: object) -> Scheduler | None:
     Called once at node start, and by ``sotbus run``, ``sotbus jobs cancel`` and ``sotbus setup``. It must not fail if
     the batch system is absent.
 
-    :param settings: the plugin's own settings; None if ``sotbus setup`` asks a plugin that is not in the config.
+    :param settings: the plugin's own settings; None if ``sotbus setup`` asks before a required one is set.
     """
 
 

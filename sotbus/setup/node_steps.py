@@ -21,7 +21,7 @@ from sotbus.machine.processes import environ_at_start
 from sotbus.node.config import DATABASE
 from sotbus.node.store.database import check_folder, make_folder, network_mount
 from sotbus.plugin.harnesses import is_configured
-from sotbus.setup import launch, systemd
+from sotbus.setup import batch_systems, launch, systemd
 from sotbus.setup.control import NodeControl
 from sotbus.setup.plan import SetupPlan
 
@@ -58,12 +58,15 @@ def install(plan: SetupPlan, node: NodeControl, harnesses: Sequence[str], state:
     if state := _new_state(plan, node, environ, state):
         keys["state"] = state
     plugins = [name for name in harnesses if not is_configured(name, node.config)]
-    if keys or plugins:
+    tables = batch_systems.find(plan, node.config, node.record)
+    plugins += [name for name in tables if name not in (*node.config.plugins, *plugins)]
+    if keys or plugins or any(tables.values()):
         details = [f"node.{key} = {json.dumps(value, ensure_ascii=False)}" for key, value in keys.items()]
         details += [f'add "{name}" to plugins' for name in plugins]
+        details += batch_systems.describe(tables)
         path = _config_path(node, shared)
         copy = f", a new copy of {node.config.path} for this host" if node.config.path not in (None, path) else ""
-        plan.add("config", f"in {path}{copy}:", partial(_configure, node, shared, keys, plugins), details)
+        plan.add("config", f"in {path}{copy}:", partial(_configure, node, shared, keys, plugins, tables), details)
     if not unit:
         how = "in the background; hooks and commands restart it when needed"
     else:
@@ -98,9 +101,12 @@ def remove(plan: SetupPlan, node: NodeControl) -> None:
                 del table[key]
         if record.added_table and not table:
             document.pop("node", None)
+        batch_systems.undo(document, record)
         for name in record.plugins:
             if name in document.get("plugins", ()) and name not in document.get("plugin", ()):
                 document["plugins"].remove(name)
+        if record.added_plugin_list and tuple(document.get("plugins", ())) == loader.DEFAULT_PLUGINS:
+            del document["plugins"]
         return "restored"
 
     deletes = record.unit and not systemd.is_foreign(record.unit)
@@ -186,13 +192,20 @@ def _config_path(node: NodeControl, shared: bool) -> str:
     return own if shared and way == loader.COMMON_FILE else path
 
 
-def _configure(node: NodeControl, shared: bool, keys: Mapping[str, object], plugins: Sequence[str]) -> str:
+def _configure(
+    node: NodeControl,
+    shared: bool,
+    keys: Mapping[str, object],
+    plugins: Sequence[str],
+    tables: batch_systems.SettingChanges,
+) -> str:
     def change(document: Any) -> None:
         for key, value in keys.items():
             if not documents.put(document, ("node", key), value):
                 document["node"][key] = value
         for name in plugins:
-            document["plugins"].append(name)
+            document.setdefault("plugins", list(loader.DEFAULT_PLUGINS)).append(name)
+        batch_systems.apply(document, tables)
 
     if "state" in keys:
         make_folder(str(keys["state"]))
@@ -204,6 +217,8 @@ def _configure(node: NodeControl, shared: bool, keys: Mapping[str, object], plug
         record.replaced.setdefault("autostart", (table or {}).get("autostart"))
     record.added_table |= table is None
     record.plugins = sorted({*record.plugins, *plugins})
+    record.added_plugin_list |= bool(plugins) and "plugins" not in node.config.given
+    batch_systems.remember(record, tables)
     record.save()
     documents.edit(path, change, suffix=".toml")
     return "updated"

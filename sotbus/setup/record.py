@@ -19,6 +19,8 @@ class SetupRecord:
     :param unit: the path of the node's systemd unit.
     :param link: the target of the symlink that setup made in ``~/.local/bin``.
     :param plugins: the plugins added to the config.
+    :param added_plugin_list: whether setup added the key ``plugins`` itself.
+    :param plugin_settings: the settings written to the tables of scheduler plugins, by plugin.
     :param replaced: the earlier values of keys in the config's ``[node]`` table, which ``--remove`` restores. None
         means that the key was not set.
     :param added_table: whether setup added the ``[node]`` table.
@@ -32,6 +34,8 @@ class SetupRecord:
     unit: str = ""
     link: str = ""
     plugins: list[str] = field(default_factory=list)
+    added_plugin_list: bool = False
+    plugin_settings: dict[str, dict[str, str]] = field(default_factory=dict)
     replaced: dict[str, Any] = field(default_factory=dict)
     added_table: bool = False
     rules: dict[str, dict[str, list[str]]] = field(default_factory=dict)
@@ -55,6 +59,8 @@ class SetupRecord:
                 record.replaced = {"autostart": None}
             if not all(map(_is_rule_table, record.rules.values())):
                 raise ValueError("invalid 'rules'")
+            if not all(isinstance(table, dict) for table in record.plugin_settings.values()):
+                raise ValueError("invalid 'plugin_settings'")
             match record.node:
                 case {"command": [_, *_], "state": str(), "environ": {"SOTBUS_CONFIG": str(), "SOT_COMM_HOME": str()}}:
                     pass

@@ -1,0 +1,84 @@
+"""The batch systems that setup finds through scheduler plugins, and the settings that it writes for them."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Mapping
+from typing import Any
+
+from sotbus.config import documents
+from sotbus.config.loader import Config
+from sotbus.errors import PluginError, SotbusError
+from sotbus.package import BUNDLED_PLUGINS, bundled_plugins
+from sotbus.plugin.entry_points import GROUP, entry_points
+from sotbus.plugin.manager import Plugins
+from sotbus.setup.plan import SetupPlan
+from sotbus.setup.record import SetupRecord
+
+SettingChanges = Mapping[str, Mapping[str, str | None]]
+"""The keys to set in each plugin's table, by the plugin's name. None deletes a key."""
+
+
+def find(plan: SetupPlan, config: Config, record: SetupRecord) -> SettingChanges:
+    """Return the changes for each installed plugin that finds its batch system. The user's own values are kept."""
+    changes = {}
+    for name, detected in _detect(plan, config).items():
+        table, written = config.plugin_tables.get(name) or {}, record.plugin_settings.get(name, {})
+        changes[name] = {
+            key: detected.get(key)
+            for key in {**detected, **written}
+            if table.get(key) in (None, written.get(key)) and table.get(key) != detected.get(key)
+        }
+    return changes
+
+
+def describe(changes: SettingChanges) -> list[str]:
+    """Return a line for each change, for the plan."""
+    return [
+        f"plugin.{name}.{key} = {json.dumps(value, ensure_ascii=False)}"
+        if value is not None
+        else f"remove plugin.{name}.{key}"
+        for name, settings in changes.items()
+        for key, value in settings.items()
+    ]
+
+
+def remember(record: SetupRecord, changes: SettingChanges) -> None:
+    for name, settings in changes.items():
+        merged = {**record.plugin_settings.get(name, {}), **settings}
+        record.plugin_settings[name] = {key: value for key, value in merged.items() if value is not None}
+
+
+def apply(document: Any, changes: SettingChanges) -> None:
+    """Make the changes in the parsed config."""
+    for name, settings in changes.items():
+        for key, value in settings.items():
+            if value is None:
+                documents.discard(document, ("plugin", name, key))
+            elif not documents.put(document, ("plugin", name, key), value):
+                document["plugin"][name][key] = value
+
+
+def undo(document: Any, record: SetupRecord) -> None:
+    """Remove the settings that setup wrote from the parsed config, except those that the user has changed since."""
+    for name, settings in record.plugin_settings.items():
+        for key, value in settings.items():
+            if document.get("plugin", {}).get(name, {}).get(key) == value:
+                documents.discard(document, ("plugin", name, key))
+
+
+def _detect(plan: SetupPlan, config: Config) -> dict[str, Mapping[str, str]]:
+    def report(error: SotbusError) -> None:
+        plan.notes.append(f"A batch system was skipped: {error}")
+
+    installed, plugins = entry_points(), Plugins(report)
+    others = sorted({point.name for point in installed if point.group == GROUP} - BUNDLED_PLUGINS.keys())
+    for name in (*bundled_plugins("scheduler"), *others):
+        try:
+            plugins.add_installed(name, installed)
+        except PluginError:
+            continue  # a broken plugin has no effect unless it is configured, and then the node reports it
+    plugins.read_settings(config)
+    found = {name: scheduler.detect(os.environ) for name, scheduler in plugins.schedulers()}
+    return {name: settings for name, settings in found.items() if settings is not None}
