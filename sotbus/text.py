@@ -40,6 +40,18 @@ def seconds(length_s: float) -> str:
     return f"{round(length_s, 1 if length_s >= 1 else 2):g}s"
 
 
+def duration(length_s: float) -> str:
+    """Format a duration of any length in at most two units: ``4.6s``, ``2m 5s``, ``3h 20m``, ``2d 1h``."""
+    whole = round(length_s)
+    if whole < 60:
+        return seconds(length_s)
+    if whole < 3600:
+        return f"{whole // 60}m {whole % 60}s"
+    if whole < 86400:
+        return f"{whole // 3600}h {whole // 60 % 60}m"
+    return f"{whole // 86400}d {whole // 3600 % 24}h"
+
+
 def ago(length_s: int) -> str:
     """Format an age in seconds for display, such as ``5m ago``."""
     if length_s < 60:

@@ -30,7 +30,7 @@ else:
     Namespace = type(sys.implementation)  # types.SimpleNamespace, without the import
 
 EVERYDAY, MESSAGES, SESSIONS = "everyday commands", "messages", "sessions and addresses"
-ADMINISTRATION, FOR_PROGRAMS = "administration", "called by other programs"
+JOBS, ADMINISTRATION, FOR_PROGRAMS = "jobs", "administration", "called by other programs"
 
 COMMANDS: dict[str, Namespace] = {}
 """The commands that :func:`command` has registered, in the order of ``sotbus --help``."""
@@ -355,6 +355,17 @@ def _read_note(parser: Parser, words: list[str]) -> Namespace:
     return parser.parse_with_text([*before, *between, *rest[:1]], text)
 
 
+def _read_run(parser: Parser, words: list[str]) -> Namespace:
+    """Parse ``[OPTION ...] [--] COMMAND ...``. Every word after the program's name belongs to the command."""
+    options, rest = parser.split_options(words)
+    if rest[:1] != ["--"] and rest and rest[0].startswith("-"):
+        raise UsageError(f"sotbus run: unknown option {rest[0]!r}", hint="run 'sotbus run --help' for usage")
+    given = parser.parse([*options, *(LITERAL + word for word in (rest[1:] if rest[:1] == ["--"] else rest))])
+    if not given.command:
+        raise UsageError("sotbus run: missing command", hint="run 'sotbus run -- COMMAND [ARGUMENT ...]'")
+    return given
+
+
 def _read_comm_send(parser: Parser, words: list[str]) -> Namespace:
     at = 0
     while words[at:] and parser.option(words[at]) == "--config":
@@ -552,6 +563,56 @@ def _doctor(parser: Parser) -> None:
     parser.flag("--probe", "test file locking with real processes, and mail through the node; takes about 3 s")
     parser.flag("--peer", "test file locking against another box; implies --probe")
     parser.add("--wait", "how long --peer waits for the other box (default: 1m)", type=seconds, metavar="DURATION")
+
+
+def _add_job_options(parser: Parser) -> None:
+    parser.add("--name", "the job's name in its notice and in 'sotbus jobs'", default="")
+    parser.add("--to", "send the notice to this recipient instead of to you", "handle", metavar="TARGET", default="")
+    parser.flag("--json", "print the job as one JSON object")
+
+
+@command(JOBS, "jobs", "start a job, and get a message when it ends")
+def _run(parser: Parser) -> None:
+    parser.describe(
+        "Start a command in the background, and print its job ID and log file. When it ends, this session gets one "
+        "message with its outcome and last lines, which wakes an idle agent. The job outlives the session and the "
+        "node. For a command that submits a job, such as sbatch, the submitted job is tracked instead.",
+        "  sotbus run -- python train.py --lr 0.05\n"
+        "  sotbus run --name sweep -- sbatch --array=1-100 sweep.sh\n"
+        "  sotbus run --to plots@gpu -- sh -c 'make data && make fit'\n\n"
+        "exit status: 0 started or submitted, 1 not started or not tracked, 2 usage error",
+    )
+    parser.usage, parser.read = "%(prog)s [OPTION ...] -- COMMAND [ARGUMENT ...]", _read_run
+    _add_job_options(parser)
+    parser.add("command", "the program and its arguments; no shell is used", nargs="*", metavar="COMMAND")
+
+
+@command(JOBS, "jobs", "get a message when a process or a batch job ends")
+def _track(parser: Parser) -> None:
+    parser.describe(
+        "Track a job that is already running or queued. When it ends, this session gets one message, which wakes an "
+        "idle agent. A tracked process has no exit status; start a command with 'sotbus run' to get one.",
+        "  sotbus track slurm:4711\n"
+        "  sotbus track --name download pid:1234\n\n"
+        "exit status: 0 tracked, 1 unknown job or not tracked, 2 usage error",
+    )
+    _add_job_options(parser)
+    parser.add("job", "pid:PID for a process on this machine, or SCHEDULER:ID", metavar="JOB")
+
+
+@command(JOBS, "jobs", "list, cancel or forget jobs")
+def _jobs(parser: Parser) -> None:
+    parser.describe(
+        "List the running and recent jobs of all sessions on this node, and any notice that has not been read or "
+        "could not be delivered.",
+        "  sotbus jobs\n"
+        "  sotbus jobs cancel 7     end the job; its notice follows\n"
+        "  sotbus jobs forget 7     stop tracking the job without ending it, and remove it from the list\n\n"
+        "exit status: 0 success, 1 unknown job or node not running, 2 usage error",
+    )
+    parser.add("action", "the action (default: list the jobs)", nargs="?", choices=("cancel", "forget"))
+    parser.add("ids", "the IDs of the jobs", nargs="*", type=_count, metavar="ID")
+    parser.flag("--json", "print one JSON object per job")
 
 
 @command(MESSAGES, "poll", "count unread messages")

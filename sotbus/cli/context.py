@@ -24,6 +24,10 @@ box: Box | None = None
 """The description of this machine that was passed to ``main``, as tests do. If None, it is detected."""
 
 
+umask = 0o077
+"""The umask that the process had before the command set its own. A job inherits it."""
+
+
 def this_box(environ: Mapping[str, str] = os.environ) -> Box:
     return box or Box.here(environ)
 

@@ -39,7 +39,7 @@ def main(argv: Sequence[str] | None = None, box: Box | None = None) -> int:
     :param argv: the arguments, without the program's name; by default those of this process.
     :param box: this machine; detected by default. Tests pass one to simulate an unusual mount.
     """
-    os.umask(0o077)
+    context.umask = os.umask(0o077)
     words = list(sys.argv[1:] if argv is None else argv)
     name, is_script = "", False
     # A guess before parsing, which selects the format of usage errors.

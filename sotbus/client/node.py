@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from sotbus.wire.fields import R, Request
-    from sotbus.wire.results import Destination, Listed, Overview, Recipients, Session
+    from sotbus.wire.results import Destination, Job, Listed, Overview, Recipients, Session
 
 SOCKET = "SOT_SOCKET"
 RELAY_ENDPOINT = "SOT_RELAY_ENDPOINT"
@@ -221,6 +221,15 @@ class NodeClient:
         while (page := self.call(ThreadRequest(message_id, len(lines)))).more:
             lines += page.lines
         return lines + page.lines
+
+    def jobs(self) -> list[Job]:
+        """Return the node's unfinished and recent jobs, oldest first. *Errors*: as :meth:`call`."""
+        from sotbus.wire.operations import JobsRequest
+
+        jobs: list[Job] = []
+        while (page := self.call(JobsRequest(len(jobs)))).more:
+            jobs += page.jobs
+        return jobs + page.jobs
 
     def resolve(self, to: str) -> Destination:
         """Return the recipient that ``to`` names. *Errors*: as :meth:`call`; Refused if it names none, or several."""

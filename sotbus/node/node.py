@@ -213,6 +213,9 @@ class Node:
                     self.addresses.reconcile,
                     self.addresses.take_up_messages,
                     self.addresses.wakes.run,
+                    self.addresses.send_notices,
+                    self.addresses.local_jobs.run,
+                    self.addresses.scheduled_jobs.run,
                     release_free_pages,
                 ):
                     background.start_soon(keep_running, task, partial(self._task_ended, task.__qualname__))

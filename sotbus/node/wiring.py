@@ -13,6 +13,7 @@ import trio
 from sotbus.comm.mailbox.state_folder import FOLDERS, StateMail, announce_state, find_state_folder
 from sotbus.comm.settings import Settings
 from sotbus.errors import SotbusError
+from sotbus.jobs.folder import JobFolder
 from sotbus.machine.harnesses import make_harness_kind, register
 from sotbus.machine.process_watch import Processes
 from sotbus.node.filing.batch import WriteTarget
@@ -21,12 +22,17 @@ from sotbus.node.filing.unread_limit import UnreadLimit
 from sotbus.node.filing.writer import FolderWriter
 from sotbus.node.handlers.agents import AgentService
 from sotbus.node.handlers.authentication import Authenticator, Callers
+from sotbus.node.handlers.jobs import JobService
 from sotbus.node.handlers.overview import OverviewService
 from sotbus.node.handlers.overview_rows import LocalSessions
 from sotbus.node.handlers.recipients import Roster
+from sotbus.node.jobs.local import LocalJobs
+from sotbus.node.jobs.scheduled import ScheduledJobs
+from sotbus.node.jobs.table import JobTable
 from sotbus.node.messages.index import MessageIndex, Writes
 from sotbus.node.messages.mutes import MuteLists
 from sotbus.node.messages.receipts import Receipts
+from sotbus.node.notices import Notices
 from sotbus.node.pruning.probes import Probes
 from sotbus.node.pruning.pruner import Pruner
 from sotbus.node.send.admission import Admission, Rates
@@ -39,6 +45,7 @@ from sotbus.node.sessions.instances import Instances
 from sotbus.node.sessions.reconciler import Reconciler
 from sotbus.node.sessions.services import ServiceTable
 from sotbus.node.sessions.subagents import Children
+from sotbus.node.sessions.successors import Successors
 from sotbus.node.store.database import LOST
 from sotbus.node.store.store import KEPT_S
 from sotbus.node.wake.activity import Activity
@@ -85,6 +92,7 @@ class AddressParts:
         processes = Processes(setup.box)
         self._remember_s = config.remember_days * DAY_S
         self.instances = Instances(processes, store, time.time, self._remember_s)
+        self.successors = Successors(self.instances, store)
         self.services = ServiceTable(processes, store, time.time, os.path.dirname(setup.store))
         self.children = Children(self.instances, store, time.time)
         harnesses = [harness for _, harness in setup.plugins.harnesses()]
@@ -112,6 +120,7 @@ class AddressParts:
         *Errors*: StoreError, FolderError, FilingFailed.
         """
         self.instances.load()
+        self.successors.load()
         self.services.load()
         self.children.load()
         self._mutes.load()
@@ -133,11 +142,21 @@ class AddressParts:
         tables = (self.instances, self.children, self._mutes, self._wakes)
         self._pruner = Pruner(self._setup.make_client(), self._store, *tables, index)
         self._probes = Probes(self._store, self.instances, index)
-        self._reconciler = Reconciler(client, self.instances, self.children, self._hand_over)
+        self._reconciler = Reconciler(client, self.instances, self.children, self._hand_over, self.successors)
+        self._notices = Notices(self._store, self._receipts, self.successors, client.settings.max_text_bytes)
+        self._load_jobs(JobFolder(state), log)
         try:
             self._recover(client, state, log)
         except OSError as error:  # a node can still deliver on a full or read-only comm folder
             log.warning("sessions not recovered", error=str(error))
+
+    def _load_jobs(self, folder: JobFolder, log: EventLog) -> None:
+        """Load the tracked jobs, and build the parts that watch them. *Errors*: StoreError, FolderError."""
+        self.jobs = JobTable(self._store, self._notices, folder)
+        self.jobs.load()
+        schedulers = [scheduler for _, scheduler in self._setup.plugins.schedulers()]
+        self.local_jobs = LocalJobs(self.jobs, self.instances.processes, folder, self._notices.look_now)
+        self.scheduled_jobs = ScheduledJobs(self.jobs, schedulers, self._notices.look_now, log)
 
     def _recover(self, client: Client, state: str, log: EventLog) -> None:
         """Recover sessions and services from disk, and warn of lost state. *Errors*: StoreError, OSError."""
@@ -183,6 +202,7 @@ class AddressParts:
             on_failed=(self.counters.failed, self.waiters.failed, show_failure),
         )
         auth = Authenticator(self._callers, router, mail)
+        self._pipeline = pipeline
         return AgentService(
             auth,
             pipeline,
@@ -195,7 +215,12 @@ class AddressParts:
             self._probes,
             Roster(router, receipts.index.clients, sessions),
             overview,
+            JobService(auth, router, self.jobs, self.local_jobs, self.scheduled_jobs, self._notices),
         )
+
+    async def send_notices(self) -> None:
+        """Send the node's notices until cancelled. Call :meth:`open` first. *Errors*: SotbusError."""
+        await self._notices.run(self._pipeline)
 
     def _wake_loop(self, router: Router, mail: SessionMail, log: EventLog) -> WakeLoop:
         """Build the loop that wakes idle sessions.
@@ -264,6 +289,10 @@ class AddressParts:
         self._hand_over.remove_old(time.time() - 2 * KEPT_S)
         self._receipts.index.drop_missing(SUBAGENT)
         self._pruner.expire(self._remember_s)
+        self.successors.expire(time.time() - self._remember_s)
+        self._notices.expire(time.time() - self._receipts_s)
+        self.jobs.expire(time.time() - self._receipts_s)
+        self.local_jobs.remove_leftovers()
 
 
 def open_mailboxes(state: str, store: Store, settings: Settings, limit: UnreadLimit) -> dict[str, WriteTarget]:

@@ -148,6 +148,21 @@ def _quiet(given: object) -> bool:
     return True
 
 
+NOTICE_SENDER = "sotbus"
+"""The reserved service name under which a node sends notices. Only its messages have the field ``notice``."""
+
+MAX_NOTICE_CHARACTERS = 16_384
+
+
+def _notice(given: object) -> dict[str, object]:
+    """Validate a notice's structured fields: a ``kind``, and other values that are neither lists nor objects."""
+    if not isinstance(given, dict) or not isinstance(given.get("kind"), str) or is_deeper(given, 1):
+        raise BadRequest(f"'sotbus.notice' must be a flat object with a 'kind', not {quoted(given)}; nothing was filed")
+    if len(repr(given)) > MAX_NOTICE_CHARACTERS:
+        raise BadRequest(f"'sotbus.notice' has more than {MAX_NOTICE_CHARACTERS} characters; nothing was filed")
+    return given
+
+
 FIELDS: Mapping[str, Callable[[object], object]] = {
     "id": _message_id,
     "thread": _message_id,
@@ -155,6 +170,7 @@ FIELDS: Mapping[str, Callable[[object], object]] = {
     "origin": _origin,
     "exp": _expiry,
     "quiet": _quiet,
+    "notice": _notice,
 }
 """The optional fields of a message, which are stored in its ``sotbus`` object, each with its validator.
 
@@ -169,7 +185,9 @@ def check_fields(given: object) -> dict[str, Any]:
     """Validate and return the fields of a request's ``sotbus`` object, ignoring unknown keys. *Errors*: BadRequest."""
     if not isinstance(given, dict):
         raise BadRequest(f"'sotbus' must be an object, not {quoted(given)}; nothing was filed")
-    return {key: read(given[key]) for key, read in FIELDS.items() if key in given}
+    origin = given.get("origin")
+    is_notice = isinstance(origin, dict) and origin.get("id") == NOTICE_SENDER
+    return {key: read(given[key]) for key, read in FIELDS.items() if key in given and (key != "notice" or is_notice)}
 
 
 def encode(

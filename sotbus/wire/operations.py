@@ -93,7 +93,7 @@ class FileRequest(Request[Result], op="comm.file", for_agents=False):
         origin = self.more.get("origin")
         if origin is None or (isinstance(origin, dict) and (origin["node"] == node or relays(origin["node"]))):
             return self
-        return self.replace(more={key: value for key, value in self.more.items() if key != "origin"})
+        return self.replace(more={key: value for key, value in self.more.items() if key not in ("origin", "notice")})
 
 
 class JoinRequest(Request[Result], op="agent.join", for_agents=False):
@@ -403,3 +403,61 @@ class PruneRequest(Request[results.Pruned], op="prune"):
     apply: bool = False
     unread: bool = False
     after: str = ""
+
+
+class SuperviseRequest(Request[results.Supervised], op="supervise"):
+    """A request to track the supervisor ``pid``, which is about to start a command for ``sotbus run``.
+
+    :param to: the recipient of the job's notice; by default the caller's session.
+    """
+
+    pid: int
+    name: str
+    to: str = ""
+
+    def may_cross(self) -> bool:
+        return bool(self.to)
+
+
+class CheckJobRequest(Request[Result], op="check_job"):
+    """A request to check that a job of this scheduler could be tracked, before the caller submits it."""
+
+    scheduler: str
+    to: str = ""
+
+    def may_cross(self) -> bool:
+        return bool(self.to)
+
+
+class TrackRequest(Request[results.Job], op="track"):
+    """A request for one notice when ``job`` ends: ``pid:PID``, or ``SCHEDULER:ID`` such as ``slurm:4711``.
+
+    :param to: the recipient of the notice; by default the caller's session.
+    :param submitted: the caller has just submitted the job, so it is tracked even if the scheduler does not answer.
+    """
+
+    job: str
+    name: str = ""
+    to: str = ""
+    submitted: bool = False
+
+    def may_cross(self) -> bool:
+        return True  # a scheduler may take as long to answer as another node
+
+
+class JobsRequest(Request[results.Jobs], op="jobs"):
+    """A request to list the unfinished and recent jobs, oldest first, omitting the first ``skip`` of them."""
+
+    skip: int = 0
+
+
+class JobRequest(Request[results.FoundJob], op="job"):
+    """A request for one job, with the facts that are needed to cancel it."""
+
+    id: int
+
+
+class ForgetJobRequest(Request[results.Job], op="forget_job"):
+    """A request to stop tracking a job and to remove it from the list. The job itself is not affected."""
+
+    id: int

@@ -374,6 +374,58 @@ class Node(Result):
     troubles: list[str]
 
 
+class Job(Result):
+    """A job that a node tracks (docs/jobs.md).
+
+    ``source`` is ``run``, ``pid:PID`` or ``SCHEDULER:ID``, and ``state`` is the scheduler's own word. ``outcome`` is
+    empty until the job has ended, and then ``succeeded``, ``failed``, ``cancelled`` or ``unknown``; ``result`` puts the
+    state, exit status and signal into words. ``trouble`` says why the state may be out of date.
+
+    ``owner`` names the session that started the job, and ``to`` the recipient of its notice if that is another one.
+    ``notice`` is ``pending``, ``unread``, ``read``, ``sent`` (to another node) or ``undelivered``.
+    """
+
+    id: int
+    name: str
+    source: str
+    state: str
+    outcome: str
+    result: str
+    exit_status: int | None
+    signal: int | None
+    started: str
+    ended: str
+    duration_s: float | None
+    log: str
+    detail: str
+    owner: str
+    to: str
+    trouble: str = ""
+    notice: str = ""
+    notice_detail: str = ""
+
+
+class Jobs(Result):
+    jobs: list[Job]
+    more: bool
+
+
+class Supervised(Result):
+    """A new job for a supervisor, and the node's state folder, in which the supervisor keeps the job's files."""
+
+    job: Job
+    state_folder: str
+
+
+class FoundJob(Result):
+    """A job, with its running process (``pid`` is 0 if it has none) and its scheduler plugin's ``memo``."""
+
+    job: Job
+    pid: int
+    start: int
+    memo: str
+
+
 class Session(Result):
     """A session, service or handle as ``sotbus top`` lists it.
 

@@ -3,7 +3,8 @@
 A mailbox's cursor cannot skip a line, so it cannot pass a reply while earlier mail is unread. The reply is marked
 instead, with a line in a file beside the cursor. If that file is lost, the reply is shown twice.
 
-Only the mailboxes in the node's state folder receive replies, so only they have marks.
+A node marks a notice in the same way when it passes the notice on to another conversation. Only the mailboxes in the
+node's state folder have marks.
 """
 
 from __future__ import annotations
@@ -36,8 +37,8 @@ def mark_for(message_id: object, ts: object) -> bytes:
 
 
 def is_marked(line: bytes, marks: frozenset[bytes]) -> bool:
-    """Check whether a mailbox line is a reply that is marked as already shown."""
-    value = message.parse(line) if marks and b'"re":' in line else None
+    """Check whether a mailbox line is a reply or a notice that is marked as already shown."""
+    value = message.parse(line) if marks and (b'"re":' in line or b'"notice":' in line) else None
     if value is None or not isinstance(more := value.get("sotbus"), dict):
         return False
     return mark_for(more.get("id"), value.get("ts")) in marks

@@ -81,6 +81,11 @@ class Record:
 
         This happens to a second process on one conversation, because only a node can number such forks.
         """
+        self.follows = ""
+        """The IDs of the conversations that this one has replaced by ``/clear`` or ``/new``, oldest first, with spaces.
+
+        Their notices go to this conversation.
+        """
         self.label = ""
         self.handle = ""
         """The handle that the session joined under most recently."""

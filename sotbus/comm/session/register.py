@@ -18,6 +18,7 @@ from sotbus.comm.session import join as membership
 from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.record import (
     OwnRecordEditor,
+    Records,
     choose_id,
     describe_process,
     harness_instance,
@@ -49,6 +50,9 @@ UNSUPPORTED_CODES = ("unknown_op", "unknown_workspace")
 
 NODE_WAIT_S = 8.0
 """Seconds that a join waits for the node to start. It is well within the deadline of the session-start hook."""
+
+MAX_PREDECESSORS = 16
+"""Maximum number of earlier conversations that a record names, for a node that was down while they were cleared."""
 
 
 def has_socket(client: Client) -> bool:
@@ -198,6 +202,7 @@ def _store_id(client: Client, record: Record, instance: str, handle: str, conver
         is_same = conversation == record.conversation and is_current(client, record)
         is_temporary = is_same and instance.startswith(conversation) and not record.instance.startswith(conversation)
         record.former = record.instance if is_temporary else ""
+        record.follows = record.follows if is_temporary else _predecessors(client, record, instance)
         record.label, record.running, record.finished, record.tools = "", {}, {}, {}
         record.told = {}
     describe_process(client, record)
@@ -222,6 +227,18 @@ def _store_id(client: Client, record: Record, instance: str, handle: str, conver
     if change({"agents": client.registry.agents()}):
         client.registry.update(change, client.settings.lock_wait_s)
     record.pending = was_pending
+
+
+def _predecessors(client: Client, record: Record, instance: str) -> str:
+    """Return ``Record.follows`` for the conversation ``instance``, which is about to replace the one in ``record``.
+
+    It follows that one only if it is new and runs in the same process. A resumed conversation follows none.
+    """
+    if not (record.instance and record.harness and record.process.matches(client.session.running_in)):
+        return ""
+    if os.path.exists(Records(client.folder, client.box).path_of_id(instance)):
+        return ""
+    return " ".join([*record.follows.split(), record.instance][-MAX_PREDECESSORS:])
 
 
 def register_session(client: Client, **named: str) -> str:

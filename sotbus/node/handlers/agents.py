@@ -30,6 +30,7 @@ from sotbus.wire.listing import Filter
 
 if TYPE_CHECKING:
     from sotbus.node.handlers.authentication import Authenticator
+    from sotbus.node.handlers.jobs import JobService
     from sotbus.node.handlers.overview import OverviewService
     from sotbus.node.handlers.recipients import Roster
     from sotbus.node.messages.receipts import Receipts
@@ -75,6 +76,7 @@ class AgentService:
         probes: Probes,
         roster: Roster,
         overview: OverviewService,
+        jobs: JobService,
     ) -> None:
         self.pipeline = pipeline
         self._auth = auth
@@ -85,6 +87,7 @@ class AgentService:
         self.messages = MessageQueries(receipts)
         self.roster = roster
         self.overview = overview
+        self.jobs = jobs
         self._waiters = waiters
         self._wakes = wakes
         self._reconciler = reconciler

@@ -81,7 +81,7 @@ class PeerService:
                 )
             if not request.once and message_id in self._receipts.recent:
                 raise Conflict.of(message_id)
-            options = {key: given[key] for key in ("exp", "quiet") if key in given}
+            options = {key: given[key] for key in ("exp", "quiet", "notice") if key in given}
             fields = Outgoing.fields_of(sender, replied_to) | options
             hop = Hop(peer.name, forwarded=sender.node != peer.name, live_only=request.live_only)
             new = Outgoing(sender, to, request.text, fields, deadline, replied_to=replied_to, hop=hop)

@@ -17,6 +17,7 @@ from sotbus.comm.settings import GUEST, HUB, LINKED, PEER
 from sotbus.config.peers import RELAYED
 from sotbus.errors import Busy, FilingFailed, FolderError, MountHung, Refused, SotbusError
 from sotbus.node.handlers.agents import AgentService
+from sotbus.node.handlers.jobs import JobService
 from sotbus.node.handlers.overview import NOTICE_TEXTS
 from sotbus.node.handlers.peers import PeerService
 from sotbus.node.messages.mutes import Muted
@@ -264,6 +265,10 @@ def _of_agents(
     return _own(request, callers, lambda service, *arguments: method(service.agents, *arguments))
 
 
+def _of_jobs(request: type[R], method: Handler[JobService, R]) -> Operation[NodeService, R]:
+    return _own(request, AGENTS, lambda service, *arguments: method(service.agents.jobs, *arguments))
+
+
 def _of_peers(request: type[R], method: Handler[PeerService, R]) -> Operation[NodeService, R]:
     return _own(request, NODES, lambda service, *arguments: method(service.for_peers, *arguments))
 
@@ -302,6 +307,12 @@ OPERATIONS: dict[str, Operation[NodeService, Any]] = {
         _of_agents(ops.RepliesRequest, AGENTS | {HTTP}, AgentService.replies),
         _of_agents(ops.FirstReplyRequest, AGENTS, AgentService.first_reply),
         _of_agents(ops.MailRequest, AGENTS | {HTTP}, AgentService.mail),
+        _of_jobs(ops.SuperviseRequest, JobService.supervise),
+        _of_jobs(ops.CheckJobRequest, JobService.check),
+        _of_jobs(ops.TrackRequest, JobService.track),
+        _of_jobs(ops.JobsRequest, JobService.list_jobs),
+        _of_jobs(ops.JobRequest, JobService.find),
+        _of_jobs(ops.ForgetJobRequest, JobService.forget),
     )
 }
 """Every operation, by its name on the wire."""

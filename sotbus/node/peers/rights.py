@@ -15,6 +15,7 @@ from sotbus.node.values import ANONYMOUS, SAID, TOOL, Sender
 from sotbus.resolve.local import ANY_BOX, HANDLE, REMOTE, SERVICE
 from sotbus.resolve.nodes import may_select
 from sotbus.text import quoted
+from sotbus.wire.message import NOTICE_SENDER
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -54,6 +55,7 @@ def make_peer_sender(origin: Mapping[str, Any], peer: Peer, here: str) -> Sender
     """
     kind, address = origin["kind"], parse(origin["id"])
     is_valid = address.recipient == Name(ANON) if kind == ANONYMOUS else is_kind(kind, address.recipient)
+    is_valid |= (kind, origin["id"]) == (SERVICE, NOTICE_SENDER)
     if not is_valid or kind == HANDLE or address.node:
         raise BadRequest(f"invalid sender in origin: {quoted(origin['id'])}; nothing was filed")
     label = "" if kind == SERVICE else clean(origin.get("label")) or ""

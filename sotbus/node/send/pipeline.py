@@ -194,7 +194,8 @@ class Pipeline:
         slept_s, nodes = asleep_s(), self.router.nodes
         is_plain = new.sender.kind == CLAIMED  # sot-comm has no limits, and its lines get no ID
         if not is_plain:
-            self.admission.count(new.sender)  # first, so that sends to nobody count too
+            if "notice" not in new.fields or new.hop.peer:  # a thousand jobs may end together
+                self.admission.count(new.sender)  # first, so that sends to nobody count too
             message_id = message_id or new.assigned_id or new_ulid(time.time(), new.sender.node)
         message_id = message_id or ""
         if not new.hop.peer and (cached := nodes.cached(new.to)) is not None:

@@ -17,6 +17,7 @@ from sotbus.node.messages.lines import id_on_links
 from sotbus.node.messages.receipts import ACKED, FILED, MAX_NOTE, REPLIED, STATES, UNKNOWN, message_state
 from sotbus.node.peers.links import WRITE_WAIT_S
 from sotbus.node.peers.listing import is_kind
+from sotbus.node.send.legacy import send_to_peer
 from sotbus.node.values import ANONYMOUS
 from sotbus.plugin.protocols import OutcomeUnknownError
 from sotbus.resolve.errors import Unavailable
@@ -184,7 +185,7 @@ class Remote:
 
         async def ask(crossing: Crossing) -> Crossing:
             try:
-                result = await self._links.call(sent.node, request, new.deadline - trio.current_time())
+                result = await send_to_peer(self._links, sent.node, request, new.deadline)
             except SotbusError as error:
                 if error.code == NOT_LIVE and not live_only:
                     error.code = Unavailable.code

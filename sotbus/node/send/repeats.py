@@ -127,6 +127,11 @@ class Repeats:
         rows = await run_in_thread(read, self._threads)
         return Dispatch(*rows[0]) if rows else None
 
+    async def went_away_before(self, message_id: str, before_s: float) -> bool:
+        """Check whether a message was passed to another node before ``before_s``, and may have been filed there."""
+        query = "SELECT 1 FROM sends WHERE message_id = ? AND node <> ? AND at < ?"
+        return bool(await run_in_thread(partial(self._store.read, query, (message_id, HERE, before_s)), self._threads))
+
     async def state(self, sent: Dispatch) -> int:
         """Return whether an earlier attempt wrote its message: ``FILED``, ``NOT_FILED`` or ``OPEN`` (unknown).
 

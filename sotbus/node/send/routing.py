@@ -16,7 +16,7 @@ from sotbus.address import Address, AtHandle, Name, Subagent, parse, parse_targe
 from sotbus.comm.registry.entry import Entry
 from sotbus.comm.registry.handles import is_handle
 from sotbus.config.peers import FORWARD, SEND
-from sotbus.errors import BadHandle, FilingFailed, NoLiveSession, NotHere, NoThread, Refused, SotbusError
+from sotbus.errors import BadHandle, BadRequest, FilingFailed, NoLiveSession, NotHere, NoThread, Refused, SotbusError
 from sotbus.label import ANONYMOUS as ANON
 from sotbus.node.peers import rights
 from sotbus.node.peers.view import View, remote
@@ -36,6 +36,7 @@ from sotbus.resolve.local import (
 )
 from sotbus.resolve.view import looked_up
 from sotbus.text import bounded, quoted
+from sotbus.wire.message import NOTICE_SENDER
 from sotbus.wire.peer_operations import NOT_LIVE
 
 if TYPE_CHECKING:
@@ -280,6 +281,8 @@ class Router:
 
     async def resolve_reply(self, replied_to: Indexed, deadline: float) -> ResolveResult:
         """Resolve a reply to exactly the original sender, with no fallback to another recipient."""
+        if replied_to.sender == NOTICE_SENDER:
+            return ResolveResult(BadRequest("this message is a notice from sotbus, which takes no reply"))
         if replied_to.node != self.recipients.node:
             if (peer := self.links.way_back(replied_to.via, replied_to.node)) is not None:
                 return ResolveResult(remote(Address(parse(replied_to.sender).recipient, replied_to.node), peer))

@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from sotbus.node.sessions.hand_over import HandOver
     from sotbus.node.sessions.instances import Instances
     from sotbus.node.sessions.subagents import Children
+    from sotbus.node.sessions.successors import Successors
 
 QUIET_S = 5.0
 """Seconds after a change to the folder of session records during which every pass lists the folder again.
@@ -45,7 +46,10 @@ class Reconciler:
     :param client: the client of the comm folder.
     """
 
-    def __init__(self, client: Client, instances: Instances, children: Children, hand_over: HandOver) -> None:
+    def __init__(
+        self, client: Client, instances: Instances, children: Children, hand_over: HandOver, successors: Successors
+    ) -> None:
+        self._successors = successors
         self.records = Records(client.folder, client.box)
         self.version = 0  # rises after each change of what cached() returns
         self._client = client
@@ -184,6 +188,7 @@ class Reconciler:
             seen=record.since,
         )
         self._instances.restore(described, is_open=not record.ended)
+        self._successors.note([*record.follows.split(), record.instance], record.since)
         for session in self._instances.run_by(process):
             if session.instance == instance and self._instances.is_live(session):
                 self._apply_subagents(session, record)

@@ -37,9 +37,9 @@ BRIEF, BRIEF_WAIT_S = ", for a prune", 30.0
 """The text in the store's lock file that marks a short-lived holder (a prune), and the seconds to wait for it."""
 
 LOST = (
-    "mutes, acknowledgements, releases, replies stored for absent senders, records of mail sent to other nodes and "
-    "the message IDs of the last 24 h are lost, so replies to that mail are refused, and a retried message may be "
-    "filed twice"
+    "tracked jobs, mutes, acknowledgements, releases, replies stored for absent senders, records of mail sent to other "
+    "nodes and the message IDs of the last 24 h are lost, so replies to that mail are refused, and a retried message "
+    "may be filed twice"
 )
 """The part of an error message that lists the data that cannot be rebuilt if the store is lost."""
 
@@ -125,6 +125,19 @@ MIGRATIONS: tuple[tuple[str, ...], ...] = (
         " line BLOB NOT NULL)",
         "CREATE INDEX crossings_re ON crossings (re) WHERE re <> ''",
         "CREATE INDEX crossings_thread ON crossings (thread) WHERE re <> ''",
+    ),
+    (
+        "CREATE TABLE successors (instance TEXT PRIMARY KEY, successor TEXT NOT NULL, at REAL NOT NULL) WITHOUT ROWID",
+        "CREATE TABLE notices ("
+        " id INTEGER PRIMARY KEY AUTOINCREMENT, recipient TEXT NOT NULL, target TEXT NOT NULL,"
+        " message_id TEXT NOT NULL UNIQUE, text TEXT NOT NULL, fields TEXT NOT NULL, at REAL NOT NULL,"
+        " state TEXT NOT NULL, why TEXT NOT NULL)",
+        "CREATE INDEX notices_state ON notices (state, target, recipient)",
+        "CREATE TABLE jobs ("
+        " id INTEGER PRIMARY KEY AUTOINCREMENT, kind TEXT NOT NULL, name TEXT NOT NULL, owner TEXT NOT NULL,"
+        " owner_name TEXT NOT NULL, recipient TEXT NOT NULL,"
+        " pid INTEGER NOT NULL, start INTEGER NOT NULL, pidns TEXT NOT NULL, boot TEXT NOT NULL,"
+        " status TEXT NOT NULL, started REAL NOT NULL, ended REAL NOT NULL, notice INTEGER NOT NULL)",
     ),
 )
 """The SQL statements that upgrade the schema, one tuple per version. Append only; never edit a released one."""

@@ -22,6 +22,7 @@ from sotbus.node.sessions.reconciler import Reconciler
 from sotbus.node.sessions.rows import Rows
 from sotbus.node.sessions.services import ServiceTable
 from sotbus.node.sessions.subagents import Children
+from sotbus.node.sessions.successors import Successors
 from sotbus.node.wiring import open_mailboxes
 
 __all__ = ["node"]
@@ -79,7 +80,8 @@ def test_heartbeat_recovery_and_resolver_agree(
     monkeypatch.setattr(Client, "entries", lambda _: agents)
     children = Children(node.instances, node.store, node.clock)
     targets = open_mailboxes(str(tmp_path), node.store, client.settings, UnreadLimit(1, 1))
-    Reconciler(client, node.instances, children, HandOver(client, targets, children)).recover(str(tmp_path), 0)
+    hand_over, successors = HandOver(client, targets, children), Successors(node.instances, node.store)
+    Reconciler(client, node.instances, children, hand_over, successors).recover(str(tmp_path), 0)
     assert bool(node.instances.run_by(process)) == is_seen_alive
     assert bool(rows.held(agents)) == is_seen_alive
     assert not has_ended(node, agents)

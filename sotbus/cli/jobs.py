@@ -1,0 +1,159 @@
+"""``sotbus run``, ``track`` and ``jobs`` (docs/jobs.md)."""
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING
+
+from sotbus.cli import context, layout, output, sandbox
+from sotbus.cli.context import open_client
+from sotbus.cli.watchdog import watchdog
+from sotbus.comm.registry.entry import age_s
+from sotbus.comm.session.autostart import make_node_client
+from sotbus.comm.session.job_identity import job_environment
+from sotbus.errors import SotbusError, UsageError
+from sotbus.jobs import control
+from sotbus.lean_json import dumps
+from sotbus.machine.processes import environ_at_start
+from sotbus.text import ago, duration
+from sotbus.wire.message import to_valid_unicode
+from sotbus.wire.operations import ForgetJobRequest, TrackRequest
+
+if TYPE_CHECKING:
+    from argparse import Namespace
+    from collections.abc import Iterator, Sequence
+
+    from sotbus.comm.session.client import Client
+    from sotbus.wire.results import Job
+
+RECENT = 20
+"""Number of ended jobs that the table of ``sotbus jobs`` shows, besides those whose notice has not been read."""
+
+
+def run_run(given: Namespace) -> int:
+    if sandbox.is_sandboxed():
+        raise SotbusError(
+            "this command runs in the agent's sandbox, which would kill the job when the shell command ends; "
+            f"{control.NOT_STARTED}",
+            hint="ask your user to approve this one command outside the sandbox",
+        )
+    client = open_client()
+    command = control.JobCommand(given.command, _job_environ(client), context.umask, given.name, given.to)
+    schedulers = control.load_schedulers(client)
+    scheduler = next((scheduler for scheduler in schedulers if scheduler.is_submission(given.command)), None)
+    watchdog.stop()  # each step below has its own timeout, or waits for the user's program
+    if scheduler is None:
+        _announce(client, "started", control.start(client, command), given)
+    else:
+        show = output.err if given.json else output.answer
+        job = control.submit(client, command, scheduler, lambda line: show(output.shown(line)))
+        _announce(client, "tracking", job, given)
+    return 0
+
+
+def _job_environ(client: Client) -> dict[str, str]:
+    """Return a job's environment, without the locale that Python itself sets in place of the C locale (PEP 538)."""
+    environ = job_environment(client)
+    original = environ_at_start(os.getpid(), client.box.proc)
+    if original and environ.get("LC_CTYPE") in ("C.UTF-8", "C.utf8", "UTF-8"):
+        del environ["LC_CTYPE"]
+        environ |= {name: original[name] for name in original.keys() & {"LC_CTYPE"}}
+    return environ
+
+
+def run_track(given: Namespace) -> int:
+    client = open_client()
+    request = TrackRequest(given.job, to_valid_unicode(given.name), given.to)
+    _announce(client, "tracking", make_node_client(client).call(request), given)
+    return 0
+
+
+def _announce(client: Client, verb: str, job: Job, given: Namespace) -> None:
+    """Print a new job's ID and log, and say who will be told of its end."""
+    if given.json:
+        output.answer(dumps(job))
+    else:
+        source = "" if job.source == "run" else f" ({job.source})"
+        output.answer(f"{verb} job {job.id}: {job.name}{source}")
+        if job.log:
+            output.answer(output.shown(f"log: {job.log}"))
+        if given.to:
+            output.answer(output.shown(f"{given.to} will get one message when it ends."))
+        elif job.owner and client.session.harness:
+            output.answer("One message will wake you when it ends. Do not wait or poll for it; you can end your turn.")
+        elif job.owner:
+            output.answer("You will get one message when it ends; read it with 'sotbus poll --wait'.")
+    if not (job.owner or given.to):
+        output.err("note: you are in no session, so nobody is told when it ends; 'sotbus jobs' will show the result")
+    if job.trouble:
+        output.err(output.shown(f"warning: {job.trouble}"))
+
+
+def run_jobs(given: Namespace) -> int:
+    if given.action is not None and not given.ids:
+        raise UsageError(f"sotbus jobs {given.action}: missing job ID", hint="run 'sotbus jobs' to list jobs")
+    client = open_client()
+    if given.action is None:
+        jobs = make_node_client(client).jobs()
+        for line in map(dumps, jobs) if given.json else _table(jobs):
+            output.out(output.shown(line))
+        return 0
+    watchdog.stop()  # a scheduler may be slow to answer
+    status = 0
+    for job_id in given.ids:
+        try:
+            job, done = _cancel(client, job_id) if given.action == "cancel" else _forget(client, job_id)
+            output.answer(dumps(job) if given.json else done)
+        except SotbusError as error:
+            if len(given.ids) == 1:
+                raise
+            status = output.report(error)
+            if given.json:
+                output.json_error(error, id=job_id)
+    return status
+
+
+def _cancel(client: Client, job_id: int) -> tuple[Job, str]:
+    job = control.cancel(client, job_id)
+    return job, f"cancelling job {job.id}: {job.name}"
+
+
+def _forget(client: Client, job_id: int) -> tuple[Job, str]:
+    job = make_node_client(client).call(ForgetJobRequest(job_id))
+    return job, f"forgot job {job.id}: {job.name}" + ("" if job.outcome else " (it was not cancelled)")
+
+
+def _table(jobs: Sequence[Job]) -> Iterator[str]:
+    """Yield the lines that list the unfinished jobs and the recent ones, with each job's details below its row."""
+    ended = sorted((job for job in jobs if job.outcome), key=lambda job: (job.ended, job.id))
+    hidden = {job.id for job in ended[:-RECENT] if job.notice in ("", "read", "sent")}
+    listed = [*(job for job in ended if job.id not in hidden), *(job for job in jobs if not job.outcome)]
+    if not listed:
+        yield "No jobs."
+        return
+    rows = [("ID", "STATE", "TIME", "OWNER")]
+    rows += [(str(job.id), job.outcome or job.state or "running", _time(job), job.owner or "-") for job in listed]
+    head, *cells = layout.columns(rows)
+    yield "  ".join([*head, "NAME"])
+    for job, row in zip(listed, cells, strict=True):
+        yield "  ".join([*row, job.name + ("" if job.source == "run" else f" ({job.source})")])
+        yield from (f"{'':{len(head[0])}}  {line}" for line in _details(job) if line)
+    if hidden:
+        yield f"({len(hidden)} older jobs are not shown; --json lists all)"
+
+
+def _time(job: Job) -> str:
+    """Format how long an unfinished job has been tracked, or how long an ended one ran and when it ended."""
+    if not job.outcome:
+        return duration(max(0, age_s(job.started) or 0))
+    ended = ago(max(0, age_s(job.ended) or 0))
+    return ended if job.duration_s is None else f"{duration(job.duration_s)}, {ended}"
+
+
+def _details(job: Job) -> Iterator[str]:
+    yield "; ".join(filter(None, (job.result if job.outcome != "succeeded" else "", job.detail)))
+    yield job.log and f"log: {job.log}"
+    yield job.trouble and f"warning: {job.trouble}"
+    if job.notice not in ("", "read", "sent"):
+        to = f" to {job.to}" if job.to else ""
+        yield f"its notice{to} is {job.notice}" + (f": {job.notice_detail}" if job.notice_detail else "")

@@ -1,0 +1,200 @@
+"""The script that runs one command for ``sotbus run``, waits for it, and records how it ended.
+
+It runs without site-packages and cannot import sotbus, so it stays small and survives an upgrade. Its standard input is
+a socket to ``sotbus run``, on which three lines of JSON are exchanged:
+
+1. It detaches from the caller, and sends its pid. The caller registers that with the node.
+2. It receives the command and the paths of the job's files. Bytes travel as Latin-1 text.
+3. It starts the command, and sends ``null`` or the reason that it could not.
+
+The command is not among its own arguments, so ``pkill -f train.py`` does not kill it too. The log exists only if the
+command may have started, and is locked while anything can write to it. The status file first names the command's
+process, and then holds its result. After writing that, the script writes the job's ID to the bell, a FIFO that a
+running node reads. ``CANCEL`` ends the command's process group.
+"""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import json
+import os
+import signal
+import socket
+import subprocess
+import time
+from contextlib import suppress
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+CANCEL = signal.SIGUSR1
+
+GRACE_S = 10
+"""Seconds between the SIGTERM and the SIGKILL that cancel a command."""
+
+OUTPUT_BYTES = 16_384
+"""The amount of the log's end that is passed to the node, which selects the last lines."""
+
+RETRY_S = 5.0
+"""Seconds between attempts to write the result. The command may have filled the disk."""
+
+
+class Supervisor:
+    """The supervisor of one command.
+
+    :param order: the second line of the exchange.
+    """
+
+    def __init__(self, order: dict[str, object]) -> None:
+        self._order = {name: _as_bytes(value) for name, value in order.items()}
+        self._is_cancelled = False
+        self._group = 0
+
+    def start(self) -> None:
+        """Create the log and start the command. *Errors*: OSError; no file is left then."""
+        order = self._order
+        os.makedirs(os.path.dirname(order["log"]), 0o700, exist_ok=True)
+        self._log = os.open(order["log"], os.O_RDWR | os.O_APPEND | os.O_CREAT | os.O_EXCL, 0o600)
+        try:
+            fcntl.flock(self._log, fcntl.LOCK_SH)
+            self._began = _now()
+            self._command = self._spawn(order["command"])
+        except OSError:
+            os.unlink(order["log"])
+            raise
+        self._group = self._command.pid
+        os.chdir("/")  # so that the supervisor keeps no mount busy
+
+    def _spawn(self, command: list[bytes]) -> subprocess.Popen[bytes]:
+        try:
+            return subprocess.Popen(
+                command,
+                stdin=subprocess.DEVNULL,
+                stdout=self._log,
+                stderr=self._log,
+                env=dict(self._order["environ"]),
+                umask=self._order["umask"],
+                start_new_session=True,  # so that a "kill 0" in the command does not reach the supervisor
+            )
+        except OSError as error:
+            if error.errno != errno.ENOEXEC or b"/" not in command[0]:
+                raise
+        return self._spawn([b"/bin/sh", *command])  # a script without "#!", as in execvp(3)
+
+    def cancel(self, *_: object) -> None:
+        """Ask the command's process group to end, and kill it after ``GRACE_S``."""
+        if not self._is_cancelled:
+            self._is_cancelled = True
+            signal.signal(signal.SIGALRM, self._kill)
+            signal.alarm(GRACE_S)
+            self._signal(signal.SIGTERM)
+            self._signal(signal.SIGCONT)
+
+    def _kill(self, *_: object) -> None:
+        self._signal(signal.SIGKILL)
+        self._group = 0
+
+    def _signal(self, number: int) -> bool:
+        """Signal the command's process group, and return whether it has any process left."""
+        with suppress(OSError):
+            if self._group:
+                os.killpg(self._group, number)
+                return True
+        return False
+
+    def finish(self) -> None:
+        """Wait for the command, and then write its result."""
+        with suppress(OSError, IndexError):  # needed only if this process is killed
+            with open(f"/proc/{self._command.pid}/stat", "rb") as file:
+                start = file.read().rpartition(b")")[2].split()[19].decode()
+            self._write({"pid": self._command.pid, "start": start})
+        returncode = self._command.wait()
+        signal.signal(CANCEL, signal.SIG_IGN)
+        result: dict[str, object]
+        result = {"returncode": returncode, "cancelled": self._is_cancelled, "duration_s": _now() - self._began}
+        while self._is_cancelled and self._signal(0):
+            time.sleep(0.05)
+        result["output"] = self._last_output().decode("latin-1")
+        while not self._report(result):
+            time.sleep(RETRY_S)
+
+    def _last_output(self) -> bytes:
+        """Read the end of the log. A first line that is cut is left out, unless it is the only one."""
+        try:
+            start = max(0, os.fstat(self._log).st_size - OUTPUT_BYTES)
+            data = os.pread(self._log, OUTPUT_BYTES, start)
+        except OSError:
+            return b""
+        return (data.rstrip().partition(b"\n")[2] or data) if start else data
+
+    def _report(self, result: dict[str, object]) -> bool:
+        """Write the result and tell the node. Return False if that must be tried again."""
+        path = self._order["status"]
+        try:
+            with suppress(FileExistsError):
+                os.mkdir(os.path.dirname(path), 0o700)
+            self._write(result)
+            self._ring()  # before the sync, since a running node stores the result itself
+            for synced in (path, os.path.dirname(path)):
+                os.fsync(os.open(synced, os.O_RDONLY))
+        except OSError as error:
+            return error.errno not in (errno.ENOSPC, errno.EDQUOT, errno.ENFILE, errno.ENOMEM)
+        return True
+
+    def _write(self, status: dict[str, object]) -> None:
+        """Replace the status file atomically. *Errors*: OSError."""
+        temporary = self._order["status"] + b".new"
+        with open(temporary, "wb") as file:
+            file.write(json.dumps(status).encode())
+        os.rename(temporary, self._order["status"])
+
+    def _ring(self) -> None:
+        with suppress(OSError):  # no node is running; the next one reads the status file
+            os.write(os.open(self._order["bell"], os.O_WRONLY | os.O_NONBLOCK), b"%d\n" % self._order["id"])
+
+
+def _as_bytes(value: object) -> Any:
+    """Convert the texts in a JSON value back to bytes."""
+    if isinstance(value, list):
+        return [_as_bytes(item) for item in value]
+    return value.encode("latin-1") if isinstance(value, str) else value
+
+
+def _now() -> float:
+    """Return the seconds on a clock that cannot be set, and that keeps running while the machine sleeps."""
+    return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
+
+
+def main() -> None:
+    """Detach from the caller, and supervise the command that it sends."""
+    if os.fork():
+        os._exit(0)  # the orphan is no descendant of the agent, which may kill those when a shell command ends
+    os.setsid()
+    os.umask(0o077)
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # if it is ignored, the command's exit status is lost
+    signal.pthread_sigmask(signal.SIG_SETMASK, ())
+    early: list[object] = []
+    signal.signal(CANCEL, lambda *_: early.append(CANCEL))
+    with socket.socket(fileno=os.dup(0)) as caller, caller.makefile("rb") as lines:
+        os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+        caller.sendall(b"%d\n" % os.getpid())
+        if not (line := lines.readline()).endswith(b"\n"):
+            return
+        supervisor, problem = Supervisor(json.loads(line)), None
+        try:
+            supervisor.start()
+        except OSError as error:
+            problem = [error.errno, os.fsdecode(error.filename or "")]
+        with suppress(OSError):  # the command runs on if the caller has been killed
+            caller.sendall(json.dumps(problem).encode() + b"\n")
+    if problem is None:
+        signal.signal(CANCEL, supervisor.cancel)
+        if early:
+            supervisor.cancel()
+        supervisor.finish()
+
+
+if __name__ == "__main__":
+    main()

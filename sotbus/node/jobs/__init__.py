@@ -1,0 +1,1 @@
+"""The jobs that the node tracks: supervised commands, processes, and the jobs of batch schedulers."""

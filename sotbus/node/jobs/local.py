@@ -1,0 +1,215 @@
+"""Detection of the end of the jobs on this machine: supervised commands and tracked processes.
+
+A supervisor (:mod:`sotbus.jobs.supervisor`) writes its command's result to a status file, so nothing is lost while the
+node is down. It then writes the job's ID to a FIFO, the bell, so that a running node reacts at once. Killed supervisors
+and tracked processes are found by checking /proc periodically. The node never opens a job's log.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import time
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import trio
+
+from sotbus.comm.folder import PRIVATE_FILE, make_folders, remove_quietly
+from sotbus.errors import BadRequest, FolderError
+from sotbus.files import error_reason, is_there, read_regular
+from sotbus.machine.processes import DEAD_STATES, arguments_of, is_alive, start_ticks, stat_fields
+from sotbus.node.jobs.job import PID, RUN
+from sotbus.plugin.protocols import JobOutcome, JobStatus
+from sotbus.resolve.errors import NotFound
+from sotbus.runtime.threads import run_in_thread
+from sotbus.runtime.ticks import next_tick
+from sotbus.text import quoted
+from sotbus.wire.message import to_valid_unicode
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection
+
+    from sotbus.jobs.folder import JobFolder
+    from sotbus.machine.process_watch import Processes
+    from sotbus.machine.processes import ProcessId
+    from sotbus.node.jobs.job import TrackedJob
+    from sotbus.node.jobs.table import JobTable
+
+CHECK_S, CHECKS_PER_S = 1.0, 100
+"""The shortest time between two checks of all processes, in seconds, and the most processes to check per second."""
+
+EXITED = "exited"
+"""The reason that a process is over if it has simply exited."""
+
+
+class LocalJobs:
+    """The watcher of supervised commands and tracked processes.
+
+    :param on_end: called in the trio thread after jobs may have ended.
+    """
+
+    def __init__(self, table: JobTable, processes: Processes, folder: JobFolder, on_end: Callable[[], object]) -> None:
+        self.folder = folder
+        self._table = table
+        self._processes = processes
+        self._on_end = on_end
+        self._thread = trio.CapacityLimiter(1)
+        self._added = trio.Event()
+        self._unwatched = {job.id for job in table.unfinished(PID)}  # these may have exited while the node was down
+
+    def added(self) -> None:
+        """Start the periodic checks, because a job was added. Call this in the trio thread."""
+        self._added.set()
+
+    def find_process(self, typed: str) -> tuple[ProcessId, JobStatus]:
+        """Identify the running process with the pid ``typed``. This blocks. *Errors*: BadRequest, NotFound."""
+        if not (typed.isascii() and typed.isdigit() and len(typed) < 10):
+            raise BadRequest(f"{quoted(typed)} is not a process ID", hint="use the form pid:1234")
+        pid, proc = int(typed), self._processes.proc
+        try:
+            start, arguments = start_ticks(pid, proc), arguments_of(pid, proc, 4096)
+        except (FileNotFoundError, ProcessLookupError):
+            start, arguments = None, []
+        except OSError as error:
+            raise NotFound(f"cannot inspect process {pid}: {error.strerror}") from error
+        if start is None or not is_alive(pid, start, proc):
+            raise NotFound(f"no process {pid} is running on {self._processes.host}")
+        name = to_valid_unicode(os.path.basename(arguments[0])) if arguments else "process"
+        return self._processes.named(pid, int(start)), JobStatus(str(pid), name=name)
+
+    async def run(self) -> None:
+        """Record the ends of local jobs until cancelled. *Errors*: StoreError, FolderError."""
+        bell = await run_in_thread(self._open_bell, self._thread)
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._listen, bell)
+                await self._check_periodically()
+        finally:
+            os.close(bell)
+
+    def _open_bell(self) -> int:
+        try:
+            make_folders(self.folder.root)
+            with suppress(FileExistsError):
+                os.mkfifo(self.folder.bell, PRIVATE_FILE)
+            # Also for writing, so that the FIFO does not signal end-of-file after each supervisor (fifo(7)).
+            return os.open(self.folder.bell, os.O_RDWR | os.O_NONBLOCK)
+        except OSError as error:
+            raise FolderError(f"cannot create {self.folder.bell}: {error_reason(error)}") from error
+
+    async def _listen(self, bell: int) -> None:
+        while True:
+            await trio.lowlevel.wait_readable(bell)
+            rung = os.read(bell, 1 << 16).decode(errors="replace").split()
+            await self._check([job for job in self._table.unfinished(RUN) if str(job.id) in rung], has_rung=True)
+
+    async def _check_periodically(self) -> None:
+        while True:
+            self._added = trio.Event()
+            if jobs := self._table.unfinished(RUN, PID):
+                await self._check(jobs, has_rung=False)
+                await trio.sleep_until(next_tick(max(CHECK_S, len(jobs) // CHECKS_PER_S)))
+            else:
+                await self._added.wait()
+
+    async def _check(self, jobs: Collection[TrackedJob], *, has_rung: bool) -> None:
+        if await run_in_thread(partial(self._record_ends, jobs, has_rung), self._thread):
+            self._on_end()
+
+    def _record_ends(self, jobs: Collection[TrackedJob], has_rung: bool) -> bool:
+        """Record the end of each of these jobs that is over, and return whether any was."""
+        has_ended = False
+        for job in jobs:
+            assert job.process is not None
+            with suppress(OSError):  # a failed check is not an end; the next pass repeats it
+                if (why := self._why_over(job.process)) or has_rung:
+                    has_ended = True
+                    if job.kind == RUN:
+                        self._end_command(job, why)
+                    else:
+                        self._end_process(job, why)
+                self._unwatched.discard(job.id)
+        return has_ended
+
+    def _why_over(self, process: ProcessId) -> str:
+        """Return ``EXITED`` or another reason that a process is over, or ``""`` if it runs. *Errors*: OSError."""
+        if process.boot != self._processes.boot:
+            return "the machine was restarted"
+        if process.pidns != self._processes.pidns:
+            return "the node was restarted in another PID namespace"
+        fields = stat_fields(process.pid, self._processes.proc)
+        return "" if fields and fields[19:20] == [str(process.start)] and fields[0] not in DEAD_STATES else EXITED
+
+    def _end_process(self, job: TrackedJob, why: str) -> None:
+        """Record the end of a tracked process. Only its parent learns its exit status."""
+        if why == EXITED:
+            detail = "the process has exited; a tracked process has no exit status, so check its output"
+            status = replace(job.status, detail=detail, duration_s=None if job.id in self._unwatched else _age_s(job))
+        else:
+            status = replace(job.status, detail=why)
+        self._table.update([(job.id, replace(status, outcome=JobOutcome.UNKNOWN))])
+
+    def _end_command(self, job: TrackedJob, why: str) -> None:
+        """Record the end of a supervised command, if it has one. *Errors*: OSError.
+
+        :param why: the reason that the supervisor is over, or ``""``. It must be determined before the status file is
+            read, because a supervisor writes the file just before it exits.
+        """
+        path = self.folder.status(job.id)
+        written = _read_status(path)
+        if written is not None and "returncode" in written:
+            output = written["output"].encode("latin-1").decode("utf-8", "backslashreplace")
+            self._table.update([(job.id, _ended(job.status, written))], output)
+        elif not why:
+            return
+        elif why == EXITED and written is None and not is_there(self.folder.log(job.id)):
+            with suppress(NotFound):  # the command never started, and 'sotbus run' has said so
+                self._table.forget(job.id)
+        else:
+            detail = self._lost(written or {}) if why == EXITED else why
+            self._table.update([(job.id, replace(job.status, outcome=JobOutcome.UNKNOWN, detail=detail))])
+        remove_quietly(path)
+
+    def _lost(self, written: dict[str, Any]) -> str:
+        """Explain the unknown outcome of a command whose supervisor was killed."""
+        pid = written.get("pid")
+        if is_alive(pid, written.get("start"), self._processes.proc):
+            return f"its supervisor was killed, but the command still runs; to follow it: sotbus track pid:{pid}"
+        return "its supervisor was killed"
+
+    def remove_leftovers(self) -> None:
+        """Remove the status files of the jobs that were forgotten while they ran. *Errors*: FolderError."""
+        stored = self.folder.ids()  # first, so that a job that is added meanwhile is not in it
+        for job_id in stored - {job.id for job in self._table.unfinished(RUN)}:
+            remove_quietly(self.folder.status(job_id))
+
+
+def _age_s(job: TrackedJob) -> float:
+    """Return the seconds since a tracked process started."""
+    assert job.process is not None
+    return max(0.0, time.clock_gettime(time.CLOCK_BOOTTIME) - job.process.start / os.sysconf("SC_CLK_TCK"))
+
+
+def _read_status(path: str) -> dict[str, Any] | None:
+    """Read a supervisor's status file. Return None if it is missing, and ``{}`` if a power cut has damaged it.
+
+    *Errors*: OSError.
+    """
+    try:
+        found = json.loads(read_regular(path))
+    except FileNotFoundError:
+        return None
+    except ValueError:
+        return {}
+    return found if isinstance(found, dict) else {}
+
+
+def _ended(before: JobStatus, written: dict[str, Any]) -> JobStatus:
+    """Convert the result in a supervisor's status file. A negative ``returncode`` is the number of a signal."""
+    code = written["returncode"]
+    outcome = JobOutcome.CANCELLED if written["cancelled"] else JobOutcome.FAILED if code else JobOutcome.SUCCEEDED
+    status = replace(before, outcome=outcome, duration_s=written["duration_s"])
+    return replace(status, signal=-code) if code < 0 else replace(status, exit_status=code)

@@ -1,0 +1,224 @@
+"""Notices: mail that the node itself sends, as ``sotbus@NODE``, to report an event such as the end of a job.
+
+A notice is stored in the same transaction as the event that causes it, and then sent through the pipeline with an
+idempotency key. So it is filed exactly once, wherever the node is killed (docs/adr/0016-jobs-and-notices.md).
+
+A notice for a conversation follows that conversation. If it is still unread when another conversation has taken over
+(see :class:`~sotbus.node.sessions.successors.Successors`), it is withdrawn and sent to that one.
+"""
+
+from __future__ import annotations
+
+import json
+import time
+from functools import partial
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import trio
+
+from sotbus.address import Name
+from sotbus.comm.mailbox import shown_replies
+from sotbus.errors import BadHandle, BadRequest, Conflict, SotbusError, TooLarge
+from sotbus.node.messages.lines import new_ulid
+from sotbus.node.messages.receipts import SHOWN
+from sotbus.node.sessions.directory import parse_instance
+from sotbus.node.store.store import KEPT_S
+from sotbus.node.values import FEDERATED_S, Outgoing, Sender
+from sotbus.node.wake.loop import LOOK_S
+from sotbus.resolve.errors import Gone
+from sotbus.resolve.local import HERE, INSTANCE, SERVICE
+from sotbus.runtime.threads import run_in_thread
+from sotbus.runtime.ticks import next_tick
+from sotbus.wire.message import NOTICE_SENDER
+
+if TYPE_CHECKING:
+    import sqlite3
+    from collections.abc import Collection, Mapping
+
+    from sotbus.node.messages.receipts import Receipts
+    from sotbus.node.send.pipeline import Pipeline
+    from sotbus.node.sessions.successors import Successors
+    from sotbus.node.store.store import Store
+
+PENDING, UNREAD, READ, SENT, UNDELIVERED = "pending", "unread", "read", "sent", "undelivered"
+"""The states of a notice. ``UNREAD`` and ``READ``: in a mailbox of this node. ``SENT``: filed by another node."""
+
+FINAL_CODES = frozenset({Gone.code, BadRequest.code, BadHandle.code, TooLarge.code, Conflict.code, "op_denied"})
+"""The error codes after which a notice is not tried again."""
+
+RETRY_MIN_S, RETRY_MAX_S = 1.0, 60.0
+"""Shortest and longest delay before a recipient is tried again, in seconds. The delay doubles each time."""
+
+GIVE_UP_S = 7 * 86_400.0
+"""Seconds for which a notice is retried. That covers a laptop that sleeps through a long weekend."""
+
+UNSURE_S = KEPT_S - 3600.0
+"""Seconds for which a notice that another node may have filed is retried. Later, that node would not recognise it."""
+
+THREADS = 4
+
+_COLUMNS = "id, recipient, target, message_id, text, fields, at, state, why"
+
+
+class Notice(NamedTuple):
+    """A stored notice.
+
+    :param recipient: whom it is for: the ID of one of this node's sessions, or any target of a send.
+    :param target: where it is being sent: ``recipient``, or the conversation that has taken over from it.
+    :param fields: the structured fields, as JSON.
+    :param why: the reason that it is still ``PENDING``, is ``UNDELIVERED``, or was queued.
+    """
+
+    id: int
+    recipient: str
+    target: str
+    message_id: str
+    text: str
+    fields: str
+    at: float
+    state: str
+    why: str
+
+
+class Notices:
+    """The node's outgoing notices. Methods that are not async block on the disk, except :meth:`look_now`.
+
+    :param max_bytes: the size limit of a message's text. A longer notice is cut.
+
+    *Errors*: StoreError.
+    """
+
+    def __init__(self, store: Store, receipts: Receipts, successors: Successors, max_bytes: int) -> None:
+        self._store = store
+        self._max_bytes = max_bytes
+        self._receipts = receipts
+        self._successors = successors
+        self._node = receipts.node
+        self._sender = Sender(SERVICE, Name(NOTICE_SENDER), self._node)
+        self._threads = trio.CapacityLimiter(THREADS)
+        self._due = trio.Event()
+
+    def add(self, database: sqlite3.Connection, recipient: str, text: str, fields: Mapping[str, object]) -> int:
+        """Store a notice as part of the caller's transaction, and return its number. Call :meth:`look_now` afterwards.
+
+        :param fields: the structured fields: ``kind``, and other JSON values that are not lists or objects.
+        """
+        now, text = time.time(), text.encode()[: self._max_bytes].decode(errors="ignore")
+        target, message_id = self._successors.current(recipient), new_ulid(now, self._node)
+        values = (None, recipient, target, message_id, text, json.dumps(fields), now, PENDING, "")
+        row = database.execute(f"INSERT INTO notices ({_COLUMNS}) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)", values)
+        assert row.lastrowid is not None
+        return row.lastrowid
+
+    def discard(self, database: sqlite3.Connection, number: int) -> None:
+        """Delete a notice as part of the caller's transaction. If it has not been filed yet, it never will be."""
+        database.execute("DELETE FROM notices WHERE id = ?", (number,))
+
+    def look_now(self) -> None:
+        """Start sending the notices that were added. Call this in the trio thread."""
+        self._due.set()
+
+    def find(self, numbers: Collection[int]) -> dict[int, Notice]:
+        """Return these notices by number, after checking which of the unread ones have been read since."""
+        found = self._select(f"id IN ({', '.join('?' * len(numbers))})", *numbers)
+        return {notice.id: self._check_read(notice) for notice in found}
+
+    def expire(self, before_s: float) -> None:
+        """Delete the notices from before ``before_s``, in seconds since the epoch, unless they are still being sent."""
+        sql = "DELETE FROM notices WHERE at < ? AND state <> ?"
+        self._store.change(lambda database: database.execute(sql, (before_s, PENDING)))
+
+    async def run(self, pipeline: Pipeline) -> None:
+        """Send notices until cancelled. Each target has its own task, so an unreachable one delays no other."""
+        sending: set[str] = set()
+        version: object = None
+        self.look_now()
+        async with trio.open_nursery() as nursery:
+            while True:
+                if version != (version := self._successors.version):
+                    await run_in_thread(self._follow_conversations, self._threads)
+                    self.look_now()
+                if self._due.is_set():
+                    self._due = trio.Event()
+                    query = partial(self._store.read, "SELECT DISTINCT target FROM notices WHERE state = ?", [PENDING])
+                    for target in {target for (target,) in await run_in_thread(query, self._threads)} - sending:
+                        sending.add(target)
+                        nursery.start_soon(self._send_all, pipeline, target, sending)
+                with trio.move_on_at(next_tick(LOOK_S)):
+                    await self._due.wait()
+
+    async def _send_all(self, pipeline: Pipeline, target: str, sending: set[str]) -> None:
+        """Send a target's pending notices in order, and then remove the target from ``sending``."""
+        oldest = partial(self._select, "state = ? AND target = ? ORDER BY id LIMIT 1", PENDING, target)
+        wait_s = RETRY_MIN_S
+        while found := await run_in_thread(oldest, self._threads):
+            notice = found[0]
+            state, why = await self._attempt(pipeline, notice)
+            if (state, why) != (notice.state, notice.why):
+                await run_in_thread(partial(self._update, notice, state=state, why=why), self._threads)
+            if state == PENDING:
+                await trio.sleep(wait_s)
+            wait_s = min(wait_s * 2, RETRY_MAX_S) if state == PENDING else RETRY_MIN_S
+        sending.remove(target)
+        self.look_now()  # a notice may have been added since the last query
+
+    async def _attempt(self, pipeline: Pipeline, notice: Notice) -> tuple[str, str]:
+        """Try once to send a notice. Return its new state, and the reason for that state."""
+        if await pipeline.repeats.went_away_before(notice.message_id, time.time() - UNSURE_S):
+            return UNDELIVERED, "another node may have filed it, but never confirmed that"
+        try:
+            sent = await pipeline.send(self._outgoing(notice))
+        except SotbusError as error:
+            is_final = error.code in FINAL_CODES or time.time() - notice.at > GIVE_UP_S
+            return UNDELIVERED if is_final else PENDING, str(error)
+        return UNREAD if sent.node == HERE else SENT, sent.waits
+
+    def _outgoing(self, notice: Notice) -> Outgoing:
+        to = f"{notice.target}@{self._node}" if _is_own_session(notice.target) else notice.target
+        fields = {**Outgoing.fields_of(self._sender, None), "notice": json.loads(notice.fields)}
+        new = Outgoing(self._sender, to, notice.text, fields, trio.current_time() + FEDERATED_S)
+        new.key = new.assigned_id = notice.message_id
+        return new
+
+    def _follow_conversations(self) -> None:
+        """Send each unread or undelivered notice again, if another conversation now runs in place of its target."""
+        query = "SELECT DISTINCT recipient, target FROM notices WHERE state IN (?, ?)"
+        for recipient, target in self._store.read(query, (UNREAD, UNDELIVERED)):
+            current = self._successors.current(recipient)
+            if current != target and self._successors.is_live(current) and not self._successors.is_live(target):
+                for notice in self._select("recipient = ? AND target = ? ORDER BY id", recipient, target):
+                    self._redirect(self._check_read(notice), current)
+
+    def _redirect(self, notice: Notice, target: str) -> None:
+        """Send a notice to another conversation unless it has been read, and withdraw the copy that was filed."""
+        if notice.state not in (UNREAD, UNDELIVERED):
+            return
+        message_id = new_ulid(time.time(), self._node)
+        self._update(notice, target=target, message_id=message_id, state=PENDING, why="")
+        # After the commit, so that a kill in between leaves a second copy for the old conversation, and never none.
+        if (filed := self._receipts.index.known(notice.message_id)) is not None:
+            folder = self._receipts.index.clients[INSTANCE].folder
+            shown_replies.add(folder, filed.mailbox, filed.message_id, filed.ts)
+
+    def _check_read(self, notice: Notice) -> Notice:
+        """Return a notice with its state brought up to date from its mailbox's cursor."""
+        if notice.state != UNREAD:
+            return notice
+        filed = self._receipts.index.find(notice.message_id, [(INSTANCE, notice.target)])
+        if filed is not None and all(fact.state != SHOWN for fact in self._receipts.of(filed)):
+            return notice
+        self._update(notice, state=READ, why="")  # a notice that is in no mailbox has been pruned
+        return notice._replace(state=READ, why="")
+
+    def _select(self, where: str, *values: object) -> list[Notice]:
+        return [Notice(*row) for row in self._store.read(f"SELECT {_COLUMNS} FROM notices WHERE {where}", values)]
+
+    def _update(self, notice: Notice, **changes: Any) -> None:
+        """Change a stored notice, unless it has been redirected or discarded since it was read."""
+        columns = ", ".join(f"{name} = ?" for name in changes)
+        self._store.commit(f"UPDATE notices SET {columns} WHERE message_id = ?", [*changes.values(), notice.message_id])
+
+
+def _is_own_session(target: str) -> bool:
+    """Check whether a target is a bare session ID, which stands for a session of this node."""
+    return "@" not in target and parse_instance(target) is not None

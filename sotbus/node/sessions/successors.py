@@ -1,0 +1,81 @@
+"""The links from a conversation to the one that replaced it in the same process, after ``/clear`` or ``/new``."""
+
+from __future__ import annotations
+
+import threading
+from itertools import pairwise
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from sotbus.node.sessions.instances import Instances
+    from sotbus.node.store.store import Store
+    from sotbus.resolve.directory import RegisteredSession
+
+
+class Successors:
+    """The table of each conversation's successor, by session ID. Thread-safe; changes block on the disk.
+
+    *Errors*: every method that reads or changes the store may raise StoreError.
+    """
+
+    def __init__(self, instances: Instances, store: Store) -> None:
+        self._instances = instances
+        self._store = store
+        self._mutex = threading.Lock()
+        self._next: dict[str, tuple[str, float]] = {}
+        self._changes = 0
+
+    @property
+    def version(self) -> object:
+        """A value that changes whenever the result of :meth:`current` may have changed."""
+        return self._changes, self._instances.version
+
+    def load(self) -> None:
+        """Load the links from the store."""
+        rows = self._store.read("SELECT instance, successor, at FROM successors")
+        self._next = {instance: (successor, at) for instance, successor, at in rows}
+
+    def note(self, chain: Sequence[str], at: float) -> None:
+        """Record that each of these session IDs was replaced by the next.
+
+        :param at: when the last one started. A conversation that was resumed and cleared again keeps its newest link.
+        """
+        with self._mutex:
+            known = self._next
+            new = [(old, after, at) for old, after in pairwise(chain) if known.get(old, ("", 0.0))[1] < at]
+            new = [link for link in new if known.get(link[0], ("",))[0] != link[1]]
+            if new:
+                sql = "INSERT OR REPLACE INTO successors (instance, successor, at) VALUES (?, ?, ?)"
+                self._store.change(lambda database: database.executemany(sql, new))
+                known.update({old: (after, at) for old, after, _ in new})
+                self._changes += 1
+
+    def current(self, instance: str) -> str:
+        """Return the ID of the conversation that now stands for ``instance``, which may be ``instance`` itself.
+
+        That is the first live one among it and its successors. If none is live, it is the one that was used last,
+        because the user is most likely to resume that. Text that is not a known session ID is returned unchanged.
+        """
+        chain = [instance]
+        while (after := self._next.get(chain[-1])) is not None and after[0] not in chain:
+            chain.append(after[0])
+        known = [session for name in chain for session in self._sessions(name)]
+        live = next(filter(self._instances.is_live, known), None)
+        chosen = live or max(known, key=self._instances.seen, default=None)
+        return str(chosen.instance) if chosen is not None else instance
+
+    def is_live(self, instance: str) -> bool:
+        """Check whether a session with this ID is running."""
+        return any(map(self._instances.is_live, self._sessions(instance)))
+
+    def _sessions(self, instance: str) -> list[RegisteredSession]:
+        several = self._instances.sessions.get(instance.partition("~")[0], ())
+        return [session for session in several if str(session.instance) == instance]
+
+    def expire(self, before_s: float) -> None:
+        """Forget the links that were made before ``before_s``, in seconds since the epoch."""
+        with self._mutex:
+            self._store.change(lambda database: database.execute("DELETE FROM successors WHERE at < ?", (before_s,)))
+            self._next = {old: link for old, link in self._next.items() if link[1] >= before_s}

@@ -1,0 +1,86 @@
+"""A job's notice follows its conversation, and reaches other recipients on any node."""
+
+import pytest
+from support.agent_world import conversation, desk
+from support.jobs import gated, listed, only_notice, read_mail, until_notice
+from support.world import until
+
+__all__ = ["desk", "gated"]
+
+
+def test_notice_goes_to_the_successor_after_clear_even_if_the_node_missed_it(desk, gated):
+    agent = desk.claude(conversation(1))
+    first, second = gated(agent), gated(agent)
+    agent.clear(conversation(2))
+    first.finish()
+    agent.expect_wake()
+    assert [line["to"] for line in read_mail(agent)] == [conversation(2)]
+    desk.node.end()
+    agent.clear(conversation(3))
+    agent.clear(conversation(4))
+    agent.exit()
+    second.finish()
+    desk.serve()
+    assert "parked" in until_notice(desk.sender, second.id, "unread")["notice_detail"]
+    resumed = desk.claude(conversation(4))
+    resumed.expect_wake()
+    only_notice(resumed, second.id)
+
+
+def test_unread_notice_moves_to_the_successor_and_is_shown_once(desk, gated):
+    agent = desk.claude(conversation(1))
+    read, unread = gated(agent), gated(agent)
+    read.finish()
+    only_notice(agent, read.id)
+    unread.finish()
+    until_notice(agent, unread.id, "unread")
+    agent.clear(conversation(2))
+    assert [line["sotbus"]["notice"]["job"] for line in until(lambda: read_mail(agent))] == [unread.id]
+    agent.exit()
+    assert read_mail(desk.claude(conversation(1))) == []
+
+
+def test_notice_waits_for_its_own_conversation_not_for_the_next_holder_of_the_handle(desk, gated):
+    desk.claude(conversation(3)).exit()
+    agent = desk.claude(conversation(1))
+    own, told = gated(agent), gated(desk.sender, "--to", agent.whoami()["handle"])
+    agent.clear(conversation(3))  # as /resume does: that conversation is not new
+    for job in (own, told):
+        job.finish()
+        until_notice(agent, job.id, "unread")
+    assert read_mail(agent) == read_mail(desk.sender) == []
+    assert "its notice is unread: the conversation is parked" in agent.run("jobs")[1]
+    mail = read_mail(desk.claude(conversation(1)))
+    assert [line["sotbus"]["notice"]["job"] for line in mail] == [own.id, told.id]
+    assert "Started by: sender" in mail[1]["msg"]
+
+
+def test_notice_for_a_session_that_is_gone_is_shown_as_undelivered(desk, gated):
+    gone = desk.agent("pi", "other")
+    gone.join("gone")
+    job = gated(gone)
+    gone.end()
+    job.finish()
+    assert "cannot be resumed" in until_notice(desk.sender, job.id, "undelivered")["notice_detail"]
+
+
+@pytest.mark.parametrize("to", ["far@bob.gpu", "@far"])
+def test_notice_waits_for_another_node_and_delays_no_local_one(federation, gated, to):
+    here, there = federation.site("bob.laptop"), federation.site("bob.gpu")
+    federation.star(here, there)
+    federation.start()
+    near, far = here.agent("near"), there.agent("far")
+    assert near.json("run", "--to", "nobody@bob.gpu", "true")["error"] == "not_found"
+    remote, local = gated(near, "--to", to), gated(near)
+    there.process.end()
+    here.until_links(up=False)
+    remote.finish("exit 5")
+    until(lambda: listed(near)[remote.id].get("notice_detail"))
+    local.finish()
+    only_notice(near, local.id)
+    there.start()
+    until_notice(near, remote.id, "sent")
+    (line,) = far.mail()
+    assert (line["from"], line["sotbus"]["notice"]["exit_status"]) == ("sotbus@bob.laptop", 5)
+    assert far.json("reply", line["sotbus"]["id"], "thanks")["error"] == "bad_request"
+    assert near.mail() == []
