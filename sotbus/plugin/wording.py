@@ -18,3 +18,9 @@ USAGE = (
     f"In a sandbox or without a shell, use the sotbus tools instead: {TOOLS}."
 )
 """The instructions for reading and sending mail that an agent is shown when its session starts."""
+
+JOBS = (
+    "For a long command or sbatch, use sotbus run -- COMMAND and end your turn: a message wakes you with the result. "
+    "In a sandbox, ask for approval to run that one command outside it."
+)
+"""The instructions for jobs, which follow the instructions for mail in every harness. No tool starts a job."""
