@@ -97,6 +97,7 @@ class Notices:
         self._sender = Sender(SERVICE, Name(NOTICE_SENDER), self._node)
         self._threads = trio.CapacityLimiter(THREADS)
         self._due = trio.Event()
+        self._followed_at: object = None  # the version of the successors that the filed notices were checked against
 
     def add(self, database: sqlite3.Connection, recipient: str, text: str, fields: Mapping[str, object]) -> int:
         """Store a notice as part of the caller's transaction, and return its number. Call :meth:`look_now` afterwards.
@@ -131,11 +132,11 @@ class Notices:
     async def run(self, pipeline: Pipeline) -> None:
         """Send notices until cancelled. Each target has its own task, so an unreachable one delays no other."""
         sending: set[str] = set()
-        version: object = None
-        self.look_now()
+        self._followed_at = None
         async with trio.open_nursery() as nursery:
             while True:
-                if version != (version := self._successors.version):
+                if self._followed_at != (version := self._successors.version):
+                    self._followed_at = version
                     await run_in_thread(self._follow_conversations, self._threads)
                     self.look_now()
                 if self._due.is_set():
@@ -160,6 +161,7 @@ class Notices:
                 await trio.sleep(wait_s)
             wait_s = min(wait_s * 2, RETRY_MAX_S) if state == PENDING else RETRY_MIN_S
         sending.remove(target)
+        self._followed_at = None  # the target may have been replaced while its notices were being sent
         self.look_now()  # a notice may have been added since the last query
 
     async def _attempt(self, pipeline: Pipeline, notice: Notice) -> tuple[str, str]:

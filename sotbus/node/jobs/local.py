@@ -89,6 +89,7 @@ class LocalJobs:
                 await self._check_periodically()
         finally:
             os.close(bell)
+            self._on_end()  # a check that failed may have recorded some ends first
 
     def _open_bell(self) -> int:
         try:
@@ -140,7 +141,10 @@ class LocalJobs:
             return "the machine was restarted"
         if process.pidns != self._processes.pidns:
             return "the node was restarted in another PID namespace"
-        fields = stat_fields(process.pid, self._processes.proc)
+        try:
+            fields = stat_fields(process.pid, self._processes.proc)
+        except PermissionError:  # hidepid: the pid now belongs to another user's process
+            return EXITED
         return "" if fields and fields[19:20] == [str(process.start)] and fields[0] not in DEAD_STATES else EXITED
 
     def _end_process(self, job: TrackedJob, why: str) -> None:
