@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from sotbus.bus.bus import Bus as Bus
     from sotbus.bus.bus import open_bus as open_bus
     from sotbus.bus.values import Agent as Agent
+    from sotbus.bus.values import JobInfo as JobInfo
     from sotbus.bus.values import Message as Message
     from sotbus.bus.values import MessageReceipt as MessageReceipt
     from sotbus.bus.values import Receipt as Receipt
@@ -27,7 +28,7 @@ __all__, __getattr__, __dir__ = public_names(
     {
         "sotbus": "__version__ aio api errors sync",
         "sotbus.bus.bus": "Bus open_bus",
-        "sotbus.bus.values": "Agent Message MessageReceipt Receipt Recipient Sent",
+        "sotbus.bus.values": "Agent JobInfo Message MessageReceipt Receipt Recipient Sent",
         "sotbus.errors": "SotbusError",
     },
 )

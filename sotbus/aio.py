@@ -111,6 +111,7 @@ class Bus:
     reply = _awaitable(native.Bus.reply)
     ack = _awaitable(native.Bus.ack)
     receipt = _awaitable(native.Bus.receipt)
+    track = _awaitable(native.Bus.track)
     resolve = _awaitable(native.Bus.resolve)
     recipients = _awaitable(native.Bus.recipients)
     list = _awaitable(native.Bus.list)

@@ -94,6 +94,7 @@ class Bus:
     reply = _blocking(native.Bus.reply)
     ack = _blocking(native.Bus.ack)
     receipt = _blocking(native.Bus.receipt)
+    track = _blocking(native.Bus.track)
     resolve = _blocking(native.Bus.resolve)
     recipients = _blocking(native.Bus.recipients)
     list = _blocking(native.Bus.list)

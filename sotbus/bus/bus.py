@@ -23,7 +23,17 @@ import trio
 
 from sotbus.bus.mail import Mail
 from sotbus.bus.program import client_maker
-from sotbus.bus.values import Agent, Message, MessageReceipt, Recipient, Replier, Sent, make_agent, parse_message
+from sotbus.bus.values import (
+    Agent,
+    JobInfo,
+    Message,
+    MessageReceipt,
+    Recipient,
+    Replier,
+    Sent,
+    make_agent,
+    parse_message,
+)
 from sotbus.bus.workers import HandleSender, MailboxReader, keep_live, mark_shown
 from sotbus.client.kept import KeptConnections, ReplyWaits
 from sotbus.comm.session import join as membership
@@ -36,8 +46,8 @@ from sotbus.errors import BadRequest, FolderError, MountHung, SotbusError
 from sotbus.runtime.threads import DISK_S, Worker, mount_limiter, run_in_thread
 from sotbus.runtime.watch import MailWatch
 from sotbus.times import MAX_WHOLE_S
-from sotbus.wire.message import check_text, stamp
-from sotbus.wire.operations import AckRequest, FileRequest, MessageRequest, SendRequest
+from sotbus.wire.message import check_text, stamp, to_valid_unicode
+from sotbus.wire.operations import AckRequest, FileRequest, MessageRequest, SendRequest, TrackRequest
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
@@ -332,6 +342,23 @@ class Bus(Replier):
         found = await self._kept.call(MessageRequest(message_id))
         facts = tuple((fact.state, fact.at, fact.by) for fact in found.facts)
         return MessageReceipt(found.id, found.state, found.address, facts)
+
+    async def track(self, job: str, *, name: str = "", to: str = "") -> JobInfo:
+        """Track a process or a batch job. When it ends, this session gets one message, with a :attr:`Message.notice`.
+
+        :param job: ``pid:PID``, or a scheduler's job such as ``slurm:4711``.
+        :param name: a label for the job.
+        :param to: ``@handle`` or an address that gets the message instead of this session.
+
+        *Durability*: the job is stored when this returns. Tracking it again for the same recipient returns that job.
+        *Errors*: NeedsNode; Refused if the job or ``to`` is unknown, or the node tracks too many jobs.
+        *Cancellation*: a request that was sent waits up to 20 s for the node.
+        """
+        self._check_open()
+        _check_texts(job=job, name=name, to=to)
+        self._used.set()
+        found = await self._kept.call(TrackRequest(job, to_valid_unicode(name), to, needs_session=True))
+        return JobInfo(found.id, found.name, found.source, found.state, found.outcome, found.log)
 
     async def recipients(self, *, status: str = "", name: str = "") -> tuple[Recipient, ...]:
         """Return the recipients of this node and of the peers that answered, live ones first.

@@ -1,4 +1,4 @@
-"""The plain values that the Python API returns: messages, agents, recipients and receipts."""
+"""The plain values that the Python API returns: messages, agents, recipients, receipts and jobs."""
 
 from __future__ import annotations
 
@@ -79,6 +79,13 @@ class Message:
         found = more.get("id") if isinstance(more, dict) and "origin" in more else None
         return found if isinstance(found, str) else ""
 
+    @property
+    def notice(self) -> Mapping[str, Any] | None:
+        """The structured fields of a notice, such as a job's result; None unless a node itself sent this message."""
+        more = self.raw.get("sotbus")
+        found = more.get("notice") if isinstance(more, dict) and message.is_from_node(more) else None
+        return found if isinstance(found, dict) else None
+
     async def reply(self, text: str) -> Sent:
         """Reply to this message. See :meth:`Bus.reply`."""
         if self.bus is None:
@@ -97,6 +104,23 @@ class MessageReceipt:
     state: str
     address: str
     facts: tuple[tuple[str, str, str], ...]
+
+
+@dataclass(frozen=True)
+class JobInfo:
+    """A job at the moment that :meth:`Bus.track` began to track it. Its result arrives as a :attr:`Message.notice`.
+
+    ``id`` is the node's number for the job, which the notice has as ``job``. ``source`` is ``pid:PID`` or
+    ``SCHEDULER:ID``, and ``state`` is the scheduler's own word. ``outcome`` is empty unless the job has already ended.
+    ``log`` is the path of its output, if that is known.
+    """
+
+    id: int
+    name: str
+    source: str
+    state: str
+    outcome: str
+    log: str
 
 
 @dataclass(frozen=True)

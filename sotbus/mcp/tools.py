@@ -12,7 +12,7 @@ from sotbus.comm.session.outbox import Outbox, touch
 from sotbus.comm.session.record import load_own_record
 from sotbus.machine import HAS_NODE
 from sotbus.mcp import mail
-from sotbus.wire.operations import AckRequest, MessageRequest, NodeRequest, ResolveRequest, SendRequest
+from sotbus.wire.operations import AckRequest, MessageRequest, NodeRequest, ResolveRequest, SendRequest, TrackRequest
 from sotbus.wire.results import Addressed, SendResult
 from sotbus.wire.surface import OPERATIONS
 
@@ -130,6 +130,7 @@ TOOLS = (
     Tool(OPERATIONS["reply"], Call.send),
     Tool(OPERATIONS["ack"], _ack),
     Tool(OPERATIONS["message"], lambda call: call.node.call(MessageRequest(**call.given))),
+    Tool(OPERATIONS["track"], lambda call: call.node.call(TrackRequest(**call.given, needs_session=True))),
     Tool(OPERATIONS["resolve"], lambda call: call.node.call(ResolveRequest(**call.given))),
     Tool(OPERATIONS["node"], lambda call: call.node.call(NodeRequest())),
 )

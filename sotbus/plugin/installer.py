@@ -72,15 +72,17 @@ class Installer:
     MAIL_COMMANDS = (
         *("poll", "inbox", "unread", "log", "thread", "message"),
         *("send", "ask", "reply", "ack"),
-        *("list", "recipients", "resolve", "whoami", "status"),
+        *("list", "recipients", "resolve", "whoami", "status", "track"),
     )
     """The sotbus commands that an agent's permission rules may safely allow with any arguments.
 
     None of their options runs a program or writes to a file that the caller names. They ignore any programs named in a
     ``--config`` file, and start a node only from the config that setup recorded.
+
+    ``run`` and ``jobs`` must never be listed: one starts any command, and the other cancels jobs.
     """
 
-    MAIL_TOOLS = ("inbox", "send", "ask", "reply", "ack", "list", "message", "resolve", "node")
+    MAIL_TOOLS = ("inbox", "send", "ask", "reply", "ack", "list", "message", "track", "resolve", "node")
     """The MCP tools that an agent's permission rules may allow.
 
     They are listed by name, so that a new tool is not allowed by accident.

@@ -154,6 +154,12 @@ NOTICE_SENDER = "sotbus"
 MAX_NOTICE_CHARACTERS = 16_384
 
 
+def is_from_node(fields: Mapping[str, object]) -> bool:
+    """Check whether the origin in a message's ``sotbus`` object is the reserved sender of notices."""
+    origin = fields.get("origin")
+    return isinstance(origin, dict) and (origin.get("kind"), origin.get("id")) == ("service", NOTICE_SENDER)
+
+
 def _notice(given: object) -> dict[str, object]:
     """Validate a notice's structured fields: a ``kind``, and other values that are neither lists nor objects."""
     if not isinstance(given, dict) or not isinstance(given.get("kind"), str) or is_deeper(given, 1):
@@ -185,8 +191,7 @@ def check_fields(given: object) -> dict[str, Any]:
     """Validate and return the fields of a request's ``sotbus`` object, ignoring unknown keys. *Errors*: BadRequest."""
     if not isinstance(given, dict):
         raise BadRequest(f"'sotbus' must be an object, not {quoted(given)}; nothing was filed")
-    origin = given.get("origin")
-    is_notice = isinstance(origin, dict) and origin.get("id") == NOTICE_SENDER
+    is_notice = is_from_node(given)
     return {key: read(given[key]) for key, read in FIELDS.items() if key in given and (key != "notice" or is_notice)}
 
 

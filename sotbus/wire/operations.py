@@ -434,12 +434,14 @@ class TrackRequest(Request[results.Job], op="track"):
 
     :param to: the recipient of the notice; by default the caller's session.
     :param submitted: the caller has just submitted the job, so it is tracked even if the scheduler does not answer.
+    :param needs_session: refuse a caller that is in no session, instead of tracking the job for nobody.
     """
 
     job: str
     name: str = ""
     to: str = ""
     submitted: bool = False
+    needs_session: bool = False
 
     def may_cross(self) -> bool:
         return True  # a scheduler may take as long to answer as another node

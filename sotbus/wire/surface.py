@@ -79,7 +79,7 @@ class PublishedOperation:
     @property
     def sends_text(self) -> bool:
         """Whether the operation sends a message to a recipient, who may be another user or on another box."""
-        return "text" in self.arguments
+        return self.begins or "text" in self.arguments
 
     @property
     def schema(self) -> Schema:
@@ -121,10 +121,19 @@ _DETAILS: dict[str, Schema] = {
     "state": {"description": "delivery state, such as filed, shown, acked or replied"},
     "from": {"description": "the sender, as attested by the node"},
     "re": {"description": "ID of the message that this one replies to"},
+    "exit_status": {"type": ["integer", "null"]},
+    "signal": {"type": ["integer", "null"]},
+    "duration_s": {"type": ["number", "null"]},
     "since": {"type": ["string", "number", "null"]},
     "busy": {"type": ["string", "boolean", "null"]},
 }
 """Additions to the published schemas, by field name, beyond what the annotations give."""
+
+_JOB_DETAILS: dict[str, Schema] = {
+    "state": {"description": "the scheduler's own word for the job's state"},
+    "outcome": {"description": "empty until the job has ended; then succeeded, failed, cancelled or unknown"},
+}
+"""Replacements of ``_DETAILS`` for the fields of a job that have another meaning in a message."""
 
 _BETWEEN_NODES = {(results.Listed, "harness"), (results.Listed, "state")}
 """Fields that only nodes exchange, and that clients never receive."""
@@ -137,7 +146,8 @@ def json_schema(kind: Any) -> Schema:
     if inner := get_args(kind):
         return {"type": "array", "items": json_schema(inner[0])} if get_origin(kind) is list else json_schema(inner[0])
     fields = {name: field for name, field in kind.fields.items() if (kind, name) not in _BETWEEN_NODES}
-    properties = {name: json_schema(field) | _DETAILS.get(name, {}) for name, field in fields.items()}
+    details = _DETAILS | _JOB_DETAILS if kind is results.Job else _DETAILS
+    properties = {name: json_schema(field) | details.get(name, {}) for name, field in fields.items()}
     required = [name for name in properties if name not in kind.defaults]
     return {"type": "object", "properties": properties, "required": required}
 
@@ -245,6 +255,20 @@ OPERATIONS: dict[str, PublishedOperation] = {
             json_schema(results.Receipt),
             ("not_recipient", "not_found", "op_denied"),
             changes=False,
+        ),
+        PublishedOperation(
+            "track",
+            "Track a running process or batch job. One message will wake you when it ends, so do not wait or poll for "
+            "it; you can end your turn. To start a command as a job, use the shell: sotbus run -- COMMAND",
+            operations.TrackRequest.op,
+            {
+                "job": Argument("pid:PID, or a scheduler's job such as slurm:4711"),
+                "name": Argument("a label for the job in the message"),
+                "to": Argument("send the message to this @handle or address instead of you"),
+            },
+            ("job",),
+            json_schema(results.Job),
+            begins=True,
         ),
         PublishedOperation(
             "resolve",

@@ -86,6 +86,8 @@ class JobService:
         kind, colon, typed = request.job.partition(":")
         if not colon or not typed:
             raise BadRequest(f"{quoted(request.job)} does not name a job", hint="use the form pid:1234 or slurm:4711")
+        if request.needs_session:
+            await self._auth.sender(caller, bound_s)
         job, trouble = await self._new_job(kind, request.name, request.to, caller, bound_s), ""
         if kind == PID:
             process, status = await in_thread(partial(self._local.find_process, typed), bound_s, self._threads)

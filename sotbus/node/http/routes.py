@@ -78,9 +78,12 @@ def _without(operation: PublishedOperation, name: str) -> PublishedOperation:
 _TEXT: Schema = {"type": "string"}
 _ORIGIN = _object(kind=_TEXT, id=_TEXT, node=_TEXT, attested={"type": "boolean"})
 _ORIGIN["properties"] |= {"label": _TEXT, "proof": _TEXT}
+_NOTICE = _object(kind=_TEXT) | {
+    "description": "the structured fields of a message that a node itself sent, such as the result of a job"
+}
 _OWN_MESSAGE: Schema = {
     **MESSAGE,
-    "properties": {"position": _TEXT, **MESSAGE["properties"], "origin": _ORIGIN},
+    "properties": {"position": _TEXT, **MESSAGE["properties"], "origin": _ORIGIN, "notice": _NOTICE},
     "required": ["position", *MESSAGE["required"], "origin"],
 }
 INBOX = PublishedOperation(

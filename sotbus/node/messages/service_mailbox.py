@@ -54,12 +54,13 @@ class ServiceMailbox:
         found: list[Message] = []
         size, now = 0, message.stamp(self._client.clock())
         for part in parts(seen, self._key):
-            size += len(part.message.text)
+            notice = {"notice": fields} if (fields := part.message.notice) else {}
+            size += len(part.message.text) + len(repr(fields) if fields else "")
             if found and (len(found) == AT_MOST or size > AT_MOST_BYTES):
                 return Messages(messages=found, more=True)
             data = {"position": f"{part.seen.total}.{cksum(part.seen.last)}", **as_data(part.message, now)}
             origin = part.message.raw.get("sotbus", {}).get("origin")
-            found.append(Message.read(data | {"origin": origin}))
+            found.append(Message.read(data | {"origin": origin} | notice))
         return Messages(messages=found, more=False)
 
     def _advance(self, seen: Snapshot) -> None:

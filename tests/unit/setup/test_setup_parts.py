@@ -25,11 +25,21 @@ def rules_of(name):
 def test_the_allowed_commands_have_only_reviewed_options():
     """Before adding one here, check that it neither runs a program nor writes a named file."""
     reviewed = "ack all as broadcast config expires for from grep help id json key n node quiet raw since thread wait"
-    reviewed += " name rest status within"
+    reviewed += " name rest status to within"
     parsers = whole_tree()[1]
     words = {word.lstrip("-") for name in Installer.MAIL_COMMANDS for word in parsers[name]._option_string_actions}
     assert words - {"h"} == set(reviewed.split())
     assert set(Installer.MAIL_TOOLS) == {tool.operation.name for tool in TOOLS}
+
+
+def test_rules_allow_track_but_not_run_or_jobs():
+    commands = [name for name in rules_of("claude").names if name.startswith("Bash(sotbus")]
+    assert "Bash(sotbus track:*)" in commands
+    allowed = tuple(name.removeprefix("Bash(").removesuffix(":*)") for name in commands)
+    assert not "sotbus run -- true".startswith(allowed)
+    assert not "sotbus jobs cancel 1".startswith(allowed)
+    for agent in ("claude", "codex", "antigravity"):
+        assert any(name.rstrip(")").endswith("track") for name in rules_of(agent).names)
 
 
 @pytest.mark.parametrize(
