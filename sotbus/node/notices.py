@@ -57,7 +57,7 @@ UNSURE_S = KEPT_S - 3600.0
 
 THREADS = 4
 
-_COLUMNS = "id, recipient, target, message_id, text, fields, at, state, why"
+_COLUMNS = "id, recipient, target, message_id, text, fields, at, state, why, replaces"
 
 
 class Notice(NamedTuple):
@@ -67,6 +67,7 @@ class Notice(NamedTuple):
     :param target: where it is being sent: ``recipient``, or the conversation that has taken over from it.
     :param fields: the structured fields, as JSON.
     :param why: the reason that it is still ``PENDING``, is ``UNDELIVERED``, or was queued.
+    :param replaces: the ID of the message in which it was sent to its previous target, or ``""``.
     """
 
     id: int
@@ -78,6 +79,7 @@ class Notice(NamedTuple):
     at: float
     state: str
     why: str
+    replaces: str
 
 
 class Notices:
@@ -106,8 +108,8 @@ class Notices:
         """
         now, text = time.time(), text.encode()[: self._max_bytes].decode(errors="ignore")
         target, message_id = self._successors.current(recipient), new_ulid(now, self._node)
-        values = (None, recipient, target, message_id, text, json.dumps(fields), now, PENDING, "")
-        row = database.execute(f"INSERT INTO notices ({_COLUMNS}) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)", values)
+        values = (None, recipient, target, message_id, text, json.dumps(fields), now, PENDING, "", "")
+        row = database.execute(f"INSERT INTO notices ({_COLUMNS}) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", values)
         assert row.lastrowid is not None
         return row.lastrowid
 
@@ -169,6 +171,8 @@ class Notices:
         if await pipeline.repeats.went_away_before(notice.message_id, time.time() - UNSURE_S):
             return UNDELIVERED, "another node may have filed it, but never confirmed that"
         try:
+            if notice.replaces:
+                await run_in_thread(partial(self._withdraw, notice.replaces), self._threads)
             sent = await pipeline.send(self._outgoing(notice))
         except SotbusError as error:
             is_final = error.code in FINAL_CODES or time.time() - notice.at > GIVE_UP_S
@@ -192,13 +196,15 @@ class Notices:
                     self._redirect(self._check_read(notice), current)
 
     def _redirect(self, notice: Notice, target: str) -> None:
-        """Send a notice to another conversation unless it has been read, and withdraw the copy that was filed."""
+        """Send a notice to another conversation unless it has been read."""
         if notice.state not in (UNREAD, UNDELIVERED):
             return
         message_id = new_ulid(time.time(), self._node)
-        self._update(notice, target=target, message_id=message_id, state=PENDING, why="")
-        # After the commit, so that a kill in between leaves a second copy for the old conversation, and never none.
-        if (filed := self._receipts.index.known(notice.message_id)) is not None:
+        self._update(notice, target=target, message_id=message_id, state=PENDING, why="", replaces=notice.message_id)
+
+    def _withdraw(self, message_id: str) -> None:
+        """Mark a filed notice as shown, so that its conversation does not get it when resumed. This may be repeated."""
+        if (filed := self._receipts.index.known(message_id)) is not None:
             folder = self._receipts.index.clients[INSTANCE].folder
             shown_replies.add(folder, filed.mailbox, filed.message_id, filed.ts)
 

@@ -131,7 +131,7 @@ MIGRATIONS: tuple[tuple[str, ...], ...] = (
         "CREATE TABLE notices ("
         " id INTEGER PRIMARY KEY AUTOINCREMENT, recipient TEXT NOT NULL, target TEXT NOT NULL,"
         " message_id TEXT NOT NULL UNIQUE, text TEXT NOT NULL, fields TEXT NOT NULL, at REAL NOT NULL,"
-        " state TEXT NOT NULL, why TEXT NOT NULL)",
+        " state TEXT NOT NULL, why TEXT NOT NULL, replaces TEXT NOT NULL)",
         "CREATE INDEX notices_state ON notices (state, target, recipient)",
         "CREATE TABLE jobs ("
         " id INTEGER PRIMARY KEY AUTOINCREMENT, kind TEXT NOT NULL, name TEXT NOT NULL, owner TEXT NOT NULL,"
