@@ -25,8 +25,8 @@ import struct
 import sys
 import traceback
 import warnings
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager, suppress
 from typing import NamedTuple, NoReturn
 
 # Every call that is counted and has a name here: name, number on x86_64, number on aarch64 (- where there is none).
@@ -66,6 +66,13 @@ set_robust_list 273 99, get_robust_list 274 100, prlimit64 302 261, getcpu 309 1
 membarrier 324 283, rseq 334 293, clone3 435 435
 """
 
+TRACELESS = frozenset(
+    {"read", "pread64", "lseek", "getdents64", "stat", "fstat", "lstat", "newfstatat", "statx", "readlink", "getcwd"}
+    | {"fcntl", "ioctl", "close", "epoll_wait", "epoll_pwait", "epoll_ctl", "sendto", "recvfrom"}
+)
+"""Calls that leave no trace on disk. Unless the operation talks to another process, a kill before one of them has the
+same result as a kill before the next call."""
+
 HANG_SECONDS = 30
 _TRACEME, _CONT, _SYSCALL, _SETOPTIONS, _GET_SYSCALL_INFO = 0, 7, 24, 0x4200, 0x420E
 _SYSGOOD, _CLONE, _EXEC, _EXITKILL = 0x1, 0x8, 0x10, 0x100000  # PTRACE_O_...
@@ -100,16 +107,29 @@ def answer(text: str) -> None:
         os.write(_answer_fd, text.encode() + b"\n")
 
 
+@contextmanager
+def uncounted() -> Iterator[None]:
+    """Run a part of an operation without kill points. The operation must have no other thread yet."""
+    signal.raise_signal(signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        signal.raise_signal(signal.SIGSTOP)
+
+
 def kill_at_each_call(
     operation: Callable[[], object],
     *,
     prepare: Callable[[], None],
     check: Callable[[KillPoint], None],
     limit: int = 500,
+    skip: Collection[str] = (),
 ) -> list[KillPoint]:
     """Run ``prepare()``, the operation in a child, and ``check(point)`` for each kill point, then for a whole run.
 
     Returns all points in order; the last one, and only that, is the run that was not killed.
+
+    :param skip: further calls that are not counted, such as ``TRACELESS``.
     """
     points: list[KillPoint] = []
     while not points or points[-1].killed:
@@ -117,7 +137,7 @@ def kill_at_each_call(
         if n > limit + 1:
             raise AssertionError(f"the operation did not complete within {limit} calls; the last was {points[-1].call}")
         prepare()
-        points.append(_run(operation, n))
+        points.append(_run(operation, n, skip))
         try:
             check(points[-1])
         except BaseException as error:
@@ -126,8 +146,8 @@ def kill_at_each_call(
     return points
 
 
-def _run(operation: Callable[[], object], n: int) -> KillPoint:
-    names = _names()
+def _run(operation: Callable[[], object], n: int, skip: Collection[str]) -> KillPoint:
+    names = {number: "" if name in skip else name for number, name in _names().items()}
     sys.stdout.flush()
     sys.stderr.flush()
     answers, answer_fd = os.pipe()
