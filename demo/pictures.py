@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import io
 import json
+import os
 import re
 import shutil
 import signal
@@ -55,6 +56,7 @@ def capture(base: Path, stack: ExitStack) -> str:
     docs = start(stack, desk, "docs", "pi", status="done 'release notes are drafted'")
     start(stack, gpu, "train", "claude", "prompt")
     start(stack, gpu, "eval", "codex")
+    docs.run(f"sotbus run --name 'link check' -- tail --pid {os.getpid()} -f /dev/null")
     docs.run("sotbus service register builds")
     for text in ("'is staging up again?'", "'the tests need it'"):
         web.run(f"sotbus send @infra {text}")

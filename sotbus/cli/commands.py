@@ -1195,7 +1195,7 @@ def _plugins(parser: Parser) -> None:
     parser.flag("--all", "also list installed plugins that the config does not enable")
 
 
-@command(ADMINISTRATION, "prune", "delete read messages, or the data of ended sessions")
+@command(ADMINISTRATION, "prune", "delete read messages, or the data of ended sessions and jobs")
 def _prune(parser: Parser) -> None:
     parser.describe(
         "Free disk space by replacing read messages that are older than a day with empty lines. Without --yes, only "
@@ -1204,7 +1204,8 @@ def _prune(parser: Parser) -> None:
         "--rows removes the registry entries of sessions, from any box, that have not been seen for a week. Their "
         "mailboxes and cursors are kept, and so are the entries of sessions that are still running on this box.\n\n"
         "--ended removes all of this box's data about sessions that ended over a week ago: mailboxes, addresses, "
-        "receipts and records. Sessions with unread mail are kept and listed.",
+        "receipts and records. Sessions with unread mail are kept and listed. It also removes the logs of jobs that "
+        "ended over a week ago, unless their notice is unread.",
         "  sotbus prune                  preview pruning this session's inbox\n"
         "  sotbus prune --all            preview pruning every inbox\n"
         "  sotbus prune --all --yes      prune every inbox\n"
@@ -1223,8 +1224,8 @@ def _prune(parser: Parser) -> None:
         group=whose,
     )
     parser.flag("--rows", "remove old registry entries instead of messages", group=whose)
-    parser.flag("--ended", "remove the mailboxes and other data of ended sessions", group=whose)
-    parser.flag("--unread", "with --ended, also remove mailboxes that have unread mail, and list them")
+    parser.flag("--ended", "remove the mailboxes and other data of ended sessions, and old job logs", group=whose)
+    parser.flag("--unread", "with --ended, also remove mailboxes with unread mail, and logs with unread notices")
     parser.add(
         "--older",
         "with --rows or --ended, select sessions not seen for this long (default: 7 days)",

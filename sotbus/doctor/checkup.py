@@ -12,6 +12,7 @@ from sotbus.doctor.checks import agents as agent_checks
 from sotbus.doctor.checks import box as box_checks
 from sotbus.doctor.checks import folder as folder_checks
 from sotbus.doctor.checks import hooks as hook_checks
+from sotbus.doctor.checks import jobs as job_checks
 from sotbus.doctor.checks import locks as lock_checks
 from sotbus.doctor.checks import mail as mail_checks
 from sotbus.doctor.checks import node as node_checks
@@ -68,6 +69,7 @@ def all_checks() -> Sequence[tuple[str, Callable[[Place], Check]]]:
         ("hooks", hook_checks.hooks),
         ("state-folder", agent_checks.state_folder),
         ("agents", agent_checks.agents),
+        ("jobs", job_checks.jobs),
     )
 
 

@@ -27,6 +27,7 @@ from sotbus.plugin.manager import Plugins
 from sotbus.plugin.own_node import OwnNode
 
 if TYPE_CHECKING:
+    from sotbus.client.node import NodeClient
     from sotbus.comm.protocols import LockManager
     from sotbus.config.loader import Config
     from sotbus.config.peers import Peer
@@ -164,6 +165,14 @@ class Place:
         from sotbus.doctor.checks.node_view import ask_node
 
         return ask_node(self.environ, self.box, self.config.node_socket, self.named_folder)
+
+    @cached_property
+    def node_client(self) -> NodeClient:
+        """A client of this box's node, which never starts one. *Errors*: see :attr:`config` and :attr:`folder`."""
+        from sotbus.client.node import NodeClient
+
+        socket, root = self.config.node_socket, self.folder.root
+        return NodeClient(self.environ, self.box.declared_host, socket=socket, comm_home=root)
 
     @cached_property
     def relay(self) -> NodeView:

@@ -126,6 +126,10 @@ class Notices:
         found = self._select(f"id IN ({', '.join('?' * len(numbers))})", *numbers)
         return {notice.id: self._check_read(notice) for notice in found}
 
+    def address(self, notice: Notice) -> str:
+        """Return the address to which a notice is sent. This does not block."""
+        return f"{notice.target}@{self._node}" if _is_own_session(notice.target) else notice.target
+
     def expire(self, before_s: float) -> None:
         """Delete the notices from before ``before_s``, in seconds since the epoch, unless they are still being sent."""
         sql = "DELETE FROM notices WHERE at < ? AND state <> ?"
@@ -180,10 +184,11 @@ class Notices:
         return UNREAD if sent.node == HERE else SENT, sent.waits
 
     def _outgoing(self, notice: Notice) -> Outgoing:
-        to = f"{notice.target}@{self._node}" if _is_own_session(notice.target) else notice.target
+        to = self.address(notice)
         fields = {**Outgoing.fields_of(self._sender, None), "notice": json.loads(notice.fields)}
         new = Outgoing(self._sender, to, notice.text, fields, trio.current_time() + FEDERATED_S)
         new.key = new.assigned_id = notice.message_id
+        new.has_failed = bool(notice.why)
         return new
 
     def _follow_conversations(self) -> None:

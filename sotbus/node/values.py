@@ -275,6 +275,7 @@ class Outgoing:
     :param assigned_id: the message ID, if another node chose it and will never retry the send. Unlike ``id``, it is not
         recorded for recognising retries.
     :param unreachable: the user's other nodes that did not answer while the recipient was looked up.
+    :param has_failed: the node itself is retrying this message, and has already reported a failure.
     """
 
     sender: Sender
@@ -289,6 +290,7 @@ class Outgoing:
     hop: Hop = FIRST_HOP
     assigned_id: str | None = None
     unreachable: tuple[str, ...] = ()
+    has_failed: bool = False
 
     @property
     def is_repeatable(self) -> bool:

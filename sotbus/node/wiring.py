@@ -33,6 +33,7 @@ from sotbus.node.messages.index import MessageIndex, Writes
 from sotbus.node.messages.mutes import MuteLists
 from sotbus.node.messages.receipts import Receipts
 from sotbus.node.notices import Notices
+from sotbus.node.pruning.job_logs import JobLogs
 from sotbus.node.pruning.probes import Probes
 from sotbus.node.pruning.pruner import Pruner
 from sotbus.node.send.admission import Admission, Rates
@@ -139,12 +140,13 @@ class AddressParts:
         active = None if self._store.is_new else lambda: [str(session.instance) for session in self.instances]
         self.index = index = MessageIndex(state, clients, self._receipts_s, time.time, writes, active)
         self._receipts = Receipts(index, self._store, self._mutes, time.time, self.recipients.node)
-        tables = (self.instances, self.children, self._mutes, self._wakes)
-        self._pruner = Pruner(self._setup.make_client(), self._store, *tables, index)
         self._probes = Probes(self._store, self.instances, index)
         self._reconciler = Reconciler(client, self.instances, self.children, self._hand_over, self.successors)
         self._notices = Notices(self._store, self._receipts, self.successors, client.settings.max_text_bytes)
         self._load_jobs(JobFolder(state), log)
+        tables = (self.instances, self.children, self._mutes, self._wakes)
+        logs = JobLogs(self.local_jobs.folder, self.jobs, self._notices)
+        self._pruner = Pruner(self._setup.make_client(), self._store, *tables, index, logs)
         try:
             self._recover(client, state, log)
         except OSError as error:  # a node can still deliver on a full or read-only comm folder
@@ -185,7 +187,7 @@ class AddressParts:
         self.counters, self.waiters = Counters(log.warning), Waiters()
         mail = SessionMail(receipts.index.clients, self.services, self._reconciler)
         self.wakes = self._wake_loop(router, mail, log)
-        sessions = LocalSessions(self.recipients, mail, self._activity)
+        sessions = LocalSessions(self.recipients, mail, self._activity, self.jobs, self.successors)
         overview = OverviewService(router, sessions, self.wakes, receipts)
         self._repeats = Repeats(self._store, folder, receipts.is_taken)
 

@@ -234,9 +234,7 @@ class Top(App[int]):
             me.update(summary="(you)", why="press r to open your mail" if me.unread else "", hint="")
         sessions, width = tables.in_order(overview.sessions, self._wanted), self.size.width
         table = tables.Table(sessions, width)
-        self._items.show(
-            sessions, (1 + bool(session.why) for session in sessions), table.lines, lambda session: session.address
-        )
+        self._items.show(sessions, map(table.height, sessions), table.lines, lambda session: session.address)
         nobody = "No session matches." if self._wanted else "No sessions. Start an agent, or run 'sotbus join'."
         about = [StyledLine(nobody)] if (session := self._items.selected) is None else pages.details(session, width)
         filtered = f"filter: {shown(self._wanted)} ({len(sessions)} of {len(overview.sessions)}; esc clears)"

@@ -21,6 +21,9 @@ BARS = "▁▂▃▄▅▆▇█"
 
 STATE_STYLES = {"blocked": "bold red", "down": "bold red", "suspended": "yellow", "working": "green"}
 
+WAITING_STATES = ("idle", "done")
+"""The states in which a session that will get a job's notice is shown as waiting for it."""
+
 SHORT_ID = 8
 
 STATE_WIDTH = len("suspended")
@@ -58,6 +61,19 @@ def program_name(session: Session) -> str:
     return shown(session.harness or ("service" if session.kind == "service" else "-"))
 
 
+def jobs_line(session: Session) -> str:
+    """Describe a session's unfinished jobs in one line, or return ``""`` if it has none."""
+    if not session.jobs:
+        return ""
+    is_waiting = session.awaited_count > 0 and session.state in WAITING_STATES
+    jobs = [job for job in session.jobs if job.awaited or not is_waiting]
+    count = session.awaited_count if is_waiting else session.job_count
+    texts = [f"#{job.id} {job.name} ({' '.join(filter(None, (job.state, age(job.age_s))))})" for job in jobs]
+    more = f" and {count - len(jobs)} more" if count > len(jobs) else ""
+    others = f"; started {session.job_count - count} for others" if session.job_count > count else ""
+    return shown(f"{'waiting for ' * is_waiting}{_counted(count, 'job')}: {', '.join(texts)}{more}{others}")
+
+
 def in_order(sessions: Iterable[Session], wanted: str = "") -> list[Session]:
     """Filter and sort sessions for display: blocked sessions come first, then those with unread mail.
 
@@ -74,7 +90,7 @@ def in_order(sessions: Iterable[Session], wanted: str = "") -> list[Session]:
             session.state,
             session.summary,
         )
-        text = " ".join((*texts, "unread" if session.unread else "")).casefold()
+        text = " ".join((*texts, "unread" if session.unread else "", jobs_line(session))).casefold()
         return all(word in text or session.address.casefold().startswith(word) for word in words)
 
     found = filter(matches, sessions) if words else sessions
@@ -116,7 +132,7 @@ class Table:
         self.heading = StyledLine(self._row(("NAME", "BOX", "HARNESS"), "STATE", "UNREAD", "OLDEST", "SUMMARY"), "bold")
 
     def lines(self, session: Session) -> list[StyledLine]:
-        """Return a session's row, and a second line if there is a reason why its mail is unread."""
+        """Return a session's row, a line with the reason why its mail is unread, and a line with its jobs, if any."""
         unread = str(session.unread) if session.local else "?"
         oldest = "" if session.oldest_s is None else age(session.oldest_s)
         names = (display_name(session), shown(session.box), program_name(session))
@@ -124,7 +140,13 @@ class Table:
             self._row(names, shown(session.state), unread, oldest, shown(session.summary)),
             STATE_STYLES.get(session.state, ""),
         )
-        return [row, StyledLine(f"  └ {shown(session.why)}", "yellow")] if session.why else [row]
+        notes = (StyledLine(shown(session.why), "yellow"), StyledLine(jobs_line(session), "cyan"))
+        return [row, *(StyledLine(f"  └ {text}", style) for text, style in notes if text)]
+
+    @staticmethod
+    def height(session: Session) -> int:
+        """Return the length of :meth:`lines` without formatting them."""
+        return 1 + bool(session.why) + bool(session.jobs)
 
     def _row(self, names: Sequence[str], state: str, unread: str, oldest: str, summary: str) -> str:
         left = " ".join(padded(clipped(text, width), width) for text, width in zip(names, self._widths, strict=True))
@@ -166,6 +188,7 @@ def report(overview: Overview) -> list[str]:
     for session in sessions:
         lines += [table.lines(session)[0].text, *([f"    {shown(session.why)}"] if session.why else ())]
         lines += [f"    hint: {shown(session.hint)}"] if session.hint else []
+        lines += [f"    {jobs_line(session)}"] if session.jobs else []
     lines += ["", links_line(overview.links)]
     return lines + [line.text for event in overview.events for line in event_lines(event, now_s)]
 

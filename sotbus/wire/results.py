@@ -379,10 +379,12 @@ class Job(Result):
 
     ``source`` is ``run``, ``pid:PID`` or ``SCHEDULER:ID``, and ``state`` is the scheduler's own word. ``outcome`` is
     empty until the job has ended, and then ``succeeded``, ``failed``, ``cancelled`` or ``unknown``; ``result`` puts the
-    state, exit status and signal into words. ``trouble`` says why the state may be out of date.
+    state, exit status and signal into words. ``trouble`` says why the state may be out of date, and
+    ``trouble_hint`` gives the remedy.
 
     ``owner`` names the session that started the job, and ``to`` the recipient of its notice if that is another one.
     ``notice`` is ``pending``, ``unread``, ``read``, ``sent`` (to another node) or ``undelivered``.
+    ``recipient_absent`` is true if the notice is unread and its recipient is not running.
     """
 
     id: int
@@ -401,8 +403,10 @@ class Job(Result):
     owner: str
     to: str
     trouble: str = ""
+    trouble_hint: str = ""
     notice: str = ""
     notice_detail: str = ""
+    recipient_absent: bool = False
 
 
 class Jobs(Result):
@@ -426,6 +430,17 @@ class FoundJob(Result):
     memo: str
 
 
+class SessionJob(Result):
+    """An unfinished job in a row of ``sotbus top``. ``awaited`` is true if that row's session gets its notice."""
+
+    id: int
+    name: str
+    source: str
+    state: str
+    age_s: int
+    awaited: bool
+
+
 class Session(Result):
     """A session, service or handle as ``sotbus top`` lists it.
 
@@ -433,6 +448,9 @@ class Session(Result):
 
     ``summary`` and the fields about unread mail are set only if ``local`` is true. ``oldest_s`` is the age of the
     oldest unread message, ``why`` is the reason that it is still unread, and ``hint`` is the remedy.
+
+    ``job_count`` is the number of unfinished jobs that a local session started or will get the notice of, and
+    ``awaited_count`` the number of the latter. ``jobs`` describes the first few.
     """
 
     kind: str
@@ -449,6 +467,9 @@ class Session(Result):
     oldest_s: int | None = None
     why: str = ""
     hint: str = ""
+    jobs: list[SessionJob] = []
+    job_count: int = 0
+    awaited_count: int = 0
 
 
 class Event(Result):

@@ -102,14 +102,11 @@ def _tool_problems(place: Place, installer: Installer) -> Iterator[Problem]:
 
 def _ask_node(place: Place) -> dict[str, WakeCheck]:
     """Ask the node whether it could wake each live agent; key the results by ID. *Errors*: NotChecked, SotbusError."""
-    from sotbus.client.node import NodeClient
     from sotbus.errors import NeedsNode, Refused
     from sotbus.wire.operations import WakesRequest
 
-    socket, root = place.config.node_socket, place.folder.root
-    node = NodeClient(place.environ, place.box.declared_host, socket=socket, comm_home=root)
     try:
-        return {row.id: row for row in node.call(WakesRequest()).sessions}
+        return {row.id: row for row in place.node_client.call(WakesRequest()).sessions}
     except NeedsNode as error:
         raise NotChecked("the node stopped during the checks") from error
     except Refused as error:

@@ -14,6 +14,7 @@ from sotbus.comm.registry.entry import Entry
 from sotbus.errors import BadRequest, SotbusError
 from sotbus.node.handlers.authentication import NoSession
 from sotbus.node.jobs.job import PID, RUN, TrackedJob, describe
+from sotbus.node.notices import UNREAD
 from sotbus.node.values import FEDERATED_S, in_thread
 from sotbus.plugin.protocols import JobStatus
 from sotbus.resolve.errors import Unavailable
@@ -22,13 +23,11 @@ from sotbus.text import quoted
 from sotbus.wire import results
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
-
     from sotbus.node.handlers.authentication import Authenticator
     from sotbus.node.jobs.local import LocalJobs
     from sotbus.node.jobs.scheduled import ScheduledJobs
     from sotbus.node.jobs.table import JobTable
-    from sotbus.node.notices import Notices
+    from sotbus.node.notices import Notice, Notices
     from sotbus.node.send.routing import Router
     from sotbus.node.values import Caller
     from sotbus.wire import operations as ops
@@ -114,13 +113,23 @@ class JobService:
 
     async def list_jobs(self, request: ops.JobsRequest, caller: Caller, bound_s: float) -> results.Jobs:
         """Return one page of the unfinished and recent jobs of all sessions, oldest first."""
+        deadline = trio.current_time() + bound_s
 
-        def work() -> results.Jobs:
+        def work() -> tuple[list[TrackedJob], dict[int, Notice]]:
             self._auth.family(caller)
             jobs = self._table.page(max(0, min(request.skip, 1 << 31)), PAGE + 1)
-            return results.Jobs(jobs=self._with_notices(jobs[:PAGE]), more=len(jobs) > PAGE)
+            return jobs, self._notices.find([job.notice for job in jobs[:PAGE] if job.notice])
 
-        return await in_thread(work, bound_s, self._threads)
+        jobs, notices = await in_thread(work, bound_s, self._threads)
+        unread = {self._notices.address(notice) for notice in notices.values() if notice.state == UNREAD}
+        absent = {address for address in unread if await self._is_absent(address, deadline)}
+        entries = list(map(self._entry, jobs[:PAGE]))
+        for job, entry in zip(jobs, entries, strict=False):
+            if (notice := notices.get(job.notice)) is not None:
+                entry.update(notice=notice.state, notice_detail=notice.why)
+                if notice.state == UNREAD and self._notices.address(notice) in absent:
+                    entry["recipient_absent"] = True
+        return results.Jobs(jobs=entries, more=len(jobs) > PAGE)
 
     async def find(self, request: ops.JobRequest, caller: Caller, bound_s: float) -> results.FoundJob:
         """Return a job with the facts that the caller needs to cancel it."""
@@ -184,13 +193,14 @@ class JobService:
         entry = describe(job)
         if job.kind not in (RUN, PID) and not job.ended:
             entry["trouble"] = self._scheduled.trouble(job.kind)
+            if entry.trouble:
+                entry["trouble_hint"] = self._scheduled.remedy(job.kind)
         return entry
 
-    def _with_notices(self, jobs: Sequence[TrackedJob]) -> list[results.Job]:
-        """Describe jobs together with the state of their notices. This blocks."""
-        notices, entries = self._notices.find([job.notice for job in jobs if job.notice]), []
-        for job in jobs:
-            entries.append(self._entry(job))
-            if (notice := notices.get(job.notice)) is not None:
-                entries[-1].update(notice=notice.state, notice_detail=notice.why)
-        return entries
+    async def _is_absent(self, address: str, deadline: float) -> bool:
+        """Check whether a recipient on this node is known not to be running."""
+        try:
+            found = (await self._router.resolve(address, deadline)).outcome
+        except SotbusError:  # the comm folder cannot be read, which must not hide the jobs
+            return False
+        return isinstance(found, SotbusError) or bool(found.waits)

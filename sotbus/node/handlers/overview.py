@@ -105,8 +105,10 @@ class Events:
         Two failures are normal, and are not recorded. Another node that is searching for a handle tries this machine,
         and the handle is not here. Or another node sends to a session that its cache lists as live here, but that is
         not live.
+
+        Of the node's own attempts to send a notice, only the first is recorded.
         """
-        if error.code != NOT_LIVE and not (new.hop.offer and error.code == NotHere.code):
+        if error.code != NOT_LIVE and not new.has_failed and not (new.hop.offer and error.code == NotHere.code):
             self.refused(new.sender.label or new.sender.name, new.to, error)
 
     def refused(self, sender: str, to: str, error: SotbusError) -> None:

@@ -1,4 +1,4 @@
-"""The table rows of ``sotbus top``: one for each session or service, with its count of unread mail."""
+"""The table rows of ``sotbus top``: one for each session or service, with its unread mail and its jobs."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from sotbus.comm.registry.handles import is_handle
 from sotbus.comm.session.mail import Mailbox
 from sotbus.comm.session.record import IDLE, WORKING
 from sotbus.errors import SotbusError
+from sotbus.node.handlers.overview_jobs import JobsBySession
 from sotbus.node.sessions.directory import own_entry, try_resolve
 from sotbus.node.wake.activity import declared_state
 from sotbus.node.wake.mail import Backlog, read_backlog
@@ -23,7 +24,9 @@ from sotbus.wire.results import Session
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
+    from sotbus.node.jobs.table import JobTable
     from sotbus.node.sessions.directory import LocalRecipients
+    from sotbus.node.sessions.successors import Successors
     from sotbus.node.wake.activity import Activity
     from sotbus.node.wake.mail import SessionMail
     from sotbus.resolve.directory import Directory, RegisteredSession
@@ -112,7 +115,11 @@ class LocalSessions:
     Only one worker thread may use it at a time, except for :meth:`with_states` and :meth:`mail_queued`.
     """
 
-    def __init__(self, recipients: LocalRecipients, mail: SessionMail, activity: Activity) -> None:
+    def __init__(
+        self, recipients: LocalRecipients, mail: SessionMail, activity: Activity, jobs: JobTable, successors: Successors
+    ) -> None:
+        self._jobs = jobs
+        self._successors = successors
         self.unread = UnreadCounts()
         self._recipients = recipients
         self._instances = recipients.instances
@@ -126,7 +133,7 @@ class LocalSessions:
         self._parked_at = None
 
     def rows(self, agents: Mapping[str, Any], host: str, is_live: Callable[[str, Entry], bool]) -> list[Local]:
-        """Build rows for live sessions, closed sessions with unread mail, services, and any other live handles."""
+        """Build rows for live sessions, closed sessions with unread mail or jobs, services, and other live handles."""
         recipients = self._recipients
         directory, state_of = recipients.directory(agents, is_live), self._states(agents)
         self.unread.begin()
@@ -137,6 +144,8 @@ class LocalSessions:
             else:
                 dead.append(one)
         found += self._parked_with_mail(dead, agents, directory, {one.row.id for one in found})
+        jobs = JobsBySession(self._jobs.unfinished(), self._successors.current)
+        found += self._parked_with_jobs(jobs.names - {one.row.id for one in found}, agents, directory)
         for service in recipients.services.listed():
             row = self._row(SERVICE, f"{service.name}@{recipients.node}", UP if service.up else DOWN)
             row.update(label=service.name, why="a service reads its own mail" if service.up else "the service is down")
@@ -147,6 +156,8 @@ class LocalSessions:
                 handle = directory.handles.get(name)
                 if handle is not None and handle.live:
                     found.append(self._handle(name, entry, host))
+        for local in found:
+            jobs.add_to(local.row, recipients.node)
         return found
 
     def with_states(self, rows: Iterable[Listed], agents: Mapping[str, Any]) -> None:
@@ -188,6 +199,16 @@ class LocalSessions:
                     found[local.row.id] = session, local
         self._parked = [session for session, _ in found.values()]
         return [local for _, local in found.values()]
+
+    def _parked_with_jobs(self, names: set[str], agents: Mapping[str, Any], directory: Directory) -> list[Local]:
+        """Build a row for each of these session IDs that belongs to a closed conversation which can be resumed."""
+        found = {}
+        for name in sorted(names):
+            for session in self._instances.sessions.get(name.partition("~")[0], ()):
+                if str(session.instance) == name and not session.ended and try_resolve(session.instance, directory):
+                    found[name] = self._session(session, agents, PARKED)
+                    found[name].row["label"] = session.label or session.handle
+        return list(found.values())
 
     def _session(self, session: RegisteredSession, agents: Mapping[str, Any], state: str) -> Local:
         name, entry = str(session.instance), own_entry(session, agents)

@@ -2,7 +2,7 @@
 
 A supervisor (:mod:`sotbus.jobs.supervisor`) writes its command's result to a status file, so nothing is lost while the
 node is down. It then writes the job's ID to a FIFO, the bell, so that a running node reacts at once. Killed supervisors
-and tracked processes are found by checking /proc periodically. The node never opens a job's log.
+and tracked processes are found by checking /proc periodically. The node never reads a job's log.
 """
 
 from __future__ import annotations

@@ -27,6 +27,8 @@ LOOKUPS = 4
 MIN_INTERVAL_S = 0.05
 """The shortest time between two queries, in seconds, whatever a plugin asks for."""
 
+ENABLE_HINT = "to enable a scheduler's plugin, run 'sotbus setup' in a shell that has the scheduler's commands"
+
 
 class ScheduledJobs:
     """The watcher of the jobs that batch schedulers run.
@@ -50,7 +52,7 @@ class ScheduledJobs:
             forms = ", ".join(f"{known}:ID" for known in self._schedulers)
             raise BadRequest(
                 f"this node has no scheduler {quoted(name)}; it tracks pid:PID{', ' if forms else ' only'}{forms}",
-                hint="to enable a scheduler's plugin, run 'sotbus setup' in a shell that has the scheduler's commands",
+                hint=ENABLE_HINT,
             )
         return self._schedulers[name]
 
@@ -60,6 +62,12 @@ class ScheduledJobs:
             return f"the node has not loaded a plugin for {name}"
         since, why = self._failing.get(name, (0.0, ""))
         return why and f"queries have failed since {stamp(since)}: {why}"
+
+    def remedy(self, name: str) -> str:
+        """Return the remedy for this scheduler's :meth:`trouble`."""
+        if name not in self._schedulers:
+            return ENABLE_HINT
+        return f"check that {name} is running and that the node can run its commands; the node keeps trying"
 
     async def find(self, name: str, job_id: str, deadline: float) -> JobStatus:
         """Ask a scheduler for one job. *Errors*: BadRequest; NotFound; Unavailable if it gives no answer."""

@@ -54,7 +54,7 @@ class JobTable:
         return [job for job in list(self._unfinished.values()) if not kinds or job.kind in kinds]
 
     def page(self, skip: int, count: int) -> list[TrackedJob]:
-        """Return up to ``count`` jobs, oldest first, leaving out the first ``skip``."""
+        """Return up to ``count`` jobs, oldest first, leaving out the first ``skip``. A count of -1 means all."""
         return self._select("1 ORDER BY id LIMIT ? OFFSET ?", count, skip)
 
     def get(self, job_id: int) -> TrackedJob:

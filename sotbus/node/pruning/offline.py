@@ -9,12 +9,18 @@ from contextlib import ExitStack, closing
 from typing import TYPE_CHECKING
 
 from sotbus.comm.mailbox.state_folder import FOLDERS, StateMail, find_state_folder
+from sotbus.jobs.folder import JobFolder
 from sotbus.machine.process_watch import Processes
+from sotbus.node.jobs.table import JobTable
 from sotbus.node.messages.index import MessageIndex
 from sotbus.node.messages.mutes import MuteLists
+from sotbus.node.messages.receipts import Receipts
+from sotbus.node.notices import Notices
+from sotbus.node.pruning.job_logs import JobLogs
 from sotbus.node.pruning.pruner import Pruner
 from sotbus.node.sessions.instances import Instances
 from sotbus.node.sessions.subagents import Children
+from sotbus.node.sessions.successors import Successors
 from sotbus.node.store.store import FILE, Store
 from sotbus.node.wake.loop import WakeHistory
 from sotbus.resolve.local import HANDLE
@@ -33,6 +39,7 @@ def prune_offline(client: Client, request: PruneRequest) -> Pruned:
     *Errors*: those of :meth:`Pruner.run`; StoreHeld if a node has the database open.
     """
     state, is_ours = find_state_folder(client)
+    own_jobs = JobFolder(state) if is_ours else None  # logs can outlive the database
     with ExitStack() as opened:
         if not (is_ours and os.path.exists(f"{state}/{FILE}")):  # no node has served this comm folder
             state = opened.enter_context(tempfile.TemporaryDirectory())
@@ -43,4 +50,8 @@ def prune_offline(client: Client, request: PruneRequest) -> Pruned:
             table.load()
         clients = {kind: client.with_folder(StateMail(state, kind)) for kind in FOLDERS} | {HANDLE: client}
         index = opened.enter_context(closing(MessageIndex(state, clients)))
-        return Pruner(client, store, instances, children, mutes, wakes, index).run(request)
+        receipts = Receipts(index, store, mutes, time.time, "")
+        notices = Notices(store, receipts, Successors(instances, store), client.settings.max_text_bytes)
+        jobs = own_jobs or JobFolder(state)
+        logs = JobLogs(jobs, JobTable(store, notices, jobs), notices)
+        return Pruner(client, store, instances, children, mutes, wakes, index, logs).run(request)

@@ -1,5 +1,7 @@
 """``sotbus prune --ended``: removal of the mailboxes, database rows and files of sessions that ended long enough ago.
 
+The logs of jobs that ended that long ago are removed too.
+
 If a run is killed, the next run finishes its work: each step can be repeated, and the files are removed last.
 """
 
@@ -35,6 +37,7 @@ if TYPE_CHECKING:
     from sotbus.node.filing.removal import MailboxFiles
     from sotbus.node.messages.index import MessageIndex
     from sotbus.node.messages.mutes import MuteLists
+    from sotbus.node.pruning.job_logs import JobLogs
     from sotbus.node.sessions.instances import Instances
     from sotbus.node.sessions.subagents import Children
     from sotbus.node.store.store import Store
@@ -71,11 +74,13 @@ class Pruner:
         mutes: MuteLists,
         wakes: WakeHistory,
         index: MessageIndex,
+        job_logs: JobLogs,
     ) -> None:
         self.client = client
         self.store = store
         self.instances = instances
         self.index = index
+        self.job_logs = job_logs
         self._children = children
         self._mutes = mutes
         self._wakes = wakes
@@ -151,6 +156,7 @@ class _Page:
             following = f"{kind}/{keys[:done][-1]}"
         elif not (following := next(iter(KINDS[KINDS.index(kind) + 1 :]), "")):
             self._finish()
+            note = self._remove_job_files()
         return Pruned(counts=dict(+self._counts), mailboxes=self._mailboxes, next=following, note=note)
 
     def _agents(self) -> dict[str, Any]:
@@ -293,6 +299,16 @@ class _Page:
             index.drop_missing(SUBAGENT)
         for kind, path in self._leftovers.files(*(index.clients[kind].folder.root for kind in (INSTANCE, SUBAGENT))):
             self._remove(kind, path)
+
+    def _remove_job_files(self) -> str:
+        """Remove the old files of ended jobs. Return a note if any log is kept because its notice is unread."""
+        kept = 0
+        for file in self._pruner.job_logs.old_files(self._before_s):
+            if file.is_unread and not self._request.unread:
+                kept += 1
+            else:
+                self._remove(file.kind, file.path)
+        return f"job logs kept because of unread notices: {kept} (--unread removes these too)" if kept else ""
 
     def _remove(self, kind: str, path: str) -> None:
         self._counts[kind] += 1

@@ -76,7 +76,7 @@ class Counters:
     def failed(self, new: Outgoing, error: SotbusError) -> None:
         self.outcomes[error.code] += 1
         self.rate.note()
-        if error.code in (FilingFailed.code, PluginError.code):
+        if error.code in (FilingFailed.code, PluginError.code) and not new.has_failed:
             self._warn("filing failed", handle=bounded(new.to.removeprefix("@")), code=error.code, error=str(error))
 
 

@@ -19,11 +19,16 @@ from sotbus.comm.folder import Folder
 from sotbus.comm.mailbox import reader
 from sotbus.comm.session.client import Client
 from sotbus.comm.settings import Settings
+from sotbus.jobs.folder import JobFolder
 from sotbus.machine.box import Box
 from sotbus.machine.processes import start_ticks
 from sotbus.node.filing import removal
+from sotbus.node.jobs.table import JobTable
 from sotbus.node.messages.crossings import Crossing
+from sotbus.node.notices import Notices
 from sotbus.node.pruning import pruner
+from sotbus.node.pruning.job_logs import JobLogs
+from sotbus.node.sessions.successors import Successors
 from sotbus.node.store import database
 from sotbus.node.store.store import Store
 from sotbus.node.wake.loop import Wake, WakeHistory
@@ -50,7 +55,10 @@ class Past(AddressNode):
         self.index.clients = {**self.index.clients, "handle": self.client}
         self.folder = self.targets["instance"].folder
         tables = (self.instances, self.children, self.mutes, self.wakes)
-        self.pruner = pruner.Pruner(self.client, self.store, *tables, self.index)
+        jobs = JobFolder(self.state)
+        notices = Notices(self.store, self.receipts, Successors(self.instances, self.store), 1000)
+        logs = JobLogs(jobs, JobTable(self.store, notices, jobs), notices)
+        self.pruner = pruner.Pruner(self.client, self.store, *tables, self.index, logs)
         self.register(V)
 
     def ended(self, conversation: str, *, unread: int = 0) -> str:
