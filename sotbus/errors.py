@@ -193,12 +193,14 @@ class Refused(SotbusError):
 
     If a recipient's name was ambiguous, ``candidates`` lists the matching addresses. ``nodes`` lists the linked nodes
     that could not be asked about the name. ``unattested`` is true if the node could not identify the calling session.
+    ``no_session`` is also true if the node knows that there is none, so that the caller may send anonymously.
     """
 
     candidates: tuple[str, ...] = ()
     nodes: tuple[str, ...] = ()
     retry_after_s = 0
     unattested = False
+    no_session = False
 
     def __init__(self, text: str, code: str, *, hint: str = "", outcome_unknown: bool = False) -> None:
         super().__init__(text, hint=hint, outcome_unknown=outcome_unknown)

@@ -22,6 +22,15 @@ IMITATING = frozenset("@·")
 
 ANONYMOUS = "anon"
 
+SCRIPT = "script"
+"""The label of an anonymous script that chooses none."""
+
+HUMAN = "human"
+"""The name of the person, which no script may take."""
+
+USER = "user"
+"""The ``proof`` in an anonymous sender's origin if it is a process of the node's user, not an HTTP client."""
+
 
 class BadSender(SotbusError):
     """An anonymous sender's name is unusable: it looks like a verified address, or is empty once cleaned."""
@@ -52,6 +61,20 @@ def clean_from(raw: str) -> str:
     label = clean(raw)
     if label is None or ":" in raw or "/" in raw:
         raise BadSender(f"invalid sender name: {quoted(raw)}", hint="use letters, digits and spaces")
+    return label
+
+
+def clean_script_name(raw: str) -> str:
+    """Return the name that a script sends under, cleaned by :func:`clean_from`.
+
+    *Errors*: :class:`BadSender`, also for ``human`` and the reserved names, in any case and with any marks around them.
+    """
+    from sotbus.address import RESERVED  # slow to import, and a plain poll does not need it
+
+    label = clean_from(raw)
+    marks = "".join(character for character in label if not character.isalnum())
+    if label.strip(marks).lower() in (HUMAN, *RESERVED):
+        raise BadSender(f"the sender name {quoted(raw)} is reserved; nothing was sent", hint="choose another name")
     return label
 
 

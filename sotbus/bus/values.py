@@ -58,9 +58,9 @@ class Message:
     """A received message. Fields that the stored line lacks are empty.
 
     ``sender`` and ``to`` are handles without the ``@``; ``to`` is empty in a copy of a broadcast. ``ts`` is the time of
-    sending by the sender's clock, in UTC, to the second. ``unread`` is true if another handle sent the message to this
-    handle, unless it is a reply that ``ask`` has already returned. ``raw`` is the whole stored object, including any
-    extra fields.
+    sending by the sender's clock, in UTC, to the second. ``unread`` is false for a broadcast, for mail from a handle to
+    the same ``@handle``, and for a reply that ``ask`` has already returned. ``raw`` is the whole stored object,
+    including any extra fields.
     """
 
     sender: str

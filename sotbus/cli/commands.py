@@ -229,6 +229,7 @@ def _add_wait(parser: Parser) -> None:
 def _add_message(parser: Parser, target: str, about: str, complete: str = "") -> None:
     parser.usage = f"%(prog)s [OPTION ...] {target} TEXT ..."
     parser.usage_status, parser.read = EX_FAILED, _read_message
+    parser.set_defaults(sender=None)
     parser.add("--id", "use this message ID; a retry with the same ID is filed only once")
     parser.add("--key", "idempotency key; a retry with the same key and recipient is filed only once")
     parser.add("--as", "send as one of your subagents, given by name or ID", dest="child", metavar="CHILD")
@@ -286,8 +287,10 @@ def _read_send(parser: Parser, words: list[str], *, script: bool = False) -> Nam
     given = _with_text(parser, options, rest[:end], rest[end:], strict=is_address)
     if given.broadcast and (to != "--broadcast" or first.startswith("@")):
         raise _not_sent(parser, "give a target or --broadcast, not both; put -- before a text that begins with @")
-    if given.broadcast and (given.quiet or {given.id, given.key, given.child, given.expires} != {None}):
+    if given.broadcast and (given.quiet or {given.id, given.key, given.child, given.expires, given.sender} != {None}):
         raise _not_sent(parser, "--broadcast can only be combined with --json")
+    if given.sender is not None and given.child is not None:
+        raise _not_sent(parser, "give --from or --as, not both")
     if to.startswith("@") and rest[dash] == "--" and dash > 1 and all("@" in word for word in rest[1:dash]):
         parser.note(
             f"only {to} is a recipient, and the words after it are sent as text; to send to several recipients, "
@@ -475,17 +478,20 @@ def _send(parser: Parser) -> None:
         "File a message in another session's mailbox, and print one result line per recipient. For @handle, the "
         "result is 'filed' once the message is on disk, or 'FAILED' on standard error; nothing is queued or retried. "
         "For an address, it is 'delivered', 'queued' (the conversation is parked) or 'FAILED'.\n\n"
-        "Addresses need a running node, and so do --id, --key, --as, --expires and --quiet. To send to several "
+        "Addresses need a running node, and so do --id, --key, --as, --expires and, without --from, --quiet. "
+        "A script that has not joined can send to an address, or with --from to any target. To send to several "
         "recipients, list them before --, starting with an address. Options go before the target, or after a text "
         "that is '-' or one quoted argument containing a space.",
         "  sotbus send @api-vm 'the schema is in docs/schema.md'\n"
         "  sotbus send guard 'the build is red' --expires=2h\n"
         "  sotbus send guard @api-vm -- 'the build is green again'\n"
+        "  sotbus send --from cron @api-vm 'the backup is done'\n"
         "  git diff | sotbus send @review-vm -\n"
         "  sotbus send --broadcast 'rebooting in five minutes'\n\n"
         "exit status: 0 on disk for every recipient, 1 failure, 2 --id with --broadcast, 75 try again",
     )
     _add_message(parser, "TARGET", "@handle, or an address from 'sotbus recipients'", "handle")
+    parser.add("--from", "send anonymously under this name, without joining", dest="sender", metavar="NAME")
     parser.flag("--broadcast", "send a copy to every other live handle; copies do not count as unread")
     parser.usage = (
         "%(prog)s [OPTION ...] TARGET TEXT ...\n"
@@ -644,8 +650,8 @@ def _inbox(parser: Parser) -> None:
 def _log(parser: Parser) -> None:
     parser.describe(
         "Show the messages in an inbox, newest last, without marking them as read. '*' marks unread mail. '+' marks "
-        "messages that the next poll will show but that do not count as unread: broadcasts, a session's messages to "
-        "itself, and messages addressed to another handle.",
+        "messages that the next poll will show but that do not count as unread: broadcasts, a handle's messages to "
+        "its own @handle, and messages addressed to another handle.",
         "  sotbus log                 the last 20 messages of this session\n"
         "  sotbus log -n 5 @api-vm    the last five of another handle\n"
         '  sotbus log --all --json    all messages, as {"unread": ..., "new": ..., "message": {...}}\n\n'

@@ -27,7 +27,7 @@ def explain(client: Client) -> NotJoined:
             text,
             hint="this session has no terminal or agent to identify it; choose a file to store its handle, run "
             "'export SOT_COMM_SELF_FILE=/a/private/file' (the same file for every command), then run 'sotbus "
-            "join'",
+            "join'; or send without joining, with 'sotbus send --from NAME'",
         )
     try:
         agents = client.registry.agents()

@@ -50,7 +50,12 @@ def run_send(given: Namespace) -> int:
     """
     with Results(given) as results:
         client = open_client()
-        if given.subcommand == "reply" or not given.broadcast:
+        if given.sender is not None:
+            from sotbus.label import clean_script_name
+
+            given.sender = clean_script_name(given.sender)
+            client.session.check_named()
+        elif given.subcommand == "reply" or not given.broadcast:
             given.child = sending_child(client, given.child)
         if len(given.targets) > 1:
             _check_recipients(client, given)
@@ -71,7 +76,7 @@ def run_send(given: Namespace) -> int:
             _broadcast(outbox, results, send, as_json=given.json)
         else:
             results.attempt(given.targets, send)
-        if outbox:
+        if outbox and given.sender is None:
             from sotbus.comm.session.outbox import touch
 
             touch(client, outbox.sender.handle, outbox.agents)
@@ -92,15 +97,22 @@ def _is_for_handle(given: Namespace, to: str) -> bool:
 def _is_direct(given: Namespace, to: str) -> bool:
     """Return whether this process can write the message to the recipient's inbox without the node.
 
-    That requires a handle as the recipient, and no option that only the node implements.
+    That requires a handle as the recipient, and no option that only the node implements. A session's
+    ``--quiet`` is such an option, because its message then gets an ID and an attested sender.
     """
-    return _is_for_handle(given, to) and not given.quiet and {given.key, given.child, given.expires} == {None}
+    needs_node = (given.quiet and given.sender is None) or {given.key, given.child, given.expires} != {None}
+    return _is_for_handle(given, to) and not needs_node
 
 
 def _open_outbox(client: Client, given: Namespace) -> Outbox:
     from sotbus.comm.session.outbox import Outbox
 
     client.ensure()
+    if given.sender is not None:
+        from sotbus.comm.session.anonymous import AnonymousOutbox
+        from sotbus.plugin.own_node import own_node_name
+
+        return AnonymousOutbox(client, given.sender, own_node_name(client), quiet=given.quiet)
     try:
         return Outbox(client)
     except SotbusError as error:
@@ -118,18 +130,30 @@ def _append(outbox: Outbox, given: Namespace, to: str, text: str) -> str:
         elif error.code == NotHere.code and not given.broadcast:
             error.hint = error.hint or _suggest_handles(to[1:], outbox)
         raise
+    if to[1:] == outbox.sender.handle:
+        _note_own_handle(given, to)
     if given.json:
         return dumps({"id": given.id, "outcome": "delivered", "to": {"kind": "handle", "address": to, "live": True}})
     return f"  filed -> {to}" if here else f"filed -> {to}"
+
+
+def _note_own_handle(given: Namespace, to: str) -> None:
+    if not given.script:
+        output.err(f"note: mail to your own {to} does not count as unread, and wakes nobody; send to {to[1:]} instead")
 
 
 def _through_node(client: Client, given: Namespace, to: str, text: str) -> str:
     try:
         sent = send_request(client, given, to, text)
     except NeedsNode as error:
-        if is_handle(handle := to.removeprefix("@")) and handle in client.entries():
-            error.hint = f"{error.hint}; without a node, run 'sotbus send @{handle} TEXT'"
+        error.hint = _hint_without_node(client, given, to, error.hint)
         raise
+    except Refused as error:
+        if not error.no_session or given.subcommand != "send" or given.child or to.startswith("@"):
+            raise
+        sent = _send_as_script(client, given, to, text)
+    if to.startswith("@") and given.sender is None and not given.child and to[1:] == _own_handle(client):
+        _note_own_handle(given, to)
     if given.json:
         return dumps(sent)
     if _is_for_handle(given, to):
@@ -139,8 +163,44 @@ def _through_node(client: Client, given: Namespace, to: str, text: str) -> str:
     return output.shown(f"{sent.outcome} -> {sent.to.address}" + (f": {sent.waits}" if sent.waits else ""))
 
 
-def send_request(client: Client, given: Namespace, to: str, text: str) -> SendResult:
+def _send_as_script(client: Client, given: Namespace, to: str, text: str) -> SendResult:
+    """Send anonymously for a caller that is in no session and has not chosen a name, and say so."""
+    from sotbus.comm.session.anonymous import default_name
+
+    name = default_name(client)
+    sent = send_request(client, given, to, text, name)
+    output.err(f"note: this command is in no session, so it sent anonymously as '{name}'; --from NAME sets the name")
+    return sent
+
+
+def _own_handle(client: Client) -> str:
+    try:
+        return client.identity().handle
+    except (SotbusError, OSError):
+        return ""
+
+
+def _hint_without_node(client: Client, given: Namespace, to: str, start_hint: str) -> str:
+    """Return the hint for a send that failed because no node runs: how to start one, or how to send without one.
+
+    A box that was never set up, such as a cluster's compute node, is not told to start a node for another box's handle.
+    """
+    from sotbus.comm.registry.entry import Entry
+    from sotbus.comm.session.anonymous import handle_for
+
+    agents = client.entries()
+    if not is_handle(handle := handle_for(to, agents)):
+        return start_hint
+    option = "" if given.sender is None and _own_handle(client) else "--from NAME "
+    direct = f"without a node, run 'sotbus send {option}@{handle} TEXT'"
+    is_here = Entry.find_or_empty(agents, handle).is_on(client.box.declared_host)
+    return f"{start_hint}; {direct}" if is_here or os.path.exists(client.settings.setup_record or "") else direct
+
+
+def send_request(client: Client, given: Namespace, to: str, text: str, sender: str | None = None) -> SendResult:
     """Ask the node to send a message or a reply, and return the node's result.
+
+    :param sender: send anonymously under this name, as with ``--from``.
 
     *Errors*: SotbusError. Nothing was sent, unless the error's ``outcome_unknown`` is set.
     """
@@ -148,7 +208,14 @@ def send_request(client: Client, given: Namespace, to: str, text: str) -> SendRe
     from sotbus.wire.operations import SendRequest
 
     request = SendRequest(
-        to, text, given.id, given.key, child=given.child or "", expires_s=given.expires or 0, quiet=given.quiet
+        to,
+        text,
+        given.id,
+        given.key,
+        child=given.child or "",
+        expires_s=given.expires or 0,
+        quiet=given.quiet,
+        sender=sender or given.sender,
     )
     return make_node_client(client).call(request.replace(to="", re=to) if given.subcommand == "reply" else request)
 

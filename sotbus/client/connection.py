@@ -219,6 +219,7 @@ class NodeConnection:
             if isinstance(listed := response.payload.get(name), list):
                 setattr(error, name, tuple(map(str, listed)))
         error.unattested = response.payload.get("unattested") is True
+        error.no_session = response.payload.get("no_session") is True
         raise error
 
     def failure(self, request: Request[Any], *, written: bool) -> Refused:

@@ -54,6 +54,7 @@ class NodeClient:
     :param conversation: the ID of the calling conversation, if the process acts for several.
     :param start: tries to start a node within a timeout in seconds, and returns whether a node now runs.
     :param start_hint: returns the remedy to suggest if no node is running.
+    :param elsewhere: returns further paths of the main socket, to try if no path is set and the usual ones fail.
     """
 
     def __init__(
@@ -68,7 +69,9 @@ class NodeClient:
         conversation: str = "",
         start: Callable[[float], bool] = lambda _: False,
         start_hint: Callable[[], str] = lambda: "run 'sotbus serve' to start the node",
+        elsewhere: Callable[[], list[str]] = list,
     ) -> None:
+        self._elsewhere = elsewhere
         self._environ = environ
         self._endpoint = environ.get(SOCKET) or socket
         self._agent_socket = agent_socket
@@ -261,7 +264,15 @@ class NodeClient:
                 return NodeConnection(path, hello, deadline)
             except NoDaemonError:  # a killed node left its lock file
                 continue
-        return NodeConnection(own, hello, deadline)
+        try:
+            return NodeConnection(own, hello, deadline)
+        except NoDaemonError:
+            for path in () if self._endpoint or (for_agents and self._agent_socket) else self._elsewhere():
+                try:
+                    return NodeConnection(agent_socket_beside(path) if for_agents else path, hello, deadline)
+                except NoDaemonError:
+                    continue
+            raise
 
     def _start_node(self, timeout_s: float) -> NodeConnection:
         """Start the node and connect to ``agent.sock``. *Errors*: NeedsNode, with the remedy."""

@@ -100,7 +100,7 @@ class Config:
         "limits.sender_per_min",
         key.number,
         600,
-        "messages per minute that a session or service may send to addresses",
+        "messages per minute to addresses, for each session or service, and for all anonymous scripts together",
     )
     anonymous_per_min = setting(
         "limits.anonymous_per_min",

@@ -128,8 +128,20 @@ def find_node_sockets(environ: Mapping[str, str], comm_home: str) -> Iterator[st
                 yield path
 
 
-def _read_lock_file(lock_file: str) -> tuple[str, str]:
-    """Return the comm folder and the socket named in a node's lock file, or two empty strings if it is invalid."""
+def find_own_lock_sockets(state: str, host: str) -> list[str]:
+    """Return the socket paths in the lock files that the nodes of ``host`` keep in a comm folder's ``state`` folder."""
+    try:
+        names = sorted(name for name in os.listdir(state) if name.startswith(NODE_LOCK))
+    except OSError:
+        return []
+    return [path for name in names if (path := _read_lock_file(f"{state}/{name}", host)[1])]
+
+
+def _read_lock_file(lock_file: str, host: str = "") -> tuple[str, str]:
+    """Return the comm folder and the socket named in a node's lock file, or two empty strings if it is invalid.
+
+    :param host: if given, the file of a node on any other host counts as invalid.
+    """
     try:
         fd = os.open(lock_file, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC)
         try:
@@ -137,6 +149,8 @@ def _read_lock_file(lock_file: str) -> tuple[str, str]:
         finally:
             os.close(fd)
         served, path = record["comm_home"], record["socket"]
+        if host and record["host"] != host:
+            return "", ""
     except (OSError, ValueError, TypeError, KeyError, RecursionError):
         return "", ""
     if not isinstance(served, str) or not isinstance(path, str) or not os.path.isabs(path) or "\0" in path:

@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
 import trio
 
-from sotbus.address import Address, Name, Subagent
+from sotbus.address import Address, AtHandle, Name, Subagent
 from sotbus.errors import MountHung
 from sotbus.label import ANONYMOUS as ANON
-from sotbus.label import clean, shown
+from sotbus.label import USER, clean, shown
 from sotbus.plugin.protocols import Filing
 from sotbus.resolve.local import HERE, INSTANCE, SUBAGENT, for_parent, subagent_header
 from sotbus.runtime.threads import run_in_thread
@@ -35,7 +35,7 @@ SAID, TOOL = "session", "tool"
 """The two ways to identify a calling subagent: its session names it, or the ID of a tool call reveals it."""
 
 ANONYMOUS = "anonymous"
-"""The sender kind of an unauthenticated script, which sends over HTTP without a token."""
+"""The sender kind of a script that is in no session, or that sends over HTTP without a token."""
 
 CLAIMED = "claimed"
 """The sender kind of a ``comm.file`` request, whose sender name is not verified.
@@ -127,7 +127,7 @@ class Sender(NamedTuple):
     :param handle: the sender's handle, or ``""``.
     :param repo: the sender's project name, as listed with its handle.
     :param proof: how a subagent was identified: ``SAID`` if its session named it, or ``TOOL`` if the ID of a tool call
-        revealed it.
+        revealed it. For an anonymous sender, ``USER`` if it is a process of its node's user.
     :param is_remote: whether the sender is on another node, which has verified the sender's identity.
     :param mailboxes: the kind and key of each mailbox that the sender owns. Looking them up may need I/O, so they are
         only filled in for requests about received messages.
@@ -158,13 +158,25 @@ class Sender(NamedTuple):
         return f"{self.recipient}@{self.node}" if self.is_remote else str(self.recipient)
 
     @property
+    def is_http_anonymous(self) -> bool:
+        """Whether this is an anonymous sender that need not be a process of its node's user."""
+        return self.kind == ANONYMOUS and self.proof != USER
+
+    @property
+    def retry_owner(self) -> str:
+        """The key under which this sender's retries are recognised. Anonymous senders differ by their label."""
+        if self.is_http_anonymous:
+            return self.principal
+        return f"script:{self.label}:{self.identity}" if self.kind == ANONYMOUS else self.identity
+
+    @property
     def principal(self) -> str:
         """The key under which this sender's messages are counted for rate limits.
 
-        A subagent shares its parent session's key. Anonymous senders that give the same label (display name) share a
-        key. They also count as one sender when the node checks whether a send is a retry.
+        A subagent shares its parent session's key. Anonymous HTTP senders that give the same label (display name) share
+        a key, and so do all the anonymous scripts of a node.
         """
-        if self.kind == ANONYMOUS:
+        if self.is_http_anonymous:
             name = f"http:{self.label}"
         else:
             name = str(self.recipient.parent if isinstance(self.recipient, Subagent) else self.recipient)
@@ -179,6 +191,16 @@ class Sender(NamedTuple):
         if self.handle or self.kind == CLAIMED:
             return self.handle
         return shown(self.label if self.kind == ANONYMOUS else None, str(Address(self.recipient, self.node)))
+
+    def name_for(self, to: ResolvedTarget) -> str:
+        """Return the ``from`` field of this sender's message to a recipient. That is usually :attr:`name`.
+
+        Readers do not count a line whose ``from`` equals its ``to``. That is right only for mail from a handle to the
+        same ``@handle``, so other mail to a mailbox of the handle's name shows the sender's address instead.
+        """
+        if self.handle != to.mailbox or self.kind == CLAIMED or isinstance(to.address, AtHandle):
+            return self.name
+        return shown(self.label, str(Address(self.recipient, self.node)))
 
     def has_sent(self, message: Indexed) -> bool:
         """Check whether this sender, or one of its subagents, sent a message."""

@@ -5,12 +5,14 @@ Both depend on the node's identity (a name taken from a credential such as a cer
 
 from __future__ import annotations
 
+from sotbus.config import loader
 from sotbus.config.node_name import check_hub, own_user
 from sotbus.errors import ConfigError, PluginError
 from sotbus.package import BUNDLED_PLUGINS, bundled_plugins
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from sotbus.comm.context import Context
     from sotbus.config.loader import Config
     from sotbus.config.peers import Peer
     from sotbus.plugin.manager import Plugins
@@ -105,3 +107,9 @@ class OwnNode:
         if peer.is_called(self.name) and identity != self.identity:
             return "has this node's name and another identity; two nodes cannot share a name"
         return ""
+
+
+def own_node_name(context: Context) -> str:
+    """Return the name of this box's node, which need not be running. *Errors*: as :meth:`OwnNode.of`."""
+    environ, host = context.environ, context.box.declared_host
+    return OwnNode.of(loader.load(loader.find(environ, host), loader.cache_folder(environ)), host).name

@@ -283,21 +283,15 @@ def is_strange(line: bytes) -> bool:
 def counts(line: bytes, handle: str) -> bool:
     """Return whether a line of a mailbox counts as mail for ``handle``.
 
-    It does if it is a valid message without NUL bytes, addressed to ``handle`` and sent by someone else. The sender is
-    checked in the ``from`` field and, unless another node forwarded the message, in the ``origin`` field.
+    It does if it is a valid message without NUL bytes, whose ``to`` is ``handle`` and whose ``from`` is not. Mail to
+    one's own address counts, because the node then writes the address into ``from``.
 
     :param handle: the mailbox's owner: a handle, or another name of a mailbox such as a session ID.
     """
     if b"\0" in line:
         return False
     value = parse(line)
-    if value is None or value.get("to") != handle or value.get("from") == handle:
-        return False
-    more = value.get("sotbus")
-    origin = more.get("origin") if isinstance(more, dict) else None
-    if not isinstance(origin, dict) or "via" in value["sotbus"]:  # another node may have a recipient of the same name
-        return True
-    return str(origin.get("id")).lower() != handle.lower()
+    return value is not None and value.get("to") == handle and value.get("from") != handle
 
 
 def attested_sender(value: Mapping[str, Any], nickname: Callable[[str], str] = str) -> str:

@@ -272,6 +272,7 @@ class SendRequest(Request[results.SendResult], op="send"):
     :param re: reply to the received message with this ID; ``to`` is then empty.
     :param expires_s: the message expires after this many seconds; 0 for never.
     :param quiet: do not wake an idle recipient, and do not keep a working one from ending its turn.
+    :param sender: send anonymously under this name, instead of as the caller's session.
     """
 
     to: str
@@ -283,6 +284,7 @@ class SendRequest(Request[results.SendResult], op="send"):
     re: str = ""
     expires_s: int = 0
     quiet: bool = False
+    sender: str | None = None
 
     def may_cross(self) -> bool:
         return not self.to.startswith("@")

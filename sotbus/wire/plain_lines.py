@@ -28,12 +28,9 @@ _ASCII = rb"[ !#-\[\]-~]*+"
 
 _MORE = rb'(?>,"sotbus":\{"[a-z_]++":"%b"(?>,"[a-z_]++":"%b")*+\})?+' % (_TEXT, _TEXT)
 _FIELD = rb'"[a-z_]++":(?>"%b"|true|false)' % _TEXT
-_ORIGIN = rb'"origin":\{"kind":"%b","id":"%%b%b"(?>,(?!"id")%b)*+\}' % (_TEXT, _ASCII, _FIELD)
+_ORIGIN = rb'"origin":\{%b(?>,%b)*+\}' % (_FIELD, _FIELD)
 _ATTESTED = rb'(?>,"sotbus":\{%b(?>,(?>%b|%b))*+\})?+' % (_FIELD, _FIELD, _ORIGIN)
-"""A pattern for a message's optional ``sotbus`` object, including the sender's ``origin`` that a node adds.
-
-The pattern is a template: its ``%b`` takes a lookahead that restricts the sender's ID.
-"""
+"""A pattern for a message's optional ``sotbus`` object, including the sender's ``origin`` that a node adds."""
 
 _SHOWN = rb'\{"from":"(%b)","to":"%b","repo":"(%b)","msg":"(%b)","ts":"(%b)"' % ((_ASCII,) * 5)
 _SHOWN += _MORE.replace(_TEXT, _ASCII).replace(rb'"[a-z_]++"', rb'(?!"exp")"[a-z_]++"') + rb"\}\n"
@@ -72,7 +69,7 @@ def _unread(handle: str) -> Pattern[bytes]:
 
     name = escape(handle.encode())
     line = rb'\{"from":"(?!%b")%b","to":"%b","repo":"%b","msg":"%b","ts":"%b"%b\}\n'
-    line %= (name, _TEXT, name, _TEXT, _ESCAPED, _TEXT, _ATTESTED % (rb'(?!(?i:%b)")' % name))
+    line %= (name, _TEXT, name, _TEXT, _ESCAPED, _TEXT, _ATTESTED)
     return _consecutive(line)
 
 
@@ -80,7 +77,7 @@ def _older(stamp: str) -> Pattern[bytes]:
     """Return a pattern for consecutive lines with a valid timestamp earlier than ``stamp``."""
     before = "|".join(f"{stamp[:at]}[0-{int(digit) - 1}]" for at, digit in enumerate(stamp) if digit in "123456789")
     line = rb'\{"from":"%b","to":"%b","repo":"%b","msg":"%b","ts":"(?=%b)(?:%b)%b"%b\}\n'
-    line %= (_TEXT, _TEXT, _TEXT, _ESCAPED, _TIME, before.encode(), _ASCII, _ATTESTED % b"")
+    line %= (_TEXT, _TEXT, _TEXT, _ESCAPED, _TIME, before.encode(), _ASCII, _ATTESTED)
     return _consecutive(line)
 
 

@@ -91,8 +91,7 @@ def refusal_payload(error: SotbusError) -> dict[str, Any]:
     payload: dict[str, Any] = {"error": error_text(to_valid_unicode(str(error))), "code": error.code}
     if error.outcome_unknown:
         payload["outcome_unknown"] = True
-    if getattr(error, "unattested", False):
-        payload["unattested"] = True
+    payload |= {name: True for name in ("unattested", "no_session") if getattr(error, name, False)}
     if error.hint:
         payload["hint"] = error_text(to_valid_unicode(error.hint))
     if retry_after_s := getattr(error, "retry_after_s", 0):

@@ -326,9 +326,13 @@ class WriterGate:
         self._watched: int | None = None
         self._poll: select.poll | None = None
 
-    def __del__(self) -> None:
-        if self._watched is not None:
-            os.close(self._watched)
+    def close(self) -> None:
+        """Close the mountinfo file now, instead of when the gate is collected. The gate must not be in use."""
+        watched, self._watched, self._poll = self._watched, None, None
+        if watched is not None:
+            os.close(watched)
+
+    __del__ = close
 
     def manager(self) -> LockManager:
         """Return the lock manager to use for an append. *Errors*: :class:`FilingFailed`; see :func:`writer_manager`."""

@@ -17,6 +17,7 @@ from sotbus.comm.folder import make_folders
 from sotbus.errors import ConfigError, NeedsNode, SotbusError
 from sotbus.files import open_regular, read_to_end
 from sotbus.machine import HAS_NODE, NO_NODE, harnesses
+from sotbus.machine.runtime_folder import find_node_sockets, find_own_lock_sockets
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -72,7 +73,24 @@ def make_node_client(client: Client, name: str = "") -> NodeClient:
         conversation=f"@{client.bus_name}" if client.bus_name else next(filter(None, named), ""),
         start=lambda wait_s: ensure_node(client, wait_s),
         start_hint=lambda: start_hint(settings.setup_record),
+        elsewhere=lambda: _sockets_of_login_session(client),
     )
+
+
+def _sockets_of_login_session(client: Client) -> list[str]:
+    """Return the sockets of a node in an unusual ``$XDG_RUNTIME_DIR``, for a caller without that variable, as in cron.
+
+    The node names its socket in the comm folder if that is on a local disk, and ``sotbus setup`` records the variable.
+    """
+    if client.environ.get("XDG_RUNTIME_DIR"):
+        return []
+    found, record = find_own_lock_sockets(client.folder.state, client.box.declared_host), client.settings.setup_record
+    if found or record is None or not os.path.exists(record):
+        return found
+    try:
+        return list(find_node_sockets(read_record(record)["node"]["environ"], client.folder.root))
+    except (SotbusError, OSError, ValueError, LookupError, TypeError, AttributeError):
+        return []
 
 
 def ensure_node(client: Client, wait_s: float) -> bool:

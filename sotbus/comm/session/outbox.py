@@ -36,28 +36,38 @@ class Outbox:
     *Errors* of the constructor: :class:`NotJoined` and GateRefused; nothing was sent.
     """
 
-    __slots__ = ("_inboxes", "_repo", "agents", "client", "sender")
+    __slots__ = ("_inboxes", "_repo", "agents", "client", "fields", "sender")
 
     def __init__(self, client: Client) -> None:
         self.client = client
         self._inboxes: dict[str, Inbox] = {}
+        agents, sender = self._identify()
+        self.agents: dict[str, Any] = agents
+        self.sender: SelfFile = sender
+        self._repo = message.to_valid_unicode(self.sender.repo)
+        self.fields: Mapping[str, object] = message.NO_FIELDS
+        """The optional fields of each message; see :data:`sotbus.wire.message.FIELDS`."""
+
+    def _identify(self) -> tuple[dict[str, Any], SelfFile]:
+        """Return the registry's entries, and the name and project that the messages are from."""
+        client = self.client
         try:
-            self.agents: dict[str, Any] = client.registry.agents()
+            agents = client.registry.agents()
         except RegistryUnreadable as error:
             who = client.identity({})
             raise NotJoined(
                 f"the registry could not be read, so identity @{who.handle} is unverified; nothing was sent",
                 hint=error.hint,
             ) from error
-        self.sender: SelfFile = client.identity(self.agents, adopt=True)
-        self._repo = message.to_valid_unicode(self.sender.repo)
-        me = self.sender.handle
-        if me not in self.agents:
+        sender = client.identity(agents, adopt=True)
+        me = sender.handle
+        if me not in agents:
             raise NotJoined(
                 f"your identity @{me} has no registry row; "
                 f"reclaim it with {client.folder.bin}/comm-join.sh --name {me}",
                 hint=f"run 'sotbus join --name {me}'",
             )
+        return agents, sender
 
     def send(self, to: str, text: str, *, broadcast: bool = False, message_id: str | None = None) -> bool:
         """Send a message. Return True if this process wrote it to the inbox, or False if a daemon did.
@@ -130,7 +140,7 @@ class Outbox:
             refusal = error
             return lambda: refusal
         now = message.stamp(clock_s)
-        line = message.encode(self.sender.handle, "" if broadcast else to, self._repo, text, now)
+        line = message.encode(self.sender.handle, "" if broadcast else to, self._repo, text, now, more=self.fields)
         inbox.append(line, client.settings.inbox_lock_wait_s)
         return None
 
@@ -151,7 +161,7 @@ class Outbox:
         relay = NodeClient.relay(client.environ, client.box.declared_host, name=sender)
         for node in filter(None, (make_node_client(client, sender), relay)):
             try:
-                node.call(FileRequest(sender, to, text, broadcast, message_id))
+                node.call(FileRequest(sender, to, text, broadcast, message_id, more=self.fields))
                 return
             except NeedsNode as error:
                 missing = error

@@ -9,7 +9,8 @@ one machine never take each other's handle. :func:`session_here` chooses the fil
 4. the tmux pane;
 5. the terminal's session leader.
 
-In a job, only the job's own processes count as ancestors, and the outermost of them replaces 4 and 5.
+In a job, only the job's own processes count as ancestors, and the outermost of them replaces 4 and 5. An agent's
+conversation ID in the environment counts only if that agent is among the ancestors.
 """
 
 from __future__ import annotations
@@ -115,8 +116,7 @@ class Session:
     :param own_path: the path of the session's *self file*, which stores its handle between commands. Empty if the
         agent's process runs several conversations and the calling one is unknown; :meth:`check_named` then fails.
     :param shared_path: the path of the self file that all sessions of this machine share, which other sot-comm clients
-        read. None if the session is identified by ``$SOT_COMM_SELF_FILE`` or ``$SOT_WORKSPACE_ID``. A job ignores
-        it.
+        read. None if the session is identified by ``$SOT_COMM_SELF_FILE`` or ``$SOT_WORKSPACE_ID``.
     :param row: the ID under which a daemon tracks the session (its workspace ID), or ``""``.
     :param process: the PID and start time of the session's own process; ``(0, "")`` if it is unknown or also runs other
         conversations.
@@ -125,6 +125,8 @@ class Session:
     :param shared: the PID and start time of that process, or ``(0, "")``.
     :param retired: the path of the single self file that old releases used for all conversations of that process, or
         ``""``.
+    :param is_apart: true for a job, and for a process that has only inherited an agent's variables. It must not take
+        over the handle that was last joined on this machine, so ``shared_path`` is ignored.
     """
 
     def __init__(
@@ -140,11 +142,12 @@ class Session:
         conversation: str = "",
         shared: tuple[int, str] = (0, ""),
         retired: str = "",
+        is_apart: bool = False,
     ) -> None:
         self.own_path = own_path
         self._leaf = to_valid_unicode(os.path.basename(own_path))
         self._is_guarded = shared_path is None and not own_path.endswith(NOPANE)
-        self.shared_path = None if shared_path == own_path or ancestors.job else shared_path
+        self.shared_path = None if shared_path == own_path or is_apart else shared_path
         self.barred = ancestors.job.split(":")[1:]
         """In a job, the handles of the session that started it."""
         self.row = row
@@ -279,7 +282,8 @@ class Session:
 
     def is_process_of(self, entry: Entry) -> bool:
         """Check whether a registry entry is this session's, or was written for the same process in any project."""
-        return self.recorded_by(entry) or (entry.is_on(self.host) and bool(entry.belongs_to(process=self.process)))
+        is_here = entry.is_on(self.host) and (entry.pidns == self.pidns or not (entry.pidns and self.pidns))
+        return self.recorded_by(entry) or (is_here and bool(entry.belongs_to(process=self.process)))
 
     def taken_by_another(self, entry: Entry | None) -> bool:
         """Check whether a registry entry belongs to another session on this machine that may still be running."""
@@ -402,17 +406,15 @@ def session_here(folder: Folder, box: Box, environ: Mapping[str, str], root: str
     layers = ancestors.layers()
     harness = layers[0] if layers else None
     process = shared = session_leader = (0, "")
-    conversation, hidden = "", ""
-    if harness is None and ancestors.job:
+    conversation = key = ""
+    is_apart = bool(ancestors.job) or (harness is None and _has_inherited_conversation(environ))
+    if harness is None and is_apart and (ancestors.job or not ancestors.complete):
         process = _outermost(ancestors)
         process = process if process[0] else (os.getpid(), start_ticks(os.getpid(), box.proc) or "")
-        hidden = f"job-{pid_namespace(os.getpid(), box.proc) or 0}-{process[0]}-{process[1]}"
+        key = f"job-{pid_namespace(os.getpid(), box.proc) or 0}-{process[0]}-{process[1]}"  # tasks may all be PID 1
     elif harness is None:
-        if not ancestors.complete:
-            hidden, conversation = _hidden_harnesses(environ)
-        if not conversation:
-            session_leader = leader(ancestors, box.proc)
-            process = session_leader if is_alive(*session_leader, box.proc) else _outermost(ancestors)
+        session_leader = leader(ancestors, box.proc)
+        process = session_leader if is_alive(*session_leader, box.proc) else _outermost(ancestors)
     elif harnesses.is_shared(harness.harness) or environ.get(SHARED_PID) == str(harness.pid):
         between = [ancestor.pid for ancestor in ancestors.chain[: ancestors.chain.index(harness)]]
         shared = (harness.pid, harness.start)
@@ -430,7 +432,17 @@ def session_here(folder: Folder, box: Box, environ: Mapping[str, str], root: str
 
     def make_session(own: str, nopane: str | None, row: str, retired: str = "") -> Session:
         return Session(
-            own, nopane, row, process, name, ancestors, box, conversation=conversation, shared=shared, retired=retired
+            own,
+            nopane,
+            row,
+            process,
+            name,
+            ancestors,
+            box,
+            conversation=conversation,
+            shared=shared,
+            retired=retired,
+            is_apart=is_apart,
         )
 
     if pin:
@@ -447,34 +459,22 @@ def session_here(folder: Folder, box: Box, environ: Mapping[str, str], root: str
         return make_session(
             f"{base}sotbus-{name}-thread-{conversation}{ending}" if conversation else "", nopane, "", retired
         )
-    key = hidden or _session_key(environ, ancestors, session_leader, box.proc)
+    key = key or _session_key(environ, ancestors, session_leader, box.proc)
     return make_session(f"{base}sotbus-{key}{ending}" if key else nopane, nopane, "")
 
 
-def _conversation(harness: str, environ: Mapping[str, str], below: Sequence[int] = (), proc: str = "/proc") -> str:
+def _has_inherited_conversation(environ: Mapping[str, str]) -> bool:
+    """Check whether an agent program has put a conversation ID into this environment.
+
+    Without the agent among the ancestors, that identifies nobody: every task of a batch job inherits the same ID.
+    """
+    return any(environ.get(name) for kind in harnesses.known() for name in kind.variables)
+
+
+def _conversation(harness: str, environ: Mapping[str, str], below: Sequence[int], proc: str) -> str:
     from sotbus.comm.session.conversation import find_conversation
 
     return find_conversation(harness, environ, below, proc)
-
-
-def _hidden_harnesses(environ: Mapping[str, str]) -> tuple[str, str]:
-    """Identify a session from environment variables alone, for when some of this process's ancestors are not visible.
-
-    Return ``(key, conversation)``. The key names the session, and is ``""`` if no agent program set a conversation ID.
-    ``conversation`` is that ID if the agent's process runs several conversations, else ``""``.
-
-    If one agent started another, the environment holds the conversation IDs of both, and does not show which is the
-    caller's. The key therefore combines all the IDs, which makes it unique to the innermost agent.
-    """
-    parts, conversations = [], []
-    for kind in harnesses.known():
-        named = kind.conversation(environ) if kind.variables else ""
-        if named and kind.one_process_each:
-            parts.append(f"{kind.name}-{row_leaf(named)[:64]}")
-        elif named:
-            conversations.append(_conversation(kind.name, environ))
-            parts.append(f"{kind.name}-thread-{conversations[-1]}")
-    return "-".join(parts), next(iter(conversations), "")
 
 
 def leader(ancestors: Ancestry, proc: str = "/proc") -> tuple[int, str]:

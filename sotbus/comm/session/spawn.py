@@ -270,15 +270,14 @@ class TaskOutbox(Outbox):
     *Errors* of the constructor: GateRefused, RegistryUnreadable.
     """
 
-    def __init__(self, client: Client) -> None:
+    def _identify(self) -> tuple[dict[str, Any], SelfFile]:
         try:
-            super().__init__(client)
+            return super()._identify()
         except GateRefused:
             raise
         except NotJoined:
-            self.agents = client.registry.agents()
-            self.sender = SelfFile(ANONYMOUS, client.project.repo, client.project.root)
-            self._repo = message.to_valid_unicode(self.sender.repo)
+            project = self.client.project
+            return self.client.registry.agents(), SelfFile(ANONYMOUS, project.repo, project.root)
 
 
 def digest(sender: object, text: object) -> str:

@@ -12,7 +12,7 @@ import trio
 from sotbus.address import AtHandle
 from sotbus.errors import BadRequest, MountHung, SotbusError
 from sotbus.machine.harnesses import is_shared
-from sotbus.node.handlers.authentication import Unattested
+from sotbus.node.handlers.authentication import NoSession, Unattested
 from sotbus.node.messages.crossings import Crossing
 from sotbus.node.messages.lines import ULID
 from sotbus.node.messages.messages import MessageQueries, unknown
@@ -243,7 +243,7 @@ class AgentService:
             try:
                 new = await self._outgoing(request, caller, bound_s, deadline)
             except SotbusError as error:  # the pipeline reports its own failures
-                if not is_probe(caller.name):
+                if not (is_probe(caller.name) or isinstance(error, NoSession)):  # a script tries again anonymously
                     self.overview.events.refused(caller.name, request.to or f"re:{request.re}", error)
                 raise
             sent = await self.pipeline.send(new)
@@ -251,6 +251,10 @@ class AgentService:
         raise hung(bound_s)
 
     async def _outgoing(self, request: ops.SendRequest, caller: Caller, bound_s: float, deadline: float) -> Outgoing:
+        if request.sender is not None:
+            if request.re or request.child or request.tool:
+                raise BadRequest("send: 'sender' cannot be combined with 're', 'child' or 'tool'")
+            return Outgoing.of_send(request, self._auth.script(caller, request.sender), deadline)
         sender = await self._auth.sender(caller, bound_s, request.child, request.tool)
         replied_to = None
         if request.re:

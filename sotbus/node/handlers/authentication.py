@@ -2,8 +2,8 @@
 
 The kernel reports which process connected. The node searches that process and then its ancestors for the first one that
 is registered as a session or service. Some agent programs run several conversations in one process. The conversation is
-then identified by an environment variable that the agent program set for the client. A client cannot choose the name
-that it sends under.
+then identified by an environment variable that the agent program set for the client. A client can choose the name
+that it sends under only by sending anonymously.
 """
 
 from __future__ import annotations
@@ -20,11 +20,13 @@ import trio
 from sotbus.address import Name
 from sotbus.comm.session.conversation import named_above
 from sotbus.comm.session.mail import SERVICE_VARIABLE
+from sotbus.comm.session.session import SHARED_PID
 from sotbus.errors import BadRequest, Refused, SotbusError
+from sotbus.label import USER, clean_script_name
 from sotbus.machine.harnesses import is_shared
 from sotbus.machine.processes import Ancestry, Process, ancestry, environ_at_start, pid_namespace, read_process
 from sotbus.node.sessions.directory import own_entry, session_label
-from sotbus.node.values import SAID, TOOL, Sender, in_thread
+from sotbus.node.values import SAID, TOOL, Sender, anonymous, in_thread
 from sotbus.resolve.errors import NotFound
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
 from sotbus.text import quoted
@@ -64,6 +66,8 @@ class NoSession(Unattested):
     Every other :class:`Unattested` caller may be part of a session that the node cannot determine, such as an agent in
     its sandbox.
     """
+
+    no_session = True
 
 
 @dataclass(frozen=True)
@@ -166,11 +170,16 @@ class Callers:
             if service is not None:
                 return service
             if process in family.harnesses:
-                is_known = not is_shared(process.harness) or self._named(family, process_id, process.harness)
+                is_known = not self._runs_several(family, process) or self._named(family, process_id, process.harness)
                 raise (NoSession if is_known else Unattested)(
                     f"{process.harness} (process {process.pid}) is not registered"
                 )
         raise NoSession("none of its ancestor processes is registered")
+
+    def _runs_several(self, family: ProcessChain, agent: Process) -> bool:
+        """Check whether the caller's agent process runs several conversations, by its kind or by its own word."""
+        environ = environ_at_start(family.caller.pid, self.processes.proc)
+        return is_shared(agent.harness) or environ.get(SHARED_PID) == str(agent.pid)
 
     def session(self, family: ProcessChain) -> RegisteredSession | None:
         """Return the session that a calling process runs in, or None.
@@ -355,6 +364,17 @@ class Authenticator:
         if user is None and not isinstance(owner, str) and owner.shared:
             user = self.callers.subagent(self.family(caller), owner)
         return sender.child(user, TOOL) if user is not None else sender
+
+    def script(self, caller: Caller, name: str) -> Sender:
+        """Return the anonymous sender for a socket client that sends under a name of its choice.
+
+        The socket accepts only this user's processes, and any of them may do so.
+
+        *Errors*: BadSender; BadRequest for an HTTP client, which has its own way to give a name.
+        """
+        if caller.sender is not None:
+            raise BadRequest("send: 'sender' is not valid over HTTP; use 'from'")
+        return anonymous(clean_script_name(name), self._recipients.node)._replace(proof=USER)
 
     def session(self, caller: Caller) -> RegisteredSession:
         """Return the caller's session, for a request about that session's subagents.

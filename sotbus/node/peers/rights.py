@@ -9,7 +9,7 @@ from sotbus.comm.settings import LINKED
 from sotbus.config.peers import MAX_NAME, RELAYED
 from sotbus.errors import BadRequest, Refused
 from sotbus.label import ANONYMOUS as ANON
-from sotbus.label import clean
+from sotbus.label import USER, clean
 from sotbus.node.peers.listing import is_kind
 from sotbus.node.values import ANONYMOUS, SAID, TOOL, Sender
 from sotbus.resolve.local import ANY_BOX, HANDLE, REMOTE, SERVICE
@@ -59,7 +59,7 @@ def make_peer_sender(origin: Mapping[str, Any], peer: Peer, here: str) -> Sender
     if not is_valid or kind == HANDLE or address.node:
         raise BadRequest(f"invalid sender in origin: {quoted(origin['id'])}; nothing was filed")
     label = "" if kind == SERVICE else clean(origin.get("label")) or ""
-    proof = origin["proof"] if origin.get("proof") in (SAID, TOOL) else ""
+    proof = origin["proof"] if origin.get("proof") in ((USER,) if kind == ANONYMOUS else (SAID, TOOL)) else ""
     return Sender(kind, address.recipient, origin_node(origin, peer, here), label, proof=proof, is_remote=True)
 
 

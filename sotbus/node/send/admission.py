@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any
 
 from sotbus.comm.registry.entry import Entry
 from sotbus.errors import EX_TRY_AGAIN, SotbusError
-from sotbus.node.values import ANONYMOUS
 from sotbus.resolve.local import HANDLE
 from sotbus.text import seconds
 
@@ -64,8 +63,8 @@ class Rates:
 class Admission:
     """The rate-limit and mute checks for new messages. A retry of an already filed message skips them.
 
-    :param rates: the rate limits for senders that are not anonymous.
-    :param anonymous: the rate limits for anonymous senders.
+    :param rates: the rate limits for sessions and services. All anonymous scripts together count as one of these.
+    :param anonymous: the rate limits for anonymous HTTP senders.
     """
 
     def __init__(self, mutes: MuteLists, rates: Rates, anonymous: Rates) -> None:
@@ -78,7 +77,7 @@ class Admission:
 
         *Errors*: :class:`RateLimited`.
         """
-        (self._anonymous if sender.kind == ANONYMOUS else self._rates).take(sender.principal)
+        (self._anonymous if sender.is_http_anonymous else self._rates).take(sender.principal)
 
     def check(self, new: Outgoing, to: ResolvedTarget, agents: Mapping[str, Any]) -> None:
         """Check that the recipient has not muted the sender.

@@ -235,7 +235,7 @@ class Pipeline:
         """
         if destination.kind != REMOTE and "origin" in new.fields and not self.admission.mutes.is_empty:
             self.admission.check(new, destination, (await self.router.snapshot(new.deadline)).agents)
-        sent = Dispatch.to(destination, message_id, new.sender.name)
+        sent = Dispatch.to(destination, message_id, new.sender.name_for(destination))
         if once is not None:
             await self.repeats.record(once, sent)
         if (more_s := asleep_s() - slept_s) > 0:  # trio's clock stops during a suspend; the sender's does not

@@ -21,7 +21,7 @@ import trio
 
 from sotbus.errors import BadRequest, Conflict, FilingFailed
 from sotbus.node.store.store import KEPT_S, NOT_FILED, OPEN
-from sotbus.node.values import ANONYMOUS, CLAIMED, Dispatch
+from sotbus.node.values import CLAIMED, Dispatch
 from sotbus.resolve.local import HANDLE, HERE
 from sotbus.runtime.threads import run_in_thread
 from sotbus.text import bounded
@@ -74,8 +74,7 @@ class IdempotencyKey:
             check_message_id(new.id)
         if new.key is not None and not (new.key.isprintable() and 0 < len(new.key) <= MAX_KEY):
             raise BadRequest(f"the key must be 1 to {MAX_KEY} printable characters; nothing was sent")
-        owner = sender.principal if sender.kind == ANONYMOUS else sender.identity
-        return cls(owner, new.to, hashlib.sha256(new.text.encode()).digest(), new.key, new.id)
+        return cls(sender.retry_owner, new.to, hashlib.sha256(new.text.encode()).digest(), new.key, new.id)
 
 
 class Repeats:

@@ -4,7 +4,8 @@ import json
 import sys
 
 import pytest
-from support.agents import OWN, U, V
+from support.agents import NODE, OWN, U, V
+from support.world import until
 
 ENVIRONMENT = """\
 import json
@@ -59,6 +60,15 @@ def test_a_job_that_its_agent_has_adopted_is_not_that_agent(bench, agent):
     assert "secret" in agent.run("poll", CLAUDE_CODE_SESSION_ID=U)[1]
 
 
+def test_a_command_of_run_is_a_job(bench, agent):
+    out = bench.nodes.base / "out"
+    script = f"{' '.join(OWN)} join --repin --name {agent.handle} 2>{out}; {' '.join(OWN)} send {agent.handle} done"
+    assert agent.run("run", "--", "sh", "-c", script, CLAUDE_CODE_SESSION_ID=U)[0] == 0
+    until(lambda: [line for line in bench.mailbox("instance", U) if line["from"].startswith("sotbus@")])  # its notice
+    assert "a job may not use it" in out.read_text()
+    assert bench.nodes.lines(agent.handle)[-1]["from"] == f"script · anon@{NODE}"
+
+
 @pytest.mark.parametrize("host", ["vm", "gpu1"])
 def test_a_job_cannot_use_the_handle_of_its_closed_agent(bench, agent, host):
     nodes, handle = bench.nodes, agent.handle
@@ -73,6 +83,7 @@ def test_a_job_cannot_use_the_handle_of_its_closed_agent(bench, agent, host):
         assert "a job may not use it" in job.run(*words, **env)[2]
     assert "a job may not use it" in job.run("poll", **env, SOT_COMM_SELF_FILE=str(pin))[2]
     assert "a job may not use it" in job.command(sys.executable, "-c", OPEN_BUS, handle, **env)[2]
+    assert "a job may not use it" in job.run("log", f"@{handle}", **env)[2]
     assert "Not joined" in job.run("poll", **env)[2]
     sotbus = " ".join(OWN)
     status, out, errors = job.command("sh", "-c", f"{sotbus} join && {sotbus} poll && {sotbus} leave; exit $?", **env)

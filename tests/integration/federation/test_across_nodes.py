@@ -292,6 +292,16 @@ def test_a_node_that_is_down_is_a_certain_failure_and_is_named(pair):
     assert "has no key 'colour'" in a.command("doctor").stdout
 
 
+def test_scripts_of_another_node_are_not_limited_like_http_senders(federation):
+    a, b = federation.site("ann.alpha"), federation.site("bob.beta")
+    federation.link(a, b)
+    b.more_config = "[limits]\nanonymous_per_min = 1\n"
+    federation.start()
+    worker = b.agent("worker")
+    assert [a.command("send", "--from", "task", "worker@beta", "done").returncode for _ in range(2)] == [0, 0]
+    assert worker.ok("poll").count("[task · anon@ann.alpha] done") == 2
+
+
 def test_http_lists_each_nodes_status_and_keeps_a_reply_for_an_anonymous_sender(federation):
     a, b, c = (federation.site(name) for name in ("ann.alpha", "bob.beta", "cy.gamma"))
     federation.link(a, b)

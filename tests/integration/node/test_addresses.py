@@ -215,13 +215,13 @@ def test_every_word_behind_an_address_is_text(bench: Bench) -> None:
     assert len(bench.nodes.lines("one")) == 6
 
 
-def test_a_call_without_a_session_may_list_but_not_send(bench: Bench) -> None:
+def test_a_call_without_a_session_may_list_but_not_ask(bench: Bench) -> None:
     bench.agent().join("one", CLAUDE_CODE_SESSION_ID=U)
     stranger = bench.agent(folder="other")
     assert U in stranger.run("recipients")[1]
     assert stranger.run("resolve", "one")[0] == 0
-    status, out, errors = stranger.run("send", U, "from nobody")
-    assert (status, "claude (process" in out, "is not registered" in out) == (1, True, True)
+    status, out, errors = stranger.run("ask", U, "from nobody")
+    assert (status, "claude (process" in out + errors, "is not registered" in out + errors) == (1, True, True)
     assert "hint: run 'sotbus join' or 'sotbus register' first" in errors
     assert stranger.run("register", "--label", "a stranger")[0] == 0
     assert stranger.run("send", U, "from a stranger")[0] == 0
@@ -281,7 +281,7 @@ def test_a_process_left_behind_by_a_session_cannot_send_as_it(bench: Bench) -> N
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root, to make a pid namespace")
-def test_a_caller_in_another_pid_namespace_may_list_but_not_send(bench: Bench) -> None:
+def test_a_caller_in_another_pid_namespace_may_list_and_sends_anonymously(bench: Bench) -> None:
     """Its ancestors end at the top of that namespace, so that a harness outside of it cannot be seen."""
     bench.agent().join("one", CLAUDE_CODE_SESSION_ID=U)
     inside = [require_tool("unshare", "util-linux"), "--pid", "--fork", "--mount-proc", sys.executable, str(ENTRY)]
@@ -291,9 +291,11 @@ def test_a_caller_in_another_pid_namespace_may_list_but_not_send(bench: Bench) -
         return subprocess.run([*inside, *words], env=environ, cwd=base, capture_output=True, text=True, check=False)
 
     assert run("resolve", U).returncode == 0
-    done = run("send", U, "whose?")
-    assert done.returncode == 1
-    assert "its process is in another pid namespace" in done.stdout
+    assert "its process is in another pid namespace" in run("mutes").stderr
+    assert run("send", U, "whose?").returncode == 0
+    assert [line["from"] for line in bench.mailbox("instance", U)] == [f"script · anon@{NODE}"]
+    status, out, _ = bench.agents[0].command(*inside, "send", U, "from a sandbox")
+    assert (status, "its process is in another pid namespace" in out) == (1, True)
 
 
 def test_a_session_that_registers_first_keeps_its_id_and_mail_when_it_joins(bench: Bench) -> None:
@@ -378,7 +380,7 @@ def test_an_address_that_names_nobody_is_refused_and_makes_no_file(bench: Bench)
     assert [line["msg"] for line in bench.mailbox("instance", V)] == ["x" * 6700]
 
 
-def test_mail_to_oneself_is_filed_but_not_unread(bench: Bench) -> None:
+def test_mail_to_ones_own_address_is_unread(bench: Bench) -> None:
     """QwenLM/qwen-code#8733. Its own label leads to it only while nobody else has that label."""
     agent, other = bench.agent(), bench.agent(folder="other")
     agent.join("one", CLAUDE_CODE_SESSION_ID=U)
@@ -386,7 +388,7 @@ def test_mail_to_oneself_is_filed_but_not_unread(bench: Bench) -> None:
     agent.run("register", "--label", "design", "--conversation", U)
     for to, address in (("one", f"one@{NODE}"), ("design", f"{U}@{NODE}"), (U, f"{U}@{NODE}")):
         assert agent.run("send", to, "a note") == (0, f"delivered -> {address}\n", "")
-    assert agent.run("unread")[1] == "3 0\n"
+    assert agent.run("unread")[1] == "3 3\n"
     assert agent.run("poll")[1].count("a note") == 3
     other.run("register", "--label", "design", "--conversation", V)
     status, out, _ = agent.run("send", "--json", "design", "whose?")

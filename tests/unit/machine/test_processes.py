@@ -398,11 +398,11 @@ def test_a_terminal_opened_inside_a_pane_is_not_the_pane(world: World, proc: Pro
     assert key_of(client_in(world, proc, {"TMUX": "/tmp/s,400,0", "TMUX_PANE": "%7"})) == f"vm__sotbus-{key}"
 
 
-def test_an_inherited_claude_session_id_is_a_key_only_where_no_harness_can_be_seen(world: World, proc: Proc) -> None:
+def test_an_inherited_claude_session_id_is_never_a_key(world: World, proc: Proc) -> None:
     environ = {"CLAUDE_CODE_SESSION_ID": "a/b c"}
     assert key_of(client_in(world, proc, environ)) == f"vm__sotbus-leader-{LEADER}-5000"
     proc.below(LEADER, OTHER_NAMESPACE)
-    assert key_of(client_in(world, proc, environ)) == "vm__sotbus-claude-a_b_c"
+    assert key_of(client_in(world, proc, environ)).startswith("vm__sotbus-job-4026532000-")
     proc.add(1000, LEADER, "claude")
     proc.below(1000, OTHER_NAMESPACE)
     assert key_of(client_in(world, proc, environ)) == "vm__sotbus-claude-1000-10000"
@@ -771,13 +771,15 @@ def test_a_conversation_of_codex_is_its_key_whatever_process_runs_it(
         assert key_of(client_in(world, proc, environ)) == f"vm__sotbus-codex-{key}"
 
 
-def test_a_hidden_conversation_is_distinguished_from_the_harness_it_inherits_from(world: World, proc: Proc) -> None:
+def test_an_inherited_conversation_does_not_take_the_last_handle_of_the_box(world: World, proc: Proc) -> None:
+    join.join(client_in(world, proc))
+    (shared,) = (world.home / "self").glob("*nopane.txt")
+    before = shared.read_text()
     proc.below(LEADER, OTHER_NAMESPACE)
-    assert key_of(client_in(world, proc, ONE)) == "vm__sotbus-codex-thread-thread-a"
-    both = client_in(world, proc, {**ONE, "CLAUDE_CODE_SESSION_ID": "c"})
-    assert key_of(both) == "vm__sotbus-claude-c-codex-thread-thread-a"
-    join.join(both)
-    assert "pid" not in entries(world)["proj-vm"]
+    heir = client_in(world, proc, {**ONE, "CLAUDE_CODE_SESSION_ID": "c"})
+    assert (heir.session.conversation, heir.session.shared_path) == ("", None)
+    assert join.join(heir).handle == "proj-vm-2"
+    assert shared.read_text() == before
 
 
 def test_a_call_of_codex_that_names_no_conversation_is_refused_and_writes_nothing(world: World, proc: Proc) -> None:

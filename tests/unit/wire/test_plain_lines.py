@@ -102,13 +102,13 @@ def test_encoded_lines_are_read_in_bulk() -> None:
 
 
 @pytest.mark.parametrize("via", ["", "jane.lab"])
-@pytest.mark.parametrize("sender", ["a", "bk", "BK", "b\u212a", "bk2", "bk/child", ""])
-def test_lines_with_an_origin_are_counted_in_bulk_unless_they_may_be_the_readers_own(sender, via, monkeypatch):
+@pytest.mark.parametrize("sender", ["a", "bk", "b\u212a", "bk/child", ""])
+def test_lines_with_an_origin_are_counted_in_bulk_even_if_they_are_the_readers_own(sender, via, monkeypatch):
     origin = {"kind": "service", "id": sender, "node": "u.vm", "label": "ключ", "attested": True}
     more = {"thread": "T", "origin": origin, "quiet": True}
     line = message.encode("x", "bk", "r", "two\nlines", "2026-05-29T18:00:00Z", "M", via, more=more)
     expected, parsed, parse = 3 * message.counts(line, "bk"), [], message.parse
     monkeypatch.setattr(message, "parse", lambda one: parsed.append(one) or parse(one))
-    assert plain_lines.count_unread(line * 3, "bk") == expected
-    assert bool(parsed) == (sender.lower() == "bk")
-    assert list(plain_lines.by_age(line, "2026-05-30T00:00:00Z")) == [(line, sender.isascii())]
+    assert plain_lines.count_unread(line * 3, "bk") == expected == 3
+    assert not parsed
+    assert list(plain_lines.by_age(line, "2026-05-30T00:00:00Z")) == [(line, True)]
