@@ -12,7 +12,7 @@ KILL_TESTS := tests/faults/test_kill.py $(wildcard tests/faults/test_kill_*.py)
 
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: demo test slow compat faults lab soak harness bench bench-tiny spec-map versions docs plugin-index pictures lint types clean
+.PHONY: demo test slow compat faults lab slurm soak harness bench bench-tiny spec-map versions docs plugin-index pictures lint types clean
 
 demo: $(VENV)/.run        ## sessions ask, wake and reply, on one node and across two
 	@$(BIN)/python demo/demo.py
@@ -32,6 +32,9 @@ faults: $(VENV)/.dev      ## SIGKILL between each pair of system calls; prints p
 
 lab: $(VENV)/.dev         ## many boxes in a guest kernel
 	$(PYTEST) -m "lab and not slow" -q -n 2 --dist loadfile tests/lab tests/netns tests/faults tests/soak
+
+slurm: $(VENV)/.dev       ## jobs on real Slurm, in private namespaces; it mostly waits
+	$(PYTEST) -q -n 3 --dist loadfile tests/slurm
 
 soak: $(VENV)/.dev        ## a million messages among three nodes with faults, then 200 power cuts; MESSAGES=, CUTS=, SEED=
 	@$(BIN)/python -m compileall -q sotbus plugins tests/lab tests/support  # a guest cannot cache bytecode

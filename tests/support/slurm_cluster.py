@@ -9,11 +9,14 @@ from __future__ import annotations
 
 import shlex
 import subprocess
+import sys
+import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 
+from support.paths import ROOT
 from support.tools import require_root, require_tool
 
 TOOLS = {
@@ -32,7 +35,8 @@ USERS = {"ann": 47001, "bob": 47002}
 
 NODES = ("gpu1", "gpu2")
 
-PATH = "/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin"
+PATH = f"{Path(sys.executable).parent}:/usr/bin:/bin:/usr/sbin:/sbin"
+"""The search path in the cluster. It includes this checkout's ``sotbus``."""
 
 CONFIG = """\
 ClusterName=lab
@@ -49,11 +53,11 @@ TaskPlugin=task/none
 SelectType=select/cons_tres
 SelectTypeParameters=CR_CPU
 SlurmdParameters=config_overrides
-SchedulerParameters=sched_interval=1,batch_sched_delay=0,sched_min_interval=0,requeue_delay=1
+SchedulerParameters=sched_interval=1,bf_interval=1,batch_sched_delay=0,sched_min_interval=0,requeue_delay=1
 AuthInfo=cred_expire=5
 MailProg=/bin/true
 KillWait=5
-MessageTimeout=3
+MessageTimeout=5
 SlurmdTimeout=20
 ReturnToService=2
 MaxArraySize=20001
@@ -73,8 +77,15 @@ ip link set lo up
 ip address add 10.78.0.1/32 dev lo  # getaddrinfo(3) finds nothing on a host that has only 127.0.0.1
 for folder in /run /var/spool /var/log; do mount -t tmpfs -o mode=755 tmpfs $folder; done
 mkdir -p /run/etc/upper /run/etc/work /run/munge /run/home /var/spool/ctld
+mount --bind "$HOMES" /run/home
+chmod 755 /run/home
+# The users need the interpreter and the checkout, which may lie below a private folder.
+for path; do mkdir -p "/run/keep$path"; mount --bind "$path" "/run/keep$path"; done
+for folder in /root /home /tmp /var/tmp; do mount -t tmpfs tmpfs $folder; done
+for path; do mkdir -p "$path"; mount --bind "/run/keep$path" "$path"; done
 mount -t overlay -o lowerdir=/etc,upperdir=/run/etc/upper,workdir=/run/etc/work overlay /etc
-rm -f /etc/hosts /etc/resolv.conf
+rm -f /etc/hosts /etc/resolv.conf /etc/machine-id
+echo 0123456789abcdef0123456789abcdef > /etc/machine-id
 printf '127.0.0.1 localhost\\n10.78.0.1 login1 %s\\n' "$NODES" > /etc/hosts
 for user in $USERS; do
     name=${user%:*} id=${user#*:}
@@ -193,12 +204,17 @@ def slurm_cluster(config: str = "") -> Iterator[SlurmCluster]:
     for name, package in TOOLS.items():
         require_tool(name, package)
     users = " ".join(f"{name}:{uid}" for name, uid in USERS.items())
-    with subprocess.Popen(
-        ["unshare", "--net", "--mount", "--uts", "--pid", "--kill-child", "--mount-proc", "--", "bash", "-c", BOOT],
-        env={"PATH": PATH, "CONFIG": CONFIG + config, "NODES": " ".join(NODES), "USERS": users},
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-    ) as holder:
+    isolate = ("unshare", "--net", "--mount", "--uts", "--pid", "--kill-child", "--mount-proc")
+    keep = sorted({str(ROOT), sys.prefix, sys.base_prefix} - {"/usr"})
+    with (
+        tempfile.TemporaryDirectory() as homes,
+        subprocess.Popen(
+            [*isolate, "--", "bash", "-c", BOOT, "bash", *keep],
+            env={"PATH": PATH, "CONFIG": CONFIG + config, "NODES": " ".join(NODES), "USERS": users, "HOMES": homes},
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+        ) as holder,
+    ):
         assert holder.stdout is not None
         assert holder.stdout.readline() == b"up\n", "the cluster did not start"
         cluster = SlurmCluster(int(Path(f"/proc/{holder.pid}/task/{holder.pid}/children").read_text()))

@@ -59,16 +59,16 @@ class SlurmPrograms:
     def __init__(self, settings: SlurmSettings) -> None:
         self._settings = settings
 
-    def queue(self, jobs: Collection[int], timeout_s: float, uid: int | None = None) -> list[SlurmRecord]:
+    def queue(self, jobs: Collection[int], timeout_s: float, *, all_mine: bool = False) -> list[SlurmRecord]:
         """Return the controller's records of these jobs.
 
-        :param uid: the owner of all the jobs, if known. Without it, the controller sends every job of the cluster.
+        :param all_mine: whether this user owns them all. If not, the controller sends squeue every job of the cluster.
         """
         delimiter = _new_delimiter()
         fields = ",".join(f"{field}:0{delimiter}" for field in QUEUE_FIELDS)
         arguments = ["--noheader", "--all", "--states=all", f"--Format={fields}", _jobs_option(jobs)]
-        if uid is not None:
-            arguments.append(f"--user={uid}")
+        if all_mine:
+            arguments.append(f"--user={os.getuid()}")
         output = self._run("squeue", arguments, timeout_s, NO_SUCH_JOB if len(jobs) == 1 else None)
         return _parsed("squeue", parse_queue, output, delimiter)
 
@@ -114,9 +114,10 @@ class SlurmPrograms:
             ) from None
         except OSError as error:
             raise SotbusError(f"cannot run {path}: {error.strerror}") from error
-        if done.returncode == 0:
-            return done.stdout.decode(errors="replace")
         complaint = done.stderr.decode(errors="replace").strip()
+        # While the user database is down, squeue prints an error and no jobs, but exits with status 0.
+        if done.returncode == 0 and (done.stdout or "error:" not in complaint):
+            return done.stdout.decode(errors="replace")
         if harmless and harmless in complaint:
             return ""
         last_line = complaint.rpartition("\n")[2][:200]

@@ -70,8 +70,8 @@ class SlurmScheduler:
             return []
         histories = [JobHistory.load(job.memo) for job in jobs]
         numbers = [SlurmId.parse(job.id).job for job in jobs]
-        owners = {history.uid for history in histories}
-        queue = _by_job(self._programs.queue(set(numbers), PROGRAM_S, owners.pop() if len(owners) == 1 else None))
+        all_mine = {history.uid for history in histories} == {os.getuid()}
+        queue = _by_job(self._programs.queue(set(numbers), PROGRAM_S, all_mine=all_mine))
         now = time.time()
         updates = [
             SlurmJobUpdate(job, history, queue[number], now)

@@ -26,7 +26,7 @@ MAX_SIGNAL = 31
 SIGNALLED_STATES = ("FAILED", "CANCELLED", "TIMEOUT", "PREEMPTED")
 """The states in which the exit code is that of the job's command. In the others, Slurm makes one up."""
 
-OBVIOUS_REASONS = ("NonZeroExitCode", "TimeLimit", "OutOfMemory")
+OBVIOUS_REASONS = ("", "TimeLimit", "OutOfMemory")
 
 LOST = "unknown"
 """The state, in a summary, of tasks that Slurm dropped before their end was seen."""
@@ -69,13 +69,14 @@ class SlurmJobUpdate:
         runs = history.last_runs([record for record in records if record.belongs_to(self.id)])
         if not runs:
             return
+        if self.id.task is not None:
+            runs = runs[-1:]  # the task may also be in an outdated record of several pending tasks
         # The database may be behind the controller, so it must not replace a result that was seen there.
         seen = {task: state for task, state in history.tasks.items() if state in OUTCOMES}
         self._note(runs)
         history.tasks.update(seen)
         history.is_partial = False
         self._records = self._records or runs
-        # A record of several tasks can stay PENDING in the database after all of them have started.
         states = history.tasks.values() if history.tasks else [run.state for run in runs]
         if not OUTCOMES.keys() >= set(states):
             self.await_accounting("it has no result yet")
@@ -112,20 +113,19 @@ class SlurmJobUpdate:
         notes = [] if record.component == first.component else [f"component {record.component}"]
         if record.restarts:
             notes.append("requeued once" if record.restarts == 1 else f"requeued {record.restarts} times")
-        if record.reason not in ("", *OBVIOUS_REASONS) and record.outcome in (None, JobOutcome.FAILED):
+        exit_status, signal = _command_result(record)
+        if (
+            record.reason not in OBVIOUS_REASONS
+            and not (exit_status or signal)
+            and record.outcome in (None, JobOutcome.FAILED)
+        ):
             notes.append(f"reason: {record.reason}")
+        if record.outcome in (JobOutcome.FAILED, JobOutcome.CANCELLED) and not (record.nodes or record.restarts):
+            log, notes = "", ["it never started", *notes]
         status = JobStatus(self._last.id, record.state, record.outcome, first.name, log, "; ".join(notes))
         if record.outcome is None:
             return status
-        status = replace(status, duration_s=record.duration_s)
-        if record.outcome is JobOutcome.SUCCEEDED:
-            return replace(status, exit_status=record.exit_status)
-        if not record.nodes and not record.restarts:
-            return replace(status, log="", detail="; ".join(["it never started", *notes]))
-        if record.state not in SIGNALLED_STATES or record.reason == "JobLaunchFailure":
-            return status
-        signal = record.signal if 0 < record.signal <= MAX_SIGNAL else None
-        return replace(status, exit_status=record.exit_status or None, signal=signal)
+        return replace(status, exit_status=exit_status, signal=signal, duration_s=record.duration_s)
 
     def _lost_status(self) -> JobStatus:
         if self._is_reused:
@@ -167,6 +167,16 @@ class SlurmJobUpdate:
             detail="; ".join(notes),
             duration_s=history.ended - history.started if history.started and history.ended else None,
         )
+
+
+def _command_result(record: SlurmRecord) -> tuple[int | None, int | None]:
+    """Return the exit status and the signal of a job's command, where they are real. Only a success has status 0."""
+    if record.outcome is JobOutcome.SUCCEEDED:
+        return record.exit_status, None
+    is_launch_failure = (record.reason, record.signal) == ("JobLaunchFailure", 1)  # any signal can give this reason
+    if record.state not in SIGNALLED_STATES or not record.nodes or is_launch_failure or record.signal > MAX_SIGNAL:
+        return None, None
+    return record.exit_status or None, record.signal or None
 
 
 def _outcome(state: str) -> JobOutcome:

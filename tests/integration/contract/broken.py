@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 import trio
+from support.plugins.fake_scheduler import FakeSchedulerContract
 
 from sotbus.api import (
     BoxFacts,
@@ -21,6 +22,8 @@ from sotbus.api import (
     FlockManager,
     HarnessSession,
     Inbound,
+    JobOutcome,
+    JobStatus,
     LockTimeoutError,
     NotSentError,
     OutcomeUnknownError,
@@ -35,6 +38,7 @@ from sotbus.testing import (
     Ends,
     FakeDelivery,
     FakeHarness,
+    FakeScheduler,
     FakeTransport,
     FakeWaker,
     HarnessCall,
@@ -55,6 +59,7 @@ BROKEN: dict[str, list[tuple[Callable[[], Any], str]]] = {
     "Link": [],
     "Waker": [],
     "Kind": [],
+    "Batch": [],
 }
 """What each suite is run on: something broken, and the test that must fail."""
 
@@ -582,7 +587,33 @@ class _Kind(HarnessContract):
         return HarnessExamples([["/bin/fake"]], [["fakes"]], [Screen(["> "], 0, 2, 80)], [busy], [call])
 
 
-_SUITES = {"Lock": _Lock, "Delivery": _Delivery, "Link": _Link, "Waker": _Waker, "Kind": _Kind}
+@found_by("Batch", "test_an_outage_is_an_error_and_not_an_end")
+class TakesAnOutageForAnEnd(FakeScheduler):
+    def query(self, jobs: Sequence[JobStatus]) -> Sequence[JobStatus]:
+        return [replace(job, outcome=JobOutcome.UNKNOWN) for job in jobs] if self.is_down else super().query(jobs)
+
+
+@found_by("Batch", "test_a_job_that_the_system_does_not_know_ends_as_unknown")
+class TakesAForgottenJobForASuccess(FakeScheduler):
+    def query(self, jobs: Sequence[JobStatus]) -> Sequence[JobStatus]:
+        return [self.jobs.get(job.id) or replace(job, outcome=JobOutcome.SUCCEEDED) for job in jobs]
+
+
+@found_by("Batch", "test_a_query_reports_each_job_in_order")
+class ReportsEachIdOnce(FakeScheduler):
+    def query(self, jobs: Sequence[JobStatus]) -> Sequence[JobStatus]:
+        return list({job.id: job for job in super().query(jobs)}.values())
+
+
+class _Batch(FakeSchedulerContract):
+    kind: Callable[[], Any]
+
+    @pytest.fixture
+    def fake(self) -> Any:
+        return type(self).kind()
+
+
+_SUITES = {"Lock": _Lock, "Delivery": _Delivery, "Link": _Link, "Waker": _Waker, "Kind": _Kind, "Batch": _Batch}
 NODES = []
 """What pytest is to run, every one of which must fail."""
 for _suite, _pairs in BROKEN.items():

@@ -1,10 +1,11 @@
 """The fake scheduler under its contract, by itself and behind its guard."""
 
 import pytest
+from support.plugins.fake_scheduler import FakeSchedulerContract
 
 from sotbus.api import JobOutcome
 from sotbus.plugin.guards import GuardedScheduler
-from sotbus.testing import FakeScheduler, SchedulerContract
+from sotbus.testing import FakeScheduler
 
 
 @pytest.fixture
@@ -12,31 +13,11 @@ def fake():
     return FakeScheduler()
 
 
-class TestFakeScheduler(SchedulerContract):
-    @pytest.fixture
-    def scheduler(self, fake):
-        return fake
-
-    @pytest.fixture
-    def submission(self):
-        return ["/usr/bin/fake-submit", "train.sh"]
-
-    @pytest.fixture
-    def submit(self, fake):
-        def submit(exit_status):
-            job_id = fake.submit()
-            if exit_status is not None:
-                fake.finish(job_id, exit_status)
-            return f"submitted {job_id}\n"
-
-        return submit
-
-    @pytest.fixture
-    def outage(self, fake):
-        return fake.outage()
+class TestFakeScheduler(FakeSchedulerContract):
+    pass
 
 
-class TestGuardedScheduler(TestFakeScheduler):
+class TestGuardedScheduler(FakeSchedulerContract):
     @pytest.fixture
     def scheduler(self, fake):
         return GuardedScheduler("plugin 'fake'", fake, pytest.fail)

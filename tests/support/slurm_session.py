@@ -1,0 +1,86 @@
+"""A session of an ordinary user on a Slurm cluster's login node, with a real node that has the ``slurm`` plugin."""
+
+from __future__ import annotations
+
+import json
+import select
+import shlex
+import subprocess
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from typing import Any
+
+from support.slurm_cluster import PATH, SlurmCluster, slurm_cluster, wait_for
+
+CONFIG = 'plugins = ["filesystem", "slurm"]\n[plugin.slurm]\ninterval_s = 1\nprograms = "/usr/bin"\n'
+
+
+class SlurmSession:
+    """The session ``agent``, which is a shell of the user ``ann``."""
+
+    def __init__(self, cluster: SlurmCluster, shell: subprocess.Popen[str]) -> None:
+        self.cluster = cluster
+        self._shell = shell
+        self._mail: list[dict[str, Any]] = []
+        self.run(f"mkdir -p .config/sotbus && printf %s {shlex.quote(CONFIG)} > .config/sotbus/login1.toml")
+        self.sotbus("init")
+        self.start_node()
+        self.run("sotbus join --name agent --pid $$")
+
+    def run(self, line: str, *, check: bool = True) -> subprocess.CompletedProcess[str]:
+        """Run a command line in the session's shell."""
+        assert self._shell.stdin is not None
+        assert self._shell.stdout is not None
+        print(f"{{ {line}\n}} < /dev/null > ~/.out 2> ~/.err; echo $?", file=self._shell.stdin, flush=True)
+        assert select.select([self._shell.stdout], [], [], 150)[0], f"{line}: no end within 150 s"
+        status, home = int(self._shell.stdout.readline()), self.cluster.outside(self.cluster.home())
+        done = subprocess.CompletedProcess(line, status, (home / ".out").read_text(), (home / ".err").read_text())
+        assert status == 0 or not check, done
+        return done
+
+    def sotbus(self, *words: str, check: bool = True) -> subprocess.CompletedProcess[str]:
+        return self.run(shlex.join(["sotbus", *words]), check=check)
+
+    def start_node(self) -> None:
+        self._node = self.cluster.run("sh", "-c", "sotbus serve >> node.log 2>&1 & echo $!").stdout.strip()
+        wait_for(lambda: self.sotbus("jobs", check=False).returncode == 0, "the start of the node")
+
+    def kill_node(self) -> None:
+        self.cluster.run("kill", "-KILL", self._node)
+        wait_for(lambda: not self.cluster.outside(f"/proc/{self._node}").exists(), "the end of the node")
+
+    def sbatch(self, name: str, script: str, *options: str) -> str:
+        """Submit a line of shell with ``sotbus run``, and return Slurm's ID for the job."""
+        done = self.sotbus("run", "--json", "--", "sbatch", "--job-name", name, *options, "--wrap", script)
+        return str(json.loads(done.stdout)["source"]).removeprefix("slurm:")
+
+    def jobs(self) -> dict[str, dict[str, Any]]:
+        """Return the tracked jobs, by Slurm's ID."""
+        listed = map(json.loads, self.sotbus("jobs", "--json").stdout.splitlines())
+        return {job["source"].removeprefix("slurm:"): job for job in listed}
+
+    def mail(self) -> list[dict[str, Any]]:
+        """Return all mail that the session has received so far."""
+        self._mail += map(json.loads, self.sotbus("poll", "--json").stdout.splitlines())
+        return self._mail
+
+    def wait_for_notices(self, count: int) -> None:
+        """Wait until the session has received at least ``count`` messages in all."""
+        while len(self._mail) < count:
+            new = self.sotbus("poll", "--json", "--wait").stdout.splitlines()
+            self._mail += map(json.loads, new)
+
+
+@contextmanager
+def slurm_session(config: str = "") -> Iterator[SlurmSession]:
+    """Start a cluster, a node and a session. ``config`` has further lines for slurm.conf."""
+    with ExitStack() as after_cluster, slurm_cluster(config) as cluster:  # the cluster's end kills a shell that is busy
+        home = cluster.home()
+        shell = subprocess.Popen(
+            cluster.words("bash"),
+            env={"PATH": PATH, "HOME": home, "USER": "ann", "LANG": "C.UTF-8", "SOT_COMM_SELF_FILE": f"{home}/self"},
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
+        )
+        yield SlurmSession(cluster, after_cluster.enter_context(shell))
