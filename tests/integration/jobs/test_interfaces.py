@@ -4,6 +4,7 @@ import asyncio
 import json
 import re
 import subprocess
+import sys
 
 import pytest
 import trio
@@ -117,3 +118,13 @@ def test_only_the_command_line_imports_the_code_that_starts_and_cancels_jobs():
     users = {str(path.relative_to(ROOT)) for path in ROOT.glob("sotbus/**/*.py") if imports.search(path.read_text())}
     assert users == {"sotbus/cli/jobs.py", "sotbus/jobs/control.py"}
     assert not [path for path in ROOT.glob("sotbus/node/**/*.py") if "scheduler.cancel" in path.read_text()]
+
+
+def test_the_next_run_of_a_script_gets_a_notice_for_its_handle(nodes, process, monkeypatch):
+    nodes.serve()
+    enter(nodes, monkeypatch)
+    code = f"from sotbus.sync import open_bus; open_bus('nightly').track('pid:{process.pid}', to='@nightly')"
+    subprocess.run([sys.executable, "-c", code], check=True)
+    process.communicate()
+    with sync.open_bus("nightly") as bus:
+        assert next(bus.messages(WAIT_S)).notice["source"] == f"pid:{process.pid}"

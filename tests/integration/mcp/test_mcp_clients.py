@@ -118,7 +118,8 @@ def test_a_long_reply_to_ask_comes_whole(client):
 
 def test_the_tools_that_send_text_declare_an_open_world(client):
     tools = client.request("tools/list")["result"]["tools"]
-    assert {tool["name"] for tool in tools if tool["annotations"]["openWorldHint"]} == {"send", "ask", "reply"}
+    is_open = {tool["name"] for tool in tools if tool["annotations"]["openWorldHint"]}
+    assert is_open == {"send", "ask", "reply", "track"}
 
 
 def test_null_is_the_same_as_a_missing_argument(client):
