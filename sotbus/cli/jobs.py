@@ -16,8 +16,7 @@ from sotbus.jobs import control
 from sotbus.lean_json import dumps
 from sotbus.machine.processes import environ_at_start
 from sotbus.text import ago, duration
-from sotbus.wire.message import to_valid_unicode
-from sotbus.wire.operations import ForgetJobRequest, TrackRequest
+from sotbus.wire.operations import ForgetJobRequest
 
 if TYPE_CHECKING:
     from argparse import Namespace
@@ -63,7 +62,7 @@ def _job_environ(client: Client) -> dict[str, str]:
 
 def run_track(given: Namespace) -> int:
     client = open_client()
-    request = TrackRequest(given.job, to_valid_unicode(given.name), given.to)
+    request = control.track_request(client, given.job, given.name, given.to)
     _announce(client, "tracking", make_node_client(client).call(request), given)
     return 0
 

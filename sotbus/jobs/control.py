@@ -13,6 +13,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.comm.session.autostart import make_node_client
+from sotbus.comm.session.register import own_handle
 from sotbus.config import loader
 from sotbus.errors import BadRequest, SotbusError
 from sotbus.jobs import supervisor
@@ -81,7 +82,9 @@ def start(client: Client, command: JobCommand) -> Job:
             raise SotbusError(f"the supervisor ({shlex.join(script)}) did not start; {NOT_STARTED}")
         name = command.name or shlex.join(command.argv)
         try:
-            found = make_node_client(client).call(SuperviseRequest(int(pid), _bounded_name(name), command.to))
+            found = make_node_client(client).call(
+                SuperviseRequest(int(pid), _bounded_name(name), command.to, own_handle(client))
+            )
         except SotbusError as error:
             _say_not_started(error)
             raise
@@ -166,11 +169,16 @@ def submit(client: Client, command: JobCommand, scheduler: Scheduler, show: Call
         raise SotbusError(f"{shlex.quote(program)} {how}; no job is tracked", hint=hint)
     source = f"{scheduler.name}:{job_id}"
     try:
-        return node.call(TrackRequest(source, _bounded_name(command.name), command.to, submitted=True))
+        return node.call(track_request(client, source, command.name, command.to).replace(submitted=True))
     except SotbusError as error:
         error.args = (f"{source} was submitted, but may not be tracked: {error}",)
         error.hint = f"do not submit it again; run 'sotbus track {source}'"
         raise
+
+
+def track_request(client: Client, job: str, name: str, to: str) -> TrackRequest:
+    """Build the request that tracks a job for the caller. *Errors*: GateRefused."""
+    return TrackRequest(job, _bounded_name(name), to, handle=own_handle(client))
 
 
 def _read_job_id(process: subprocess.Popen[bytes], scheduler: Scheduler, show: Callable[[str], object]) -> str | None:

@@ -411,11 +411,14 @@ class SuperviseRequest(Request[results.Supervised], op="supervise"):
     """A request to track the supervisor ``pid``, which is about to start a command for ``sotbus run``.
 
     :param to: the recipient of the job's notice; by default the caller's session.
+    :param handle: the handle whose mail the caller reads. It stands in for a session that the node cannot verify, such
+        as one that is only identified by ``$SOT_COMM_SELF_FILE``.
     """
 
     pid: int
     name: str
     to: str = ""
+    handle: str = ""
 
     def may_cross(self) -> bool:
         return bool(self.to)
@@ -435,6 +438,7 @@ class TrackRequest(Request[results.Job], op="track"):
     """A request for one notice when ``job`` ends: ``pid:PID``, or ``SCHEDULER:ID`` such as ``slurm:4711``.
 
     :param to: the recipient of the notice; by default the caller's session.
+    :param handle: as for :class:`SuperviseRequest`.
     :param submitted: the caller has just submitted the job, so it is tracked even if the scheduler does not answer.
     :param needs_session: refuse a caller that is in no session, instead of tracking the job for nobody.
     """
@@ -444,6 +448,7 @@ class TrackRequest(Request[results.Job], op="track"):
     to: str = ""
     submitted: bool = False
     needs_session: bool = False
+    handle: str = ""
 
     def may_cross(self) -> bool:
         return True  # a scheduler may take as long to answer as another node

@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib.util
 import os
 import shutil
+import subprocess
 from typing import NoReturn
 
 import pytest
@@ -44,3 +45,11 @@ def require_root(purpose: str) -> None:
     """Skip or fail unless the tests run as root, which *purpose* takes."""
     if os.geteuid() != 0:
         skip_or_fail(f"needs root: {purpose}")
+
+
+def new_pid_namespace() -> tuple[str, ...]:
+    """The words that run a command in a PID namespace of its own; where that is not allowed, skip or fail."""
+    words = (require_tool("unshare", "util-linux"), "--map-current-user", "--pid", "--fork", "--mount-proc")
+    if subprocess.run([*words, "true"], capture_output=True, check=False).returncode:
+        skip_or_fail("needs user namespaces")
+    return words

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from sotbus.address import Subagent
+from sotbus.comm.registry import handles
 from sotbus.comm.registry.entry import Entry
 from sotbus.errors import BadRequest, SotbusError
 from sotbus.node.handlers.authentication import NoSession
@@ -23,6 +24,7 @@ from sotbus.text import quoted
 from sotbus.wire import results
 
 if TYPE_CHECKING:
+    from sotbus.machine.processes import ProcessId
     from sotbus.node.handlers.authentication import Authenticator
     from sotbus.node.jobs.local import LocalJobs
     from sotbus.node.jobs.scheduled import ScheduledJobs
@@ -66,8 +68,8 @@ class JobService:
 
     async def supervise(self, request: ops.SuperviseRequest, caller: Caller, bound_s: float) -> results.Supervised:
         """Track a supervisor that is about to start its command, and tell the caller where the job's files go."""
-        job = await self._new_job(RUN, request.name, request.to, caller, bound_s)
-        process, _ = await in_thread(partial(self._local.find_process, str(request.pid)), bound_s, self._threads)
+        job = await self._new_job(RUN, request.name, request.to, request.handle, caller, bound_s)
+        process, _ = await self._find_process(str(request.pid), caller, bound_s)
         try:
             job = await in_thread(partial(self._table.add, replace(job, process=process)), bound_s, self._threads)
         finally:
@@ -77,7 +79,7 @@ class JobService:
     async def check(self, request: ops.CheckJobRequest, caller: Caller, bound_s: float) -> None:
         """Check that a job could be tracked, before the caller submits it."""
         self._scheduled.require(request.scheduler)
-        await self._new_job(request.scheduler, "", request.to, caller, bound_s)
+        await self._new_job(request.scheduler, "", request.to, "", caller, bound_s)
 
     async def track(self, request: ops.TrackRequest, caller: Caller, bound_s: float) -> results.Job:
         """Track a process or a scheduler's job."""
@@ -87,9 +89,9 @@ class JobService:
             raise BadRequest(f"{quoted(request.job)} does not name a job", hint="use the form pid:1234 or slurm:4711")
         if request.needs_session:
             await self._auth.sender(caller, bound_s)
-        job, trouble = await self._new_job(kind, request.name, request.to, caller, bound_s), ""
+        job, trouble = await self._new_job(kind, request.name, request.to, request.handle, caller, bound_s), ""
         if kind == PID:
-            process, status = await in_thread(partial(self._local.find_process, typed), bound_s, self._threads)
+            process, status = await self._find_process(typed, caller, bound_s)
             job = replace(job, process=process, status=status)
         elif request.submitted:
             try:
@@ -152,14 +154,27 @@ class JobService:
 
         return self._entry(await in_thread(work, bound_s, self._threads))
 
-    async def _new_job(self, kind: str, name: str, to: str, caller: Caller, bound_s: float) -> TrackedJob:
+    async def _find_process(self, typed: str, caller: Caller, bound_s: float) -> tuple[ProcessId, JobStatus]:
+        """Identify the process that a caller names by its pid. *Errors*: BadRequest, NotFound, Unattested."""
+
+        def work() -> tuple[ProcessId, JobStatus]:
+            try:
+                self._auth.family(caller)
+            except NoSession as error:
+                why = "the caller is in another pid namespace than the node, which cannot track its processes"
+                raise BadRequest(why, hint="end the command with: sotbus send --from NAME TARGET TEXT") from error
+            return self._local.find_process(typed)
+
+        return await in_thread(work, bound_s, self._threads)
+
+    async def _new_job(self, kind: str, name: str, to: str, handle: str, caller: Caller, bound_s: float) -> TrackedJob:
         """Build a job for the caller, after checking that there is room for it and that ``to`` exists."""
         deadline = trio.current_time() + bound_s
         self._table.check_room()
         try:
             sender = await self._auth.sender(caller, bound_s)
         except NoSession:
-            owner = owner_name = ""
+            owner, owner_name = f"@{handles.check(handle)}" if handle else "", handle
         else:  # a subagent has usually finished before its job does
             session = sender.recipient.parent if isinstance(sender.recipient, Subagent) else sender.recipient
             owner = str(session) if sender.kind in (INSTANCE, SUBAGENT) else f"{session}@{sender.node}"

@@ -10,13 +10,12 @@ import pytest
 from support.agent_world import conversation, desk
 from support.agents import NODE, OWN, U, V
 from support.paths import TESTS
+from support.tools import new_pid_namespace
 from support.world import until
 
 __all__ = ["desk"]
 
 SOTBUS = shlex.join(OWN)
-
-UNSHARE = ("unshare", "--map-current-user", "--pid", "--fork", "--mount-proc")
 
 ARRAY = """\
 import importlib, os, pkgutil, runpy, sys
@@ -178,15 +177,14 @@ def test_scripts_share_one_rate_limit(nodes):
 
 
 def test_the_tasks_of_an_array_are_neither_their_agent_nor_one_session(bench):
-    if subprocess.run([*UNSHARE, "true"], capture_output=True, check=False).returncode:
-        pytest.skip("no user namespaces")
+    unshare = new_pid_namespace()
     nodes, boss = bench.nodes, bench.agent()
     boss.join("boss", CLAUDE_CODE_SESSION_ID=U)
     env = nodes.environ({"CLAUDE_CODE_SESSION_ID": U})
     groups = [(1, 97), (98, 98), (99, 99), (100, 100)]  # the last three have the same PID, each in its own namespace
     arrays = [
         subprocess.Popen(
-            [*UNSHARE, sys.executable, "-c", ARRAY, OWN[1], str(first), str(last)], env=env, cwd=boss.folder
+            [*unshare, sys.executable, "-c", ARRAY, OWN[1], str(first), str(last)], env=env, cwd=boss.folder
         )
         for first, last in groups
     ]

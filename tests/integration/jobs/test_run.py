@@ -14,6 +14,7 @@ import pytest
 from support.agent_world import conversation, desk
 from support.agents import NODE, OWN
 from support.jobs import gated, listed, only_notice, read_mail, until_notice
+from support.tools import new_pid_namespace
 from support.world import until
 
 from sotbus.machine.processes import stat_fields
@@ -217,3 +218,21 @@ def test_caller_in_no_session_can_run_a_job(desk, agent):
     assert until(lambda: listed(agent)[1]["outcome"]) == "failed"
     assert desk.nodes.command("run", "--to", agent.whoami()["handle"], "--", "true").returncode == 0
     only_notice(agent, 2)
+
+
+def test_pinned_session_that_the_node_cannot_verify_gets_its_notice_by_handle(desk, agent):
+    pin = {"SOT_COMM_SELF_FILE": str(desk.nodes.base / "pin")}
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as holder:
+        joined = desk.nodes.command("join", "--name", "nightly", "--pid", str(holder.pid), env=pin)
+        assert joined.returncode == 0, joined.stderr
+        assert desk.nodes.command("run", "--", "true", env=pin).stderr == ""
+        assert until_notice(agent, 1, "unread")["owner"] == "nightly"
+        assert "succeeded" in desk.nodes.command("poll", env=pin).stdout
+
+
+def test_pids_of_another_namespace_are_refused(desk):
+    for words in (["run", "--", "touch", "started"], ["track", "pid:1"]):
+        command = [*new_pid_namespace(), *OWN, *words]
+        done = subprocess.run(command, env=desk.nodes.environ(), cwd=desk.nodes.base, capture_output=True, text=True)
+        assert (done.returncode, "another pid namespace" in done.stderr) == (1, True), done.stderr
+    assert not (desk.nodes.base / "started").exists()
