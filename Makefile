@@ -14,7 +14,7 @@ export PYTHONDONTWRITEBYTECODE :=
 
 .PHONY: demo test slow compat faults lab slurm soak harness bench bench-tiny spec-map versions docs plugin-index pictures lint types clean
 
-demo: $(VENV)/.run        ## sessions ask, wake and reply, on one node and across two
+demo: $(VENV)/.run        ## sessions ask, wake and reply, on one node and across two; a job wakes its session
 	@$(BIN)/python demo/demo.py
 
 test: $(VENV)/.compiled   ## all tests except those marked lab or slow

@@ -1,4 +1,4 @@
-"""``make demo``: two sessions ask, wake and reply through a node; mail survives two crashes; a second node answers.
+"""``make demo``: sessions ask, wake and reply; a job wakes its session; mail survives crashes; a second node answers.
 
 The commands, the hooks and the nodes are real. Shells stand in for Claude Code, so no agent or account is needed.
 Everything happens in a temporary folder.
@@ -157,8 +157,16 @@ def ask_wake_reply(api: Shell, web: Shell) -> None:
     expect(web.finish(), "8080")
 
 
+def job_wakes(api: Shell) -> None:
+    say("4. api starts a job and goes idle. When the job ends, the node wakes api with the result.")
+    expect(api.run("sotbus run --name build -- sh -c 'sleep 0.5; echo 42 tests passed'"), "started job")
+    api.begin("sotbus hook wait --harness claude")
+    expect(api.finish(status=2), "you have mail")
+    expect(api.run("sotbus poll"), "succeeded", "| 42 tests passed")
+
+
 def torn_inbox(api: Shell, web: Shell, base: Path) -> None:
-    say("4. The node is stopped, and a crashed writer has left half a line in api's mailbox. Mail still arrives:")
+    say("5. The node is stopped, and a crashed writer has left half a line in api's mailbox. Mail still arrives:")
     inbox = next((base / "comm" / "inbox").glob("api-*.jsonl"))
     with inbox.open("ab") as file:
         file.write(b'{"from":"web","to":"ap')
@@ -167,7 +175,7 @@ def torn_inbox(api: Shell, web: Shell, base: Path) -> None:
 
 
 def dead_holder(web: Shell, base: Path, environ: dict[str, str]) -> None:
-    say("5. A process takes the registry's lock and is killed with kill -9. Its lock file stays:")
+    say("6. A process takes the registry's lock and is killed with kill -9. Its lock file stays:")
     holder = subprocess.Popen([sys.executable, "-c", HOLD], env=environ, stdout=subprocess.PIPE, text=True)
     try:
         assert holder.stdout is not None
@@ -216,7 +224,7 @@ def link_on_loopback(dialling: Path, listening: Path) -> None:
 
 
 def second_node(web: Shell, desk: Path, gpu: Path) -> None:
-    say("6. A second box, gpu, runs its own node, linked to this one on loopback. (Real boxes use 'sotbus link gpu'.)")
+    say("7. A second box, gpu, runs its own node, linked to this one on loopback. (Real boxes use 'sotbus link gpu'.)")
     link_on_loopback(desk, gpu)
     with node(gpu), node(desk), Shell("train", gpu) as train:
         while json.loads(sotbus(desk, "peers", "--json"))["state"] != "up":
@@ -224,7 +232,7 @@ def second_node(web: Shell, desk: Path, gpu: Path) -> None:
         train.run("sotbus hook start --harness claude >/dev/null")
         expect(web.run("sotbus peers"), ": up")
         handle = re.search(r"@(train-\S+)", web.run("sotbus recipients --node gpu"))[1]
-        say("7. web asks the idle session on gpu. The node there wakes it, and its reply crosses the link.")
+        say("8. web asks the idle session on gpu. The node there wakes it, and its reply crosses the link.")
         train.begin("sotbus hook wait --harness claude")
         web.begin(f"sotbus ask {handle}@gpu 'which checkpoint is the best?'")
         expect(train.finish(status=2), "you have mail")
@@ -241,6 +249,7 @@ def main() -> int:
         with Shell("api", base) as api, Shell("web", base) as web:
             with node(base):
                 ask_wake_reply(api, web)
+                job_wakes(api)
             torn_inbox(api, web, base)
             dead_holder(web, base, environment(base))
             second_node(web, base, gpu)
