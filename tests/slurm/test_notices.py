@@ -3,9 +3,11 @@
 Slurm needs over a minute to enforce a time limit, so one fixture runs all jobs at once, and the tests read the mail.
 """
 
+import re
 from types import SimpleNamespace
 
 import pytest
+from support.doc_examples import check_output, page_section, transcript
 from support.slurm_cluster import wait_for
 from support.slurm_session import slurm_session
 
@@ -129,3 +131,15 @@ def test_each_job_has_one_notice_even_after_a_restart_of_the_node(agent, ended):
     agent.wait_for_notices(len(ended.ids) + 1)
     sources = [line["sotbus"]["notice"]["source"] for line in agent.mail()]
     assert sorted(sources) == sorted(f"slurm:{job}" for job in (*ended.ids.values(), last))
+
+
+def test_the_documented_recipe_prints_what_the_page_shows(agent, ended):
+    """It comes last, because the tests above count the session's jobs and mail."""
+    agent.run("printf '#!/bin/sh\\ncase $SLURM_ARRAY_TASK_ID in 7|13) exit 1;; esac\\n' > sweep.sh")
+    submit, poll = transcript(page_section("jobs.md", "Slurm"))
+    outputs = [agent.run(step.command).stdout for step in (submit, poll)]
+    slurm_id = re.search(r"slurm:(\d+)", outputs[0])[1]
+    for step, output in zip((submit, poll), outputs, strict=True):
+        output = re.sub(rf"(?<=slurm[:-]){slurm_id}|(?<=batch job ){slurm_id}", "4711", output)
+        output = re.sub(r"(tracking job|Job) \d+", r"\1 1", output)
+        check_output(step, output.replace(HOME, "/home/alice").replace("@ann.", "@alice."))

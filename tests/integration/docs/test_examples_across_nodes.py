@@ -6,17 +6,12 @@ import re
 import shlex
 
 import pytest
-from support.doc_examples import examples
+from support.doc_examples import examples, page_section
 from support.federation import TALK, Federation, Member
-from support.paths import ROOT
 
 TRAINER = "5d1e8f40-2b6c-4a97-8c35-9e7f0a1b2c3d"
 
 VARYING = re.compile(r"sotbus \S+, [\d.]+ ms")
-
-
-def section(page: str, heading: str) -> str:
-    return (ROOT / "docs" / page).read_text().partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
 
 
 @pytest.fixture
@@ -34,12 +29,12 @@ def web(federation: Federation) -> Member:
 
 @pytest.mark.parametrize(("page", "heading"), [("addressing.md", "Other nodes"), ("operations.md", "Peers")])
 def test_each_example_prints_what_the_page_says(web: Member, page: str, heading: str) -> None:
-    found = list(examples(section(page, heading)))
+    found = list(examples(page_section(page, heading)))
     assert found
     for command, printed in found:
         assert VARYING.sub("", web.ok(*shlex.split(command)[1:])) == VARYING.sub("", printed.strip()), command
 
 
 def test_the_page_names_every_field_of_a_peer(web: Member) -> None:
-    fields = section("operations.md", "Peers").partition("one object per peer")[2]
+    fields = page_section("operations.md", "Peers").partition("one object per peer")[2]
     assert re.findall(r"`(\w+)`", fields) == list(web.json("peers"))
