@@ -24,9 +24,9 @@ RIGHTS = ("--allow", "send,reply,list,forward,relayed")
 
 @pytest.fixture(params=["hub", "laptop"], ids=["new hub", "new linked box"])
 def link(request, release, tmp_path):
-    """Links a hub and a laptop with the release, and upgrades one of them. Its entry then gets the given options."""
+    """Links a hub and a laptop with the release, and upgrades one of them. The entries then get the given options."""
 
-    def make(*options):
+    def make(*options, old_options=()):
         address = stack.enter_context(reserved())
         hub, laptop = (stack.enter_context(Machine(tmp_path / host, release, host)) for host in ("hub", "laptop"))
         config = 'plugins = ["filesystem", "zmq"]\n[node]\nuser = "ann"\n[topology]\nhub = "hub"\n'
@@ -46,6 +46,8 @@ def link(request, release, tmp_path):
         new.machine.install(WORKING_TREE)
         if options:
             new("keys", "trust", *options, *entries[new])
+        if old_options:
+            old("keys", "trust", *old_options, *entries[old])
         hub.serve()
         laptop.serve()
         until_linked(new, old)
@@ -81,6 +83,16 @@ def test_mail_for_handles_crosses_both_ways_and_a_repeat_is_filed_once(link, opt
     for _ in range(2):  # the release had no keys for handles
         both.new("send", "--key", "once", "@old", "with a key")
     assert texts(both.old) == ["with a key"]
+
+
+def test_a_notice_reaches_an_old_node_once(release, link):
+    has_addresses = release.commit != "3c96f41"
+    both = link(*RIGHTS, old_options=RIGHTS if has_addresses else ())
+    for to in ["@old", f"old@{both.old_node}"] if has_addresses else ["@old"]:
+        [job] = both.new.json("run", "--to", to, "--", "false")
+        until(lambda: both.new.json("jobs")[-1].get("notice") == "sent")
+        [text] = texts(both.old)
+        assert text.startswith(f'Job {job["id"]} "false" failed')
 
 
 def test_an_entry_without_allow_leaves_bare_names_local(link):

@@ -1,6 +1,9 @@
 """A new node reads the data that an old one stored, and the two can be linked."""
 
 import json
+import shutil
+import sqlite3
+from contextlib import closing
 
 import pytest
 from compat import surface
@@ -9,6 +12,11 @@ from compat.releases import FIRST, WORKING_TREE
 from support.http_client import HttpClient
 from support.world import WAIT_S, until
 from support.zmq_ends import reserved
+
+from sotbus.node.store.database import MIGRATIONS
+from sotbus.node.store.store import Store
+
+STORE_VERSIONS = {FIRST: 2, "3c96f41": 9, "882dd3d": 11}
 
 
 @pytest.mark.parametrize("node", NODES)
@@ -36,22 +44,79 @@ def test_handles_cursors_and_message_ids_survive(machine, node):
         assert [one["msg"] for one in web.json("poll")] == ["it works"]
 
 
+def read_store(path):
+    """The schema version of a ``node.db``, and the rows of each table by column name."""
+    with closing(sqlite3.connect(path)) as database:
+        [(version,)] = database.execute("PRAGMA user_version")
+        tables = [name for (name,) in database.execute("SELECT name FROM sqlite_schema WHERE type = 'table'")]
+        database.row_factory = sqlite3.Row
+        return version, {name: list(map(dict, database.execute(f"SELECT * FROM {name}"))) for name in tables}
+
+
+def test_the_migrated_store_keeps_every_row_and_tracks_jobs(release, machine):
+    machine.serve()
+    api, web = Session(machine, "api"), Session(machine, "web")
+    for session in (api, web):
+        session("join")
+    api("send", "--id", "once", "@web-vm", "with an ID")
+    if release.commit != FIRST:
+        web("ack", api.json("send", "--key", "once", "web-vm", "with a key")[0]["id"], "seen")
+        web("mute", "api-vm")
+
+    machine.upgrade("no node")
+
+    [path] = machine.base.glob(".local/state/**/node.db")
+    copy = shutil.copytree(path.parent, machine.base / "copy") / path.name  # a running node would change rows
+    old_version, old = read_store(copy)
+    Store(str(copy)).close()
+    new_version, new = read_store(copy)
+    assert (old_version, new_version, bool(old["filings"])) == (STORE_VERSIONS[release.commit], len(MIGRATIONS), True)
+    for table, rows in old.items():
+        for row, migrated in zip(rows, new[table], strict=True):
+            assert row.items() <= migrated.items(), table
+    machine.serve()
+    api("run", "--", "false")
+    [notice] = until(lambda: api.json("poll"))
+    assert notice["sotbus"]["notice"]["exit_status"] == 1
+
+
 def test_commands_ask_for_a_restart_of_an_old_node(release, machine):
     machine.serve()
     machine.upgrade("old node")
     api = Session(machine, "api")
     api("join")
-    statuses = {"node": 0, "node --json": 0, "doctor": 1}
+    statuses = {"node": 0, "node --json": 0, "doctor": 1, "jobs": 1, "jobs cancel 1": 1, "track pid:1": 1}
+    statuses |= dict.fromkeys(["run -- touch started", "run -- sbatch job.sh"], 1)
+    machine.add_program("sbatch", "#!/bin/sh\ntouch started\n")
     if release.commit == FIRST:
         statuses |= dict.fromkeys(["recipients", "send api-vm hello", "service", "resolve --json api-vm"], 1)
     for command, expected in statuses.items():
         api.begin(f"sotbus {command}")
         status, out, errors = api.result()
         assert (status, "restart the node" in out + errors) == (expected, True), out + errors
+        assert not command.startswith("run") or "nothing was started" in errors
     api("node", "stop")
     assert machine.node.wait(WAIT_S) == 0
+    assert not (api.folder / "started").exists()
     machine.serve()
     assert api.json("send", "api-vm", "hello")[0]["outcome"] == "delivered"
+
+
+@pytest.mark.since("3c96f41")
+def test_the_poll_of_a_release_shows_a_notice(release, machine):
+    machine.upgrade("new node")
+    api, web = Session(machine, "api"), Session(machine, "web")
+    api("join")
+    web("join")
+    api("run", "--name", "own", "--", "false")
+    api("run", "--name", "told", "--to", "@web-vm", "--", "false")
+    until(lambda: all(job.get("notice") == "unread" for job in api.json("jobs")))
+
+    machine.install(release)
+
+    assert 'Job 1 "own" failed' in api("poll")
+    assert 'Job 2 "told" failed' in web("poll")
+    assert api.json("poll") == web.json("poll") == []
 
 
 @pytest.mark.since("3c96f41")
