@@ -7,10 +7,11 @@ import socket
 import subprocess
 import sys
 import time
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
-from uuid import UUID
+from uuid import uuid4
 
 from benchmarks.crowd import crowd
 from benchmarks.harness import at_most, in_blocks, ms, ratio, sized, until
@@ -26,32 +27,43 @@ SENDS = sized(4000, 5)
 def woken(base: Path) -> bool:
     """From the response to a send to the end of ``sotbus hook wait``, which wakes its session by that."""
     place = NodePlace(base, "vm")
-    claude = base / "claude"
-    claude.symlink_to(sys.executable)
-    times: list[float] = []
     with place.running():
-        for number in range(ROUNDS):
-            watcher = subprocess.Popen(
-                [claude, "-c", WATCHED, str(UUID(int=number)), *SOTBUS],
-                env=place.environ | {"PYTHONPATH": os.pathsep.join(sys.path)},
-                cwd=base,
-                stdout=subprocess.PIPE,
-                text=True,
-            )
-            assert watcher.stdout is not None
-            address = watcher.stdout.readline().strip()
-            until(lambda: place.status()["watchers"], "the watcher")
-            with place.connect_to(str(Path(place.socket).with_name("agent.sock"))) as sock:
-                own = {"pid": os.getpid(), "start": int(start_ticks(os.getpid()) or 0)}
-                ask(sock, "register", {"harness": "pi", **own})
-                sent = ask(sock, "send", {"to": address, "text": "x"})
-                begun = time.perf_counter()
-            assert sent.get("ok"), sent
-            assert watcher.stdout.readline() == "2\n"
-            times.append(time.perf_counter() - begun)
-            watcher.wait()
+        times = [send_to_wake(place) for _ in range(ROUNDS)]
     print(f"woken after the response: {ms(times)}")
     return at_most("median", sorted(times)[ROUNDS // 2] * 1e3, WOKEN_MS, "ms")
+
+
+def send_to_wake(place: NodePlace) -> float:
+    """Return the seconds from the response to a send until its recipient, a new session, is woken."""
+    with idle_session(place) as (address, until_woken):
+        with place.connect_agent() as sock:
+            ask(sock, "register", {"harness": "pi", "pid": os.getpid(), "start": int(start_ticks(os.getpid()) or 0)})
+            sent = ask(sock, "send", {"to": address, "text": "x"})
+            begun = time.perf_counter()
+        assert sent.get("ok"), sent
+        until_woken()
+        return time.perf_counter() - begun
+
+
+@contextmanager
+def idle_session(place: NodePlace) -> Iterator[tuple[str, Callable[[], None]]]:
+    """Start a session with a watcher. Yield its address, and a function that waits until it is woken."""
+    claude = place.base / "claude"
+    if not claude.exists():
+        claude.symlink_to(sys.executable)
+    words = [claude, "-c", WATCHED, str(uuid4()), *SOTBUS]
+    environ = place.environ | {"PYTHONPATH": os.pathsep.join(sys.path)}
+    agent = subprocess.Popen(words, env=environ, cwd=place.base, stdout=subprocess.PIPE, text=True)
+    output = agent.stdout
+    assert output is not None
+
+    def until_woken() -> None:
+        assert output.readline() == "2\n"
+
+    address = output.readline().strip()
+    until(lambda: place.status()["watchers"], "the watcher")
+    yield address, until_woken
+    agent.communicate()  # after an error, it ends when the node does
 
 
 WATCHED = """\
