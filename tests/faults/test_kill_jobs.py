@@ -86,6 +86,29 @@ def only_result(node: JobNode, session: str) -> str:
     return result
 
 
+def sweep_node(
+    name: str,
+    a_life: Callable[[], None],
+    prepare: Callable[[], None],
+    next_node: Callable[[], JobNode],
+    told: str = U,
+    first_told: str = U,
+) -> None:
+    """Kill a node at each step of a notice to ``first_told``, and check that only ``told`` has it afterwards."""
+    stages = set()
+
+    def next_life() -> str:
+        node = next_node()
+        stored = node.store.read("SELECT state FROM notices WHERE target = ?", [first_told])
+        stage = f"{stored[0][0] if stored else 'none'}, {len(node.unread(first_told))} filed"
+        assert only_result(node, told) == TRUE
+        assert len(node.unread(U) + node.unread(V)) == 1
+        return stage
+
+    survive(name, a_life, prepare, lambda _: stages.add(by_another_process(next_life)), TRACELESS)
+    assert stages == {"none, 0 filed", "pending, 0 filed", "pending, 1 filed", "unread, 1 filed"}
+
+
 def test_a_killed_supervisor_gives_one_notice_with_the_true_outcome_or_an_unknown_one(world: World) -> None:
     results = []
 
@@ -116,20 +139,13 @@ def test_a_node_killed_after_the_bell_files_one_notice(world: World, told: str) 
             supervise(node).finish()
         node.serve_until_told(U)
 
-    def next_life() -> str:
+    def next_node() -> JobNode:
         node = JobNode(world)
         if told == V:
             node.clear(U, V, agent)
-        result = only_result(node, told)
-        assert len(node.unread(U) + node.unread(V)) == 1
-        return result
+        return node
 
-    def check(_: KillPoint) -> None:
-        assert by_another_process(next_life) == TRUE
-
-    name = "a command's end" + (", then /clear" if told == V else "")
-    made = survive(name, a_life, saved_state(world), check, TRACELESS)
-    assert in_order(["fdatasync", "unlink", "flock", "write", "fdatasync", "pwrite64"], made)
+    sweep_node("a command's end" + (", then /clear" if told == V else ""), a_life, saved_state(world), next_node, told)
 
 
 def test_a_node_killed_after_a_schedulers_answer_files_one_notice(world: World) -> None:
@@ -142,12 +158,8 @@ def test_a_node_killed_after_a_schedulers_answer_files_one_notice(world: World) 
             node = JobNode(world, scheduler)
         node.serve_until_told(U)
 
-    def check(_: KillPoint) -> None:
-        assert by_another_process(lambda: only_result(JobNode(world, scheduler), U)) == TRUE
-
     prepare = saved_state(world, lambda node: node.track(U, scheduler.name, running))
-    made = survive("a scheduler job's end", a_life, prepare, check, TRACELESS)
-    assert in_order(["fdatasync", "flock", "write", "fdatasync", "pwrite64"], made)
+    sweep_node("a scheduler job's end", a_life, prepare, lambda: JobNode(world, scheduler))
 
 
 def test_a_node_killed_while_it_redirects_a_notice_gives_it_only_to_the_successor(world: World) -> None:
@@ -164,17 +176,8 @@ def test_a_node_killed_while_it_redirects_a_notice_gives_it_only_to_the_successo
             node = JobNode(world)
         node.serve_until_told(V)
 
-    def next_life() -> str:
-        node = JobNode(world)
-        result = only_result(node, V)
-        assert node.unread(U) == []
-        return result
-
-    def check(_: KillPoint) -> None:
-        assert by_another_process(next_life) == TRUE
-
-    made = survive("the redirection of a notice after /clear", a_life, saved_state(world, first_life), check, TRACELESS)
-    assert in_order(["fdatasync", "write", "flock", "write", "fdatasync", "pwrite64"], made)
+    prepare = saved_state(world, first_life)
+    sweep_node("the redirection of a notice after /clear", a_life, prepare, lambda: JobNode(world), V, first_told=V)
 
 
 def test_a_node_killed_before_it_learns_that_another_node_filed_a_notice_leaves_one_copy(
