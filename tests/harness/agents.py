@@ -14,6 +14,9 @@ WAKE_LINE = "[sot-comm] you have mail"
 WAKE = re.compile(rf'(^|": ){re.escape(WAKE_LINE)}', re.MULTILINE)
 """The wake line by itself, or after Claude Code's name for the hook; not a mention of it in a greeting."""
 
+APPROVALS = (("enter to stay in auto mode", "Enter"), ("❯ No", "Down"), ("❯ Yes", "Enter"), ("Yes, proceed", "y"))
+"""The texts of the dialogs of Claude Code and Codex, and the keys that approve a single call."""
+
 
 def unique(word):
     return f"{word}-{uuid4().hex[:8]}"
@@ -111,21 +114,32 @@ class Agent(Conversation):
         self.expect_idle()
         self.box.model.failing = False
 
-    def call_approved(self, step):
+    def call_approved(self, step, caller=None):
         """Call a tool that has nothing to do with mail, and approve it as the user if asked.
 
         Claude Code's auto mode needs a check by the real API; without it, it asks about whatever no rule allows.
+
+        :param caller: a subagent that makes the call.
         """
+        caller = caller or self
 
         def finished():
-            for dialog, key in (("enter to stay in auto mode", "Enter"), ("❯ No", "Down"), ("❯ Yes", "Enter")):
+            for dialog, key in APPROVALS:
                 if self.terminal.count(dialog):
                     self.terminal.answer(dialog, key)
-            return any(request.thread == self.thread for request in self.box.model.pending)
+            return any(request.thread == caller.thread for request in self.box.model.pending)
 
-        self.respond(step)
+        caller.respond(step)
         wait_until(finished, f"the result of {step}")
-        return self.next_request().text("tool")
+        return caller.next_request().text("tool")
+
+    def run_approved(self, command, caller=None):
+        """Run a command that needs the user's approval with the agent's default settings."""
+        return self.call_approved({"run": command}, caller)
+
+    def run_outside_sandbox(self, command, caller=None):
+        """Ask to run one command outside the sandbox, and approve that as the user."""
+        return self.call_approved({"run": command, "more": self.OUTSIDE_SANDBOX}, caller)
 
     def subagent(self):
         """Start a subagent and return it, in its first turn."""
@@ -187,6 +201,7 @@ class Agent(Conversation):
 class Claude(Agent):
     NAME = PROGRAM = "claude"
     TOOLS = "mcp__plugin_sotbus_sotbus"
+    OUTSIDE_SANDBOX = {"dangerouslyDisableSandbox": True}  # noqa: RUF012
 
     def _state(self, **wanted):
         for path in (self.box.home.path / ".claude/sessions").glob("*.json"):
@@ -235,6 +250,10 @@ class Claude(Agent):
         self.terminal.enter(command)
         self.expect_ready()
 
+    def new_conversation(self):
+        self.switch("/clear")
+        self.expect_joined()
+
     def kill(self):
         os.kill(self.terminal.pid(), signal.SIGKILL)
         self.terminal.expect_end()
@@ -243,6 +262,7 @@ class Claude(Agent):
 class Codex(Agent):
     NAME = PROGRAM = "codex"
     TOOLS = "mcp__sotbus"
+    OUTSIDE_SANDBOX = {"sandbox_permissions": "require_escalated", "justification": "May I?"}  # noqa: RUF012
 
     def expect_prompt(self):
         if not self.box.hooks_reviewed:
@@ -266,3 +286,12 @@ class Codex(Agent):
 
     def read_mail(self):
         return self.tool("inbox")
+
+    def run_approved(self, command, caller=None):
+        return self.run_outside_sandbox(command, caller)
+
+    def new_conversation(self, command="/new"):
+        self.terminal.enter(command)
+        wait_until(lambda: not self.terminal.count("prompt-"), "an empty screen")
+        self.expect_ready()
+        self.expect_joined()

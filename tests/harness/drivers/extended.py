@@ -81,6 +81,10 @@ class Extended(Agent):
     def run(self, command):
         return self.call(self.shell_step(command))
 
+    def run_approved(self, command):
+        """Run a command; these agents ask for no approval by default."""
+        return self.run(command)
+
     def tool(self, name, **arguments):
         self.expect_tools()
         return self.call(self.tool_step(name, arguments))
