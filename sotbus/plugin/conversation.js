@@ -87,6 +87,8 @@ class Conversation {
   ended = false;
   /** Whether the last hook ran and exited with status 0. */
   works = false;
+  /** In a process with several conversations, the ID of the one that this new one has replaced in its terminal. */
+  replaces;
 
   /**
    * `wake(text)` starts a turn, and is called only between turns; if it throws, the conversation counts as idle.
@@ -182,7 +184,7 @@ class Conversation {
   }
 
   #input(fields) {
-    return { session_id: this.id, cwd: this.cwd, interactive: this.interactive, ...fields };
+    return { session_id: this.id, cwd: this.cwd, interactive: this.interactive, replaces: this.replaces, ...fields };
   }
 
   #keep(text) {

@@ -19,8 +19,11 @@ USAGE = (
 )
 """The instructions for reading and sending mail that an agent is shown when its session starts."""
 
-JOBS = (
-    "For a long command or sbatch, use sotbus run -- COMMAND and end your turn: a message wakes you with the result. "
-    "In a sandbox, ask for approval to run that one command outside it."
-)
-"""The instructions for jobs, which follow the instructions for mail in every harness. No tool starts a job."""
+_RUN = "For a long command or sbatch, use sotbus run -- COMMAND"
+_APPROVAL = "In a sandbox, ask for approval to run that one command outside it."
+
+JOBS = f"{_RUN} and end your turn: a message wakes you with the result. {_APPROVAL}"
+"""The instructions for jobs, which follow the instructions for mail. No tool starts a job."""
+
+JOBS_WITHOUT_WAKE = f"{_RUN}, which says whether a message will wake you with the result. {_APPROVAL}"
+"""The same for a session that may never be woken. opencode, for example, joins before a terminal shows it."""

@@ -66,14 +66,23 @@ class Codex(BaseHarness):
         event = last_turn_event(transcript)
         return event == STARTED if event else None
 
+    def read_input(
+        self, event: str, environ: Mapping[str, str], hook_input: Mapping[str, object]
+    ) -> Mapping[str, object] | None:
+        """Add that a new conversation replaces the previous one, if this process is a terminal and not the daemon.
+
+        No hook names the conversation that ``/clear`` or ``/new`` has left, and the daemon serves many terminals.
+        """
+        if event != "start" or hook_input.get("source") not in ("clear", "startup"):
+            return hook_input
+        from sotbus_codex.command_line import is_terminal
+
+        words = _command_line()
+        return {**hook_input, "replaces": True} if words and is_terminal(words[1:]) else hook_input
+
     def is_interactive(self, environ: Mapping[str, str], hook_input: Mapping[str, object]) -> bool:
         """False for ``codex exec`` and ``codex review``."""
-        from sotbus.api import ancestry, arguments_of
-
-        try:
-            words = arguments_of(ancestry(os.getpid()).layers()[0].pid)
-        except (IndexError, OSError):
-            return True
+        words = _command_line()
         return next(
             (MODES[word] for at, word in enumerate(words) if word in MODES and words[at - 1] not in NAMING), True
         )
@@ -121,6 +130,16 @@ class Codex(BaseHarness):
         context = {"hookEventName": "SessionStart" if event == "start" else "PostToolUse", "additionalContext": text}
         output = {"hookSpecificOutput": context} if event != "turn-end" else {"decision": "block", "reason": text}
         return encode_json(output).encode("utf-8", "replace").decode()
+
+
+def _command_line() -> Sequence[str]:
+    """Return the command line of the Codex process that runs this hook; it is empty if that is unknown."""
+    from sotbus.api import ancestry, arguments_of
+
+    try:
+        return arguments_of(ancestry(os.getpid()).layers()[0].pid)
+    except (IndexError, OSError):
+        return ()
 
 
 def make() -> Codex:

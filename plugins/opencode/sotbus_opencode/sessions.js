@@ -25,6 +25,7 @@ class Root {
   #conversation = null;
   #viewers = 0;
   #wasShown = false;
+  #replaces;
   #running = false;
   #subagents = new Set();
   #timer;
@@ -66,13 +67,19 @@ class Root {
     this.#conversation?.unblock();
   }
 
-  /** A terminal shows it, until the returned function is called. */
-  show() {
+  /**
+   * A terminal shows it, until the returned function is called. `replaces` is the ID of the conversation that the
+   * terminal has left by `/new`. It counts only from the first terminal, which is the one that created this session.
+   */
+  show(replaces = "") {
+    this.#replaces ??= replaces;
     this.#viewers++;
+    const isFirstShow = !this.#wasShown;
     this.#wasShown = true;
     const joined = this.#conversation;
-    this.#join().interactive = true;
+    Object.assign(this.#join(), { interactive: true, replaces: this.#replaces });
     if (joined && !joined.busy && this.#viewers === 1) joined.endTurn(); // makes up for a wake that was withheld
+    else if (joined && isFirstShow) joined.report("prompt"); // its turn began before it was known to be interactive
     return () => {
       this.#viewers--;
       return this.#review();

@@ -38,7 +38,7 @@ async function terminal1(api) {
 }
 
 /** Keep calls of `show` open until the returned function is called. */
-function announce(ctx, { id, directory }) {
+function announce(ctx, { id, directory }, replaces) {
   const controller = new AbortController();
   const { signal } = controller;
   let timer;
@@ -49,7 +49,7 @@ function announce(ctx, { id, directory }) {
   async function call() {
     schedule(RENEW_MS);
     try {
-      await ctx.client.rpc(RPC).show({ id }, { signal, location: { directory } });
+      await ctx.client.rpc(RPC).show({ id, replaces }, { signal, location: { directory } });
     } catch {
       schedule(RECALL_MS);
     }
@@ -63,16 +63,19 @@ function announce(ctx, { id, directory }) {
 
 function terminal2(ctx) {
   if (IS_OFF) return;
+  const screen = new Screen();
   let withdraw;
   const stop = follow(
     () => {
       const { type, sessionID } = ctx.ui.router.current();
       const root = type === "session" ? ctx.data.session.get(ctx.data.session.root(sessionID)) : undefined;
-      return root && JSON.stringify({ id: root.id, directory: root.location.directory });
+      return root && JSON.stringify({ id: root.id, directory: root.location.directory, created: root.time?.created });
     },
     (shown) => {
       withdraw?.();
-      withdraw = shown && announce(ctx, JSON.parse(shown));
+      const root = shown && JSON.parse(shown);
+      const replaces = screen.show(root?.id, root?.created);
+      withdraw = root && announce(ctx, root, replaces);
     },
   );
   return () => {

@@ -22,14 +22,16 @@ async function server1({ client, directory }) {
   });
 
   const channel = new BroadcastChannel(CHANNEL);
+  const screen = new Screen();
   let shown, hide;
   let showing = Promise.resolve();
   const show = guarded(async (id) => {
     const info = id && (await lookUp(id).catch(() => {}));
     const root = info?.directory === directory ? (await sessions.open(id)).root : undefined;
     if (root === shown) return;
+    const replaces = screen.show(root?.id, info?.time?.created);
     await hide?.();
-    [shown, hide] = [root, root?.show()];
+    [shown, hide] = [root, root?.show(replaces)];
   });
   channel.onmessage = ({ data }) => data && (showing = showing.then(() => show(data.id)));
   channel.unref?.();

@@ -57,9 +57,9 @@ async function server2(ctx) {
   })();
 
   await ctx.rpc.register(RPC, {
-    async show({ id }, { signal }) {
+    async show({ id, replaces }, { signal }) {
       const { root } = await sessions.open(id);
-      const hide = root.show();
+      const hide = root.show(replaces);
       await lease(signal);
       hide();
       return null;

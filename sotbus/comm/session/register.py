@@ -25,6 +25,8 @@ from sotbus.comm.session.record import (
     is_current,
     own_conversation,
     own_record_path,
+    paths_in,
+    read,
 )
 from sotbus.errors import GateRefused, NeedsNode, NotJoined, SotbusError
 from sotbus.machine.runtime_folder import find_node_sockets, socket_path
@@ -238,6 +240,28 @@ def _predecessors(client: Client, record: Record, instance: str) -> str:
         return ""
     if os.path.exists(Records(client.folder, client.box).path_of_id(instance)):
         return ""
+    return _lineage(record)
+
+
+def note_replaced(client: Client, record: Record, conversation: str) -> None:
+    """Set ``record.follows`` for a new conversation, which has replaced another one of the same shared process.
+
+    Each conversation of such a process has its own record file, so only the agent program can report this.
+
+    :param conversation: the agent program's ID of the replaced conversation; ``""`` for the one that was active last.
+    """
+    found = map(read, paths_in(Records(client.folder, client.box).current))
+    others = [
+        other
+        for other in found
+        if other is not None and other.process.matches(record.process) and other.instance not in ("", record.instance)
+    ]
+    if named := [other for other in others if conversation.lower() in ("", other.conversation)]:
+        record.follows = _lineage(max(named, key=lambda other: other.active_at))
+
+
+def _lineage(record: Record) -> str:
+    """Return ``Record.follows`` for the conversation that replaces the one in ``record``."""
     return " ".join([*record.follows.split(), record.instance][-MAX_PREDECESSORS:])
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from itertools import pairwise
+from itertools import filterfalse, pairwise
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -55,16 +55,26 @@ class Successors:
     def current(self, instance: str) -> str:
         """Return the ID of the conversation that now stands for ``instance``, which may be ``instance`` itself.
 
-        That is the first live one among it and its successors. If none is live, it is the one that was used last,
-        because the user is most likely to resume that. Text that is not a known session ID is returned unchanged.
+        That is the first live one among it and its successors, passing over those that only linger. If none is live, it
+        is the one that was used last, because the user is most likely to resume that. Text that is not a known session
+        ID is returned unchanged.
         """
         chain = [instance]
         while (after := self._next.get(chain[-1])) is not None and after[0] not in chain:
             chain.append(after[0])
         known = [session for name in chain for session in self._sessions(name)]
-        live = next(filter(self._instances.is_live, known), None)
-        chosen = live or max(known, key=self._instances.seen, default=None)
+        live = list(filter(self._instances.is_live, known))
+        chosen = next(iter([*filterfalse(self._lingers, live), *reversed(live)]), None)
+        chosen = chosen or max(known, key=self._instances.seen, default=None)
         return str(chosen.instance) if chosen is not None else instance
+
+    def _lingers(self, session: RegisteredSession) -> bool:
+        """Check whether a live conversation of a shared process has not called the node since it was replaced.
+
+        Codex keeps such a conversation open for a while, although no terminal shows it.
+        """
+        link = self._next.get(str(session.instance))
+        return session.shared and link is not None and self._instances.seen(session) < link[1]
 
     def is_live(self, instance: str) -> bool:
         """Check whether a session with this ID is running."""

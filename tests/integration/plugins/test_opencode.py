@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import time
 from pathlib import Path
 
 import pytest
@@ -125,8 +126,8 @@ class FakeOpencode:
         return {entry["instance"] for entry in self.world.registry()["agents"].values() if "conversation" in entry}
 
     def record(self):
-        (path,) = self.world.home.glob(f"state/sessions/vm/current/*{self.native}.json")
-        return json.loads(path.read_text())
+        path = next(self.world.home.glob(f"state/sessions/vm/current/*{self.native}.json"), None)
+        return json.loads(path.read_text()) if path else {}
 
     def next_prompt(self):
         (prompt,) = until(lambda: self.host.call("prompts"))
@@ -206,6 +207,36 @@ def test_wake_closed_is_read_when_it_matters(agent):
     assert not agent.host.call("prompts")
     agent.host.call("show", agent.native)
     until(lambda: agent.live() == {agent.id})
+
+
+def test_a_conversation_counts_as_interactive_once_it_is_shown_in_its_first_turn(agent):
+    agent.start()
+    agent.replay("prompt")
+    until(lambda: agent.record().get("activity") == "working")
+    assert not agent.record()["interactive"]
+    agent.host.call("show", agent.native)
+    until(lambda: agent.record()["interactive"])
+
+
+def test_only_a_conversation_that_is_created_after_new_replaces_the_one_before(agent):
+    def show(native, created_s):
+        session = next(entry["session"] for entry in agent.parts["prompt"] if "session" in entry)
+        agent.host.call("replay", [{"session": session | {"id": native, "time": {"created": created_s * 1000}}}])
+        agent.host.call("show", native)
+        agent.native = native
+        until(lambda: agent.record().get("watcher"))
+        return agent.record()["follows"]
+
+    def leave():
+        agent.host.call("show", None)
+        until(lambda: not agent.live())
+
+    agent.start()
+    assert show("ses_first", time.time()) == ""
+    leave()
+    assert show("ses_new", time.time()) == conversation_uuid("opencode", "ses_first")
+    leave()
+    assert show("ses_listed", time.time() - 3600) == ""
 
 
 @pytest.mark.slow

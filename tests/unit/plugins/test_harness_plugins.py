@@ -275,3 +275,20 @@ def test_three_harnesses_park() -> None:
 )
 def test_only_codexs_terminal_without_a_prompt_waits_for_one(arguments, folder):
     assert Codex().unprompted_folder(["codex", *arguments.split()]) == folder
+
+
+@pytest.mark.parametrize(
+    ("command", "source", "replaces"),
+    [
+        ("codex --no-daemon go", "clear", True),
+        ("codex -c model=x", "startup", True),
+        ("codex --no-daemon", "resume", None),
+        ("codex --no-daemon", "fork", None),
+        ("codex app-server --listen unix://", "clear", None),
+        ("codex mcp-server", "startup", None),
+        ("", "clear", None),
+    ],
+)
+def test_a_new_conversation_replaces_another_only_in_codexs_own_terminal(monkeypatch, command, source, replaces):
+    monkeypatch.setattr("sotbus_codex.harness._command_line", command.split)
+    assert Codex().read_input("start", {}, {"source": source}).get("replaces") is replaces
