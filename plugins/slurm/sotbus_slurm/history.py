@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from sotbus_slurm.ids import format_tasks, parse_tasks
 from sotbus_slurm.records import SlurmRecord
@@ -69,21 +69,18 @@ class JobHistory:
 
         If the job has not been seen yet, it is taken to be the latest that had the ID.
         """
-        ordered = sorted(records, key=lambda record: (record.submitted, record.started or 0))
         runs: dict[object, SlurmRecord] = {}
-        for record in ordered:
+        for record in next((job for job in reversed(_split_by_job(records)) if self._matches(job)), []):
             key = (record.tasks, record.component)
-            if self.uid is None:
-                is_own = (record.uid, bool(record.tasks)) == (ordered[-1].uid, bool(ordered[-1].tasks))
-            elif record.submitted <= self.last_submitted:
-                is_own = record.uid == self.uid and record.submitted >= self.first_submitted
-            else:
-                ended = runs[key].ended if key in runs else None
-                is_own = record.uid == self.uid and ended is not None and record.submitted <= ended + REQUEUE_GAP_S
-            if is_own:
-                runs.pop(key, None)
-                runs[key] = record
+            earlier = runs.pop(key, None)
+            restarts = earlier.restarts + (earlier.state != "RESIZING") if earlier else 0
+            runs[key] = replace(record, restarts=restarts)
         return list(runs.values())
+
+    def _matches(self, job: Sequence[SlurmRecord]) -> bool:
+        return self.uid is None or any(
+            record.uid == self.uid and self.first_submitted <= record.submitted <= self.last_submitted for record in job
+        )
 
     def note_tasks(self, records: Iterable[SlurmRecord]) -> None:
         for record in records:
@@ -92,3 +89,15 @@ class JobHistory:
                 self.started = min(record.started, self.started or record.started)
                 if record.outcome and record.ended:
                     self.ended = max(record.ended, self.ended or 0)
+
+
+def _split_by_job(records: Iterable[SlurmRecord]) -> list[list[SlurmRecord]]:
+    """Split the records of ``sacct`` for one ID into the jobs that had it, oldest first."""
+    jobs: list[list[SlurmRecord]] = []
+    last_active = 0
+    for record in sorted(records, key=lambda record: (record.submitted, record.started or 0)):
+        if not jobs or record.uid != jobs[-1][0].uid or record.submitted > last_active + REQUEUE_GAP_S:
+            jobs.append([])
+        jobs[-1].append(record)
+        last_active = max(last_active, record.submitted, record.ended or 0)
+    return jobs

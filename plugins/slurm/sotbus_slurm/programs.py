@@ -70,16 +70,17 @@ class SlurmPrograms:
         if all_mine:
             arguments.append(f"--user={os.getuid()}")
         output = self._run("squeue", arguments, timeout_s, NO_SUCH_JOB if len(jobs) == 1 else None)
-        return _parsed("squeue", parse_queue, output, delimiter)
+        return _parsed("squeue", parse_queue, output or "", delimiter)
 
-    def accounting(self, jobs: Collection[int], timeout_s: float) -> list[SlurmRecord]:
-        """Return the database's records of every run of every job that had these IDs, if the cluster has accounting."""
+    def accounting(self, jobs: Collection[int], timeout_s: float) -> list[SlurmRecord] | None:
+        """Return the database's records of every run of every job that had these IDs, or None without accounting."""
         if not self._path("sacct"):
-            return []
+            return None
         delimiter = _new_delimiter()
         arguments = ["--noheader", "--parsable", f"--delimiter={delimiter}", f"--format={','.join(ACCOUNTING_FIELDS)}"]
         arguments += ["--allocations", "--duplicates", _jobs_option(jobs)]
-        return _parsed("sacct", parse_accounting, self._run("sacct", arguments, timeout_s, NO_ACCOUNTING), delimiter)
+        output = self._run("sacct", arguments, timeout_s, NO_ACCOUNTING)
+        return None if output is None else _parsed("sacct", parse_accounting, output, delimiter)
 
     def cancel(self, job: SlurmId, timeout_s: float) -> None:
         self._run("scancel", [str(job)], timeout_s)
@@ -88,8 +89,8 @@ class SlurmPrograms:
         folder = self._settings.programs
         return shutil.which(os.path.join(folder, program))
 
-    def _run(self, program: str, arguments: list[str], timeout_s: float, harmless: str | None = None) -> str:
-        """Return a program's output, or ``""`` if it fails with an error that contains ``harmless``."""
+    def _run(self, program: str, arguments: list[str], timeout_s: float, harmless: str | None = None) -> str | None:
+        """Return a program's output, or None if it fails with an error that contains ``harmless``."""
         if not (path := self._path(program)):
             raise SotbusError(
                 f"{program} is not in {self._settings.programs or 'PATH'}",
@@ -119,7 +120,7 @@ class SlurmPrograms:
         if done.returncode == 0 and (done.stdout or "error:" not in complaint):
             return done.stdout.decode(errors="replace")
         if harmless and harmless in complaint:
-            return ""
+            return None
         last_line = complaint.rpartition("\n")[2][:200]
         raise SotbusError(f"{program} failed: {last_line or f'exit status {done.returncode}'}")
 

@@ -44,12 +44,13 @@ _DURATION = re.compile(r"(?:(?:([0-9]+)-)?([0-9]+):)?([0-9]+):([0-9]+)")
 class SlurmRecord:
     """One record: a job, a component, an array's task, or several tasks that have not started.
 
-    Times are in seconds since the epoch. The fields from ``restarts`` on come only from ``squeue``.
+    Times are in seconds since the epoch. The fields from ``reason`` to ``output`` come only from ``squeue``.
 
     :param raw_id: the record's own job ID. Each task that starts gets a new one, except the last.
     :param job: the ID of the whole array or heterogeneous job, or else ``raw_id``.
     :param nodes: empty unless the job has started.
     :param output: the pattern of the output file's name, or None if this is not a batch job.
+    :param is_accounted: whether the record comes from ``sacct``.
     """
 
     raw_id: int
@@ -71,6 +72,7 @@ class SlurmRecord:
     user: str = ""
     folder: str = ""
     output: str | None = None
+    is_accounted: bool = False
 
     @property
     def outcome(self) -> JobOutcome | None:
@@ -139,6 +141,7 @@ def parse_accounting(output: str, delimiter: str) -> list[SlurmRecord]:
             uid=int(row["UID"]),
             nodes=_text(row["NodeList"]),
             name=row["JobName"],
+            is_accounted=True,
         )
         records.append(record)
     return records

@@ -56,7 +56,7 @@ class SlurmScheduler:
         queue = self._programs.queue([wanted.job], FIND_S)
         canonical = _canonical(wanted, queue)
         past = [] if canonical else self._programs.accounting([wanted.job], max(1, int(deadline - time.monotonic())))
-        if not (canonical := canonical or _canonical(wanted, past)):
+        if not (canonical := canonical or _canonical(wanted, past or [])):
             return None
         update = SlurmJobUpdate(JobStatus(str(canonical)), JobHistory(), queue, time.time())
         if past:
@@ -78,14 +78,7 @@ class SlurmScheduler:
             for job, history, number in zip(jobs, histories, numbers, strict=True)
         ]
         if incomplete := [update for update in updates if update.needs_accounting]:
-            try:
-                past = _by_job(self._programs.accounting({update.id.job for update in incomplete}, PROGRAM_S))
-            except SotbusError as error:  # the other jobs' results are still good
-                for update in incomplete:
-                    update.await_accounting(str(error))
-            else:
-                for update in incomplete:
-                    update.add_accounting(past[update.id.job])
+            self._ask_accounting(incomplete)
         return [update.status() for update in updates]
 
     def cancel(self, job: JobStatus) -> None:
@@ -93,6 +86,18 @@ class SlurmScheduler:
         queue = self._programs.queue([wanted.job], PROGRAM_S)
         if any(record.belongs_to(wanted) and history.owns(record) and not record.outcome for record in queue):
             self._programs.cancel(wanted, PROGRAM_S)
+
+    def _ask_accounting(self, updates: Sequence[SlurmJobUpdate]) -> None:
+        try:
+            records = self._programs.accounting({update.id.job for update in updates}, PROGRAM_S)
+        except SotbusError as error:  # the other jobs' results are still good
+            for update in updates:
+                update.await_accounting(str(error))
+            return
+        if records is not None:
+            past = _by_job(records)
+            for update in updates:
+                update.add_accounting(past[update.id.job])
 
 
 def _canonical(wanted: SlurmId, records: Sequence[SlurmRecord]) -> SlurmId | None:

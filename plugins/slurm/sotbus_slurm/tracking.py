@@ -23,6 +23,9 @@ MAX_LIST = 100
 MAX_SIGNAL = 31
 """Slurm reports its own errors as higher signals: 53 if it cannot open the output file, 125 for out of memory."""
 
+SACCT_STATUS_OFFSET = 128
+"""``sacct`` subtracts this from an exit status that is at least as high, so it shows 137 as 9."""
+
 SIGNALLED_STATES = ("FAILED", "CANCELLED", "TIMEOUT", "PREEMPTED")
 """The states in which the exit code is that of the job's command. In the others, Slurm makes one up."""
 
@@ -51,8 +54,8 @@ class SlurmJobUpdate:
         self._awaited = ""
         is_new = history.uid is None
         self._note(self._records)
-        if is_new and history.tasks and now - history.first_submitted > FRESH_S:
-            history.is_partial = len(history.tasks) <= max(history.tasks)  # unless they count up from 0 without a gap
+        if is_new and history.tasks:
+            history.is_partial = self._may_lack_tasks()
 
     @property
     def needs_accounting(self) -> bool:
@@ -66,8 +69,10 @@ class SlurmJobUpdate:
     def add_accounting(self, records: Sequence[SlurmRecord]) -> None:
         """Fill the gaps from the records of ``sacct`` for the job's number."""
         history = self._history
-        runs = history.last_runs([record for record in records if record.belongs_to(self.id)])
-        if not runs:
+        whole = history.last_runs([record for record in records if record.job == self.id.job])
+        runs = [record for record in whole if record.belongs_to(self.id)] + self._dropped_tasks(whole)
+        if not runs:  # after an outage, the database answers before the controller has sent it the backlog
+            self.await_accounting("it has no record of the job")
             return
         if self.id.task is not None:
             runs = runs[-1:]  # the task may also be in an outdated record of several pending tasks
@@ -98,6 +103,32 @@ class SlurmJobUpdate:
             status = self._lost_status()
         return replace(status, memo=history.dump())
 
+    def _may_lack_tasks(self) -> bool:
+        """Return whether Slurm may already have purged tasks of an array that is seen for the first time."""
+        tasks = self._history.tasks
+        if all(record.raw_id != record.job for record in self._records):  # that record has the last task
+            return True
+        has_submit_time = not all(record.restarts for record in self._records)  # a requeue resets it
+        is_fresh = has_submit_time and self._now - self._history.first_submitted <= FRESH_S
+        return not is_fresh and len(tasks) <= max(tasks)  # unless they count up from 0 without a gap
+
+    def _dropped_tasks(self, runs: Sequence[SlurmRecord]) -> list[SlurmRecord]:
+        """Make up a record for the pending tasks that accounting lacks although it has their array.
+
+        If only some of the pending tasks are cancelled, Slurm removes them from the array and records nothing.
+        """
+        if self.id.task is not None:
+            pending = {self.id.task} if self._last.state == "PENDING" else set()
+        elif all(run.outcome for run in runs):
+            pending = {task for task, state in self._history.tasks.items() if state == "PENDING"}
+        else:
+            return []
+        dropped = frozenset(pending.difference(*(run.tasks for run in runs)))
+        array = next((run for run in runs if run.tasks and run.raw_id == run.job), None)
+        if not (array and dropped):
+            return []
+        return [replace(array, tasks=dropped, state="CANCELLED", nodes="", duration_s=0, restarts=0)]
+
     def _note(self, records: Sequence[SlurmRecord]) -> None:
         if records and self._history.uid is None:
             self._history.identify(records)
@@ -114,6 +145,10 @@ class SlurmJobUpdate:
         if record.restarts:
             notes.append("requeued once" if record.restarts == 1 else f"requeued {record.restarts} times")
         exit_status, signal = _command_result(record)
+        if exit_status and record.is_accounted and exit_status < SACCT_STATUS_OFFSET:
+            notes.append(
+                f"the exit status may be {exit_status + SACCT_STATUS_OFFSET}, which sacct shows as {exit_status}"
+            )
         if (
             record.reason not in OBVIOUS_REASONS
             and not (exit_status or signal)

@@ -1,10 +1,12 @@
 """The ``slurm`` plugin with scripted programs, for what the test cluster lacks: accounting, rare states, reused IDs.
 
-The rows of ``squeue`` are modelled on the output of Slurm 22.05 and 24.11, and those of ``sacct`` on sacct(1).
+The rows of ``squeue`` are modelled on the output of Slurm 22.05 and 24.11. Those of ``sacct`` were recorded from Slurm
+22.05 with slurmdbd. The IDs 15 and 16 were issued twice, after their first jobs had been backdated by 90 days.
 """
 
 import os
 import subprocess
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -12,6 +14,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from sotbus_slurm import programs, tracking
 from sotbus_slurm.ids import format_tasks, parse_tasks
+from sotbus_slurm.records import ACCOUNTING_FIELDS
 from sotbus_slurm.scheduler import SlurmScheduler
 from sotbus_slurm.settings import SlurmSettings
 
@@ -23,6 +26,14 @@ DAY = 86_400
 SUCCEEDED, FAILED, CANCELLED, UNKNOWN = JobOutcome
 
 DISABLED = "Slurm accounting storage is disabled\n"
+DOWN = "sacct: error: Problem talking to the database: Connection refused\n"
+RECORDING = Path(__file__).with_name("sacct-22.05.txt").read_text()
+
+UNDER_WAY = """\
+51|40_1|RUNNING|0:0|1798374346|1798374346|Unknown|00:00:10|47001|gpu1|midcancel|
+40|40_[2-5%1]|PENDING|0:0|1798374346|Unknown|Unknown|00:00:00|47001|None assigned|midcancel|
+"""
+"""The array 40 just after its task 3 was cancelled. Seconds later, the list of pending tasks was ``2,4-5%1``."""
 
 
 def queued(state="RUNNING", tasks="N/A", **fields):
@@ -52,22 +63,17 @@ def queued(state="RUNNING", tasks="N/A", **fields):
     }
 
 
-def accounted(state, job="7", **fields):
-    """A row of sacct for job 7."""
-    return {
-        "JobIDRaw": 7,
-        "JobID": job,
-        "State": state,
-        "ExitCode": "0:0",
-        "Submit": T,
-        "Start": T + 5,
-        "End": T + 65,
-        "Elapsed": "1-02:03:04",
-        "UID": 1000,
-        "NodeList": "gpu1",
-        "JobName": "train",
-        **fields,
-    }
+def accounted(job, recording=RECORDING):
+    """The recorded rows of sacct for a job's number."""
+    rows = [dict(zip(ACCOUNTING_FIELDS, line.split("|")[:-1], strict=True)) for line in recording.splitlines()]
+    return [row for row in rows if row["JobID"].replace("+", "_").partition("_")[0] == str(job)]
+
+
+def queued_as(job, state="PENDING", tasks="N/A", **fields):
+    """A row of squeue for the first recorded job with this number."""
+    first = accounted(job)[0]
+    identity = {"JobID": job, "ArrayJobID": job, "SubmitTime": first["Submit"], "UserID": first["UID"]}
+    return queued(state, tasks, **{**identity, "StartTime": "N/A", **fields})
 
 
 class ScriptedSlurm:
@@ -97,6 +103,13 @@ class ScriptedSlurm:
 
     def track(self, *rows):
         return self.update(JobStatus("7"), *rows)
+
+    def after_purge(self, job_id, *rows):
+        """Track a recorded job with these rows of squeue, and return its status once only accounting has it."""
+        self.now = int(rows[0]["SubmitTime"]) + 10
+        job = self.update(JobStatus(job_id), *rows)
+        self.sacct = accounted(rows[0]["ArrayJobID"])
+        return self.update(job)
 
     def programs_run(self):
         calls, self.calls = self.calls, []
@@ -166,38 +179,71 @@ def test_a_requeued_job_is_the_same_job_although_its_submit_time_changes_after_i
     assert (slurm.calls[-1].program, slurm.calls[-1].arguments) == ("scancel", ["7"])
 
 
-def test_accounting_is_asked_once_and_only_for_purged_jobs(slurm):
-    rows = [queued(JobID=number, ArrayJobID=number) for number in (7, 8, 9)]
-    slurm.squeue = rows
-    jobs = slurm.plugin.query([JobStatus(number) for number in "789"])
+@pytest.mark.parametrize(
+    ("number", "expected"),
+    [
+        (1, ("TIMEOUT", None, None, 87, "")),
+        (3, ("NODE_FAIL", None, None, 40, "")),
+        (4, ("COMPLETED", 0, None, 0, "requeued once")),
+        (5, ("COMPLETED", 0, None, 2, "")),
+        (6, ("FAILED", 3, None, 0, "the exit status may be 131, which sacct shows as 3")),
+        (8, ("FAILED", 9, None, 0, "the exit status may be 137, which sacct shows as 9")),
+        (9, ("FAILED", None, 9, 0, "")),
+        (10, ("FAILED", None, None, 0, "")),
+        (11, ("CANCELLED", None, None, 0, "it never started")),
+        (12, ("CANCELLED", None, None, 12, "")),
+        (14, ("CANCELLED", None, None, 0, "requeued once")),
+        (54, ("FAILED", 6, None, 0, "the exit status may be 134, which sacct shows as 6")),
+    ],
+)
+def test_accounting_gives_the_result_of_a_purged_job(slurm, number, expected):
+    tracked = slurm.after_purge(str(number), queued_as(number))
+    for job in (tracked, slurm.plugin.find(str(number))):
+        assert job.outcome
+        assert (job.state, job.exit_status, job.signal, job.duration_s, job.detail) == expected
+    assert bool(tracked.log) == (tracked.detail != "it never started")
+
+
+@pytest.mark.parametrize(
+    ("number", "tasks", "outcome", "detail"),
+    [
+        (15, "1-5", FAILED, "5 tasks: 2 FAILED (2-3), 3 COMPLETED"),
+        (16, "1-10", CANCELLED, "10 tasks: 10 CANCELLED (1-10)"),
+        (19, "0-19%2", CANCELLED, "20 tasks: 18 CANCELLED (2-19), 2 COMPLETED"),
+        (21, "1-99:2", CANCELLED, "50 tasks: 50 CANCELLED (1-99:2)"),
+        (23, "1-3", SUCCEEDED, "3 tasks: 3 COMPLETED"),
+        (40, "1-5%1", CANCELLED, "5 tasks: 1 CANCELLED (3), 4 COMPLETED"),
+    ],
+)
+def test_accounting_gives_the_summary_of_a_purged_array(slurm, number, tasks, outcome, detail):
+    job = slurm.after_purge(str(number), queued_as(number, tasks=tasks))
+    assert (job.outcome, job.detail) == (outcome, detail)
+
+
+def test_accounting_is_asked_once_and_only_for_purged_jobs(slurm, monkeypatch):
+    monkeypatch.setattr(os, "getuid", lambda: 47001)
+    slurm.squeue = [queued_as(number) for number in (5, 6, 9)]
+    jobs = slurm.plugin.query([JobStatus(number) for number in "569"])
     assert slurm.programs_run() == ["squeue"]
-    slurm.squeue = rows[2:]
-    slurm.sacct = [accounted("OUT_OF_MEMORY", ExitCode="0:125"), accounted("CANCELLED by 1000", "8", JobIDRaw=8)]
-    first, second, third = slurm.plugin.query(jobs)
-    assert (first.state, first.signal, first.duration_s, first.log) == ("OUT_OF_MEMORY", None, 93784, "/w/slurm-7.out")
-    assert (second.state, second.outcome, third.outcome) == ("CANCELLED", CANCELLED, None)
-    assert "--user=1000" in slurm.calls[0].arguments
-    assert "--jobs=7,8" in slurm.calls[1].arguments
+    slurm.squeue, slurm.sacct = slurm.squeue[2:], accounted(5) + accounted(6)
+    assert [job.outcome for job in slurm.plugin.query(jobs)] == [SUCCEEDED, FAILED, None]
+    assert "--user=47001" in slurm.calls[0].arguments
+    assert "--jobs=5,6" in slurm.calls[1].arguments
     assert slurm.programs_run() == ["squeue", "sacct"]
 
 
-def test_accounting_gives_the_last_run_of_this_job_and_not_another_job_with_its_id(slurm):
-    job = slurm.track(queued())
-    slurm.sacct = [
-        accounted("COMPLETED", Submit=T - 90 * DAY, End=T - 89 * DAY),
-        accounted("NODE_FAIL"),
-        accounted("FAILED", Submit=T + 66, End=T + 300, ExitCode="2:0"),
-        accounted("COMPLETED", Submit=T + 90 * DAY, End=T + 91 * DAY),
-    ]
-    assert slurm.update(job).exit_status == 2
-    assert slurm.plugin.find("7").outcome is SUCCEEDED
-    del slurm.sacct[1:3]
-    assert slurm.update(job).outcome is UNKNOWN
+def test_a_lookup_in_accounting_finds_only_the_latest_job_with_the_id(slurm):
+    slurm.sacct = accounted(15)
+    assert slurm.plugin.find("15").detail == "2 tasks: 2 COMPLETED"
+    assert slurm.plugin.find("29").id == "15_2"
+    slurm.sacct = accounted(16)
+    assert slurm.plugin.find("16").name == "bobs"
+    assert slurm.plugin.find("99") is None
 
 
-@pytest.mark.parametrize("sacct", ["sacct: error: Connection refused\n", [accounted("RUNNING", End="Unknown")]])
+@pytest.mark.parametrize("sacct", [DOWN, [], accounted(40, UNDER_WAY)], ids=["down", "empty", "behind"])
 def test_a_database_that_is_down_or_behind_is_awaited_for_a_while(slurm, sacct):
-    job = slurm.track(queued())
+    job = slurm.update(JobStatus("40"), queued_as(40, tasks="1-5%1"))
     slurm.sacct = sacct
     job = slurm.update(job)
     slurm.now += tracking.ACCOUNTING_WAIT_S - 1
@@ -206,37 +252,42 @@ def test_a_database_that_is_down_or_behind_is_awaited_for_a_while(slurm, sacct):
     assert "accounting" in job.detail
     slurm.now += 1
     assert slurm.update(job).outcome is UNKNOWN
-    slurm.sacct = [accounted("COMPLETED")]
-    assert slurm.update(job).outcome is SUCCEEDED
+    slurm.sacct = accounted(40)
+    assert slurm.update(job).detail == "5 tasks: 1 CANCELLED (3), 4 COMPLETED"
 
 
 def test_a_broken_database_does_not_hold_up_other_jobs_but_fails_a_lookup(slurm):
-    slurm.squeue, slurm.sacct = [queued("COMPLETED")], "sacct: error: Connection refused\n"
+    slurm.squeue, slurm.sacct = [queued("COMPLETED")], DOWN
     assert [job.outcome for job in slurm.plugin.query([JobStatus("7"), JobStatus("8")])] == [SUCCEEDED, None]
     with pytest.raises(SotbusError, match="Connection refused"):
         slurm.plugin.find("8")
 
 
 def test_accounting_fills_in_purged_tasks_but_does_not_override_those_that_were_seen(slurm):
-    job = slurm.track(queued("TIMEOUT", "1"), queued("PENDING", "2-9%2"))
-    job = slurm.update(job, queued("RUNNING", "4"), queued("PENDING", "5-9%2"))
-    assert job.detail == "9 tasks: 1 TIMEOUT (1), 5 PENDING, 2 unknown (2-3), 1 RUNNING"
+    job = slurm.update(JobStatus("40"), queued_as(40, "TIMEOUT", "1"), queued_as(40, tasks="2,4-5%1"))
+    job = slurm.update(job, queued_as(40, "RUNNING", "4"), queued_as(40, tasks="5%1"))
+    assert job.detail == "4 tasks: 1 TIMEOUT (1), 1 PENDING, 1 RUNNING, 1 unknown (2)"
     assert "sacct" not in slurm.programs_run()
-    slurm.sacct = [
-        accounted("RUNNING", "7_1"),
-        *(accounted("COMPLETED", f"7_{task}", End=T + 105) for task in (2, 3, 4)),
-        accounted("CANCELLED by 1000", "7_[5-9%2]", Start="None", NodeList="None assigned", End=T + 900),
-    ]
+    slurm.sacct = accounted(40)
     job = slurm.update(job)
-    assert (job.outcome, job.state, job.duration_s, job.log) == (FAILED, "TIMEOUT", 100, "/w/slurm-7_%a.out")
-    assert job.detail == "9 tasks: 1 TIMEOUT (1), 5 CANCELLED (5-9), 3 COMPLETED"
+    assert (job.outcome, job.state, job.duration_s) == (FAILED, "TIMEOUT", 18)
+    assert job.detail == "4 tasks: 1 TIMEOUT (1), 3 COMPLETED"
 
 
 def test_accounting_gives_the_result_of_a_single_task(slurm):
-    job = slurm.update(JobStatus("7_2"), queued("PENDING", "1-3"))
-    assert "cancelled before it started" in slurm.update(job, queued("PENDING", "1,3")).detail
-    slurm.sacct = [accounted("FAILED", "7_2", ExitCode="4:0"), accounted("PENDING", "7_[1-3]", Start="Unknown")]
-    assert slurm.update(job).exit_status == 4
+    assert slurm.after_purge("15_2", queued_as(15, tasks="1-5")).exit_status == 2
+    assert slurm.after_purge("19_9", queued_as(19, tasks="0-19%2")).outcome is CANCELLED
+
+
+def test_a_pending_task_that_vanishes_was_cancelled_if_accounting_lacks_it_too(slurm):
+    job, rest = slurm.update(JobStatus("40_3"), queued_as(40, tasks="1-5%1")), queued_as(40, tasks="2,4-5%1")
+    assert "or it was cancelled before it started" in slurm.update(job, rest).detail
+    slurm.sacct = accounted(40, UNDER_WAY)
+    job = slurm.update(job, rest)
+    assert job.outcome is None
+    slurm.sacct = accounted(40, UNDER_WAY.replace("2-5", "2,4-5"))
+    job = slurm.update(job, rest)
+    assert (job.outcome, job.detail) == (CANCELLED, "it never started")
 
 
 def test_a_task_that_is_requeued_after_it_failed_counts_by_its_last_run(slurm):
@@ -248,19 +299,22 @@ def test_a_task_that_is_requeued_after_it_failed_counts_by_its_last_run(slurm):
 
 
 @pytest.mark.parametrize(
-    ("first", "sacct", "outcome"),
+    ("rows", "age_s", "sacct", "outcome"),
     [
-        (0, DISABLED, SUCCEEDED),
-        (3, DISABLED, UNKNOWN),
-        (3, [accounted("FAILED", "7_2")], FAILED),
-        (3, [accounted("COMPLETED", "7_3")], SUCCEEDED),
+        ([queued_as(22, "COMPLETED", "0-3")], DAY, DISABLED, SUCCEEDED),
+        ([queued_as(22, "COMPLETED", "1-3")], tracking.FRESH_S, DISABLED, SUCCEEDED),
+        ([queued_as(22, "COMPLETED", "3")], DAY, DISABLED, UNKNOWN),
+        ([queued_as(22, "COMPLETED", "0", JobID=34)], DAY, DISABLED, UNKNOWN),
+        ([queued_as(22, "COMPLETED", "3")], DAY, accounted(22), FAILED),
+        ([queued_as(23, "COMPLETED", "3")], DAY, accounted(23), SUCCEEDED),
+        ([queued_as(42, "COMPLETED", "2", RestartCnt=1, SubmitTime=1798374353)], 10, DISABLED, UNKNOWN),
+        ([queued_as(42, "COMPLETED", "2", RestartCnt=1, SubmitTime=1798374353)], 10, accounted(42), FAILED),
     ],
 )
-def test_an_array_that_is_tracked_late_may_have_lost_tasks(slurm, first, sacct, outcome):
-    slurm.now, slurm.sacct = T + DAY, sacct
-    slurm.squeue = [queued("COMPLETED", str(task)) for task in range(first, 5)]
-    job = slurm.plugin.find("7")
-    assert (job if job.outcome else slurm.update(job, *slurm.squeue)).outcome is outcome
+def test_an_array_that_is_tracked_late_may_have_lost_tasks(slurm, rows, age_s, sacct, outcome):
+    slurm.now, slurm.squeue, slurm.sacct = int(rows[0]["SubmitTime"]) + age_s, rows, sacct
+    job = slurm.plugin.find(str(rows[0]["ArrayJobID"]))
+    assert (job if job.outcome else slurm.update(job, *rows)).outcome is outcome
 
 
 def test_the_summary_of_many_scattered_failures_is_short(slurm):
