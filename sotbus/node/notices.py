@@ -43,7 +43,10 @@ if TYPE_CHECKING:
 PENDING, UNREAD, READ, SENT, UNDELIVERED = "pending", "unread", "read", "sent", "undelivered"
 """The states of a notice. ``UNREAD`` and ``READ``: in a mailbox of this node. ``SENT``: filed by another node."""
 
-FINAL_CODES = frozenset({Gone.code, BadRequest.code, BadHandle.code, TooLarge.code, Conflict.code, "op_denied"})
+GONE = "gone"
+"""The state of an undelivered notice whose session takes no mail while it is closed, but may yet be reopened."""
+
+FINAL_CODES = frozenset({BadRequest.code, BadHandle.code, TooLarge.code, Conflict.code, "op_denied"})
 """The error codes after which a notice is not tried again."""
 
 RETRY_MIN_S, RETRY_MAX_S = 1.0, 60.0
@@ -179,6 +182,8 @@ class Notices:
                 await run_in_thread(partial(self._withdraw, notice.replaces), self._threads)
             sent = await pipeline.send(self._outgoing(notice))
         except SotbusError as error:
+            if error.code == Gone.code:
+                return GONE, str(error)
             is_final = error.code in FINAL_CODES or time.time() - notice.at > GIVE_UP_S
             return UNDELIVERED if is_final else PENDING, str(error)
         return UNREAD if sent.node == HERE else SENT, sent.waits
@@ -192,17 +197,18 @@ class Notices:
         return new
 
     def _follow_conversations(self) -> None:
-        """Send each unread or undelivered notice again, if another conversation now runs in place of its target."""
-        query = "SELECT DISTINCT recipient, target FROM notices WHERE state IN (?, ?)"
-        for recipient, target in self._store.read(query, (UNREAD, UNDELIVERED)):
+        """Send the notices that a closed conversation has missed to the one that now runs in its place."""
+        query = "SELECT DISTINCT recipient, target, state FROM notices WHERE state IN (?, ?)"
+        for recipient, target, state in self._store.read(query, (UNREAD, GONE)):
             current = self._successors.current(recipient)
-            if current != target and self._successors.is_live(current) and not self._successors.is_live(target):
-                for notice in self._select("recipient = ? AND target = ? ORDER BY id", recipient, target):
+            if self._successors.is_live(current) and (state == GONE or not self._successors.is_live(target)):
+                where = "state = ? AND target = ? AND recipient = ? ORDER BY id"
+                for notice in self._select(where, state, target, recipient):
                     self._redirect(self._check_read(notice), current)
 
     def _redirect(self, notice: Notice, target: str) -> None:
-        """Send a notice to another conversation unless it has been read."""
-        if notice.state not in (UNREAD, UNDELIVERED):
+        """Send a notice again, to the conversation ``target``, unless it has been read."""
+        if notice.state == READ:
             return
         message_id = new_ulid(time.time(), self._node)
         self._update(notice, target=target, message_id=message_id, state=PENDING, why="", replaces=notice.message_id)

@@ -15,7 +15,7 @@ from sotbus.comm.registry.entry import Entry
 from sotbus.errors import BadRequest, SotbusError
 from sotbus.node.handlers.authentication import NoSession
 from sotbus.node.jobs.job import PID, RUN, TrackedJob, describe
-from sotbus.node.notices import UNREAD
+from sotbus.node.notices import GONE, UNDELIVERED, UNREAD
 from sotbus.node.values import FEDERATED_S, in_thread
 from sotbus.plugin.protocols import JobStatus
 from sotbus.resolve.errors import Unavailable
@@ -128,7 +128,7 @@ class JobService:
         entries = list(map(self._entry, jobs[:PAGE]))
         for job, entry in zip(jobs, entries, strict=False):
             if (notice := notices.get(job.notice)) is not None:
-                entry.update(notice=notice.state, notice_detail=notice.why)
+                entry.update(notice=UNDELIVERED if notice.state == GONE else notice.state, notice_detail=notice.why)
                 if notice.state == UNREAD and self._notices.address(notice) in absent:
                     entry["recipient_absent"] = True
         return results.Jobs(jobs=entries, more=len(jobs) > PAGE)

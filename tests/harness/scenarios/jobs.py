@@ -144,6 +144,21 @@ def job_after_resume(box, kind):
     expect_no_turn(box)
 
 
+@scenario(Pi)
+def job_after_reopening(box, kind):
+    """A closed Pi takes no mail, so the node keeps the notice."""
+    agent = box.start(kind)
+    job = start_job(agent)
+    agent.quit()
+    wait_until(lambda: not box.live_handles(), "the agent leaves")
+    job.finish()
+    job.expect_notice("undelivered")
+    before = box.wakes()
+    reopened = kind(box, box.terminal("pi", "--continue"))
+    reopened.id = agent.id
+    expect_result(reopened, job, before)
+
+
 @scenario(Claude, Codex)
 def job_in_sandbox(box, kind):
     box.home.set_claude(sandbox={"enabled": True})

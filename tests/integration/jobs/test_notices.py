@@ -55,13 +55,16 @@ def test_notice_waits_for_its_own_conversation_not_for_the_next_holder_of_the_ha
     assert "Started by: sender" in mail[1]["msg"]
 
 
-def test_notice_for_a_session_that_is_gone_is_shown_as_undelivered(desk, gated):
+def test_notice_for_a_session_that_is_gone_is_undelivered_until_it_is_reopened(desk, gated):
     gone = desk.agent("pi", "other")
-    gone.join("gone")
+    gone.join("gone", PI_SESSION_ID=conversation(1))
     job = gated(gone)
     gone.end()
     job.finish()
     assert "cannot be resumed" in until_notice(desk.sender, job.id, "undelivered")["notice_detail"]
+    reopened = desk.agent("pi", "other")
+    reopened.join("gone", PI_SESSION_ID=conversation(1))
+    only_notice(reopened, job.id)
 
 
 @pytest.mark.parametrize("to", ["far@bob.gpu", "@far"])
