@@ -30,8 +30,8 @@ def send(to: str, text: str, *, sender: str | None = None, quiet: bool = False, 
     :param key: an idempotency key. A repeat with the same sender, target and key files nothing.
 
     *Durability*: when this returns, the line is on disk.
-    *Errors*: TypeError; BadSender; ConfigError, PluginError, FolderError; those of :meth:`sotbus.Bus.send`, except
-    NotJoined. Nothing was filed, unless the error has ``outcome_unknown``.
+    *Errors*: TypeError; BadSender; GateRefused; ConfigError, PluginError, FolderError; those of
+    :meth:`sotbus.Bus.send`, except NotJoined. Nothing was filed, unless the error has ``outcome_unknown``.
     """
     optional = (("sender", sender, str | None), ("key", key, str | None))
     for name, value, kind in (("to", to, str), ("text", text, str), ("quiet", quiet, bool), *optional):
@@ -42,6 +42,7 @@ def send(to: str, text: str, *, sender: str | None = None, quiet: bool = False, 
     label = clean_script_name(SCRIPT if sender is None else sender)
     client = client_maker(name=None, comm_home=None, config=None, project=None, notify=log.warning)()
     client.folder.check_owner()
+    client.session.check_named()
     check_text(text, client.settings.max_text_bytes)
     ts = stamp(client.clock())
     if to.startswith("@") and key is None:

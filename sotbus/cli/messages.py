@@ -13,7 +13,7 @@ from sotbus.comm.session.mail import Mailbox, Mailboxes, own_mailboxes
 from sotbus.config.key import NAME_CHARACTERS
 from sotbus.errors import FolderError, NotHere
 from sotbus.lean_json import dumps
-from sotbus.machine.processes import JOB_VARIABLE
+from sotbus.machine.processes import ancestry
 from sotbus.text import ago
 from sotbus.wire import message
 
@@ -47,8 +47,8 @@ def named_handle(client: Client, named: str | None) -> str:
     if named is None:
         return client.identity(reads=True).handle
     handle = handles.check(named.removeprefix("@"))
-    if JOB_VARIABLE in client.environ:  # other callers need not be identified
-        client.session.check_not_barred(handle, None)
+    if ancestry(os.getpid(), client.box.proc).job:  # other callers need not be identified
+        client.session.check_not_barred(handle, client.registry.find(handle))
     if not is_there(client.folder.inbox(handle)) and handle not in client.registry.agents():
         raise NotHere(f"no such handle: {handle}", hint="run 'sotbus list' to list handles")
     return handle

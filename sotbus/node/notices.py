@@ -110,7 +110,7 @@ class Notices:
         :param fields: the structured fields: ``kind``, and other JSON values that are not lists or objects.
         """
         now, text = time.time(), text.encode()[: self._max_bytes].decode(errors="ignore")
-        target, message_id = self._successors.current(recipient), new_ulid(now, self._node)
+        target, message_id = self.target_for(recipient), new_ulid(now, self._node)
         values = (None, recipient, target, message_id, text, json.dumps(fields), now, PENDING, "", "")
         row = database.execute(f"INSERT INTO notices ({_COLUMNS}) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", values)
         assert row.lastrowid is not None
@@ -128,6 +128,15 @@ class Notices:
         """Return these notices by number, after checking which of the unread ones have been read since."""
         found = self._select(f"id IN ({', '.join('?' * len(numbers))})", *numbers)
         return {notice.id: self._check_read(notice) for notice in found}
+
+    def target_for(self, recipient: str) -> str:
+        """Return where a notice for this recipient would be sent now. This does not block."""
+        return self._successors.current(recipient)
+
+    def pending_targets(self) -> set[str]:
+        """Return the targets of the notices that are not filed yet."""
+        rows = self._store.read("SELECT DISTINCT target FROM notices WHERE state = ?", [PENDING])
+        return {target for (target,) in rows}
 
     def address(self, notice: Notice) -> str:
         """Return the address to which a notice is sent. This does not block."""
@@ -150,8 +159,7 @@ class Notices:
                     self.look_now()
                 if self._due.is_set():
                     self._due = trio.Event()
-                    query = partial(self._store.read, "SELECT DISTINCT target FROM notices WHERE state = ?", [PENDING])
-                    for target in {target for (target,) in await run_in_thread(query, self._threads)} - sending:
+                    for target in await run_in_thread(self.pending_targets, self._threads) - sending:
                         sending.add(target)
                         nursery.start_soon(self._send_all, pipeline, target, sending)
                 with trio.move_on_at(next_tick(LOOK_S)):

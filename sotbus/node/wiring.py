@@ -146,7 +146,7 @@ class AddressParts:
         self._load_jobs(JobFolder(state), log)
         tables = (self.instances, self.children, self._mutes, self._wakes)
         logs = JobLogs(self.local_jobs.folder, self.jobs, self._notices)
-        self._pruner = Pruner(self._setup.make_client(), self._store, *tables, index, logs)
+        self._pruner = Pruner(self._setup.make_client(), self._store, *tables, index, self.jobs, logs)
         try:
             self._recover(client, state, log)
         except OSError as error:  # a node can still deliver on a full or read-only comm folder
@@ -217,7 +217,7 @@ class AddressParts:
             self._probes,
             Roster(router, receipts.index.clients, sessions),
             overview,
-            JobService(auth, router, self.jobs, self.local_jobs, self.scheduled_jobs, self._notices),
+            JobService(auth, pipeline, self.jobs, self.local_jobs, self.scheduled_jobs, self._notices),
         )
 
     async def send_notices(self) -> None:

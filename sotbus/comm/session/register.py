@@ -270,8 +270,16 @@ def register_session(client: Client, **named: str) -> str:
 
     :param named: explicit values for ``label``, ``harness`` and ``conversation``.
 
-    *Errors*: NeedsNode; Refused; OSError; registry errors.
+    *Errors*: NeedsNode; Refused; GateRefused; OSError; registry errors.
     """
+    session, label = client.session, named.get("label", "")
+    if session.ancestry.job:
+        session.check_not_barred(label, client.registry.find(label))
+        if not session.harness and named.keys() & {"harness", "conversation"}:
+            raise GateRefused(
+                "a job may not register as an agent's conversation; nothing was written",
+                hint="omit --harness and --conversation",
+            )
     conversation = "" if "harness" in named else own_conversation(client)
     handle = own_handle(client)
     found = make_node_client(client).call(_registration(client, handle, conversation).replace(**named))

@@ -13,10 +13,11 @@ from sotbus.address import Subagent
 from sotbus.comm.registry import handles
 from sotbus.comm.registry.entry import Entry
 from sotbus.errors import BadRequest, SotbusError
+from sotbus.label import SCRIPT
 from sotbus.node.handlers.authentication import NoSession
 from sotbus.node.jobs.job import PID, RUN, TrackedJob, describe
 from sotbus.node.notices import GONE, UNDELIVERED, UNREAD
-from sotbus.node.values import FEDERATED_S, in_thread
+from sotbus.node.values import FEDERATED_S, Outgoing, in_thread
 from sotbus.plugin.protocols import JobStatus
 from sotbus.resolve.errors import Unavailable
 from sotbus.resolve.local import HANDLE, HERE, INSTANCE, REMOTE, SUBAGENT
@@ -30,8 +31,8 @@ if TYPE_CHECKING:
     from sotbus.node.jobs.scheduled import ScheduledJobs
     from sotbus.node.jobs.table import JobTable
     from sotbus.node.notices import Notice, Notices
-    from sotbus.node.send.routing import Router
-    from sotbus.node.values import Caller
+    from sotbus.node.send.pipeline import Pipeline
+    from sotbus.node.values import Caller, Sender
     from sotbus.wire import operations as ops
 
 PAGE = 100
@@ -52,14 +53,15 @@ class JobService:
     def __init__(
         self,
         auth: Authenticator,
-        router: Router,
+        pipeline: Pipeline,
         table: JobTable,
         local: LocalJobs,
         scheduled: ScheduledJobs,
         notices: Notices,
     ) -> None:
         self._auth = auth
-        self._router = router
+        self._router = pipeline.router
+        self._admission = pipeline.admission
         self._table = table
         self._local = local
         self._scheduled = scheduled
@@ -174,22 +176,26 @@ class JobService:
         try:
             sender = await self._auth.sender(caller, bound_s)
         except NoSession:
+            sender = self._auth.script(caller, SCRIPT)
             owner, owner_name = f"@{handles.check(handle)}" if handle else "", handle
         else:  # a subagent has usually finished before its job does
             session = sender.recipient.parent if isinstance(sender.recipient, Subagent) else sender.recipient
             owner = str(session) if sender.kind in (INSTANCE, SUBAGENT) else f"{session}@{sender.node}"
             owner_name = sender.name
-        recipient = await self._recipient(to, deadline) if to else owner
+        recipient = await self._recipient(sender, to, deadline) if to else owner
         return TrackedJob(0, kind, name, owner, owner_name, recipient, None, JobStatus(""), time.time())
 
-    async def _recipient(self, to: str, deadline: float) -> str:
+    async def _recipient(self, sender: Sender, to: str, deadline: float) -> str:
         """Resolve the target of ``--to`` to the recipient that is stored.
 
         A local agent is stored by its ID, so that the notice follows its conversation although it gives up its handle
         when it is closed.
 
+        The notice will carry the caller's text, so the caller's rate limit and the recipient's mutes apply now.
+
         *Errors*: those of a send to ``to``, except that its node may be unreachable for now.
         """
+        self._admission.count(sender)
         found = await self._router.resolve(to, deadline)
         target = found.destination()
         if target.kind == REMOTE and found.claim is None:
@@ -198,8 +204,10 @@ class JobService:
                 raise outcome
         if target.node != HERE:
             return str(target.address)
+        agents = (await self._router.snapshot(deadline)).agents
+        self._admission.check(Outgoing(sender, to, "", Outgoing.fields_of(sender, None), deadline), target, agents)
         if target.kind == HANDLE:
-            entry = Entry.find_or_empty((await self._router.snapshot(deadline)).agents, target.mailbox)
+            entry = Entry.find_or_empty(agents, target.mailbox)
             if entry.harness and self._router.recipients.instances.knows(entry.instance):
                 return entry.instance
         return target.mailbox if target.kind == INSTANCE else str(target.address)

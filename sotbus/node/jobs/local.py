@@ -77,7 +77,10 @@ class LocalJobs:
             raise NotFound(f"cannot inspect process {pid}: {error.strerror}") from error
         if start is None or not is_alive(pid, start, proc):
             raise NotFound(f"no process {pid} is running on {self._processes.host}")
-        name = to_valid_unicode(os.path.basename(arguments[0])) if arguments else "process"
+        if pid == 1 or not arguments:
+            hint = "a pid from inside a sandbox or container means another process here; use 'sotbus run' instead"
+            raise BadRequest(f"process {pid} belongs to the system, and will not end", hint=hint)
+        name = to_valid_unicode(os.path.basename(arguments[0]))
         return self._processes.named(pid, int(start)), JobStatus(str(pid), name=name)
 
     async def run(self) -> None:

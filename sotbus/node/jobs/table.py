@@ -63,6 +63,11 @@ class JobTable:
             return job
         raise NotFound(f"unknown job {job_id}", hint="run 'sotbus jobs' to list jobs")
 
+    def awaiting(self) -> set[str]:
+        """Return the recipients that are still due a notice."""
+        rows = self._store.read("SELECT DISTINCT recipient FROM jobs WHERE ended = 0")
+        return {self._notices.target_for(recipient) for (recipient,) in rows} | self._notices.pending_targets()
+
     def check_room(self) -> None:
         """Check that another job can be added. *Errors*: Refused."""
         if len(self._unfinished) >= MAX_JOBS:
@@ -79,7 +84,8 @@ class JobTable:
         """
         with self._mutex:
             for known in self.unfinished(job.kind):
-                if (known.process, known.status.id, known.recipient) == (job.process, job.status.id, job.recipient):
+                is_same = (known.process, known.status.id) == (job.process, job.status.id)
+                if is_same and self._notices.target_for(known.recipient) == self._notices.target_for(job.recipient):
                     return known
             self.check_room()
             job = replace(job, id=self._last_id + 1)

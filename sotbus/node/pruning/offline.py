@@ -46,12 +46,14 @@ def prune_offline(client: Client, request: PruneRequest) -> Pruned:
         store = opened.enter_context(closing(Store(f"{state}/{FILE}", is_brief=True)))
         instances = Instances(Processes(client.box), store, time.time)
         children, mutes, wakes = Children(instances, store, time.time), MuteLists(store, time.time), WakeHistory(store)
-        for table in (instances, children, mutes, wakes):
+        successors = Successors(instances, store)
+        for table in (instances, successors, children, mutes, wakes):
             table.load()
         clients = {kind: client.with_folder(StateMail(state, kind)) for kind in FOLDERS} | {HANDLE: client}
         index = opened.enter_context(closing(MessageIndex(state, clients)))
         receipts = Receipts(index, store, mutes, time.time, "")
-        notices = Notices(store, receipts, Successors(instances, store), client.settings.max_text_bytes)
-        jobs = own_jobs or JobFolder(state)
-        logs = JobLogs(jobs, JobTable(store, notices, jobs), notices)
-        return Pruner(client, store, instances, children, mutes, wakes, index, logs).run(request)
+        notices = Notices(store, receipts, successors, client.settings.max_text_bytes)
+        folder = own_jobs or JobFolder(state)
+        jobs = JobTable(store, notices, folder)
+        logs = JobLogs(folder, jobs, notices)
+        return Pruner(client, store, instances, children, mutes, wakes, index, jobs, logs).run(request)

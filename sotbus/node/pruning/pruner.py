@@ -35,6 +35,7 @@ if TYPE_CHECKING:
 
     from sotbus.comm.session.client import Client
     from sotbus.node.filing.removal import MailboxFiles
+    from sotbus.node.jobs.table import JobTable
     from sotbus.node.messages.index import MessageIndex
     from sotbus.node.messages.mutes import MuteLists
     from sotbus.node.pruning.job_logs import JobLogs
@@ -74,12 +75,14 @@ class Pruner:
         mutes: MuteLists,
         wakes: WakeHistory,
         index: MessageIndex,
+        jobs: JobTable,
         job_logs: JobLogs,
     ) -> None:
         self.client = client
         self.store = store
         self.instances = instances
         self.index = index
+        self.jobs = jobs
         self.job_logs = job_logs
         self._children = children
         self._mutes = mutes
@@ -206,7 +209,7 @@ class _Page:
                 self._remove(RECORDS, record)
 
     def _ended(self, kind: str, keys: Sequence[str]) -> list[str]:
-        """Return those of the mailbox ``keys`` whose session is not running and has not been seen recently."""
+        """Return those of the mailbox ``keys`` whose session has not run recently, and awaits no job."""
         leftovers, instances = self._leftovers, self._pruner.instances
         keys = [key for key in keys if key not in leftovers.in_use]
         if kind == HANDLE:
@@ -214,10 +217,12 @@ class _Page:
             return [key for key in keys if key not in listed]
         if kind == SUBAGENT:
             return keys
+        awaiting = self._pruner.jobs.awaiting()
         return [
             key
             for key in keys
             if (instance := parse_instance(key)) is not None
+            and key not in awaiting
             and not leftovers.is_recent(leftovers.records.path_of_id(key))
             and instances.has_ended(instance, self._before_s)
         ]

@@ -56,6 +56,7 @@ def test_a_job_that_its_agent_has_adopted_is_not_that_agent(bench, agent):
         status, out, errors = agent.command(*start, *OWN, "poll", **marker)
         assert (status, out) == (1, ""), errors
         assert "Not joined" in errors
+        assert "a job may not use it" in agent.command(*start, *OWN, "log", f"@{agent.handle}", **marker)[2]
         assert "not in a session" in agent.command(*start, *OWN, "mutes", **marker)[2]  # the node's view
     assert "secret" in agent.run("poll", CLAUDE_CODE_SESSION_ID=U)[1]
 
@@ -84,6 +85,8 @@ def test_a_job_cannot_use_the_handle_of_its_closed_agent(bench, agent, host):
     assert "a job may not use it" in job.run("poll", **env, SOT_COMM_SELF_FILE=str(pin))[2]
     assert "a job may not use it" in job.command(sys.executable, "-c", OPEN_BUS, handle, **env)[2]
     assert "a job may not use it" in job.run("log", f"@{handle}", **env)[2]
+    assert "a job may not use it" in job.run("register", "--label", handle, **env)[2]
+    assert "a job may not register" in job.run("register", "--harness", "claude", "--conversation", U, **env)[2]
     assert "Not joined" in job.run("poll", **env)[2]
     sotbus = " ".join(OWN)
     status, out, errors = job.command("sh", "-c", f"{sotbus} join && {sotbus} poll && {sotbus} leave; exit $?", **env)

@@ -1,5 +1,7 @@
 """A job's notice follows its conversation, and reaches other recipients on any node."""
 
+import json
+
 import pytest
 from support.agent_world import conversation, desk
 from support.jobs import gated, listed, only_notice, read_mail, until_notice
@@ -11,9 +13,11 @@ __all__ = ["desk", "gated"]
 def test_notice_goes_to_the_successor_after_clear_even_if_the_node_missed_it(desk, gated):
     agent = desk.claude(conversation(1))
     first, second = gated(agent), gated(agent)
+    tracked = agent.run("track", "--json", f"pid:{desk.sender.process.pid}")[1]
     agent.clear(conversation(2))
     first.finish()
     agent.expect_wake()
+    assert agent.run("track", "--json", f"pid:{desk.sender.process.pid}")[1] == tracked
     assert [line["to"] for line in read_mail(agent)] == [conversation(2)]
     desk.node.end()
     agent.clear(conversation(3))
@@ -65,6 +69,38 @@ def test_notice_for_a_session_that_is_gone_is_undelivered_until_it_is_reopened(d
     reopened = desk.agent("pi", "other")
     reopened.join("gone", PI_SESSION_ID=conversation(1))
     only_notice(reopened, job.id)
+
+
+def test_notice_for_a_closed_fork_waits_for_its_conversation(desk, gated):
+    first, fork = desk.claude(conversation(1)), desk.claude(conversation(1))
+    job = gated(fork)
+    first.exit()
+    fork.exit()
+    job.finish()
+    until_notice(desk.sender, job.id, "unread")
+    only_notice(desk.claude(conversation(1)), job.id)
+
+
+def test_prune_keeps_a_closed_session_that_awaits_a_job(desk, gated):
+    waiting, other = desk.claude(conversation(1)), desk.claude(conversation(2), "other")
+    job = gated(waiting)
+    waiting.exit()
+    other.exit()
+
+    def is_pruned():
+        assert desk.sender.run("prune", "--ended", "--older", "1ms", "--yes")[0] == 0
+        return json.loads(desk.sender.run("resolve", "--json", conversation(2))[1]).get("error") == "not_found"
+
+    until(is_pruned)
+    job.finish()
+    assert "parked" in until_notice(desk.sender, job.id, "unread")["notice_detail"]
+
+
+def test_muted_session_cannot_reach_its_recipient_through_a_notice(desk):
+    agent = desk.claude(conversation(1))
+    assert agent.run("mute", "sender")[0] == 0
+    refused = desk.sender.run("track", "--json", "--to", conversation(1), f"pid:{desk.sender.process.pid}")[1]
+    assert (json.loads(refused)["error"], listed(agent)) == ("op_denied", {})
 
 
 @pytest.mark.parametrize("to", ["far@bob.gpu", "@far"])

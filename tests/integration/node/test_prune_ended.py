@@ -57,8 +57,9 @@ class Past(AddressNode):
         tables = (self.instances, self.children, self.mutes, self.wakes)
         jobs = JobFolder(self.state)
         notices = Notices(self.store, self.receipts, Successors(self.instances, self.store), 1000)
-        logs = JobLogs(jobs, JobTable(self.store, notices, jobs), notices)
-        self.pruner = pruner.Pruner(self.client, self.store, *tables, self.index, logs)
+        table = JobTable(self.store, notices, jobs)
+        logs = JobLogs(jobs, table, notices)
+        self.pruner = pruner.Pruner(self.client, self.store, *tables, self.index, table, logs)
         self.register(V)
 
     def ended(self, conversation: str, *, unread: int = 0) -> str:
