@@ -20,7 +20,7 @@ import trio
 from sotbus.comm.folder import PRIVATE_FILE, make_folders, remove_quietly
 from sotbus.errors import BadRequest, FolderError
 from sotbus.files import error_reason, is_there, read_regular
-from sotbus.machine.processes import DEAD_STATES, arguments_of, is_alive, start_ticks, stat_fields
+from sotbus.machine.processes import DEAD_STATES, arguments_of, is_alive, stat_fields
 from sotbus.node.jobs.job import PID, RUN
 from sotbus.plugin.protocols import JobOutcome, JobStatus
 from sotbus.resolve.errors import NotFound
@@ -40,6 +40,9 @@ if TYPE_CHECKING:
 
 CHECK_S, CHECKS_PER_S = 1.0, 100
 """The shortest time between two checks of all processes, in seconds, and the most processes to check per second."""
+
+PF_KTHREAD = 0x00200000
+"""The flag of a kernel thread (proc_pid_stat(5), field 9)."""
 
 EXITED = "exited"
 """The reason that a process is over if it has simply exited."""
@@ -70,18 +73,18 @@ class LocalJobs:
             raise BadRequest(f"{quoted(typed)} is not a process ID", hint="use the form pid:1234")
         pid, proc = int(typed), self._processes.proc
         try:
-            start, arguments = start_ticks(pid, proc), arguments_of(pid, proc, 4096)
+            fields, arguments = stat_fields(pid, proc), arguments_of(pid, proc, 4096)
         except (FileNotFoundError, ProcessLookupError):
-            start, arguments = None, []
+            fields, arguments = None, []
         except OSError as error:
             raise NotFound(f"cannot inspect process {pid}: {error.strerror}") from error
-        if start is None or not is_alive(pid, start, proc):
+        if not fields or fields[0] in DEAD_STATES:
             raise NotFound(f"no process {pid} is running on {self._processes.host}")
-        if pid == 1 or not arguments:
+        if pid == 1 or int(fields[6]) & PF_KTHREAD:
             hint = "a pid from inside a sandbox or container means another process here; use 'sotbus run' instead"
             raise BadRequest(f"process {pid} belongs to the system, and will not end", hint=hint)
-        name = to_valid_unicode(os.path.basename(arguments[0]))
-        return self._processes.named(pid, int(start)), JobStatus(str(pid), name=name)
+        name = to_valid_unicode(os.path.basename(arguments[0])) if arguments else "process"
+        return self._processes.named(pid, int(fields[19])), JobStatus(str(pid), name=name)
 
     async def run(self) -> None:
         """Record the ends of local jobs until cancelled. *Errors*: StoreError, FolderError."""

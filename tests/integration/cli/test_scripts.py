@@ -127,6 +127,8 @@ def test_from_names_an_anonymous_sender(bench):
     assert senders(nodes.lines("boss")) == [(f"ci · anon@{NODE}", "hello")] * 4
     assert boss.run("unread")[1].split() == ["4", "4"]
     assert boss.run("poll")[1].count(f"[ci · anon@{NODE}] hello") == 4
+    assert nodes.command("send", "--from", "ci", "--id", "build-7", "@boss", "once").returncode == 0
+    assert f"[ci · anon@{NODE}] once" in boss.run("poll")[1]
 
     for name in ("human", " HUMAN ", "hu'man", "human\u200b", "Sotbus", "anon"):
         assert "is reserved" in nodes.command("send", "--from", name, "@boss", "no").stderr

@@ -149,9 +149,7 @@ def test_tracked_process_has_no_exit_status_and_a_reused_pid_is_not_the_job(desk
         assert (fields["outcome"], fields["exit_status"], fields["signal"]) == ("unknown", None, None)
         assert process.wait() == -signal.SIGTERM
     wrong = {f"pid:{process.pid}": "not_found", "pid:0": "not_found", "pid:self": "bad_request", "7": "bad_request"}
-    for job, code in (
-        wrong | {"pid:1": "bad_request", "pbs:1": "bad_request", "run:1": "bad_request", "pid:": "bad_request"}
-    ).items():
+    for job, code in (wrong | dict.fromkeys(("pid:1", "pbs:1", "run:1", "pid:"), "bad_request")).items():
         refused = json.loads(agent.run("track", "--json", job)[1])
         assert refused["error"] == code, job
 
