@@ -28,6 +28,10 @@ class SotbusError(Exception):
         self.hint = hint
         self.outcome_unknown = outcome_unknown
 
+    def __reduce__(self) -> tuple[object, ...]:
+        """Pickle without calling the constructor, whose arguments differ by subclass. Process pools need this."""
+        return type(self).__new__, (type(self), *self.args), vars(self)
+
 
 class UsageError(SotbusError):
     """The command line is invalid."""

@@ -1,0 +1,25 @@
+"""Errors keep their class, text and fields when a process pool pickles them."""
+
+import pickle
+
+import pytest
+
+from sotbus.errors import BadRequest, Refused
+from sotbus.node.handlers.authentication import NoSession
+from sotbus.node.send.admission import RateLimited
+from sotbus.resolve.errors import Ambiguous
+
+
+@pytest.mark.parametrize(
+    "error",
+    [
+        BadRequest("invalid", hint="fix it"),
+        Refused("no", "not_found", outcome_unknown=True),
+        Ambiguous("two match", ["a@x", "a@y"]),
+        RateLimited("too many", 3),
+        NoSession("no ancestor"),
+    ],
+)
+def test_error_survives_pickling(error):
+    copy = pickle.loads(pickle.dumps(error))
+    assert (type(copy), str(copy), copy.code, vars(copy)) == (type(error), str(error), error.code, vars(error))
