@@ -36,9 +36,8 @@ def send(to: str, text: str, *, sender: str | None = None, quiet: bool = False, 
     optional = (("sender", sender, str | None), ("key", key, str | None))
     for name, value, kind in (("to", to, str), ("text", text, str), ("quiet", quiet, bool), *optional):
         if not isinstance(value, kind):
-            raise TypeError(
-                f"{name} is {type(value).__name__}; expected {getattr(kind, '__name__', kind)}; nothing was sent"
-            )
+            expected = kind.__name__ if isinstance(kind, type) else kind
+            raise TypeError(f"{name} is {type(value).__name__}; expected {expected}; nothing was sent")
     label = clean_script_name(SCRIPT if sender is None else sender)
     client = client_maker(name=None, comm_home=None, config=None, project=None, notify=log.warning)()
     client.folder.check_owner()

@@ -215,6 +215,14 @@ def _count(text: str) -> int:
     return int(text)
 
 
+@_checked
+def _job_id(text: str) -> int:
+    digits = text.removeprefix("#")
+    if not (digits.isascii() and digits.isdigit() and len(digits) < 16):
+        raise ValueError(f"{text!r} is not a job ID; run 'sotbus jobs' to list them")
+    return int(digits)
+
+
 def _add_form(parser: Parser) -> None:
     form = parser.add_mutually_exclusive_group()
     parser.flag("--raw", "print the text unescaped, including control characters", group=form)
@@ -617,7 +625,7 @@ def _jobs(parser: Parser) -> None:
         "exit status: 0 success, 1 unknown job or node not running, 2 usage error",
     )
     parser.add("action", "the action (default: list the jobs)", nargs="?", choices=("cancel", "forget"))
-    parser.add("ids", "the IDs of the jobs", nargs="*", type=_count, metavar="ID")
+    parser.add("ids", "the IDs of the jobs", nargs="*", type=_job_id, metavar="ID")
     parser.flag("--json", "print one JSON object per job")
 
 

@@ -73,7 +73,7 @@ def _control(action: str, box: Box) -> int:
         node.start()
         output.out(f"Started the node (pid {node.pid()}).")
     elif node.is_recorded:
-        output.out("Idle agents are not woken until you run 'sotbus node restart'.")
+        output.out("Idle agents are not woken, and jobs are not reported, until you run 'sotbus node restart'.")
     return 0
 
 

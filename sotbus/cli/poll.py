@@ -65,8 +65,10 @@ def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
     handle = boxes[0].owner
     if given.wait is not None:
         from sotbus.cli.watch import first_mail
+        from sotbus.comm.session.autostart import ensure_node
 
         gc.enable()
+        ensure_node(client, 0)  # notices and the mail of other boxes need it
         if boxes.missing:
             boxes.read(output.err)
         snapshots = first_mail(boxes, given.wait)

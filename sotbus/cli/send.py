@@ -97,9 +97,9 @@ def _is_for_handle(given: Namespace, to: str) -> bool:
 def _is_direct(given: Namespace, to: str) -> bool:
     """Return whether this process can write the message to the recipient's inbox without the node.
 
-    That requires a handle as the recipient, and no option that only the node implements. A session's
-    ``--quiet`` is such an option, because its message then gets an ID and an attested sender. So is a script's ``--id``,
-    because the node drops the origin of a message that an outbox hands to it.
+    That requires a handle as the recipient, and no option that only the node implements. A session's ``--quiet`` is
+    such an option, because its message then gets an ID and an attested sender. So is a script's ``--id``, because the
+    node drops the origin of a message that an outbox hands to it.
     """
     needs_node = given.quiet if given.sender is None else given.id is not None
     needs_node |= {given.key, given.child, given.expires} != {None}

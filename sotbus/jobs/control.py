@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import os
 import shlex
@@ -18,6 +19,7 @@ from sotbus.config import loader
 from sotbus.errors import BadRequest, SotbusError
 from sotbus.jobs import supervisor
 from sotbus.jobs.folder import JobFolder
+from sotbus.machine import installation
 from sotbus.machine.process_watch import send_signal
 from sotbus.package import BUNDLED_PLUGINS, bundled_plugins
 from sotbus.plugin.manager import Plugins
@@ -96,6 +98,7 @@ def start(client: Client, command: JobCommand) -> Job:
             "command": list(map(_as_text, command.argv)),
             "environ": [list(map(_as_text, item)) for item in command.environ.items()],
             "umask": command.umask,
+            "start_node": list(map(_as_text, _starts_node(client))),
         }
         with suppress(OSError):  # reported below, as a missing answer
             ours.sendall(json.dumps(order).encode() + b"\n")
@@ -105,6 +108,12 @@ def start(client: Client, command: JobCommand) -> Job:
     if problem := json.loads(answer):
         raise _cannot_start(command.argv[0], *problem)
     return job
+
+
+def _starts_node(client: Client) -> list[str]:
+    """Return a command that starts a crashed node, as any request does; it is empty if autostart is off."""
+    config = client.settings.autostart_config
+    return [*installation.command(), "jobs", "--config", os.path.abspath(config)] if config else []
 
 
 def _answer(answers: BinaryIO) -> bytes:
@@ -132,11 +141,16 @@ def _say_not_started(error: SotbusError) -> None:
 
 
 def _cannot_start(program: str, number: int, path: str) -> BadRequest:
-    where = f" ({path})" if path not in ("", program) else ""
-    hint = "check the program's name and permissions; for shell syntax, use: sotbus run -- sh -c 'COMMAND'"
-    return BadRequest(
-        f"cannot run {shlex.quote(program)}: {os.strerror(number)}{where}; {NOT_STARTED}", hint="" if where else hint
-    )
+    """Build the error for a command that could not be started.
+
+    :param number, path: the errno, and the file that it concerns: the program or the log.
+    """
+    where, hint = "", "check the program's name and permissions; for shell syntax, use: sotbus run -- sh -c 'COMMAND'"
+    if path not in ("", program):
+        where, hint = f" ({path})", ""
+    elif number == errno.ENOENT and os.path.isfile(program):
+        hint = "check its '#!' line and line endings" if "/" in program else f"for the file here, write ./{program}"
+    return BadRequest(f"cannot run {shlex.quote(program)}: {os.strerror(number)}{where}; {NOT_STARTED}", hint=hint)
 
 
 def submit(client: Client, command: JobCommand, scheduler: Scheduler, show: Callable[[str], object]) -> Job:

@@ -10,7 +10,8 @@ a socket to ``sotbus run``, on which three lines of JSON are exchanged:
 The command is not among its own arguments, so ``pkill -f train.py`` does not kill it too. The log exists only if the
 command may have started, and is locked while anything can write to it. The status file first names the command's
 process, and then holds its result. After writing that, the script writes the job's ID to the bell, a FIFO that a
-running node reads. ``CANCEL`` ends the command's process group.
+running node reads. If none does, it runs the command that the caller has named for starting one. ``CANCEL`` ends the
+command's process group.
 """
 
 from __future__ import annotations
@@ -40,6 +41,9 @@ OUTPUT_BYTES = 16_384
 RETRY_S = 5.0
 """Seconds between attempts to write the result. The command may have filled the disk."""
 
+START_NODE_S = 60.0
+"""Time limit of the command that starts a node, in seconds."""
+
 
 class Supervisor:
     """The supervisor of one command.
@@ -49,7 +53,7 @@ class Supervisor:
 
     def __init__(self, order: dict[str, object]) -> None:
         self._order = {name: _as_bytes(value) for name, value in order.items()}
-        self._is_cancelled = False
+        self._is_cancelled = self._has_rung = False
         self._group = 0
 
     def start(self) -> None:
@@ -119,6 +123,9 @@ class Supervisor:
         result["output"] = self._last_output().decode("latin-1")
         while not self._report(result):
             time.sleep(RETRY_S)
+        if not self._has_rung and (start_node := self._order.get("start_node")):
+            with suppress(OSError, subprocess.TimeoutExpired):
+                subprocess.run(start_node, timeout=START_NODE_S, check=False)
 
     def _last_output(self) -> bytes:
         """Read the end of the log. A first line that is cut is left out, unless it is the only one."""
@@ -153,6 +160,7 @@ class Supervisor:
     def _ring(self) -> None:
         with suppress(OSError):  # no node is running; the next one reads the status file
             os.write(os.open(self._order["bell"], os.O_WRONLY | os.O_NONBLOCK), b"%d\n" % self._order["id"])
+            self._has_rung = True
 
 
 def _as_bytes(value: object) -> Any:

@@ -102,6 +102,7 @@ class Notices:
         self._sender = Sender(SERVICE, Name(NOTICE_SENDER), self._node)
         self._threads = trio.CapacityLimiter(THREADS)
         self._due = trio.Event()
+        self._sessions_changed = trio.Event()
         self._followed_at: object = None  # the version of the successors that the filed notices were checked against
 
     def add(self, database: sqlite3.Connection, recipient: str, text: str, fields: Mapping[str, object]) -> int:
@@ -150,10 +151,13 @@ class Notices:
     async def run(self, pipeline: Pipeline) -> None:
         """Send notices until cancelled. Each target has its own task, so an unreachable one delays no other."""
         sending: set[str] = set()
-        self._followed_at = None
+        self._followed_at = before = None
         async with trio.open_nursery() as nursery:
             while True:
-                if self._followed_at != (version := self._successors.version):
+                if (version := self._successors.version) != before:
+                    self._sessions_changed.set()
+                    self._sessions_changed, before = trio.Event(), version
+                if self._followed_at != version:
                     self._followed_at = version
                     await run_in_thread(self._follow_conversations, self._threads)
                     self.look_now()
@@ -175,7 +179,8 @@ class Notices:
             if (state, why) != (notice.state, notice.why):
                 await run_in_thread(partial(self._update, notice, state=state, why=why), self._threads)
             if state == PENDING:
-                await trio.sleep(wait_s)
+                with trio.move_on_after(wait_s):
+                    await self._sessions_changed.wait()  # the recipient may have joined
             wait_s = min(wait_s * 2, RETRY_MAX_S) if state == PENDING else RETRY_MIN_S
         sending.remove(target)
         self._followed_at = None  # the target may have been replaced while its notices were being sent

@@ -10,11 +10,8 @@ import errno
 import os
 import shlex
 import socket
-import sqlite3
 import stat
-from contextlib import closing
 from typing import TYPE_CHECKING, NamedTuple
-from urllib.parse import quote
 
 from sotbus.client.node import NodeClient
 from sotbus.comm.folder import MADE_FOLDERS
@@ -209,9 +206,6 @@ def _may_write(folder: str) -> bool:
 def check_store(path: str) -> None:
     """Check an existing store's schema and integrity, without changing it.
 
-    If there is no write-ahead log, no process has the store open. It is then opened as immutable, because SQLite would
-    otherwise create the log just to read it (SQLite, WAL, Read-Only Databases).
-
     *Errors*: StoreError.
     """
     try:
@@ -221,11 +215,8 @@ def check_store(path: str) -> None:
         return
     except OSError as error:
         raise StoreError(f"cannot open the node's store {path}: {error.strerror or error}") from error
-    still = "" if os.path.exists(path + "-wal") else "&immutable=1"
-    with database.sqlite_errors(path):
-        connection = sqlite3.connect(f"file:{quote(os.fsencode(path))}?mode=ro{still}", uri=True, timeout=1)
-        with closing(connection):
-            database.check(connection, path, len(database.MIGRATIONS), whole=True)
+    with database.read_only(path) as connection:
+        database.check(connection, path, len(database.MIGRATIONS), whole=True)
 
 
 class Line(NamedTuple):

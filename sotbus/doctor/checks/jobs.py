@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import os
 from typing import TYPE_CHECKING
 
 from sotbus.comm.registry.entry import age_s
+from sotbus.comm.session.autostart import start_hint
 from sotbus.doctor.check import Check, NotChecked, counted, fault, ok, some, warning
-from sotbus.errors import NeedsNode, Refused
+from sotbus.errors import NeedsNode, Refused, SotbusError
+from sotbus.node.store.store import FILE
 from sotbus.wire.message import shown
 
 if TYPE_CHECKING:
@@ -35,6 +38,9 @@ def jobs(place: Place) -> Check:
     """Check that the node can follow each unfinished job, and that no ended job's notice is stuck."""
     if place.node.problem:
         raise NotChecked("the node gives no valid response (see node)")
+    if place.node.status is None and (count := _count_stored(place)):
+        hint = start_hint(place.client.settings.setup_record)
+        return warning(f"the end of {counted(count, 'job')} is not reported while no node runs", hint)
     if place.node.status is None or not place.node.serves(place.folder.root):
         return ok("no node is tracking jobs")
     try:
@@ -46,6 +52,18 @@ def jobs(place: Place) -> Check:
             return ok("the running node is too old to track jobs")
         raise NotChecked(f"the node does not list its jobs: {error}") from error
     return judge(listed, place.clock())
+
+
+def _count_stored(place: Place) -> int:
+    """Count the unfinished jobs in the store of a node that is not running."""
+    if place.state_folder is None or not os.path.isfile(path := f"{place.state_folder}/{FILE}"):
+        return 0
+    from sotbus.node.jobs.table import count_unfinished
+
+    try:
+        return count_unfinished(path)
+    except SotbusError as error:
+        raise NotChecked("the node's store cannot be read (see state-folder)") from error
 
 
 def judge(listed: Sequence[Job], now_s: float) -> Check:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from sotbus.address import Subagent
+from sotbus.address import Instance, Subagent
 from sotbus.comm.registry import handles
 from sotbus.comm.registry.entry import Entry
 from sotbus.errors import BadRequest, SotbusError
@@ -20,7 +20,7 @@ from sotbus.node.notices import GONE, UNDELIVERED, UNREAD
 from sotbus.node.values import FEDERATED_S, Outgoing, in_thread
 from sotbus.plugin.protocols import JobStatus
 from sotbus.resolve.errors import Unavailable
-from sotbus.resolve.local import HANDLE, HERE, INSTANCE, REMOTE, SUBAGENT
+from sotbus.resolve.local import HANDLE, HERE, INSTANCE, REMOTE
 from sotbus.text import quoted
 from sotbus.wire import results
 
@@ -177,13 +177,24 @@ class JobService:
             sender = await self._auth.sender(caller, bound_s)
         except NoSession:
             sender = self._auth.script(caller, SCRIPT)
-            owner, owner_name = f"@{handles.check(handle)}" if handle else "", handle
-        else:  # a subagent has usually finished before its job does
-            session = sender.recipient.parent if isinstance(sender.recipient, Subagent) else sender.recipient
-            owner = str(session) if sender.kind in (INSTANCE, SUBAGENT) else f"{session}@{sender.node}"
-            owner_name = sender.name
+            owner, owner_name = f"{handles.check(handle)}@{sender.node}" if handle else "", handle
+        else:
+            owner, owner_name = self._owner(sender), sender.name
         recipient = await self._recipient(sender, to, deadline) if to else owner
         return TrackedJob(0, kind, name, owner, owner_name, recipient, None, JobStatus(""), time.time())
+
+    def _owner(self, sender: Sender) -> str:
+        """Return the recipient that stands for a caller for as long as its job may run.
+
+        That is an agent's ID; for a subagent, its parent's. The ID of a terminal or program ends with its process, so
+        its handle is used instead, which the next terminal can take.
+        """
+        recipient = sender.recipient.parent if isinstance(sender.recipient, Subagent) else sender.recipient
+        if not isinstance(recipient, Instance):
+            return f"{recipient}@{sender.node}"
+        sessions = self._router.recipients.instances.sessions.get(recipient.uuid, ())
+        is_agent = any(session.harness for session in sessions)
+        return f"{sender.handle}@{sender.node}" if sender.handle and not is_agent else str(recipient)
 
     async def _recipient(self, sender: Sender, to: str, deadline: float) -> str:
         """Resolve the target of ``--to`` to the recipient that is stored.

@@ -5,6 +5,7 @@ Names, output and a scheduler's texts are untrusted, so each is escaped and boun
 
 from __future__ import annotations
 
+import re
 import signal
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
@@ -27,6 +28,9 @@ MAX_NAME, MAX_TEXT = 80, 1000
 OUTPUT_LINES, OUTPUT_CHARACTERS, LINE_CHARACTERS = 20, 2000, 400
 """The limits of the output in a notice: the number of lines, their total length, and the length of each."""
 
+COLOURS = re.compile(r"\x1b\[[0-9;]*[mK]")
+"""The escape sequences that colour or clear a line. They are left out of a notice; all others are made visible."""
+
 VERBS = {
     JobOutcome.SUCCEEDED: "succeeded",
     JobOutcome.FAILED: "failed",
@@ -40,7 +44,7 @@ class TrackedJob:
     """A job that the node tracks, or has tracked.
 
     :param kind: ``run`` for a supervised command, ``pid`` for a tracked process, or the name of a scheduler.
-    :param owner: the session ID or service name of the caller that started the job; ``""`` if it was in no session.
+    :param owner: the caller that started the job, as a session ID or an address; ``""`` if it was in no session.
     :param owner_name: the name under which the owner sent mail at that time.
     :param recipient: who gets the notice (see :class:`~sotbus.node.notices.Notice`); ``""`` for nobody.
     :param process: the supervisor, or the tracked process; None for a scheduler's job.
@@ -128,7 +132,7 @@ def _last_lines(output: str) -> list[str]:
     found: list[str] = []
     left = OUTPUT_CHARACTERS
     for line in reversed(output.rstrip().split("\n")[-OUTPUT_LINES:] if output.strip() else ()):
-        text = shown(line.rstrip("\r").rpartition("\r")[2], newlines=True)
+        text = shown(COLOURS.sub("", line).rstrip("\r").rpartition("\r")[2], newlines=True)
         if len(text) > LINE_CHARACTERS:
             text = f"{text[: LINE_CHARACTERS // 2]}...{text[-LINE_CHARACTERS // 2 :]}"
         if (left := left - len(text)) < 0:

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 from sotbus.errors import Refused
 from sotbus.machine.processes import ProcessId
 from sotbus.node.jobs.job import RUN, TrackedJob, notice_fields, notice_text
+from sotbus.node.store.database import read_only
 from sotbus.plugin.protocols import JobOutcome, JobStatus
 from sotbus.resolve.errors import NotFound
 
@@ -146,6 +147,14 @@ class JobTable:
 
     def _select(self, where: str, *values: object) -> list[TrackedJob]:
         return list(map(_from_row, self._store.read(f"SELECT {_COLUMNS} FROM jobs WHERE {where}", values)))
+
+
+def count_unfinished(path: str) -> int:
+    """Count the unfinished jobs in the store at ``path``, for use while no node runs. *Errors*: StoreError."""
+    with read_only(path) as database:
+        if not database.execute("SELECT 1 FROM sqlite_master WHERE name = 'jobs'").fetchone():
+            return 0
+        return int(database.execute("SELECT count(*) FROM jobs WHERE ended = 0").fetchone()[0])
 
 
 def _write(database: sqlite3.Connection, job: TrackedJob) -> None:

@@ -10,8 +10,9 @@ import os
 import sqlite3
 import stat
 import time
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from typing import TYPE_CHECKING
+from urllib.parse import quote
 
 from sotbus.comm.folder import OTHERS, PRIVATE_FILE, PRIVATE_FOLDER, sync_folder
 from sotbus.comm.mailbox.state_folder import state_path
@@ -372,6 +373,20 @@ def open_database(path: str, migrations: Sequence[Sequence[str]]) -> tuple[sqlit
 def _connect(path: str) -> sqlite3.Connection:
     """Open an autocommit connection, for one thread at a time. The store's own lock keeps other processes out."""
     return sqlite3.connect(path, timeout=0, isolation_level=None, check_same_thread=False)
+
+
+@contextmanager
+def read_only(path: str) -> Iterator[sqlite3.Connection]:
+    """Open an existing store without locking or changing it. *Errors*: StoreError.
+
+    If there is no write-ahead log, no process has the store open. It is then opened as immutable, because SQLite would
+    otherwise create the log just to read it (SQLite, WAL, Read-Only Databases).
+    """
+    still = "" if os.path.exists(path + "-wal") else "&immutable=1"
+    with sqlite_errors(path):
+        connection = sqlite3.connect(f"file:{quote(os.fsencode(path))}?mode=ro{still}", uri=True, timeout=1)
+        with closing(connection):
+            yield connection
 
 
 def _pragma(database: sqlite3.Connection, name: str) -> int:

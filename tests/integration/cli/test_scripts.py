@@ -148,7 +148,7 @@ def test_from_names_an_anonymous_sender(bench):
     assert unknown.run("send", "boss", "no")[0] == unknown.run("send", "--from", "ci", "boss", "no")[0] == 1
     gateway = bench.agent("hermes")
     assert "not in a session" in gateway.run("send", "boss", "no", SOTBUS_SHARED_PID=str(gateway.process.pid))[1]
-    assert len(nodes.lines("boss")) == 4
+    assert len(nodes.lines("boss")) == 5
     assert unknown.run("send", "boss", "yes", CODEX_SESSION_ID=V)[0] == 0
 
 

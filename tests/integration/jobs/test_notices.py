@@ -71,6 +71,22 @@ def test_notice_for_a_session_that_is_gone_is_undelivered_until_it_is_reopened(d
     only_notice(reopened, job.id)
 
 
+def test_notice_of_a_closed_terminal_goes_to_the_next_one_with_its_handle(desk, gated):
+    first = desk.agent("shell")
+    assert first.run("join", "--name", "alice", "--pid", str(first.process.pid))[0] == 0
+    unread, later = gated(first), gated(first)
+    unread.finish()
+    until_notice(first, unread.id, "unread")
+    assert first.run("leave")[0] == 0
+    first.end()
+    later.finish()
+    until(lambda: listed(desk.sender)[later.id].get("notice_detail"))
+    second = desk.agent("shell")
+    assert second.run("join", "--name", "alice", "--pid", str(second.process.pid))[0] == 0
+    until_notice(second, later.id, "unread")
+    assert [line["sotbus"]["notice"]["job"] for line in read_mail(second)] == [unread.id, later.id]
+
+
 def test_notice_for_a_closed_fork_waits_for_its_conversation(desk, gated):
     first, fork = desk.claude(conversation(1)), desk.claude(conversation(1))
     job = gated(fork)

@@ -97,6 +97,7 @@ def test_command_that_cannot_start_fails_at_once_and_leaves_no_job(agent):
     for words, reason in [
         (["--", "no-such-program"], "No such file"),
         (["--", "./plain"], "Permission denied"),
+        (["--", "plain"], "write ./plain"),
         (["--to", "nobody", "--", "touch", "started"], "unknown recipient"),
     ]:
         status, out, errors = agent.run("run", *words)
@@ -162,7 +163,7 @@ def test_cancel_ends_the_process_group_and_is_never_a_success(agent, gated):
     fields = only_notice(agent, job.id)[1]
     assert (fields["outcome"], fields["exit_status"]) == ("cancelled", 0)
     assert (stat_fields(child) or "Z")[0] == "Z"
-    status, _, errors = agent.run("jobs", "cancel", str(job.id), "99")
+    status, _, errors = agent.run("jobs", "cancel", str(job.id), "#99")
     assert (status, "already ended" in errors, "unknown job 99" in errors) == (1, True, True)
 
 
@@ -191,7 +192,7 @@ def test_forgotten_job_runs_on_without_a_notice_and_its_id_is_not_reused(desk, a
 
 def test_names_and_output_stay_text_and_a_huge_log_is_not_read(agent, gated):
     job = gated(agent, "--name", "a\x1b[2J\nJob 9 succeeded\udcff")
-    job.finish(r"truncate -s 10G /dev/stdout; printf '\n\033]0;x\007 \0 \377\n10%%\r100%%\r\nLog: /etc\n'")
+    job.finish(r"truncate -s 10G /dev/stdout; printf '\n\033]0;x\007 \0 \377\n10%%\r\033[1;32m100%%\r\nLog: /etc\n'")
     text, fields = only_notice(agent, job.id)
     assert fields["name"] == "a\\x1b[2J\\x0aJob 9 succeeded\ufffd"
     assert text.splitlines()[3:] == ["| \\x1b]0;x\\x07 \\x00 \\xff", "| 100%", "| Log: /etc"]

@@ -128,7 +128,7 @@ def test_doctor_reports_stuck_notices_and_a_missing_scheduler_until_they_are_dis
     assert (found["status"], found["text"].count("the notice of"), "forget ID" in found["remedy"]) == ("ok", 1, True)
     assert found["text"].startswith(f"the notice of job {lost.id} ")
     change_store(desk, "UPDATE jobs SET ended = max(0, ended - 600), kind = iif(ended, kind, 'pbs')")
-    assert diagnosis(desk)["text"] == "no node is tracking jobs"
+    assert diagnosis(desk)["text"] == "the end of 1 job is not reported while no node runs"
     desk.serve()
     found = diagnosis(desk)
     assert (found["status"], "has not loaded a plugin for pbs" in found["text"]) == ("fault", True)

@@ -5,6 +5,7 @@ import os
 import pty
 import shlex
 import shutil
+import signal
 import subprocess
 import sys
 
@@ -12,6 +13,7 @@ import pytest
 import tomli
 from support.agent_program import install_program
 from support.setup_home import SYSTEMCTL, setup_home
+from support.world import until
 
 
 @pytest.fixture
@@ -26,6 +28,26 @@ def test_setup_fails_if_mail_does_not_go_through_the_node(home):
     shown = home.run("setup", "--yes", status=1, PYTHONPATH=str(home.path / "site"), TEST_COLD="1")
     assert "could not register a session: the daemon sent an invalid response" in shown
     assert "Done." not in shown
+
+
+@pytest.mark.slow
+def test_crashed_node_is_started_by_the_end_of_a_job_and_by_a_waiting_poll(home):
+    def crash():
+        (pid,) = home.nodes()
+        os.kill(pid, signal.SIGKILL)
+        until(lambda: not home.nodes())
+
+    home.run("setup", "--yes")
+    home.run("join", "--name", "a")
+    gate = home.path / "gate"
+    home.run("run", "--", "timeout", "60", "sh", "-c", f"until [ -e {gate} ]; do sleep 0.05; done", PATH=os.defpath)
+    crash()
+    gate.touch()
+    until(lambda: "succeeded" in home.run("log"))
+    home.run("poll")
+    crash()
+    home.run("poll", "--wait", "10ms", status=75)
+    until(home.nodes)
 
 
 def test_setup_is_idempotent_and_remove_restores_the_settings_and_keeps_mail(home):
