@@ -15,6 +15,8 @@ from support.agent_program import install_program
 from support.setup_home import SYSTEMCTL, setup_home
 from support.world import until
 
+from sotbus.machine.processes import stat_fields
+
 
 @pytest.fixture
 def home(tmp_path):
@@ -33,18 +35,18 @@ def test_setup_fails_if_mail_does_not_go_through_the_node(home):
 @pytest.mark.slow
 def test_crashed_node_is_started_by_the_end_of_a_job_and_by_a_waiting_poll(home):
     def crash():
-        (pid,) = home.nodes()
+        pid = json.loads(home.run("node", "--json"))["pid"]
         os.kill(pid, signal.SIGKILL)
-        until(lambda: not home.nodes())
+        until(lambda: (stat := stat_fields(pid)) is None or (stat[0], stat[17]) == ("Z", "1"))  # no thread is left
 
     home.run("setup", "--yes")
     home.run("join", "--name", "a")
-    gate = home.path / "gate"
-    home.run("run", "--", "timeout", "60", "sh", "-c", f"until [ -e {gate} ]; do sleep 0.05; done", PATH=os.defpath)
+    home.run("run", "--", "sh", "-c", "until [ -e gate ]; do sleep 0.05; done", PATH=os.defpath)
     crash()
-    gate.touch()
+    home.write("gate", "")
     until(lambda: "succeeded" in home.run("log"))
     home.run("poll")
+    until(lambda: len(home.nodes()) == 1)  # the supervisor has exited
     crash()
     home.run("poll", "--wait", "10ms", status=75)
     until(home.nodes)
