@@ -27,7 +27,7 @@ compat: $(VENV)/.dev      ## check the working tree against each release, instal
 	$(PYTEST) -q -n 3 --dist loadfile tests/compat
 
 faults: $(VENV)/.dev      ## SIGKILL between each pair of system calls; prints points x operations
-	$(PYTEST) -m "faults and not lab" -q -raP -n 2 --dist loadfile $(KILL_TESTS)
+	$(PYTEST) -m "faults and not lab" -q -raP -n 2 --dist loadgroup $(KILL_TESTS)
 	$(PYTEST) -m "faults and not lab" -q -s $(addprefix --ignore=,$(KILL_TESTS)) tests
 
 lab: $(VENV)/.dev         ## many boxes in a guest kernel

@@ -43,6 +43,8 @@ TESTS = (
     "unit/config/test_peers.py",
     "unit/setup/test_settings_round_trip.py",
     "integration/runtime/test_threads.py",
+    "integration/jobs/test_run.py::test_end_of_job_wakes_its_session_with_one_notice",
+    "integration/jobs/test_run.py::test_command_gets_folder_environment_arguments_and_umask_unchanged",
     "unit/node/test_unix_stream.py",
     "unit/plugins/zmq/test_zmq_contract.py",
     "unit/plugins/zmq/test_zmq_update.py",

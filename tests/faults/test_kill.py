@@ -47,7 +47,8 @@ from sotbus.errors import NotJoined
 from sotbus.machine.processes import ancestry, start_ticks
 from sotbus.wire import message
 
-pytestmark = [pytest.mark.faults, pytest.mark.slow]
+# One worker runs the whole module, because the last test prints the table of all the others.
+pytestmark = [pytest.mark.faults, pytest.mark.slow, pytest.mark.xdist_group("kill")]
 
 time.localtime()  # reads the time zone now, not in an operation
 

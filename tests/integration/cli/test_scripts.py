@@ -178,6 +178,7 @@ def test_scripts_share_one_rate_limit(nodes):
     assert [nodes.command("send", *words, "boss", "hi").returncode for words in sends] == [0, 0, 75, 75]
 
 
+@pytest.mark.slow
 def test_the_tasks_of_an_array_are_neither_their_agent_nor_one_session(bench):
     unshare = new_pid_namespace()
     nodes, boss = bench.nodes, bench.agent()
