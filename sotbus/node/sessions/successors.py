@@ -67,7 +67,7 @@ class Successors:
         chosen = next(iter([*filterfalse(self._lingers, live), *reversed(live)]), None)
         chosen = chosen or max(known, key=self._instances.seen, default=None)
         if chosen is not None and not live and chosen.instance.fork > 1:  # its conversation is resumed without "~2"
-            return self.current(chosen.instance.uuid)
+            return chosen.instance.uuid
         return str(chosen.instance) if chosen is not None else instance
 
     def _lingers(self, session: RegisteredSession) -> bool:

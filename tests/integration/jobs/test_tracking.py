@@ -171,6 +171,15 @@ def test_newest_successor_wins_whatever_the_order_of_the_records(node):
     assert restarted.current(U) == U
 
 
+def test_closed_fork_that_succeeds_its_own_conversation_stands_for_that_conversation(node):
+    fork = node.register(U, pid=os.getppid())
+    assert fork.instance.fork == 2
+    node.successors.note([U, str(fork.instance)], time.time())
+    for session in node.instances.sessions[U]:
+        node.instances.park(session)
+    assert node.successors.current(U) == node.successors.current(str(fork.instance)) == U
+
+
 @pytest.mark.parametrize("output", ["x" * 20_000, "\0" * 20_000, "line\n" * 5_000, ("y" * 390 + "\n") * 50])
 def test_output_in_a_notice_is_bounded(output):
     text = notice_text(job_for(JobStatus("7", outcome=JobOutcome.FAILED)), output + "the error")
