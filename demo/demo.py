@@ -146,7 +146,7 @@ def ask_wake_reply(api: Shell, web: Shell) -> None:
     say("1. A node is running. Two agent sessions start, and their hooks join the bus. (Shells play the agents.)")
     for session in (api, web):
         session.run("sotbus hook start --harness claude >/dev/null")
-    address = re.search(r"@api-\S+", web.run("sotbus recipients"))[0]
+    address = re.search(r"api-\S+", web.run("sotbus recipients"))[0]
     say("2. api is idle, with a hook waiting in the background. web asks a question, and the node wakes api.")
     api.begin("sotbus hook wait --harness claude")
     web.begin(f"sotbus ask {address} 'which port does the service listen on?'")
@@ -231,7 +231,7 @@ def second_node(web: Shell, desk: Path, gpu: Path) -> None:
             time.sleep(0.1)
         train.run("sotbus hook start --harness claude >/dev/null")
         expect(web.run("sotbus peers"), ": up")
-        handle = re.search(r"@(train-\S+)", web.run("sotbus recipients --node gpu"))[1]
+        handle = re.search(r"(train-[^@\s]+)", web.run("sotbus recipients --node gpu"))[1]
         say("8. web asks the idle session on gpu. The node there wakes it, and its reply crosses the link.")
         train.begin("sotbus hook wait --harness claude")
         web.begin(f"sotbus ask {handle}@gpu 'which checkpoint is the best?'")

@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from sotbus.errors import NoThread as NoThread
     from sotbus.errors import SotbusError as SotbusError
     from sotbus.errors import TooLarge as TooLarge
+    from sotbus.files import read_tail as read_tail
     from sotbus.files import read_whole as read_whole
     from sotbus.lean_json import encode_json as encode_json
     from sotbus.machine.harnesses import harness_name as harness_name
@@ -39,6 +40,7 @@ if TYPE_CHECKING:
     from sotbus.machine.processes import arguments_of as arguments_of
     from sotbus.machine.processes import is_alive as is_alive
     from sotbus.plugin.base_harness import BaseHarness as BaseHarness
+    from sotbus.plugin.base_harness import claude_hook_output as claude_hook_output
     from sotbus.plugin.folder_delivery import FolderDelivery as FolderDelivery
     from sotbus.plugin.harnesses import harness_named as harness_named
     from sotbus.plugin.hookspecs import hookimpl as hookimpl
@@ -58,6 +60,7 @@ if TYPE_CHECKING:
     from sotbus.plugin.protocols import JobOutcome as JobOutcome
     from sotbus.plugin.protocols import JobStatus as JobStatus
     from sotbus.plugin.protocols import LockManager as LockManager
+    from sotbus.plugin.protocols import Notification as Notification
     from sotbus.plugin.protocols import NotSentError as NotSentError
     from sotbus.plugin.protocols import OutcomeUnknownError as OutcomeUnknownError
     from sotbus.plugin.protocols import Prompt as Prompt
@@ -67,6 +70,7 @@ if TYPE_CHECKING:
     from sotbus.plugin.protocols import Transport as Transport
     from sotbus.plugin.protocols import WakeOutcome as WakeOutcome
     from sotbus.plugin.protocols import Waker as Waker
+    from sotbus.plugin.wording import WAKE as WAKE
     from sotbus.runtime.threads import run_in_thread as run_in_thread
 
     # Defined by the bundled plugins, which import this module.
@@ -81,7 +85,7 @@ __all__, __getattr__, __dir__ = public_names(
     {
         "sotbus.comm.lock.flock": "LockTimeoutError",
         "sotbus.comm.lock.managers": "FlockManager identity_of",
-        "sotbus.files": "read_whole",
+        "sotbus.files": "read_tail read_whole",
         "sotbus.lean_json": "encode_json",
         "sotbus.machine.mounts": "Mount FileSystem stale_read_reason",
         "sotbus_filesystem": "LOCAL_FILE_SYSTEMS",
@@ -89,12 +93,13 @@ __all__, __getattr__, __dir__ = public_names(
         "sotbus.machine.processes": "ancestry arguments_of is_alive",
         "sotbus.machine.harnesses": "harness_name",
         "sotbus.machine.installation": "install_hint",
-        "sotbus.plugin.base_harness": "BaseHarness",
+        "sotbus.plugin.base_harness": "BaseHarness claude_hook_output",
+        "sotbus.plugin.wording": "WAKE",
         "sotbus.plugin.installer": "Installer Rules",
         "sotbus.plugin.marketplace": "MarketplaceInstaller",
         "sotbus.plugin.protocols": "Addresses BoxFacts Delivery Destination Filing Harness HarnessSession Identity "
-        "Inbound JobOutcome JobStatus LockManager NotSentError OutcomeUnknownError Prompt Receipt Scheduler Screen "
-        "Transport WakeOutcome Waker",
+        "Inbound JobOutcome JobStatus LockManager Notification NotSentError OutcomeUnknownError Prompt Receipt "
+        "Scheduler Screen Transport WakeOutcome Waker",
         "sotbus.comm.folder": "Folder",
         "sotbus.comm.registry.handles": "is_handle",
         "sotbus.errors": "BadHandle BadRequest FilingFailed NoLiveSession NoThread NotHere SotbusError TooLarge",

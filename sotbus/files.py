@@ -52,6 +52,18 @@ def is_there(path: str) -> bool:
     return True
 
 
+def file_version(path: str) -> tuple[int, int, int] | None:
+    """Return a value that changes with a file's content or permissions, or None if the file cannot be examined.
+
+    On NFS it can lag behind another machine's change.
+    """
+    try:
+        found = os.stat(path)
+    except (OSError, ValueError):
+        return None
+    return found.st_ino, found.st_ctime_ns, found.st_size
+
+
 def open_regular(
     path: str,
     flags: int = os.O_RDONLY,
@@ -113,6 +125,18 @@ def read_whole(path: str | os.PathLike[str], limit: int = MAX_FILE_BYTES) -> byt
         return read_to_end(fd, path, limit)
     finally:
         os.close(fd)
+
+
+def read_tail(path: str, size: int = 4 << 20) -> bytes:
+    """Return the last ``size`` bytes of a file, or ``b""`` if it cannot be read."""
+    try:
+        fd = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
+        try:
+            return os.pread(fd, size, max(0, os.fstat(fd).st_size - size))
+        finally:
+            os.close(fd)
+    except (OSError, ValueError):
+        return b""
 
 
 def read_regular(path: str, *, follow: bool = False, opener: Callable[[str, int, int], int] | None = None) -> bytes:

@@ -43,8 +43,8 @@ def open_bus(
 class Message(values.Message):
     """A :class:`sotbus.Message` whose ``reply`` blocks."""
 
-    def reply(self, text: str) -> values.Sent:  # type: ignore[override]
-        return cast("Bus", self.bus).reply(self, text)
+    def reply(self, text: str, *, expect_s: float | None = None) -> values.Sent:  # type: ignore[override]
+        return cast("Bus", self.bus).reply(self, text, expect_s=expect_s)
 
 
 def _blocking(method: Callable[Concatenate[native.Bus, P], Awaitable[T]]) -> Callable[Concatenate[Bus, P], T]:

@@ -14,9 +14,10 @@ from support.agents import bench
 from support.conversations import one, two
 from support.federation import federation
 from support.node_world import nodes
+from support.push_server import push_server
 from support.world import World
 
-__all__ = ["bench", "federation", "nodes", "one", "two"]
+__all__ = ["bench", "federation", "nodes", "one", "push_server", "two"]
 
 
 def pytest_configure(config):

@@ -169,16 +169,24 @@ def _check_wait(wait_s: float) -> None:
         raise ValueError(f"wait_s must be 0 or more, not {wait_s}")
 
 
-def _request(to: str, text: str, id: str | None, key: str | None, expires_s: float | None, quiet: bool) -> SendRequest:
+def _request(
+    to: str, text: str, id: str | None, key: str | None, expires_s: float | None, quiet: bool, expect_s: float | None
+) -> SendRequest:
     """Validate the arguments of :meth:`Bus.send` and build its request. *Errors*: TypeError, ValueError."""
     _check_texts(to=to, text=text, id="" if id is None else id, key="" if key is None else key)
     if not isinstance(quiet, bool):
         raise TypeError(f"quiet is {type(quiet).__name__}; expected bool; nothing was sent")
-    if not isinstance(expires_s, int | float | None):
-        raise TypeError(f"expires_s is {type(expires_s).__name__}; expected seconds; nothing was sent")
-    if expires_s is not None and not 0 < expires_s <= MAX_WHOLE_S:
-        raise ValueError(f"expires_s must be above 0 and at most {MAX_WHOLE_S}, or None; nothing was sent")
-    return SendRequest(to, text, id, key, expires_s=math.ceil(expires_s or 0), quiet=quiet)
+    expires_s, expect_s = _whole_seconds("expires_s", expires_s), _whole_seconds("expect_s", expect_s)
+    return SendRequest(to, text, id, key, expires_s=expires_s, quiet=quiet, expect_s=expect_s)
+
+
+def _whole_seconds(name: str, length_s: float | None) -> int:
+    """Round an optional duration up to whole seconds; None gives 0. *Errors*: TypeError, ValueError."""
+    if not isinstance(length_s, int | float | None):
+        raise TypeError(f"{name} is {type(length_s).__name__}; expected seconds; nothing was sent")
+    if length_s is not None and not 0 < length_s <= MAX_WHOLE_S:
+        raise ValueError(f"{name} must be above 0 and at most {MAX_WHOLE_S}, or None; nothing was sent")
+    return math.ceil(length_s or 0)
 
 
 def _enter(client: Client, join: str | None, expertise: Sequence[str]) -> str:
@@ -246,6 +254,7 @@ class Bus(Replier):
         key: str | None = None,
         expires_s: float | None = None,
         quiet: bool = False,
+        expect_s: float | None = None,
     ) -> Sent:
         """Send a message, by filing (storing) it in the recipient's mailbox.
 
@@ -254,6 +263,8 @@ class Bus(Replier):
         :param key: an idempotency key: like ``id``, but it need only be unique for this sender and target.
         :param expires_s: mark the message as expired after this many seconds, rounded up.
         :param quiet: do not wake the recipient.
+        :param expect_s: get one message with a :attr:`Message.notice` if there is no answer within this many seconds,
+            or as soon as the recipient cannot answer.
 
         *Durability*: when this returns, the line is on disk.
         *Errors*: BadRequest, TooLarge, BadHandle; NotHere, NoLiveSession; NotJoined if this session has lost its
@@ -265,8 +276,8 @@ class Bus(Replier):
         """
         self._check_open()
         _check_texts(to=to, text=text)
-        if not to.startswith("@") or quiet or (id, key, expires_s) != (None, None, None):
-            return await self._send(_request(to, text, id, key, expires_s, quiet))
+        if not to.startswith("@") or quiet or (id, key, expires_s, expect_s) != (None, None, None, None):
+            return await self._send(_request(to, text, id, key, expires_s, quiet, expect_s))
         try:
             return await self._file(to[1:], text)
         finally:
@@ -312,18 +323,20 @@ class Bus(Replier):
             await self._read_worker.run(partial(mark_shown, self._boxes, reply))
         return replace(reply, bus=self)
 
-    async def reply(self, message: Message, text: str) -> Sent:
+    async def reply(self, message: Message, text: str, *, expect_s: float | None = None) -> Sent:
         """Reply to the session that sent a message, or to the sender's handle if the message has no ID.
+
+        :param expect_s: as for :meth:`send`.
 
         *Durability*, *Errors* and *Cancellation*: as :meth:`send`. Also Refused with the code ``not_recipient`` if
         ``message`` was sent to another session, or ``gone`` if its sender has ended permanently. With ``gone``, the
         reply is not delivered, but is kept in the message's thread.
         """
         if not message.id:
-            return await self.send(f"@{message.sender}", text)
+            return await self.send(f"@{message.sender}", text, expect_s=expect_s)
         self._check_open()
         _check_texts(text=text)
-        return await self._send(SendRequest("", text, re=message.id))
+        return await self._send(SendRequest("", text, re=message.id, expect_s=_whole_seconds("expect_s", expect_s)))
 
     async def ack(self, message: Message, note: str = "") -> None:
         """Acknowledge a message. Its sender sees the acknowledgement in the message's receipt, and gets no mail.

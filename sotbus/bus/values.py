@@ -49,7 +49,7 @@ class Recipient:
 class Replier(Protocol):
     """The part of a bus that :meth:`Message.reply` needs."""
 
-    async def reply(self, message: Message, text: str) -> Sent:
+    async def reply(self, message: Message, text: str, *, expect_s: float | None = None) -> Sent:
         """Reply to a message. See :meth:`Bus.reply`."""
 
 
@@ -86,11 +86,11 @@ class Message:
         found = more.get("notice") if isinstance(more, dict) and message.is_from_node(more) else None
         return found if isinstance(found, dict) else None
 
-    async def reply(self, text: str) -> Sent:
+    async def reply(self, text: str, *, expect_s: float | None = None) -> Sent:
         """Reply to this message. See :meth:`Bus.reply`."""
         if self.bus is None:
             raise BadRequest("this message is not attached to a bus; use bus.reply(message, text)")
-        return await self.bus.reply(self, text)
+        return await self.bus.reply(self, text, expect_s=expect_s)
 
 
 @dataclass(frozen=True)

@@ -11,11 +11,12 @@ from sotbus.comm.mailbox.state_folder import find_state_folder
 from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.mail import SERVICE_VARIABLE, read_claim
 from sotbus.comm.session.record import OwnRecordEditor
+from sotbus.config.key import NAME_CHARACTERS
 from sotbus.errors import EX_FAILED, SotbusError, UsageError
 from sotbus.lean_json import dumps
 from sotbus.machine.processes import start_ticks
 from sotbus.wire import message
-from sotbus.wire.listing import ALL, LIVE, recipient_status
+from sotbus.wire.listing import ALL, INBOX, LIVE, recipient_status
 from sotbus.wire.operations import MuteRequest, ReleaseRequest, ResolveRequest, ServiceRequest
 from sotbus.wire.results import Listed
 
@@ -126,25 +127,47 @@ def run_recipients(given: Namespace) -> int:
 
 
 def _rows(found: list[Listed]) -> Iterator[str]:
-    """Yield one table row for each recipient. A listed session's handles are shown in its row, not in their own."""
-    sessions = {item.address.partition("@")[0] for item in found if item.kind == "instance"}
-    rows = [item for item in found if item.instance not in sessions]
-    handles: dict[str, list[Listed]] = {}
+    """Yield one row for each recipient: the address to type, its project, its state, and its summary and other names.
+
+    A listed session's handles are shown in its row, not in their own.
+    """
+    sessions = {(_name(item), item.to) for item in found if item.kind == "instance"}
+    handles: dict[tuple[str, str], list[Listed]] = {}
+    items = []
     for item in found:
-        if item.instance in sessions:
-            handles.setdefault(item.instance, []).append(item)
-    width = max((len(item.address) for item in rows), default=0)
-    for item in rows:
-        held = handles.get(item.address.partition("@")[0], []) if item.kind == "instance" else []
-        names = [handle.address.partition("@")[0] for handle in held]
-        called = "  ".join(
-            [*([item.label] if item.label and item.label not in names else []), *(f"@{n}" for n in names)]
-        )
-        called = called or (item.project and f"(in {item.project})")
-        waiting = [box for box in (item, *held) if box.unread]
-        since = min((box.unread_since for box in waiting), default="")
-        waits = f"  ({sum(box.unread for box in waiting)} unread since {since})" if waiting else ""
-        yield f"{item.kind:<8}  {item.address:<{width}}  {recipient_status(item):<6}  {called}{waits}".rstrip()
+        if (item.instance, item.to) in sessions:
+            handles.setdefault((item.instance, item.to), []).append(item)
+        else:
+            items.append(item)
+    cells = [(_typed(item.to or item.address), item.project or "-", _state(item)) for item in items]
+    for item, row in zip(items, layout.columns(cells, (0, 0, 0)), strict=True):
+        held = handles.get((_name(item), item.to), []) if item.kind == "instance" else []
+        yield "  ".join((*row, *filter(None, (_remarks(item, held), item.summary)))).rstrip()
+
+
+def _name(item: Listed) -> str:
+    return item.address.partition("@")[0]
+
+
+def _state(item: Listed) -> str:
+    return item.state or ("up" if item.kind == "service" else recipient_status(item))
+
+
+def _typed(address: str) -> str:
+    """Quote an address for a shell if it is a label that needs that. No label contains a quote."""
+    is_plain = not address.strip(f"{NAME_CHARACTERS}:@/~") and not address.startswith("~")
+    return address if is_plain else f"'{address}'"
+
+
+def _remarks(item: Listed, held: list[Listed]) -> str:
+    """Return, in parentheses, what a row's columns leave out: the kind of recipient, other names and unread mail."""
+    typed, handles = item.to.partition("@")[0].rpartition("/")[2], [_name(handle) for handle in held]
+    remarks = ["a person"] if item.state == INBOX else [item.kind] if item.kind in ("service", "subagent") else []
+    remarks += [item.label] if item.label not in ("", typed, *handles) else []
+    remarks += (f"@{handle}" for handle in handles if handle != typed)
+    if waiting := [box for box in (item, *held) if box.unread]:
+        remarks.append(f"{sum(box.unread for box in waiting)} unread since {min(box.unread_since for box in waiting)}")
+    return f"({', '.join(remarks)})" if remarks else ""
 
 
 def run_resolve(given: Namespace) -> int:

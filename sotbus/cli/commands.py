@@ -237,7 +237,7 @@ def _add_wait(parser: Parser) -> None:
 def _add_message(parser: Parser, target: str, about: str, complete: str = "") -> None:
     parser.usage = f"%(prog)s [OPTION ...] {target} TEXT ..."
     parser.usage_status, parser.read = EX_FAILED, _read_message
-    parser.set_defaults(sender=None)
+    parser.set_defaults(sender=None, expect=None)
     parser.add("--id", "use this message ID; a retry with the same ID is filed only once")
     parser.add("--key", "idempotency key; a retry with the same key and recipient is filed only once")
     parser.add("--as", "send as one of your subagents, given by name or ID", dest="child", metavar="CHILD")
@@ -252,6 +252,11 @@ def _add_message(parser: Parser, target: str, about: str, complete: str = "") ->
         default=[],
         metavar="TEXT",
     )
+
+
+def _add_expect(parser: Parser) -> None:
+    about = "get one notice if there is no answer within this time, such as 10m, or as soon as none can come"
+    parser.add("--expect", about, type=whole_seconds, metavar="DURATION")
 
 
 # Free text (docs/command-line.md, Message text)
@@ -295,7 +300,8 @@ def _read_send(parser: Parser, words: list[str], *, script: bool = False) -> Nam
     given = _with_text(parser, options, rest[:end], rest[end:], strict=is_address)
     if given.broadcast and (to != "--broadcast" or first.startswith("@")):
         raise _not_sent(parser, "give a target or --broadcast, not both; put -- before a text that begins with @")
-    if given.broadcast and (given.quiet or {given.id, given.key, given.child, given.expires, given.sender} != {None}):
+    with_values = {given.id, given.key, given.child, given.expires, given.expect, given.sender}
+    if given.broadcast and (given.quiet or with_values != {None}):
         raise _not_sent(parser, "--broadcast can only be combined with --json")
     if given.sender is not None and given.child is not None:
         raise _not_sent(parser, "give --from or --as, not both")
@@ -374,6 +380,34 @@ def _read_run(parser: Parser, words: list[str]) -> Namespace:
     given = parser.parse([*options, *(LITERAL + word for word in (rest[1:] if rest[:1] == ["--"] else rest))])
     if not given.command:
         raise UsageError("sotbus run: missing command", hint="run 'sotbus run -- COMMAND [ARGUMENT ...]'")
+    return given
+
+
+def _read_human(parser: Parser, words: list[str]) -> Namespace:
+    """Parse ``[OPTION ...] [log | send TARGET TEXT ... | reply NUMBER TEXT ...]``."""
+    before, rest = parser.split_options(words)
+    between, after = parser.split_options(rest[1:])
+    if rest[:1] not in (["send"], ["reply"]):
+        given = parser.parse(words)
+        if given.target is not None:
+            raise UsageError(f"sotbus human: unexpected argument {given.target!r}")
+    elif not after or after[0].startswith("-"):
+        parser.parse(words)  # prints the help, or names an unknown option
+        raise _not_sent(parser, f"give {'a target' if rest[0] == 'send' else 'the number of a message'} and a text")
+    else:
+        given = parser.parse_with_text([*before, *between, rest[0], LITERAL + after[0]], after[1:])
+        if not given.text:
+            hint = f"run 'sotbus human {rest[0]} {after[0]} TEXT'; '-' as TEXT reads standard input"
+            raise _not_sent(parser, "missing message text", hint)
+        given.text = None if given.text == after[1:2] == ["-"] else " ".join(given.text)
+    if given.n is not None and given.action != "log":
+        raise UsageError("sotbus human: -n works only with log", hint="run 'sotbus human log -n COUNT'")
+    if given.action == "reply":
+        digits = given.target.removeprefix("#")
+        if not (digits.isascii() and digits.isdigit() and len(digits) < 16 and int(digits)):
+            hint = "run 'sotbus human reply NUMBER TEXT'; 'sotbus human log' shows the numbers"
+            raise _not_sent(parser, f"{given.target!r} is not the number of a message", hint)
+        given.target = int(digits)
     return given
 
 
@@ -486,12 +520,13 @@ def _send(parser: Parser) -> None:
         "File a message in another session's mailbox, and print one result line per recipient. For @handle, the "
         "result is 'filed' once the message is on disk, or 'FAILED' on standard error; nothing is queued or retried. "
         "For an address, it is 'delivered', 'queued' (the conversation is parked) or 'FAILED'.\n\n"
-        "Addresses need a running node, and so do --id, --key, --as, --expires and, without --from, --quiet. "
+        "Addresses need a running node, and so do --id, --key, --as, --expect, --expires and, without --from, --quiet. "
         "A script that has not joined can send to an address, or with --from to any target. To send to several "
         "recipients, list them before --, starting with an address. Options go before the target, or after a text "
         "that is '-' or one quoted argument containing a space.",
         "  sotbus send @api-vm 'the schema is in docs/schema.md'\n"
         "  sotbus send guard 'the build is red' --expires=2h\n"
+        "  sotbus send --expect 10m guard 'may I deploy?'\n"
         "  sotbus send guard @api-vm -- 'the build is green again'\n"
         "  sotbus send --from cron @api-vm 'the backup is done'\n"
         "  git diff | sotbus send @review-vm -\n"
@@ -499,6 +534,7 @@ def _send(parser: Parser) -> None:
         "exit status: 0 on disk for every recipient, 1 failure, 2 --id with --broadcast, 75 try again",
     )
     _add_message(parser, "TARGET", "@handle, or an address from 'sotbus recipients'", "handle")
+    _add_expect(parser)
     parser.add("--from", "send anonymously under this name, without joining", dest="sender", metavar="NAME")
     parser.flag("--broadcast", "send a copy to every other live handle; copies do not count as unread")
     parser.usage = (
@@ -513,8 +549,9 @@ def _send(parser: Parser) -> None:
 def _ask(parser: Parser) -> None:
     parser.describe(
         "Send a message, wait for the first reply, and print it. A reply that arrives after the timeout is delivered "
-        "as ordinary mail.",
-        "  sotbus ask --wait 10m guard 'may I deploy?'\n\nexit status: 0 reply received, 1 failure, 75 timed out",
+        "as ordinary mail. In a coding agent's session, it also stops waiting if the recipient is waiting for that "
+        "agent's reply; 'sotbus send --expect' does not wait at all.",
+        "  sotbus ask --wait 10m guard 'may I deploy?'\n\nexit status: 0 reply received, 1 failure, 75 no reply yet",
     )
     parser.add("--wait", "give up after this time, such as 10m (default: no limit)", type=seconds, metavar="DURATION")
     _add_message(parser, "TARGET", "@handle or an address", "handle")
@@ -528,6 +565,7 @@ def _reply(parser: Parser) -> None:
         "  sotbus reply 01JFN0X5ZC8Q4T2V7W9YKMB3AD 'it is fixed'\n\nexit status: 0 on disk, 1 failure, 75 try again",
     )
     _add_message(parser, "ID", "the message ID, as shown by 'sotbus poll'")
+    _add_expect(parser)
 
 
 @command(EVERYDAY, "poll", "read new messages")
@@ -546,11 +584,37 @@ def _poll(parser: Parser) -> None:
     _add_form(parser)
 
 
+@command(EVERYDAY, "human", "read and answer your own mail")
+def _human(parser: Parser) -> None:
+    parser.describe(
+        "Show the new mail in your inbox, which agents reach as 'human', and mark it as read. You can also answer it, "
+        "or write to an agent, whose reply then arrives in the inbox. This works in any folder and terminal, without "
+        "joining. It is for you, so setup gives agents no permission to run it.",
+        "  sotbus human                            read what is new\n"
+        "  sotbus human reply 3 'yes, go ahead'    answer the message #3\n"
+        "  sotbus human send api-vm 'stop at six'  write to an agent\n"
+        "  sotbus human log                        show the last 20 messages; '*' marks unread ones\n\n"
+        "exit status: 0 success (even with no mail), 1 failure, 2 usage error, 75 try again",
+    )
+    parser.usage = (
+        "%(prog)s [--json] [log [-n COUNT]]\n"
+        "       %(prog)s [--json] reply NUMBER TEXT ...\n"
+        "       %(prog)s [--json] send TARGET TEXT ..."
+    )
+    parser.read = _read_human
+    parser.add("action", "the action (default: read new mail)", nargs="?", choices=("reply", "send", "log"))
+    parser.add("target", "a message's number, or a recipient", "handle", nargs="?", metavar="NUMBER|TARGET")
+    parser.add("text", "the message; '-' reads standard input", nargs="*", default=[], metavar="TEXT")
+    parser.add("-n", "the number of messages that log shows", type=_count, metavar="COUNT")
+    parser.flag("--json", "print each message or result as one JSON object")
+
+
 @command(EVERYDAY, "top", "watch all sessions, their mail and the links")
 def _top(parser: Parser) -> None:
     parser.describe(
         "Show the sessions and services of this box and the linked ones: their state, their unread mail and why it is "
-        "unread, the links, the traffic and recent failures. The screen lists its keys.",
+        "unread, the latest messages, the links, the traffic and recent failures. You can read and answer your inbox, "
+        "and pause agents. The screen lists its keys.",
         "  sotbus top           the live screen; needs the extra 'top'\n"
         "  sotbus top --once    print a plain table and exit\n\n"
         "exit status: 1 if --once or --json finds no node",
@@ -558,7 +622,7 @@ def _top(parser: Parser) -> None:
     parser.flag("--once", "print a plain table and exit; the default without a terminal")
     parser.flag("--json", "print one JSON object and exit")
     parser.add("--every", "time between refreshes (default: 2s)", type=seconds, default=2.0, metavar="DURATION")
-    parser.add("--name", "the handle that you send as (default: top-HOST)", metavar="NAME")
+    parser.add("--name", "send as this handle (default: from your inbox, or as top-HOST without one)", metavar="NAME")
 
 
 @command(EVERYDAY, "doctor", "check the installation and suggest fixes")
@@ -719,12 +783,14 @@ def _thread(parser: Parser) -> None:
 def _message(parser: Parser) -> None:
     parser.describe(
         "Show the receipt of a message that you sent or received: each state that it has reached, with the time and "
-        "details.",
+        "details. --body prints its text instead: byte for byte, or with control characters escaped on a terminal.",
         "  sotbus message 01JFN0X5ZC8Q4T2V7W9YKMB3AD\n"
+        "  sotbus message 01JFN0X5ZC8Q4T2V7W9YKMB3AD --body > fix.diff\n"
         "  sotbus message 01JFN0X5ZC8Q4T2V7W9YKMB3AD --wait acked --within 10m\n\n"
         "exit status: 0 success, 1 message not found or node not running, 75 timed out",
     )
     parser.add("id", "the message ID")
+    parser.flag("--body", "print only the message's text")
     parser.add("--wait", "wait until the message reaches this state", choices=("shown", "acked", "replied"))
     parser.add("--within", "give up after this time, such as 10m (default: no limit)", type=seconds, metavar="DURATION")
     parser.flag("--json", "print one JSON object")
@@ -797,6 +863,27 @@ def _leave(parser: Parser) -> None:
     parser.usage_status = EX_FAILED
 
 
+@command(SESSIONS, "pause", "stop mail from waking an agent")
+def _pause(parser: Parser) -> None:
+    parser.describe(
+        "Pause an agent on this box. It finishes its current turn. Its mail is still filed, but only yours wakes it. "
+        "The pause lasts until you type into the agent or run 'sotbus resume'.",
+        "  sotbus pause lead\n  sotbus pause --all\n\nexit status: 0 success, 1 no such running session",
+    )
+    parser.add("name", "the session's name or address", "handle", nargs="?")
+    parser.flag("--all", "pause every agent that is running on this box")
+
+
+@command(SESSIONS, "pause", "let mail wake a paused agent again")
+def _resume(parser: Parser) -> None:
+    parser.describe(
+        "End an agent's pause, and restore its whole wake budget. It is woken if it has unread mail.",
+        "  sotbus resume lead\n  sotbus resume --all\n\nexit status: 0 success, 1 no such running session",
+    )
+    parser.add("name", "the session's name or address", "handle", nargs="?")
+    parser.flag("--all", "resume every agent that is running on this box")
+
+
 @command(SESSIONS, "listing", "show this session's handle, address and files")
 def _whoami(parser: Parser) -> None:
     parser.describe(
@@ -853,8 +940,9 @@ def _despawn(parser: Parser) -> None:
 @command(SESSIONS, "addresses", "list the addresses you can send to")
 def _recipients(parser: Parser) -> None:
     parser.describe(
-        "List the services, sessions and subagents of this node, and of the linked nodes that allow it. You can send "
-        "to each address as printed. A subagent is idle between turns, and its mail then goes to its session. Nodes "
+        "List the services, sessions and subagents of this node, and of the linked nodes that allow it. Each row has "
+        "the shortest address to send to, the project, the state and the summary. "
+        "A subagent is idle between turns, and its mail then goes to its session. Nodes "
         "that could not be listed are reported on standard error.\n\n"
         "Live recipients come first. If more than ten are not live, they are only counted; '--status all' and --json "
         "include them.",
@@ -936,6 +1024,17 @@ def _node(parser: Parser) -> None:
     )
     parser.add("action", "stop or restart the node", nargs="?", choices=("stop", "restart"))
     parser.flag("--json", "print one JSON object")
+
+
+@command(ADMINISTRATION, "notify", "send a test notification")
+def _notify(parser: Parser) -> None:
+    parser.describe(
+        "Have the node send a test notification, and report what failed. The node notifies you of mail in your inbox, "
+        "of a paused session, and of a session that has waited at a dialog for five minutes. It uses the plugin "
+        "'apprise', or else the config's [wake] command.",
+        "  sotbus notify\n\nexit status: 0 sent, 1 not sent to every destination",
+    )
+    parser.flag("--json", "print one JSON array of {name, sent, problem, warning, hint}")
 
 
 @command(ADMINISTRATION, "serve", "run the node in the foreground")

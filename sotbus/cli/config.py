@@ -46,6 +46,9 @@ VARIABLES = {
 }
 """The environment variable of each setting that has no config key."""
 
+EXTRAS = {"apprise": "notify"}
+"""The extra that a bundled plugin needs, if it is not named after the plugin."""
+
 FILE, ENVIRONMENT, MACHINE, DEFAULT = "file", "environment", "machine", "default"
 
 
@@ -168,11 +171,11 @@ def _problems(file: str) -> list[Problem]:
 def _missing_extras(file: str, config: Config, plugins: Plugins) -> Iterator[Problem]:
     """Yield a problem for each optional dependency (extra) that the config needs but that is not installed.
 
-    An enabled plugin that comes with sotbus needs the extra of the same name, if there is one. The HTTP settings need
-    the extra ``http``.
+    An enabled plugin that comes with sotbus needs its own extra, if there is one. The HTTP settings need the extra
+    ``http``.
     """
     needs: list[tuple[str, str, tuple[str, ...]]] = [
-        (item.name, f"the plugin {item.name!r}", ("plugins",))
+        (EXTRAS.get(item.name, item.name), f"the plugin {item.name!r}", ("plugins",))
         for item in plugins.loaded
         if item.distribution == "sotbus"
     ]

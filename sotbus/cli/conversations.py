@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+import os
+
 from sotbus.cli import messages, output, poll_page
 from sotbus.cli.context import open_client, sending_child
 from sotbus.cli.send import Results, read_text, send_request
 from sotbus.cli.watchdog import watchdog
 from sotbus.client import waiting
 from sotbus.comm.session.autostart import make_node_client
+from sotbus.comm.session.foreground import Foreground
 from sotbus.config.nicknames import Nicknames
-from sotbus.errors import EX_TRY_AGAIN, Refused, SotbusError, UsageError
+from sotbus.errors import EX_TRY_AGAIN, Refused, SotbusError, TooLarge, UsageError
 from sotbus.lean_json import dumps
+from sotbus.text import bounded
 from sotbus.wire import message
-from sotbus.wire.operations import AckRequest, MessageRequest
+from sotbus.wire.operations import MUTUAL_ASK, AckRequest, MessageRequest
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -26,23 +30,37 @@ def run_ask(given: Namespace) -> int:
     try:
         client = open_client()
         given.child = sending_child(client, given.child)
-        sent = send_request(client, given, given.targets[0], read_text(client, given))
+        text, foreground = read_text(client, given), Foreground(client)
+        sent = send_request(client, given, given.targets[0], text)
     except (SotbusError, OSError) as error:
         return Results(given).fail(error)
+    if sent.recipient is not None:
+        output.err(output.shown(f"note: {sent.recipient.note}"))
     watchdog.stop()  # the watchdog would treat the wait for a reply as a hung file system
-    line = waiting.reply_to(make_node_client(client), sent.id, given.wait or float("inf"))
+    is_agent = bool(client.session.harness)
+    try:
+        line = waiting.reply_to(make_node_client(client), sent.id, given.wait or float("inf"), yields=is_agent)
+    except Refused as error:
+        if error.code != MUTUAL_ASK:
+            raise
+        return _report_no_reply(given, sent.id, error)
     if line is None:
         late = Refused(f"no reply yet; run 'sotbus message {sent.id}' to check its status", "timeout")
-        output.report(late)
-        if given.json:
-            output.json_error(late, id=sent.id)
-        return EX_TRY_AGAIN
-    _print([line], given, client, bounded=bool(client.session.harness))
+        return _report_no_reply(given, sent.id, late)
+    _print([line], given, client, bounded=is_agent)
     output.flush()
-    from sotbus.bus.workers import pass_over
+    if foreground.is_watched():  # otherwise the reply stays unread, and wakes the agent
+        from sotbus.bus.workers import pass_over
 
-    pass_over(client, line, given.child or "")
+        pass_over(client, line, given.child or "")
     return 0
+
+
+def _report_no_reply(given: Namespace, message_id: str, why: Refused) -> int:
+    output.report(why)
+    if given.json:
+        output.json_error(why, id=message_id)
+    return EX_TRY_AGAIN
 
 
 def run_ack(given: Namespace) -> int:
@@ -56,7 +74,12 @@ def run_ack(given: Namespace) -> int:
 def run_message(given: Namespace) -> int:
     if given.within is not None and given.wait is None:
         raise UsageError("sotbus message: --within needs --wait")
+    if given.body and (given.json or given.wait is not None):
+        raise UsageError("sotbus message: --body cannot be combined with --json or --wait")
     client = open_client()
+    if given.body:
+        _print_body(_find_text(client, given.id))
+        return 0
     status = 0
     if given.wait is not None:
         watchdog.stop()
@@ -70,6 +93,30 @@ def run_message(given: Namespace) -> int:
     for fact in found.facts:
         output.out(output.shown(f"  {fact.state:<14} {fact.at:<20}  {fact.by}".rstrip()))
     return status
+
+
+def _find_text(client: Client, message_id: str) -> str:
+    """Return the whole text of a message in one of the caller's threads. *Errors*: SotbusError."""
+    from sotbus.bus import long_texts
+    from sotbus.bus.values import parse_message
+    from sotbus.resolve.errors import NotFound
+
+    thread = filter(None, (parse_message(line.encode(), "") for line in make_node_client(client).thread(message_id)))
+    matches = [found for found in thread if found.id.lower() == message_id.lower()]
+    found = max(matches, key=lambda match: match.id == message_id, default=None)
+    if found is None:
+        raise NotFound(f"the text of {bounded(message_id)} is no longer stored; its mailbox was pruned")
+    if found.raw.get("cut") and (found := long_texts.find(client, long_texts.fingerprint(found))) is None:
+        raise TooLarge("the text is too long for the node to return", hint="only its recipient can print it")
+    return found.text
+
+
+def _print_body(text: str) -> None:
+    """Print a text exactly. On a terminal, escape its control characters and end its last line."""
+    if os.isatty(1):
+        output.out(output.shown(text, newlines=True).removesuffix("\n"))
+    else:
+        output.out_lines(text.encode("utf-8", "backslashreplace"))
 
 
 def run_thread(given: Namespace) -> int:

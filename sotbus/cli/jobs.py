@@ -5,17 +5,15 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING
 
-from sotbus.cli import context, layout, output, sandbox
+from sotbus.cli import advice, context, layout, output, sandbox
 from sotbus.cli.context import open_client
 from sotbus.cli.watchdog import watchdog
 from sotbus.comm.registry.entry import age_s
 from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.job_identity import job_environment
-from sotbus.comm.session.record import load_own_record
 from sotbus.errors import SotbusError, UsageError
 from sotbus.jobs import control
 from sotbus.lean_json import dumps
-from sotbus.machine import harnesses
 from sotbus.machine.processes import environ_at_start
 from sotbus.text import ago, duration
 from sotbus.wire.operations import ForgetJobRequest
@@ -81,23 +79,11 @@ def _announce(client: Client, verb: str, job: Job, given: Namespace) -> None:
         if given.to:
             output.answer(output.shown(f"{given.to} will get one message when it ends."))
         elif job.owner:
-            output.answer(_advice(client))
+            output.answer(advice.for_job(client))
     if not (job.owner or given.to):
         output.err("note: you are in no session, so nobody is told when it ends; 'sotbus jobs' will show the result")
     if job.trouble:
         output.err(output.shown(f"warning: {job.trouble}"))
-
-
-def _advice(client: Client) -> str:
-    """Tell a job's owner how it gets the result. Promise a wake only to an agent whose hooks show that it gets one."""
-    kind, record = harnesses.named(client.session.harness), load_own_record(client)
-    if client.session.subagent:
-        return "Your parent session will get one message when it ends. Do not wait or poll for it."
-    if kind and record.activity and record.interactive and (record.watcher or kind.harness.has_watcher):
-        return "One message will wake you when it ends. Do not wait or poll for it; you can end your turn."
-    if kind:
-        return "You will get one message when it ends, but it will not wake you; wait for it with 'sotbus poll --wait'."
-    return "You will get one message when it ends; read it with 'sotbus poll --wait'."
 
 
 def run_jobs(given: Namespace) -> int:

@@ -10,7 +10,6 @@ from sotbus.comm.folder import refresh_folder
 from sotbus.comm.registry import handles
 from sotbus.comm.registry.entry import age_s
 from sotbus.comm.session.mail import Mailbox, Mailboxes, own_mailboxes
-from sotbus.config.key import NAME_CHARACTERS
 from sotbus.errors import FolderError, NotHere
 from sotbus.lean_json import dumps
 from sotbus.machine.processes import ancestry
@@ -85,14 +84,6 @@ OLD_S = 600
 """Age in seconds above which ``poll`` prints how old a message is."""
 
 
-def is_token(message_id: str) -> bool:
-    """Return whether a message ID is safe to print: 1 to 64 letters, digits or characters of ``._-:``.
-
-    A sender can choose the ID, and could otherwise use it to imitate other output.
-    """
-    return 0 < len(message_id) <= 64 and not message_id.strip(f"{NAME_CHARACTERS}:")
-
-
 class Ages:
     """A formatter for the age of messages in a poll.
 
@@ -142,7 +133,7 @@ def as_text(value: dict[str, Any], raw: bool, ages: Ages | None = None, nickname
         return f"[{head[0]}] [{sender or f'{head[1]}:{head[2]}'}] {text}"
     if ages is not None:
         head[0] += ages.of(value.get("ts")) + (", expired" if message.is_expired(value, ages.now) else "")
-    head[0] += "".join(f", id {message_id}" for message_id in attested_ids(value) if is_token(message_id))
+    head[0] += "".join(f", id {message_id}" for message_id in attested_ids(value) if message.is_token(message_id))
     return f"[{head[0]}] [{sender or f'{head[1]}:{head[2]}'}] {text}"
 
 

@@ -61,13 +61,17 @@ def run_send(given: Namespace) -> int:
             _check_recipients(client, given)
         text = read_text(client, given)
         outbox: Outbox | None = None
+        notes: list[str] = []
+        appended: list[str] = []
 
         def send(to: str) -> str:
             nonlocal outbox
             if not _is_direct(given, to):
-                return _through_node(client, given, to, text)
+                return _through_node(client, given, to, text, notes)
             outbox = outbox or _open_outbox(client, given)
-            return _append(outbox, given, to, text)
+            line = _append(outbox, given, to, text)
+            appended.append(to[1:])
+            return line
 
         if _is_direct(given, given.targets[0]):
             # before attempt(), so that an interrupt still means "nothing was sent"
@@ -76,6 +80,14 @@ def run_send(given: Namespace) -> int:
             _broadcast(outbox, results, send, as_json=given.json)
         else:
             results.attempt(given.targets, send)
+        if outbox and _wants_state(client, given):
+            notes += _handle_notes(outbox, appended)
+        for note in notes:
+            output.err(output.shown(f"note: {note}"))
+        if given.expect and results.filed and not given.json:
+            from sotbus.cli import advice
+
+            output.err(f"note: {advice.for_answer(client, is_subagent=bool(given.child))}")
         if outbox and given.sender is None:
             from sotbus.comm.session.outbox import touch
 
@@ -84,6 +96,22 @@ def run_send(given: Namespace) -> int:
 
 
 run_reply = run_send
+
+
+def _wants_state(client: Client, given: Namespace) -> bool:
+    """Return whether to tell the sender what the recipient is doing. Agents and terminals are told, programs not."""
+    if given.json or given.script or getattr(given, "broadcast", False):
+        return False
+    return os.isatty(2) or (given.sender is None and bool(client.session.harness))
+
+
+def _handle_notes(outbox: Outbox, handles: list[str]) -> list[str]:
+    """Describe the holders of those handles that are in this comm folder, except for the sender's own."""
+    from sotbus.comm.registry.entry import Entry
+    from sotbus.comm.session.recipient_note import handle_note
+
+    others = ((handle, Entry.find(outbox.agents, handle)) for handle in handles if handle != outbox.sender.handle)
+    return [handle_note(outbox.client, handle, entry) for handle, entry in others if entry is not None]
 
 
 def _is_for_handle(given: Namespace, to: str) -> bool:
@@ -102,7 +130,7 @@ def _is_direct(given: Namespace, to: str) -> bool:
     node drops the origin of a message that an outbox hands to it.
     """
     needs_node = given.quiet if given.sender is None else given.id is not None
-    needs_node |= {given.key, given.child, given.expires} != {None}
+    needs_node |= {given.key, given.child, given.expires, given.expect} != {None}
     return _is_for_handle(given, to) and not needs_node
 
 
@@ -144,18 +172,21 @@ def _note_own_handle(given: Namespace, to: str) -> None:
         output.err(f"note: mail to your own {to} does not count as unread, and wakes nobody; send to {to[1:]} instead")
 
 
-def _through_node(client: Client, given: Namespace, to: str, text: str) -> str:
+def _through_node(client: Client, given: Namespace, to: str, text: str, notes: list[str]) -> str:
+    """Send through the node and return the result line. Add the recipient's state to ``notes``, if it was asked for."""
     try:
         sent = send_request(client, given, to, text)
     except NeedsNode as error:
         error.hint = _hint_without_node(client, given, to, error.hint)
         raise
     except Refused as error:
-        if not error.no_session or given.subcommand != "send" or given.child or to.startswith("@"):
+        if not error.no_session or given.subcommand != "send" or given.child or given.expect or to[:1] == "@":
             raise
         sent = _send_as_script(client, given, to, text)
     if to.startswith("@") and given.sender is None and not given.child and to[1:] == _own_handle(client):
         _note_own_handle(given, to)
+    elif sent.recipient is not None:
+        notes.append(sent.recipient.note)
     if given.json:
         return dumps(sent)
     if _is_for_handle(given, to):
@@ -218,8 +249,10 @@ def send_request(client: Client, given: Namespace, to: str, text: str, sender: s
         expires_s=given.expires or 0,
         quiet=given.quiet,
         sender=sender or given.sender,
+        expect_s=given.expect or 0,
+        describe=_wants_state(client, given),
     )
-    return make_node_client(client).call(request.replace(to="", re=to) if given.subcommand == "reply" else request)
+    return make_node_client(client).send(request.replace(to="", re=to) if given.subcommand == "reply" else request)
 
 
 def _check_recipients(client: Client, given: Namespace) -> None:

@@ -20,6 +20,7 @@ from sotbus.top.tables import report
 
 if TYPE_CHECKING:
     from sotbus.bus.values import Message
+    from sotbus.comm.session.client import Client
 
 
 def run_top(given: Namespace) -> int:
@@ -32,8 +33,19 @@ def run_top(given: Namespace) -> int:
         output.out("\n".join(report(make_node_client(client).overview())))
     else:
         watchdog.stop()
-        return _show(name, given.every)
+        return _show(None if not given.name and _has_inbox(client) else name, given.every)
     return 0
+
+
+def _has_inbox(client: Client) -> bool:
+    """Return whether the person's inbox is on this box's node. While the node does not answer, the config decides."""
+    from sotbus.client.inbox import InboxClient
+
+    configured = client.settings.human_inbox or ""
+    try:
+        return bool(configured) and InboxClient(make_node_client(client)).status().is_here
+    except SotbusError as error:
+        return error.code != "unknown_op" and "@" not in configured
 
 
 def _print_unread(message: Message) -> None:
@@ -42,11 +54,13 @@ def _print_unread(message: Message) -> None:
     output.flush()
 
 
-def _show(name: str, every_s: float) -> int:
+def _show(name: str | None, every_s: float) -> int:
+    """Run the live screen. It sends under the handle ``name``, or from the person's inbox if that is None."""
     import asyncio
     import signal
 
-    from sotbus.aio import Monitor
+    from sotbus.top.client import TopClient
+    from sotbus.top.inbox import InboxSender
     from sotbus.top.sender import UserSender
 
     try:
@@ -60,8 +74,8 @@ def _show(name: str, every_s: float) -> int:
 
     if sys.stdout.encoding.lower() != "utf-8":
         raise SotbusError("sotbus top needs a UTF-8 terminal", hint="set LC_ALL=C.UTF-8, or run 'sotbus top --once'")
-    sender = UserSender(name)
-    app = Top(Monitor(), sender, every_s)
+    client, sender = TopClient(), UserSender(name) if name else None
+    app = Top(client, sender or InboxSender(client), every_s)
 
     async def run() -> int | None:
         for number in (signal.SIGTERM, signal.SIGHUP):
@@ -69,7 +83,8 @@ def _show(name: str, every_s: float) -> int:
                 asyncio.get_running_loop().add_signal_handler(number, app.end, number)
         try:
             try:
-                await sender.resume()
+                if sender:
+                    await sender.resume()
             except (SotbusError, OSError) as error:
                 output.err(f"warning: cannot open the unread mail of an earlier run: {output.shown(str(error))}")
             status = await app.run_async(mouse=False)  # so that the terminal's own text selection works
@@ -77,10 +92,11 @@ def _show(name: str, every_s: float) -> int:
                 output.err(f"not confirmed, to {prompt.recipient}: {output.shown(prompt.text)}")
             # Closing waits for unfinished sends, and prints unread mail and marks it as read. After a hangup, printing
             # can still succeed although nobody sees the mail.
-            if not (app.sending or app.is_hung_up):
+            if sender and not (app.sending or app.is_hung_up):
                 await sender.aclose(_print_unread)
         finally:
-            sender.leave()  # leave while signals are still handled: a closing terminal and its shell each send a signal
+            if sender:  # leave while signals are still handled: a closing terminal and its shell each send a signal
+                sender.leave()
         return status
 
     status = asyncio.run(run())

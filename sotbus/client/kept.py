@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import time
 import weakref
-from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -22,7 +21,7 @@ from sotbus.client.connection import (
 )
 from sotbus.client.waiting import LONG_POLL_S, first_reply, until_state
 from sotbus.errors import SotbusError
-from sotbus.wire.operations import FirstReplyRequest, MessageRequest
+from sotbus.wire.operations import MUTUAL_ASK, FirstReplyRequest, MessageRequest
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -121,16 +120,20 @@ class ReplyWaits:
         self._spare: Multiplexer | None = None
         self._closed = False
 
-    async def first(self, message_id: str, wait_s: float) -> str | None:
+    async def first(self, message_id: str, wait_s: float, yields: bool = False) -> str | None:
         """Wait for the first reply to a message, and return the reply as it is stored: one line of JSON.
 
         Return None after ``wait_s`` seconds. This is the trio version of :func:`sotbus.client.waiting.reply_to`.
         """
         receipt, hold_s = None, min(LONG_POLL_S, wait_s)
         with trio.move_on_after(wait_s):
-            with suppress(SotbusError):  # an older or restarting node: poll the receipt instead
-                if line := (await self._ask(FirstReplyRequest(message_id, hold_s), hold_s + RESPONSE_WAIT_S)).line:
-                    return line
+            try:
+                found = await self._ask(FirstReplyRequest(message_id, hold_s, yields), hold_s + RESPONSE_WAIT_S)
+                if found.line:
+                    return found.line
+            except SotbusError as error:  # an older or restarting node: poll the receipt instead
+                if error.code == MUTUAL_ASK:
+                    raise
 
             async def call(request: Request[Any], timeout_s: float) -> Any:
                 try:
@@ -138,7 +141,7 @@ class ReplyWaits:
                 except NoDaemonError:  # this starts the node again
                     return await self._in_thread(partial(self._node.call, MessageRequest(message_id)))
 
-            receipt = await until_state(call, trio.sleep, message_id, "replied", wait_s)
+            receipt = await until_state(call, trio.sleep, message_id, "replied", wait_s, yields)
         return None if receipt is None else await self._in_thread(partial(first_reply, self._node, receipt))
 
     def close(self) -> None:

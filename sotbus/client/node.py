@@ -31,7 +31,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from sotbus.wire.fields import R, Request
-    from sotbus.wire.results import Destination, Job, Listed, Overview, Recipients, Session
+    from sotbus.wire.operations import SendRequest
+    from sotbus.wire.results import Destination, Job, Listed, Overview, Recipients, SendResult, Session
 
 SOCKET = "SOT_SOCKET"
 RELAY_ENDPOINT = "SOT_RELAY_ENDPOINT"
@@ -166,6 +167,18 @@ class NodeClient:
         connection.close()
         self._hello["protocol"] = newer if is_accepted else older
         return is_accepted
+
+    def send(self, request: SendRequest) -> SendResult:
+        """Send a message. An older node, which cannot describe the recipient, sends it without doing so.
+
+        *Errors*: as :meth:`call`.
+        """
+        try:
+            return self.call(request)
+        except SotbusError as error:
+            if not request.describe or error.code != BadRequest.code or "describe" not in str(error):
+                raise
+        return self.call(request.replace(describe=False))
 
     def recipients(self, node: str = "", status: str = "", name: str = "") -> list[Listed]:
         """Return the recipients that match the filters, without the other fields of :meth:`listing`."""

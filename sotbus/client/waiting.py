@@ -7,7 +7,7 @@ import time
 from sotbus.client.connection import RESPONSE_WAIT_S, NoResponse
 from sotbus.errors import Busy, NeedsNode, SotbusError
 from sotbus.wire import message
-from sotbus.wire.operations import FirstReplyRequest, MessageRequest, RepliesRequest
+from sotbus.wire.operations import MUTUAL_ASK, FirstReplyRequest, MessageRequest, RepliesRequest
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -38,8 +38,11 @@ async def until_state(
     message_id: str,
     state: str,
     wait_s: float,
+    yields: bool = False,
 ) -> Receipt | None:
     """Wait until a message reaches ``state`` and return its receipt, or None after ``wait_s``. Survives node restarts.
+
+    :param yields: see :class:`FirstReplyRequest`.
 
     *Errors*: Refused.
     """
@@ -48,10 +51,12 @@ async def until_state(
     while True:
         began = time.monotonic()
         if state == "replied" and not is_first and (hold_s := min(LONG_POLL_S, end - began)) > 0:
+            poll = FirstReplyRequest(message_id, hold_s, True) if yields else RepliesRequest(message_id, wait_s=hold_s)
             try:
-                await call(RepliesRequest(message_id, wait_s=hold_s), hold_s + RESPONSE_WAIT_S)
-            except SotbusError:
-                pass  # the long poll is only a wait; the receipt below decides
+                await call(poll, hold_s + RESPONSE_WAIT_S)
+            except SotbusError as error:  # the long poll is only a wait; the receipt below decides
+                if error.code == MUTUAL_ASK:
+                    raise
         try:
             receipt: Receipt = await call(MessageRequest(message_id), RESPONSE_WAIT_S)
             if any(fact.state in wanted for fact in receipt.facts):
@@ -66,7 +71,7 @@ async def until_state(
         is_first = False
 
 
-def wait_for(node: NodeClient, message_id: str, state: str, wait_s: float) -> Receipt | None:
+def wait_for(node: NodeClient, message_id: str, state: str, wait_s: float, yields: bool = False) -> Receipt | None:
     """Run :func:`until_state` with blocking calls, so that a command need not import an event loop."""
 
     async def call(request: Request[R], timeout_s: float) -> R:
@@ -76,24 +81,27 @@ def wait_for(node: NodeClient, message_id: str, state: str, wait_s: float) -> Re
         time.sleep(length_s)
 
     try:
-        until_state(call, sleep, message_id, state, wait_s).send(None)
+        until_state(call, sleep, message_id, state, wait_s, yields).send(None)
     except StopIteration as done:  # nothing suspends, so the first step runs to the end
         receipt: Receipt | None = done.value
     return receipt
 
 
-def reply_to(node: NodeClient, message_id: str, wait_s: float) -> str | None:
+def reply_to(node: NodeClient, message_id: str, wait_s: float, yields: bool = False) -> str | None:
     """Wait for the first reply to a message that was just sent. Return its stored line, or None after ``wait_s``.
+
+    :param yields: see :class:`FirstReplyRequest`.
 
     *Errors*: NeedsNode, Refused.
     """
     end, hold_s = time.monotonic() + wait_s, min(LONG_POLL_S, wait_s)
     try:
-        if line := node.call(FirstReplyRequest(message_id, hold_s), hold_s + RESPONSE_WAIT_S).line:
+        if line := node.call(FirstReplyRequest(message_id, hold_s, yields), hold_s + RESPONSE_WAIT_S).line:
             return line
-    except SotbusError:
-        pass  # an older or restarting node: poll the receipt instead
-    receipt = wait_for(node, message_id, "replied", end - time.monotonic())
+    except SotbusError as error:  # an older or restarting node: poll the receipt instead
+        if error.code == MUTUAL_ASK:
+            raise
+    receipt = wait_for(node, message_id, "replied", end - time.monotonic(), yields)
     return None if receipt is None else first_reply(node, receipt)
 
 

@@ -334,8 +334,10 @@ def write_synced(path: str, data: bytes) -> None:
         raise
 
 
-def replace_file(path: str, data: bytes) -> None:
+def replace_file(path: str, data: bytes, *, sweeps: bool = True) -> None:
     """Replace a small file atomically, by renaming a temp file over it.
+
+    :param sweeps: also remove the temp files of killed writers, which takes a listing of the folder.
 
     *Durability*: not synced; after a power loss the old file may be back.
     *Errors*: OSError; the old file is in place then.
@@ -351,7 +353,8 @@ def replace_file(path: str, data: bytes) -> None:
     except BaseException:
         remove_quietly(temp)
         raise
-    remove_left_temps(path, f"{path}.tmp.")
+    if sweeps:
+        remove_left_temps(path, f"{path}.tmp.")
 
 
 def remove_quietly(path: str) -> None:

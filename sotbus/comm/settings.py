@@ -139,7 +139,8 @@ class Settings:
     Timeouts are in seconds, and ``max_text_bytes`` is in bytes of UTF-8. ``node_socket``, ``agent_socket`` and
     ``node_state`` are the configured paths, or None. ``terminal`` is the terminal program for spawned sessions.
     ``setup_record`` is the path of the file in which ``sotbus setup`` records what it did. ``autostart_config`` is the
-    config file's path if commands may start the node on demand, and otherwise None.
+    config file's path if commands may start the node on demand, and otherwise None. ``wake_text``, ``wake_budget`` and
+    ``human_inbox`` are the config keys of those names.
     """
 
     def __init__(
@@ -157,6 +158,9 @@ class Settings:
         terminal: str | None = None,
         setup_record: str | None = None,
         autostart_config: str | None = None,
+        wake_text: bool = False,
+        wake_budget: int = 0,
+        human_inbox: str | None = None,
     ) -> None:
         self.lock_wait_s = lock_wait_s
         self.touch_wait_s = touch_wait_s
@@ -170,6 +174,9 @@ class Settings:
         self.terminal = terminal
         self.setup_record = setup_record
         self.autostart_config = autostart_config
+        self.wake_text = wake_text
+        self.wake_budget = wake_budget
+        self.human_inbox = human_inbox
 
     @classmethod
     def of(cls, environ: Mapping[str, str], max_text_bytes: int = MAX_TEXT_BYTES, **configured: Any) -> Settings:

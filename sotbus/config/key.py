@@ -169,6 +169,21 @@ def number(value: Any) -> int:
     raise ValueError("an integer from 1 to 1000000")
 
 
+def count(value: Any) -> int:
+    if type(value) is int and 0 <= value <= 10**6:
+        return value
+    raise ValueError("an integer from 0 to 1000000")
+
+
+def inbox_address(value: Any) -> str:
+    """Validate the address of the person's inbox: a name, with ``@NODE`` if the inbox is on another node."""
+    if isinstance(value, str):
+        name, at, node = value.partition("@")
+        if name and not name.strip(WORD) and (not at or is_dotted(node)):
+            return value
+    raise ValueError('a name in quotes, such as "human", or another node\'s inbox, such as "human@laptop"')
+
+
 def number_of_bytes(value: Any) -> int:
     if type(value) is int and 0 < value <= 2**30:
         return value

@@ -120,6 +120,17 @@ class Config:
     wake_command = setting(
         "wake.command", key.absolute_path, None, "program to run when nothing else can wake a session"
     )
+    wake_text = setting("wake.text", key.flag, False, "show short mail with the wake, so that the agent need not poll")
+    wake_budget = setting(
+        "wake.budget",
+        key.count,
+        0,
+        "wakes in a row, without the person, after which a session is paused; 0 for no limit",
+    )
+    human_inbox = setting(
+        "human.inbox", key.inbox_address, None, "name of the person's inbox, or its address on another node"
+    )
+    notify_text = setting("notify.text", key.flag, False, "include the start of a message's text in its notification")
     spawn_terminal = setting(
         "spawn.terminal", key.absolute_path, None, "terminal program for spawned sessions outside tmux"
     )

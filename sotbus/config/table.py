@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     Lines = Mapping[Path, int]
 
 SECRET_PARTS = ("secret", "password", "passwd", "passphrase", "token", "credential", "private")
-SECRET_ENDINGS = ("key", "_pw")
+SECRET_ENDINGS = ("key", "_pw", "urls")
 """Parts and endings of key names whose values are never printed. A key that ends in ``_file`` is exempt."""
 
 

@@ -12,11 +12,13 @@ from sotbus.doctor.checks import agents as agent_checks
 from sotbus.doctor.checks import box as box_checks
 from sotbus.doctor.checks import folder as folder_checks
 from sotbus.doctor.checks import hooks as hook_checks
+from sotbus.doctor.checks import inbox as inbox_checks
 from sotbus.doctor.checks import jobs as job_checks
 from sotbus.doctor.checks import locks as lock_checks
 from sotbus.doctor.checks import mail as mail_checks
 from sotbus.doctor.checks import node as node_checks
 from sotbus.doctor.checks import node_start
+from sotbus.doctor.checks import notifications as notification_checks
 from sotbus.doctor.checks import registry as registry_checks
 from sotbus.doctor.checks import self_files as self_checks
 from sotbus.doctor.checks.access import unreadable
@@ -70,6 +72,8 @@ def all_checks() -> Sequence[tuple[str, Callable[[Place], Check]]]:
         ("state-folder", agent_checks.state_folder),
         ("agents", agent_checks.agents),
         ("jobs", job_checks.jobs),
+        ("human-inbox", inbox_checks.person_inbox),
+        ("notifications", notification_checks.notifications),
     )
 
 

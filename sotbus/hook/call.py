@@ -156,6 +156,16 @@ class HookCall:
         return self.harness.is_interactive(self.environ, self._given)
 
     @property
+    def shows_text(self) -> bool:
+        """Whether this hook's output can carry the text of mail, and a later hook can prove that the model got it."""
+        return self.fields.get("shows_text") is True
+
+    @property
+    def is_wake(self) -> bool:
+        """Whether this is the ``prompt`` hook of a wake that has carried no mail, and can add it to the prompt."""
+        return self.fields.get("is_wake") is True
+
+    @property
     def folder(self) -> str:
         """The folder in which the session started, or ``""`` if unknown. A tool call may run in another folder."""
         return self.text("cwd")

@@ -11,7 +11,7 @@ import time
 from sotbus.comm.folder import Folder
 from sotbus.comm.session.autostart import ensure_node
 from sotbus.comm.session.client import Client
-from sotbus.comm.session.record import IDLE, WORKING
+from sotbus.comm.session.record import IDLE, WORKING, load_own_record
 from sotbus.comm.session.session import Project
 from sotbus.errors import NotJoined, SotbusError
 from sotbus.hook import session
@@ -34,7 +34,7 @@ def handle(event: str, call: HookCall, box: Box, config: Config, log: HookLog) -
 
     *Errors*: SotbusError, OSError.
     """
-    if event == "tool" and not Presence(call.environ, call.key, time.time).is_due():
+    if event == "tool" and not call.fields.get("shown") and not Presence(call.environ, call.key, time.time).is_due():
         return ""
     folder = Folder.of(call.environ, config.comm_home, config.trust_owner)
     folder.check_owner()
@@ -58,8 +58,7 @@ def handle(event: str, call: HookCall, box: Box, config: Config, log: HookLog) -
         log(str(error))
     if event in ("turn-end", "turn-abort"):  # the session can be woken from now on
         ensure_node(client, 0)
-    text = _respond(event, call, client, log)
-    return call.harness.answer(event, text) if text else ""
+    return _respond(event, call, client, log)
 
 
 def _is_orphan() -> bool:
@@ -74,18 +73,27 @@ def _is_orphan() -> bool:
     return any(flags & (select.POLLERR | select.POLLHUP) for _, flags in output.poll(0))
 
 
+def _settle(event: str, call: HookCall, client: Client, note: Callable[[str], None]) -> bool:
+    """Mark the mail that an earlier hook offered as read, if the model got it. Return whether that is in doubt."""
+    if call.text("agent_id") or not load_own_record(client).offer:
+        return False
+    from sotbus.hook.offer import settle
+
+    try:
+        return settle(event, call, client)
+    except (SotbusError, OSError) as error:
+        note(str(error))
+        return event != "turn-end"  # which must not continue the turn each time that it meets this error
+
+
 def _respond(event: str, call: HookCall, client: Client, note: Callable[[str], None]) -> str:
-    """Update the session's liveness and work state in the registry after a hook event.
-
-    Return the text to show to the agent, or ``""`` if there is none.
-    """
-    presence = Presence(client.environ, call.key, client.clock)
+    """Update the session's liveness and work state in the registry after a hook event, and return the hook's output."""
+    presence, is_in_doubt = Presence(client.environ, call.key, client.clock), _settle(event, call, client, note)
     if event == "start":
-        from sotbus.hook.session import start
-
-        return start(call, client)
+        greeting = session.start(call, client)
+        return greeting and call.harness.answer(event, greeting)
     if event == "turn-end":
-        return _end_turn(call, client, presence, note)
+        return _end_turn(call, client, presence, note, is_in_doubt=is_in_doubt)
     if event == "turn-abort":
         presence.rest(client)
     elif event == "blocked":
@@ -96,29 +104,36 @@ def _respond(event: str, call: HookCall, client: Client, note: Callable[[str], N
         # This postpones the next tool hook, and new mail cancels that delay. Do it before the check for mail below, so
         # that mail which arrives after the check still triggers a hook.
         presence.stamp(client)
-    if event == "tool" and not call.text("agent_id"):
-        from sotbus.hook.notice import notice
+    if call.text("agent_id") or not (event == "tool" or (event == "prompt" and call.is_wake)):
+        return ""
+    if event == "tool" and is_in_doubt:  # a notice now would repeat the offered mail
+        presence.make_due()
+        return ""
+    from sotbus.hook.notice import notice, wake_notice
 
-        return notice(client, call.harness.words)
-    return ""
+    return (notice if event == "tool" else wake_notice)(call, client)
 
 
-def _end_turn(call: HookCall, client: Client, presence: Presence, note: Callable[[str], None]) -> str:
+def _end_turn(
+    call: HookCall, client: Client, presence: Presence, note: Callable[[str], None], *, is_in_doubt: bool
+) -> str:
     """Handle the end of an agent's turn by checking for new mail.
 
-    If the agent must continue, return the text that tells it why. Otherwise mark the session idle and return ``""``.
+    If the agent must continue, return the output that tells it why. Otherwise mark the session idle and return ``""``.
+
+    :param is_in_doubt: whether the model may have missed the mail that a hook offered.
     """
     from sotbus.hook.turn_end import TurnEnd
 
-    reason = ""
+    output = ""
     try:
         if call.is_interactive:
-            reason = TurnEnd(client, call.key, note).reason(call.harness.words)
-        if not reason:
+            output = TurnEnd(client, call, note, is_in_doubt=is_in_doubt).output()
+        if not output:
             presence.rest(client)
     finally:
         try:
-            session.note_activity(client, WORKING if reason else IDLE)
+            session.note_activity(client, WORKING if output else IDLE)
         except (NotJoined, OSError) as error:
             note(str(error))
-    return reason
+    return output

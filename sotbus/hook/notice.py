@@ -1,27 +1,44 @@
-"""The notice that tells a working agent, after a tool call, that mail is waiting. No mail is announced twice."""
+"""The notices that a hook gives at a wake's prompt or after a tool call. No mail is announced twice in a turn."""
 
 from __future__ import annotations
 
+from sotbus.comm.session import budget
 from sotbus.comm.session.mail import has_new_batch, line_counts, own_mailboxes
 from sotbus.comm.session.record import OwnRecordEditor
+from sotbus.hook.offer import make_offer, offer_unread
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.comm.session.client import Client
+    from sotbus.hook.call import HookCall
 
 
-def notice(client: Client, words: str) -> str:
-    """Return a "mail is waiting" notice for the agent, or ``""`` if no new mail has arrived since the last notice.
-
-    :param words: the instruction that tells this agent how to read its mail.
+def notice(call: HookCall, client: Client) -> str:
+    """Return the output that tells a working agent of new mail, or ``""`` if none has arrived since the last notice.
 
     *Errors*: SotbusError, OSError.
     """
-    boxes = own_mailboxes(client)
+    boxes, size = own_mailboxes(client), client.settings.wake_budget
     with OwnRecordEditor(client) as record:  # parallel tool calls give one notice
         snapshots = boxes.read(client.notify)
-        is_new = has_new_batch(boxes, snapshots, record.told)
+        is_new = has_new_batch(boxes, snapshots, record.told, budget.pause_reason(record, size))
         record.told = line_counts(boxes, snapshots)
-    if not is_new:
-        return ""
-    return f"Mail is waiting for @{boxes[0].key} on sotbus. Unless your current step cannot wait, {words}."
+        if not is_new:
+            return ""
+        offer = make_offer(call, client, boxes, snapshots)
+        if offer.text:
+            budget.spend(record, size, client.clock())
+    waiting = f"Mail{offer.senders} is waiting for @{boxes[0].key} on sotbus."
+    return offer.output(
+        call, "tool", offer.text or f"{waiting} Unless your current step cannot wait, {call.harness.words}."
+    )
+
+
+def wake_notice(call: HookCall, client: Client) -> str:
+    """Return the output that adds the mail, or else its senders, to the prompt of a wake.
+
+    The node has charged the wake to the session's budget. *Errors*: SotbusError, OSError.
+    """
+    offer = offer_unread(call, client)
+    text = offer.text or f"The mail{offer.senders} is not shown here: {call.harness.words}."
+    return offer.output(call, "prompt", text) if offer.senders else ""

@@ -147,6 +147,14 @@ class Presence:
         except OSError:
             return True
 
+    def make_due(self) -> None:
+        """Make the next tool hook run. Errors are ignored."""
+        past_s = self._clock() - REFRESH_EVERY_S
+        try:
+            os.utime(self._path, (past_s, past_s))
+        except OSError:
+            return
+
     def stamp(self, client: Client) -> None:
         """Refresh ``last_seen`` in the session's registry entry.
 

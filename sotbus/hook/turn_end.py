@@ -7,8 +7,9 @@ from __future__ import annotations
 
 from sotbus.comm.mailbox.cursor import Hint
 from sotbus.comm.registry.entry import Entry
+from sotbus.comm.session import budget
 from sotbus.comm.session.mail import READS, has_new_batch, line_counts, own_mailboxes
-from sotbus.comm.session.record import load_own_record
+from sotbus.comm.session.record import OwnRecordEditor, load_own_record
 from sotbus.errors import InboxBusy, NotJoined, RegistryUnreadable, SotbusError
 from sotbus.hook.presence import Tick
 from sotbus.wire import message
@@ -20,6 +21,7 @@ if TYPE_CHECKING:
     from sotbus.comm.mailbox.reader import Snapshot
     from sotbus.comm.session.client import Client
     from sotbus.comm.session.mail import Mailbox, Mailboxes
+    from sotbus.hook.call import HookCall
 
 MARK_WAIT_S = 1.0
 """How long to wait for the registry lock in order to set ``stop_at`` (sot-comm v1, The registry lock).
@@ -37,25 +39,26 @@ Later checks start from that position, instead of counting the same lines again.
 class TurnEnd:
     """The mail check at the end of one turn.
 
-    :param key: the session's key in file names (:attr:`sotbus.hook.call.HookCall.key`).
     :param note: called with a line for the hook's log.
+    :param is_in_doubt: whether the model may have missed the mail that a hook offered. If that is still unread, the
+        agent is told to poll.
     """
 
-    def __init__(self, client: Client, key: str, note: Callable[[str], None]) -> None:
+    def __init__(self, client: Client, call: HookCall, note: Callable[[str], None], *, is_in_doubt: bool) -> None:
         self._client = client
-        self._key = key
+        self._call = call
+        self._key = call.key
         self._note = note
+        self._is_in_doubt = is_in_doubt
 
-    def reason(self, words: str) -> str:
-        """Return the text that tells the agent why its turn must continue, or ``""`` if the turn may end.
+    def output(self) -> str:
+        """Return the hook's output that tells the agent why its turn must continue, or ``""`` if the turn may end.
 
         The result is ``""`` if the registry has no entry for the session's handle. If the registry cannot be read, the
         mailboxes are still checked.
 
         The result is also ``""`` if the hook cannot save which mail it has announced. Otherwise it would announce the
         same mail again each time, and the turn would never end.
-
-        :param words: the instruction that tells this agent how to read its mail.
         """
         try:
             boxes = own_mailboxes(self._client)
@@ -67,9 +70,9 @@ class TurnEnd:
         handle = boxes[0].owner
         if handle is not None and not self._is_listed(handle):
             return ""
-        reason = self._announce(boxes, words)
-        self._set_stop_at(handle, is_held=bool(reason))  # stop_at prevents a wake while the turn continues
-        return reason
+        output = self._announce(boxes)
+        self._set_stop_at(handle, is_held=bool(output))  # stop_at prevents a wake while the turn continues
+        return output
 
     def _is_listed(self, handle: str) -> bool:
         try:
@@ -113,16 +116,17 @@ class TurnEnd:
             self._set_stop_at(handle, is_held=True)
             return box.read(warn, after=after)
 
-    def _announce(self, boxes: Mailboxes, words: str) -> str:
-        """Return the text that tells the agent about new mail, or about a new problem with locking its inbox.
+    def _announce(self, boxes: Mailboxes) -> str:
+        """Return the output that tells the agent about new mail, or about a new problem with locking its inbox.
 
         Return ``""`` if there is nothing new. Each announcement is saved in a file, so that it is not repeated.
         """
         faults: list[str] = []
         name = boxes[0].key
         tick = Tick(self._client.folder, f"mail-{self._key}")
-        told, reads = _parse_totals(tick.read(), boxes[0].name), load_own_record(self._client).unfinished_reads
-        if reads > told.get(READS, 0):
+        record = load_own_record(self._client)
+        told, reads = _parse_totals(tick.read(), boxes[0].name), record.unfinished_reads
+        if reads > told.get(READS, 0) or self._is_in_doubt:
             told = {}
         ends = Tick(self._client.folder, f"mail-{self._key}.ends")
         after = _parse_ends(ends.read(), told) if told else {}
@@ -132,7 +136,7 @@ class TurnEnd:
             self._note(f"the inbox for @{name} is being written; it will be checked again at the next turn end")
             return ""
         boxes.check(faults.append, has_mail=True)
-        waits = has_new_batch(boxes, snapshots, told)
+        waits = has_new_batch(boxes, snapshots, told, budget.pause_reason(record, self._client.settings.wake_budget))
         counts = enumerate((line_counts(boxes, snapshots) | ({READS: reads} if reads else {})).items())
         totals = [f"{total} {box}" if at else str(total) for at, (box, total) in counts]
         fault = self._new_fault(name, " ".join(faults))
@@ -145,8 +149,24 @@ class TurnEnd:
                 ends.write(
                     "\n".join(f"{h.inode} {h.count} {h.start} {h.end} {h.hash} {box}" for box, h in long.items())
                 )
-            return " ".join([*faults, f"New sot-comm mail for @{name} — {words}, act on it, then end the turn."])
-        return fault
+            return self._continue(boxes, snapshots, faults)
+        return fault and self._call.harness.answer("turn-end", fault)
+
+    def _continue(self, boxes: Mailboxes, snapshots: list[Snapshot], faults: list[str]) -> str:
+        """Charge a longer turn to the session's wake budget, and return the output that gives the agent its mail."""
+        from sotbus.hook.offer import Offer, make_offer
+
+        client, call, offer = self._client, self._call, Offer()
+        try:
+            with OwnRecordEditor(client) as record:
+                budget.spend(record, client.settings.wake_budget, client.clock())
+            is_whole = all(seen.cursor is not None for seen in snapshots)  # no read began at a saved position
+            offer = make_offer(call, client, boxes, snapshots, has_text=is_whole and not self._is_in_doubt)
+        except (SotbusError, OSError) as error:
+            self._note(str(error))
+        text = f"New sot-comm mail for @{boxes[0].key}{offer.senders} — {call.harness.words}"
+        text += ", act on it, then end the turn."
+        return offer.output(call, "turn-end", " ".join([*faults, offer.text or text]))
 
     def _new_fault(self, name: str, fault: str) -> str:
         """Return ``fault``, a warning about inbox locking, if this session has not seen it yet.

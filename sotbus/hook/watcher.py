@@ -14,8 +14,10 @@ from sotbus.comm.session.outbox import touch
 from sotbus.comm.session.record import OwnRecordEditor, load_own_record
 from sotbus.errors import GateRefused, NeedsNode, SotbusError
 from sotbus.hook import session
+from sotbus.hook.offer import Offer, offer_unread
 from sotbus.hook.presence import REFRESH_EVERY_S
 from sotbus.machine.processes import ancestry, is_alive
+from sotbus.plugin.wording import WAKE
 from sotbus.wire.operations import WaitRequest
 
 TYPE_CHECKING = False
@@ -24,9 +26,6 @@ if TYPE_CHECKING:
 
     from sotbus.comm.session.client import Client
     from sotbus.hook.call import HookCall
-
-LINE = "[sot-comm] you have mail: "
-"""The start of the text that an agent is shown when it is woken for mail (sot-comm v1, Waking)."""
 
 WOKEN = 2
 """The exit status that wakes the session."""
@@ -75,7 +74,7 @@ def wait(call: HookCall, client: Client, note: Callable[[str], None]) -> int:
             if not isinstance(error, NeedsNode) and not error.outcome_unknown and is_recorded:
                 noted = _note_once(note, noted, error)
         if why == "woken":
-            sys.stderr.write(f"{LINE}{call.harness.wake_words}\n")
+            _announce(call, client, note)
             return WOKEN
         if why == "replaced":
             if load_own_record(client).watcher != os.getpid():
@@ -86,6 +85,22 @@ def wait(call: HookCall, client: Client, note: Callable[[str], None]) -> int:
             _keep_live(client)
         time.sleep(AGAIN_S)
     return 0
+
+
+def _announce(call: HookCall, client: Client, note: Callable[[str], None]) -> None:
+    """Write the wake line to standard error, and the mail to standard output if the agent can take it from there."""
+    try:
+        offer = offer_unread(call, client)
+    except (SotbusError, OSError) as error:
+        note(str(error))
+        offer = Offer()
+    unless = "unless it is shown below, " if offer.senders and call.fields.get("text_follows") is True else ""
+    senders = offer.senders and f"it is{offer.senders}; "
+    line = f"{WAKE}: {senders}{unless}{call.harness.wake_words}"
+    sys.stderr.write(f"{line}\n")
+    if call.shows_text and offer.summary:
+        output = offer.output(call, "wait", f"{WAKE}: {offer.text}" if offer.text else line)
+        os.write(1, f"{output}\n".encode())
 
 
 def _take_over(call: HookCall, client: Client) -> bool:

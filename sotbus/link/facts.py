@@ -29,6 +29,7 @@ class Facts:
     :param on_own_disk: whether the comm folder (``~/.sot-comm``) is on a local disk of the box.
     :param can_file: whether the box may append to inboxes directly. It may not if its way of locking them differs from
         the one named in the comm folder's file ``inbox-lock-manager``.
+    :param new_settings: the settings that setting up the box's node will add to its config, one on each line.
 
     *Errors*: ValueError or BadRequest for an invalid value.
     """
@@ -44,6 +45,7 @@ class Facts:
     is_set_up: bool = True
     on_own_disk: bool = False
     can_file: bool = True
+    new_settings: str = ""
 
     def __post_init__(self) -> None:
         peers.split_node_name(self.name, self.user)
@@ -79,7 +81,7 @@ class Facts:
     @classmethod
     def from_json(cls, value: object) -> Facts:
         """Validate and convert the result of :meth:`to_json`. *Errors*: ValueError, KeyError, BadRequest."""
-        given = convert(dict, value)
+        given = {"new_settings": ""} | convert(dict, value)  # older releases do not send it
         values = {
             field.name: convert(bool if field.type == "bool" else str, given[field.name]) for field in fields(cls)
         }

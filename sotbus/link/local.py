@@ -29,7 +29,7 @@ from sotbus.machine.box import Box
 from sotbus.machine.terminals import wait_until
 from sotbus.node.config import read as read_node_setup
 from sotbus.plugin.own_node import OwnNode
-from sotbus.setup import node_steps, systemd
+from sotbus.setup import defaults, node_steps, systemd
 from sotbus.setup.control import NodeControl
 from sotbus.setup.plan import SetupPlan
 from sotbus.wire.operations import PeersRequest, StatusRequest
@@ -106,6 +106,7 @@ class LocalBox:
                 is_set_up=self._was_set_up,
                 on_own_disk=config.own_folder or mounts.of_lock(identity).own_disk,
                 can_file=record is None or gate.allows(record, identity),
+                new_settings="" if self._was_set_up else "\n".join(defaults.describe(defaults.find_missing(self.node))),
             ).to_json()
         except ValueError as error:
             raise ConfigError(f"{config.path}: {error}", hint="correct the file, then try again") from error

@@ -41,4 +41,5 @@ def _rows(box: Facts, change: Change) -> Iterator[tuple[str, str]]:
         yield "port", "no new port opened" if box.listen else "no port opened"
     copy = f" (a new copy of {box.copy_of}, which this host will stop reading)" if box.copy_of else ""
     yield "config", f"{box.config}{copy}"
+    yield from (("", line) for line in box.new_settings.splitlines())
     yield "node", "restart it" if box.is_set_up else "set it up, start it and keep it running"

@@ -177,7 +177,7 @@ def environ_at_start(pid: int, proc: str = "/proc") -> dict[str, str]:
             data = file.read(ENVIRON_BYTES)
     except OSError:
         return {}
-    pairs = (entry.decode("utf-8", "surrogateescape").partition("=") for entry in data.split(b"\0"))
+    pairs = [entry.partition("=") for entry in data.decode("utf-8", "surrogateescape").split("\0")]
     return {name: value for name, _, value in pairs if name}
 
 

@@ -17,6 +17,7 @@ from mcp.server.lowlevel.server import Server
 from mcp.server.stdio import stdio_server
 
 from sotbus.client.kept import ReplyWaits
+from sotbus.comm.session.foreground import Foreground
 from sotbus.comm.session.record import load_own_record
 from sotbus.comm.session.register import register_session, sync
 from sotbus.errors import BadRequest, NotJoined, SotbusError
@@ -28,6 +29,7 @@ from sotbus.mcp.tools import TOOLS, Call, Tool, answered
 from sotbus.package import __version__
 from sotbus.text import quoted
 from sotbus.wire.message import parse, shown
+from sotbus.wire.operations import MUTUAL_ASK
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -124,9 +126,7 @@ class McpServer:
                 found, call = await self._run(run)
                 after = self._after(call)
             if call.wait_s:
-                with closing(ReplyWaits(call.node, self._run)) as replies:
-                    line = await replies.first(found["id"], call.wait_s)
-                found = await self._run(partial(answered, call, found, line))
+                found = await self._await_reply(call, found)
                 after = self._after(call)
         except (SotbusError, OSError) as error:
             return _error_result(error)
@@ -134,6 +134,18 @@ class McpServer:
         structured = None if tool.has_mail else found
         text = types.TextContent(type="text", text=escaped(found))
         return types.CallToolResult(content=[text], structured_content=structured)
+
+    async def _await_reply(self, call: Call, sent: dict[str, Any]) -> dict[str, Any]:
+        """Wait for the reply to the message that the ``ask`` tool has sent, and return the tool's result."""
+        foreground = Foreground(call.client)
+        try:
+            with closing(ReplyWaits(call.node, self._run)) as replies:
+                line = await replies.first(sent["id"], call.wait_s, yields=True)
+        except SotbusError as error:
+            if error.code != MUTUAL_ASK:
+                raise
+            return {**sent, "reply": None, "note": f"{error}; {error.hint}"}
+        return await self._run(partial(answered, call, sent, line, foreground))
 
     async def _run(self, work: Callable[[], T]) -> T:
         return await trio.to_thread.run_sync(work, limiter=self._threads, abandon_on_cancel=True)

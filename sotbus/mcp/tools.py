@@ -19,6 +19,7 @@ from sotbus.wire.surface import OPERATIONS
 if TYPE_CHECKING:
     from sotbus.client.node import NodeClient
     from sotbus.comm.session.client import Client
+    from sotbus.comm.session.foreground import Foreground
     from sotbus.wire.surface import PublishedOperation
 
 ASK_S = 45
@@ -73,7 +74,7 @@ class Call:
             return SendResult(outcome="delivered", id="", to=Addressed(kind="handle", address=to, live=True))
         if self.thread and not self.tool:  # with a tool use's ID, the node finds the subagent itself
             self.given["child"] = self.child
-        return self.node.call(SendRequest(self.given.pop("to", ""), tool=self.tool, **self.given))
+        return self.node.send(SendRequest(self.given.pop("to", ""), tool=self.tool, describe=True, **self.given))
 
 
 @dataclass(frozen=True)
@@ -90,12 +91,18 @@ class Tool:
     has_mail: bool = False
 
 
+def _list(call: Call) -> dict[str, Any]:
+    """List the recipients, each beginning with the address to send to."""
+    listing = call.node.listing(**call.given)
+    return {**listing, "recipients": [{"to": row.to or row.address, **row} for row in listing.recipients]}
+
+
 def _ask(call: Call) -> SendResult:
     call.wait_s = call.given.pop("wait", ASK_S)
     return call.send()
 
 
-def answered(call: Call, sent: dict[str, Any], line: str | None) -> dict[str, Any]:
+def answered(call: Call, sent: dict[str, Any], line: str | None, foreground: Foreground) -> dict[str, Any]:
     """Build the result of the ``ask`` tool once it has finished waiting for a reply.
 
     :param sent: the result of sending the question.
@@ -103,7 +110,8 @@ def answered(call: Call, sent: dict[str, Any], line: str | None) -> dict[str, An
     """
     if line is None:
         return {**sent, "reply": None, "note": "no reply yet; a later reply will arrive in your inbox"}
-    call.on_written.append(lambda: pass_over(call.client, line, call.child))
+    if foreground.is_same_turn():  # otherwise the reply stays unread, and wakes the agent
+        call.on_written.append(lambda: pass_over(call.client, line, call.child))
     return mail.with_reply(call.client, sent, line)
 
 
@@ -123,7 +131,7 @@ def _ack(call: Call) -> dict[str, Any]:
 
 
 TOOLS = (
-    Tool(OPERATIONS["list"], lambda call: call.node.listing(**call.given)),
+    Tool(OPERATIONS["list"], _list),
     Tool(OPERATIONS["inbox"], _inbox, has_mail=True),
     Tool(OPERATIONS["send"], Call.send),
     Tool(OPERATIONS["ask"], _ask, has_mail=True),

@@ -19,7 +19,7 @@ from sotbus.resolve.local import HERE, INSTANCE, SUBAGENT, for_parent, subagent_
 from sotbus.runtime.threads import run_in_thread
 from sotbus.text import bounded, seconds
 from sotbus.wire.message import stamp
-from sotbus.wire.results import Addressed, SendResult
+from sotbus.wire.results import Addressed, RecipientNote, SendResult
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -84,8 +84,7 @@ That daemon's own client waits 5 s in all, so a later response would not reach i
 """
 
 
-@dataclass(frozen=True)
-class Indexed:
+class Indexed(NamedTuple):
     """An entry of the node's message index, which finds a message's mailbox and line by the message's ID.
 
     :param kind: the mailbox's kind; see :mod:`sotbus.resolve.local`.
@@ -127,7 +126,8 @@ class Sender(NamedTuple):
     :param handle: the sender's handle, or ``""``.
     :param repo: the sender's project name, as listed with its handle.
     :param proof: how a subagent was identified: ``SAID`` if its session named it, or ``TOOL`` if the ID of a tool call
-        revealed it. For an anonymous sender, ``USER`` if it is a process of its node's user.
+        revealed it. For an anonymous sender, ``USER`` if it is a process of its node's user. For the person's
+        inbox, ``PERSON``.
     :param is_remote: whether the sender is on another node, which has verified the sender's identity.
     :param mailboxes: the kind and key of each mailbox that the sender owns. Looking them up may need I/O, so they are
         only filled in for requests about received messages.
@@ -298,6 +298,7 @@ class Outgoing:
         recorded for recognising retries.
     :param unreachable: the user's other nodes that did not answer while the recipient was looked up.
     :param has_failed: the node itself is retrying this message, and has already reported a failure.
+    :param describe: the sender wants to know the recipient's state. If another node reports it, it is in ``recipient``.
     """
 
     sender: Sender
@@ -313,6 +314,8 @@ class Outgoing:
     assigned_id: str | None = None
     unreachable: tuple[str, ...] = ()
     has_failed: bool = False
+    describe: bool = False
+    recipient: RecipientNote | None = None
 
     @property
     def is_repeatable(self) -> bool:

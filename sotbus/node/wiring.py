@@ -11,20 +11,27 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from sotbus.comm.mailbox.state_folder import FOLDERS, StateMail, announce_state, find_state_folder
+from sotbus.comm.session.budget import pause_reason
 from sotbus.comm.settings import Settings
 from sotbus.errors import SotbusError
 from sotbus.jobs.folder import JobFolder
 from sotbus.machine.harnesses import make_harness_kind, register
 from sotbus.machine.process_watch import Processes
+from sotbus.node.expect.asks import OpenAsks
+from sotbus.node.expect.expectations import Expectations
+from sotbus.node.expect.recipient import RecipientStates
+from sotbus.node.expect.table import ExpectationTable
 from sotbus.node.filing.batch import WriteTarget
 from sotbus.node.filing.settling import settle_open
 from sotbus.node.filing.unread_limit import UnreadLimit
 from sotbus.node.filing.writer import FolderWriter
 from sotbus.node.handlers.agents import AgentService
 from sotbus.node.handlers.authentication import Authenticator, Callers
+from sotbus.node.handlers.inbox import InboxService
 from sotbus.node.handlers.jobs import JobService
 from sotbus.node.handlers.overview import OverviewService
 from sotbus.node.handlers.overview_rows import LocalSessions
+from sotbus.node.handlers.recipient_note import RecipientNotes
 from sotbus.node.handlers.recipients import Roster
 from sotbus.node.jobs.local import LocalJobs
 from sotbus.node.jobs.scheduled import ScheduledJobs
@@ -32,7 +39,11 @@ from sotbus.node.jobs.table import JobTable
 from sotbus.node.messages.index import MessageIndex, Writes
 from sotbus.node.messages.mutes import MuteLists
 from sotbus.node.messages.receipts import Receipts
+from sotbus.node.notice_copies import NoticeCopies
 from sotbus.node.notices import Notices
+from sotbus.node.notify.dialogs import DialogWatch
+from sotbus.node.notify.notifications import Notifications
+from sotbus.node.pauses import Pauses
 from sotbus.node.pruning.job_logs import JobLogs
 from sotbus.node.pruning.probes import Probes
 from sotbus.node.pruning.pruner import Pruner
@@ -54,22 +65,24 @@ from sotbus.node.wake.loop import LOOK_S, WakeHistory, WakeLoop
 from sotbus.node.wake.mail import Changes, SessionMail
 from sotbus.node.wake.wakers import CommandWaker, Watchers
 from sotbus.plugin.harnesses import sessions_in_all_profiles
-from sotbus.resolve.local import HANDLE, INSTANCE, SUBAGENT
+from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
 from sotbus.runtime.threads import run_in_thread
 from sotbus.runtime.ticks import tick
 from sotbus.wire.operations import PROBE
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Mapping, Sequence
 
     from sotbus.comm.session.client import Client
     from sotbus.comm.settings import Settings
     from sotbus.node.config import Setup
     from sotbus.node.filing.writer import Workers
     from sotbus.node.log.log import EventLog
+    from sotbus.node.notify.notifications import NotifyingWaker
     from sotbus.node.send.routing import Router
     from sotbus.node.store.store import Store
     from sotbus.node.values import Outgoing
+    from sotbus.plugin.guards import GuardedWaker
     from sotbus.plugin.protocols import Waker
 
 DAY_S = 86_400.0
@@ -98,7 +111,7 @@ class AddressParts:
         self.children = Children(self.instances, store, time.time)
         harnesses = [harness for _, harness in setup.plugins.harnesses()]
         register(map(make_harness_kind, harnesses))
-        self._activity = Activity(harnesses, setup.environ, setup.box.proc)
+        self._activity = Activity(harnesses, setup.environ, setup.box.proc, budget=config.wake_budget)
         self.recipients = LocalRecipients(
             setup.own.user,
             setup.own.host,
@@ -106,7 +119,9 @@ class AddressParts:
             self.services,
             self.children,
             lambda: [session for harness in harnesses for session in sessions_in_all_profiles(harness, setup.environ)],
+            config.human_inbox,
         )
+        self.person = self.recipients.person
         self._callers = Callers(processes, self.instances, self.services, self.children)
         self._limit = UnreadLimit(config.max_unread, config.max_unread_bytes)
         self._receipts_s = config.receipts_days * DAY_S
@@ -143,6 +158,8 @@ class AddressParts:
         self._probes = Probes(self._store, self.instances, index)
         self._reconciler = Reconciler(client, self.instances, self.children, self._hand_over, self.successors)
         self._notices = Notices(self._store, self._receipts, self.successors, client.settings.max_text_bytes)
+        self._expected = ExpectationTable(self._store, self._notices)
+        self._expected.load()
         self._load_jobs(JobFolder(state), log)
         tables = (self.instances, self.children, self._mutes, self._wakes)
         logs = JobLogs(self.local_jobs.folder, self.jobs, self._notices)
@@ -151,6 +168,11 @@ class AddressParts:
             self._recover(client, state, log)
         except OSError as error:  # a node can still deliver on a full or read-only comm folder
             log.warning("sessions not recovered", error=str(error))
+        self.person.open(self.services)
+        if self._setup.config.human_inbox and self.person.trouble:
+            log.warning("no inbox for the person", error=str(self.person.trouble))
+        budget, inbox = self._setup.config.wake_budget, self.person.address
+        self.pauses = Pauses(self._store, self.instances, self._reconciler, self._notices, budget, inbox)
 
     def _load_jobs(self, folder: JobFolder, log: EventLog) -> None:
         """Load the tracked jobs, and build the parts that watch them. *Errors*: StoreError, FolderError."""
@@ -186,7 +208,17 @@ class AddressParts:
         self.writers[HANDLE] = folder
         self.counters, self.waiters = Counters(log.warning), Waiters()
         mail = SessionMail(receipts.index.clients, self.services, self._reconciler)
-        self.wakes = self._wake_loop(router, mail, log)
+        plugin_wakers = self._setup.plugins.wakers(self._setup.facts())
+        self.wakes = self._wake_loop(router, mail, plugin_wakers, log)
+        self.notifications = self._notifications(plugin_wakers, log)
+        if self.notifications.is_on:
+            self.pauses.on_paused.append(self.notifications.paused)
+        self.notice_copies = NoticeCopies(
+            self._store,
+            self._notices,
+            router,
+            lambda session: bool(pause_reason(mail.last_record(session), self._activity.budget)),
+        )
         sessions = LocalSessions(self.recipients, mail, self._activity, self.jobs, self.successors)
         overview = OverviewService(router, sessions, self.wakes, receipts)
         self._repeats = Repeats(self._store, folder, receipts.is_taken)
@@ -200,16 +232,29 @@ class AddressParts:
             router,
             self._admission,
             Deliveries(self.recipients.node, router.links, self.writers, receipts, self._hand_over),
-            on_filed=(self.counters.filed, receipts.filed, self.waiters.filed, self.wakes.filed, overview.filed),
+            on_filed=(
+                self.counters.filed,
+                receipts.filed,
+                self.waiters.filed,
+                self.wakes.filed,
+                overview.filed,
+                self.notifications.filed,
+            ),
             on_failed=(self.counters.failed, self.waiters.failed, show_failure),
         )
         auth = Authenticator(self._callers, router, mail)
         self._pipeline = pipeline
+        states = RecipientStates(router, receipts, mail, self._activity, self.successors)
+        self.expectations = Expectations(
+            self._expected, pipeline, receipts, states, mail, self.successors, self._notices.look_now
+        )
         return AgentService(
             auth,
             pipeline,
             receipts,
             self.waiters,
+            self.expectations,
+            OpenAsks(receipts, states, pipeline.deliveries.remote),
             self.wakes,
             self._reconciler,
             self._hand_over,
@@ -218,13 +263,36 @@ class AddressParts:
             Roster(router, receipts.index.clients, sessions),
             overview,
             JobService(auth, pipeline, self.jobs, self.local_jobs, self.scheduled_jobs, self._notices),
+            InboxService(auth, self.person, receipts.index.clients[SERVICE]),
+            self.pauses,
+            self.notifications,
+            RecipientNotes(router, mail, self._activity),
         )
 
     async def send_notices(self) -> None:
         """Send the node's notices until cancelled. Call :meth:`open` first. *Errors*: SotbusError."""
         await self._notices.run(self._pipeline)
 
-    def _wake_loop(self, router: Router, mail: SessionMail, log: EventLog) -> WakeLoop:
+    async def watch_dialogs(self) -> None:
+        """Notify the person of sessions that wait at a dialog, until cancelled. Call :meth:`open` first."""
+        if self.notifications.is_on:
+            await DialogWatch(self.instances, self._reconciler.cached, self._activity).run(self.notifications.blocked)
+        await trio.sleep_forever()
+
+    def _notifications(self, plugin_wakers: Sequence[tuple[str, GuardedWaker]], log: EventLog) -> Notifications:
+        """Build the sender of notifications. It uses the plugins that can notify the person, or else the wake command.
+
+        A command that was written for an earlier release expects only wakes. Such a config has no inbox and no budget.
+        """
+        config = self._setup.config
+        wakers: list[tuple[str, NotifyingWaker]] = [(name, waker) for name, waker in plugin_wakers if waker.notifies]
+        if not wakers and config.wake_command is not None and (config.human_inbox or config.wake_budget):
+            wakers.append(("command", _command_waker(config.wake_command, log)))
+        return Notifications(wakers, self.recipients.node, self.person.has_received, log, with_text=config.notify_text)
+
+    def _wake_loop(
+        self, router: Router, mail: SessionMail, plugin_wakers: Sequence[tuple[str, Waker]], log: EventLog
+    ) -> WakeLoop:
         """Build the loop that wakes idle sessions.
 
         To wake a session, the loop first tries the ``sotbus hook wait`` process that the agent runs in the background.
@@ -232,27 +300,32 @@ class AddressParts:
         """
         setup, watchers = self._setup, Watchers()
         wakers: list[tuple[str, Waker]] = [("hook", watchers)] if setup.config.wake_hook else []
-        wakers += setup.plugins.wakers(setup.facts())
+        wakers += plugin_wakers
         if setup.config.wake_command is not None:
-            wakers.append(
-                ("command", CommandWaker(setup.config.wake_command, lambda why: log.warning("wake failed", error=why)))
-            )
+            wakers.append(("command", _command_waker(setup.config.wake_command, log)))
 
         async def agents() -> Mapping[str, Any]:
             return (await router.snapshot(trio.current_time() + LOOK_AT_FOLDER_S)).agents
 
-        changes = Changes(self.instances, mail)
+        changes, charge, proc = Changes(self.instances, mail), self.pauses.charge, setup.box.proc
         return WakeLoop(
-            self.instances, mail, changes, self._wakes, watchers, wakers, agents, self._activity, log, setup.box.proc
+            self.instances, mail, changes, self._wakes, watchers, wakers, agents, self._activity, charge, log, proc
         )
 
     async def reconcile(self) -> None:
-        """Periodically update the node's session tables from the sessions' record files, until cancelled."""
+        """Periodically update the node's session tables from the sessions' record files, until cancelled.
+
+        Each pass also reports the new pauses that it finds there.
+        """
         thread = trio.CapacityLimiter(1)  # not shared, since the comm folder may hang
         while True:
             await tick(LOOK_S)
             with suppress(SotbusError):  # a full disk, say: hooks report it, and the next pass retries
                 await run_in_thread(self._reconciler.run, thread)
+                for name in await run_in_thread(self.pauses.report, thread):
+                    self._notices.look_now()
+                    for tell in self.pauses.on_paused:
+                        tell(name)
 
     async def run(self) -> None:
         """Do the sessions' periodic upkeep until cancelled. *Errors*: SotbusError.
@@ -293,8 +366,13 @@ class AddressParts:
         self._pruner.expire(self._remember_s)
         self.successors.expire(time.time() - self._remember_s)
         self._notices.expire(time.time() - self._receipts_s)
+        self._expected.expire(time.time() - 2 * KEPT_S)
         self.jobs.expire(time.time() - self._receipts_s)
         self.local_jobs.remove_leftovers()
+
+
+def _command_waker(path: str, log: EventLog) -> CommandWaker:
+    return CommandWaker(path, lambda why: log.warning("wake failed", error=why))
 
 
 def open_mailboxes(state: str, store: Store, settings: Settings, limit: UnreadLimit) -> dict[str, WriteTarget]:

@@ -57,6 +57,9 @@ def assemble(
         terminal=config.spawn_terminal,
         setup_record=configuration.setup_record(environ, box.declared_host),
         autostart_config=config.path if config.node_autostart else None,
+        wake_text=config.wake_text,
+        wake_budget=config.wake_budget,
+        human_inbox=config.human_inbox,
     )
     folder = Folder.of(environ, config.comm_home, config.trust_owner)
     topology = Topology.of(environ, config.hub, config.own_folder)

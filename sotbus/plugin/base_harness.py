@@ -5,7 +5,7 @@ It imports nothing slow, because every run of ``sotbus hook`` loads it.
 
 from __future__ import annotations
 
-from sotbus.lean_json import dumps
+from sotbus.lean_json import dumps, encode_json
 from sotbus.machine.harnesses import runs_program
 from sotbus.plugin.hook_events import HOOK_EVENTS
 from sotbus.plugin.wording import READ_MAIL
@@ -19,6 +19,21 @@ if TYPE_CHECKING:
     from sotbus.plugin.protocols import HarnessSession, Prompt, Screen
 
 CALLER_FIELDS = ("session_id", "agent_id", "tool_use_id")
+
+CONTEXT_EVENTS = {"start": "SessionStart", "prompt": "UserPromptSubmit", "tool": "PostToolUse"}
+
+
+def claude_hook_output(event: str, text: str, summary: str = "") -> str:
+    """Return a hook's output in Claude Code's format, which Codex shares.
+
+    At ``turn-end``, the text makes the turn continue. At other events it is added to the conversation.
+
+    :param summary: a line that the person is shown.
+    """
+    output: dict[str, object] = {"decision": "block", "reason": text}
+    if event != "turn-end":
+        output = {"hookSpecificOutput": {"hookEventName": CONTEXT_EVENTS[event], "additionalContext": text}}
+    return encode_json(output | ({"systemMessage": summary} if summary else {})).encode("utf-8", "replace").decode()
 
 
 class BaseHarness:
@@ -73,6 +88,12 @@ class BaseHarness:
     """Whether the agent's hooks can run ``sotbus hook wait``, which waits for mail and wakes an idle session.
 
     If they cannot, ``sotbus doctor`` accepts that idle sessions get their mail only by polling.
+    """
+
+    foreground_s = 0.0
+    """Seconds after which the agent, by default, moves a running command to the background; 0 if it never does.
+
+    A reply that ``sotbus ask`` prints later than that also stays unread, because the agent may not see the output.
     """
 
     meta_argument = False
@@ -138,6 +159,18 @@ class BaseHarness:
             return ""
         return dumps({"text": text})
 
+    def present(self, event: str, text: str, summary: str, token: str) -> str:
+        """Return a hook's output about mail. It replaces :meth:`answer` for a call whose input has ``shows_text``.
+
+        :param summary: a line for the person.
+        :param token: the word that identifies the mail in ``text``, or ``""`` if the agent must poll.
+        """
+        return dumps({"text": text, "summary": summary} | ({"offer": token} if token else {}))
+
+    def has_shown(self, transcript: str, token: str) -> bool:
+        """Return whether the transcript file shows that the model has responded to a text with this token."""
+        return False
+
     def mcp_caller(self, meta: Mapping[str, str]) -> Mapping[str, str]:
         """Return the caller's ``session_id``, ``agent_id`` and ``tool_use_id`` from an MCP call's ``_meta``, if any."""
         return {name: meta[name] for name in CALLER_FIELDS if name in meta}
@@ -148,6 +181,10 @@ class BaseHarness:
 
     def sessions(self, environ: Mapping[str, str]) -> Sequence[HarnessSession]:
         return ()
+
+    def sessions_of(self, environ: Mapping[str, str], pid: int) -> Sequence[HarnessSession]:
+        """Return those of :meth:`sessions` that one process runs. Override this to avoid reading the others' files."""
+        return [session for session in self.sessions(environ) if session.pid == pid]
 
     def prompt(self, screen: Screen) -> Prompt | None:
         return None

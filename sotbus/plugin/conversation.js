@@ -11,6 +11,7 @@ const RETRY_MS = 30_000;
 /** How often a postponed wake asks whether the agent is ready. */
 const READY_MS = 200;
 const WOKEN = 2;
+const NO_OUTPUT = { text: "", summary: "", offer: "" };
 
 /** Global, because agents load an extension more than once. */
 const health = (globalThis[Symbol.for("sotbus.health")] ??= { unresponsive: false });
@@ -56,6 +57,16 @@ function runHook(event, input, env) {
   return { done, kill };
 }
 
+/** Parse a hook's output: `text` for the agent, `summary` for the person, and `offer` if the text holds mail. */
+function parseOutput(stdout) {
+  let given;
+  try {
+    given = JSON.parse(stdout);
+  } catch {}
+  const field = (name) => (typeof given?.[name] === "string" ? given[name] : "");
+  return { text: field("text"), summary: field("summary"), offer: field("offer") };
+}
+
 function later(ms, action) {
   const timer = setTimeout(action, ms);
   timer.unref?.();
@@ -79,7 +90,13 @@ async function briefly(promise) {
  */
 class Conversation {
   #queue;
-  #texts = [];
+  /** Outputs that the agent has not taken yet. */
+  #kept = [];
+  /** Outputs with mail that it has taken; those of them in the latest model request; the offers to report as shown. */
+  #offered = [];
+  #requested = [];
+  #shown = [];
+  #typed = false;
   #watcher = null;
   #turns = 0;
   #checking = false;
@@ -91,19 +108,23 @@ class Conversation {
   replaces;
 
   /**
-   * `wake(text)` starts a turn, and is called only between turns; if it throws, the conversation counts as idle.
+   * `wake(text, summary)` starts a turn, and is called only between turns; if it throws, the conversation is idle.
    * A wake is postponed while `isReady()` is false. A conversation that is not `interactive` is never woken.
    * `env` is the environment of the hooks. No event is reported before the promise `after` has resolved.
+   *
+   * With `showsText`, texts may hold mail, so they must never be passed on as the person's prompt. The extension must
+   * then call `beginRequest` and `answered`. With `seesPerson` it must call `typed`, and the session has a wake budget.
    */
-  constructor({ id, cwd, wake, isReady = () => true, interactive = true, env = process.env, after }) {
+  constructor({ id, cwd, wake, isReady = () => true, interactive = true, env = process.env, after, ...abilities }) {
+    const { showsText = false, seesPerson = false } = abilities;
     this.#queue = Promise.resolve(after);
-    Object.assign(this, { id, cwd, wake, isReady, interactive, env });
+    Object.assign(this, { id, cwd, wake, isReady, interactive, env, showsText, seesPerson });
   }
 
   /** Join. The greeting goes to `takeText`. */
   start(fields) {
-    return this.report("start", fields).then((text) => {
-      this.#keep(text);
+    return this.#run("start", fields).then((output) => {
+      this.#keep(output);
       this.#watch();
     });
   }
@@ -115,11 +136,30 @@ class Conversation {
     return this.report("prompt");
   }
 
+  /** Note that the person has submitted a prompt, before or during a turn. That restores the wake budget. */
+  typed() {
+    this.#typed = true;
+    if (this.busy) this.report("prompt");
+  }
+
+  /** Note which mail a model request holds. `messages` is any JSON value with the request's texts in it. */
+  beginRequest(messages) {
+    const request = this.#offered.length ? JSON.stringify(messages) : "";
+    this.#requested = this.#offered.filter(({ text }) => request.includes(JSON.stringify(text).slice(1, -1)));
+  }
+
+  /** Note that the model has answered the latest request. The next hook marks the mail in it as read. */
+  answered() {
+    const requested = this.#requested.splice(0);
+    this.#offered = this.#offered.filter((output) => !requested.includes(output));
+    this.#shown.push(...requested.map(({ offer }) => offer));
+  }
+
   /** After a tool call. A notice of new mail goes to `takeText`. */
   async afterTool(fields) {
-    if (this.#checking || !this.#isDue()) return;
+    if (this.#checking || !(this.#shown.length || this.#isDue())) return;
     this.#checking = true;
-    this.#keep(await this.report("tool", fields));
+    this.#keep(await this.#run("tool", fields));
     this.#checking = false;
   }
 
@@ -129,16 +169,17 @@ class Conversation {
   }
 
   async unblock() {
-    this.#keep(await this.report(this.busy ? "tool" : "turn-abort"));
+    this.#keep(await this.#run(this.busy ? "tool" : "turn-abort"));
   }
 
   /** Unless the turn was `aborted`, unread mail starts another one. */
   async endTurn({ aborted = false } = {}) {
     this.busy = false;
     const turns = this.#turns;
-    const reason = await this.report(aborted ? "turn-abort" : "turn-end");
+    [this.#offered, this.#requested] = [[], []]; // mail without proof stays unread
+    const reason = await this.#run(aborted ? "turn-abort" : "turn-end");
     if (turns !== this.#turns) this.#keep(reason);
-    else if (reason) this.#wake(reason);
+    else if (reason.text) this.#wake(reason);
     else this.#watch();
   }
 
@@ -158,37 +199,54 @@ class Conversation {
 
   /** What the agent has not been shown yet, or "". */
   takeText() {
-    return this.#texts.splice(0).join("\n");
+    return this.take().text;
+  }
+
+  /** Return the same as `text`, and as `summary` what to show the person for it. */
+  take() {
+    const outputs = this.#kept.splice(0);
+    this.#offered.push(...outputs.filter(({ offer }) => offer));
+    const join = (name) => outputs.flatMap((output) => output[name] || []).join("\n");
+    return { text: join("text"), summary: join("summary") };
   }
 
   /** Report any event; resolves to the hook's text for the agent, or "". */
   report(event, fields) {
-    if (this.ended) return Promise.resolve("");
+    return this.#run(event, fields).then(({ text }) => text);
+  }
+
+  #run(event, fields) {
+    if (this.ended) return Promise.resolve(NO_OUTPUT);
     const input = this.#input(fields);
+    if (event === "prompt" && this.seesPerson) [input.by_person, this.#typed] = [this.#typed, false];
     return (this.#queue = this.#queue.then(async () => {
-      if (this.ended && event !== "end") return ""; // a backlog must not delay the end
-      const hook = runHook(event, input, this.env);
+      if (this.ended && event !== "end") return NO_OUTPUT; // a backlog must not delay the end
+      const shown = input.agent_id ? [] : this.#shown.splice(0); // a subagent's hook would ignore them
+      const hook = runHook(event, shown.length ? { ...input, shown } : input, this.env);
       const timer = later(KILL_MS, hook.kill);
       const began = Date.now();
       const { status, stdout } = await hook.done;
       clearTimeout(timer);
       this.works = status === 0;
       if (this.works && Date.now() - began < PATIENCE_MS) health.unresponsive = false;
-      try {
-        const { text } = JSON.parse(stdout);
-        return status === 0 && typeof text === "string" ? text : "";
-      } catch {
-        return "";
-      }
+      if (!this.works) this.#shown.unshift(...shown);
+      return this.works ? parseOutput(stdout) : NO_OUTPUT;
     }));
   }
 
   #input(fields) {
-    return { session_id: this.id, cwd: this.cwd, interactive: this.interactive, replaces: this.replaces, ...fields };
+    const { id, cwd, interactive, replaces, showsText } = this;
+    return { session_id: id, cwd, interactive, replaces, shows_text: showsText || undefined, ...fields };
   }
 
-  #keep(text) {
-    if (text) this.#texts.push(text);
+  #keep(output) {
+    this.#dropSuperseded(output);
+    if (output.text) this.#kept.push(output);
+  }
+
+  /** Drop the offers that were not taken if `output` is a new one, which holds all unread mail. */
+  #dropSuperseded(output) {
+    if (output.offer) this.#kept = this.#kept.filter(({ offer }) => !offer);
   }
 
   /** The hooks date this file for their next work, and the node resets it when mail arrives. */
@@ -201,13 +259,15 @@ class Conversation {
     }
   }
 
-  async #wake(text, turns = this.#turns) {
+  async #wake(output, turns = this.#turns) {
     if (this.ended || !this.interactive) return;
-    if (this.busy || turns !== this.#turns) return this.#keep(text);
+    if (this.busy || turns !== this.#turns) return this.#keep(output);
     const restUnlessStarted = () => turns === this.#turns && !this.busy && this.endTurn({ aborted: true });
     try {
-      if (!this.isReady()) return later(READY_MS, () => this.#wake(text, turns));
-      await this.wake(text);
+      if (!this.isReady()) return later(READY_MS, () => this.#wake(output, turns));
+      this.#dropSuperseded(output);
+      if (output.offer) this.#offered.push(output);
+      await this.wake(output.text, output.summary);
       later(RETRY_MS, restUnlessStarted);
     } catch {
       restUnlessStarted();
@@ -217,11 +277,13 @@ class Conversation {
   async #watch() {
     if (this.#watcher || this.busy || this.ended || !this.interactive) return;
     const watcher = (this.#watcher = runHook("wait", this.#input(), this.env));
-    const { status, stderr } = await watcher.done;
+    const { status, stdout, stderr } = await watcher.done;
     const line = status === WOKEN && stderr.match(/^\[sot-comm\] .*/m)?.[0]; // a broken program may exit with 2 too
-    if (this.#watcher !== watcher) return this.#keep(line);
+    const output = line ? parseOutput(stdout) : NO_OUTPUT;
+    if (line) output.text ||= line;
+    if (this.#watcher !== watcher) return this.#keep(output);
     this.#watcher = null;
-    if (line) this.#wake(line);
+    if (line) this.#wake(output);
     else if (status !== 0) later(RETRY_MS, () => this.#watch());
   }
 

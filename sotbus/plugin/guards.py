@@ -27,6 +27,7 @@ from sotbus.plugin.protocols import (
     JobOutcome,
     JobStatus,
     LockManager,
+    Notification,
     Prompt,
     Receipt,
     Scheduler,
@@ -218,6 +219,31 @@ class GuardedWaker(_Guard[Waker]):
         with self._naming("check"):
             return bool(await self.inner.check(recipient)) if hasattr(self.inner, "check") else None
 
+    @property
+    def notifies(self) -> bool:
+        """Whether the waker can notify the person."""
+        return self._ask("notify", lambda: callable(getattr(self.inner, "notify", None)), False)
+
+    async def notify(self, notification: Notification) -> None:
+        with self._naming_type("notify"):
+            await cast(Any, self.inner).notify(notification)
+
+    async def check_notify(self) -> list[SotbusError]:
+        """Return the waker's warnings about its notifications; none if it has no ``check_notify`` method."""
+        with self._naming_type("check_notify"):
+            found = await self.inner.check_notify() if hasattr(self.inner, "check_notify") else None
+            return [SotbusError(str(warning), hint=error_hint(warning)) for warning in found or ()]
+
+    @contextmanager
+    def _naming_type(self, method: str) -> Iterator[None]:
+        """Convert an exception like :meth:`_naming`, but omit its message, which may quote a secret URL."""
+        try:
+            yield
+        except SotbusError:
+            raise
+        except Exception as error:
+            raise PluginError(f"{self.plugin}: {method} raised {type(error).__name__}") from None
+
 
 class GuardedScheduler(_Guard[Scheduler]):
     """A wrapper of a plugin's :class:`Scheduler` that turns its exceptions and invalid results into PluginError."""
@@ -315,7 +341,7 @@ class GuardedHarness(_Guard[Harness], BaseHarness):
     name, words, wake_words, usage, daemon_argument, server_argument, subagent_variable = map(_attribute, [str] * 7)
     parkable, one_process_each, ends_every_turn, has_watcher, meta_argument = map(_attribute, [bool] * 5)
     programs, packages, variables, identity_variables, settings_variables = map(_attribute, [_texts] * 5)
-    events = _attribute(dict)
+    events, foreground_s = _attribute(dict), _attribute(float)
 
     def _optional(self, name: str) -> Any:
         """Return an optional attribute or method of the plugin's harness object, or a default if the object lacks it.
@@ -365,11 +391,23 @@ class GuardedHarness(_Guard[Harness], BaseHarness):
         return bool(self._call("is_interactive", object, False, environ, hook_input))
 
     def sessions(self, environ: Mapping[str, str]) -> Sequence[HarnessSession]:
-        found: tuple[object, ...] = self._ask("sessions", lambda: tuple(self._optional("sessions")(environ)), ())
+        return self._sessions("sessions", environ)
+
+    def sessions_of(self, environ: Mapping[str, str], pid: int) -> Sequence[HarnessSession]:
+        return self._sessions("sessions_of", environ, pid)
+
+    def _sessions(self, name: str, *arguments: object) -> Sequence[HarnessSession]:
+        found: tuple[object, ...] = self._ask(name, lambda: tuple(self._optional(name)(*arguments)), ())
         return [session for session in found if isinstance(session, HarnessSession)]
 
     def answer(self, event: str, text: str) -> str:
         return str(self._call("answer", str, "", event, text))
+
+    def present(self, event: str, text: str, summary: str, token: str) -> str:
+        return str(self._call("present", str, "", event, text, summary, token))
+
+    def has_shown(self, transcript: str, token: str) -> bool:
+        return bool(self._call("has_shown", bool, False, transcript, token))
 
     def mcp_caller(self, meta: Mapping[str, str]) -> Mapping[str, str]:
         return {

@@ -79,7 +79,8 @@ class Installer:
     None of their options runs a program or writes to a file that the caller names. They ignore any programs named in a
     ``--config`` file, and start a node only from the config that setup recorded.
 
-    ``run`` and ``jobs`` must never be listed: one starts any command, and the other cancels jobs.
+    ``run`` and ``jobs`` must never be listed: one starts any command, and the other cancels jobs. Nor may ``human``
+    and ``top``, which read the person's inbox and send as the person, or ``pause`` and ``resume``.
     """
 
     MAIL_TOOLS = ("inbox", "send", "ask", "reply", "ack", "list", "message", "track", "resolve", "node")

@@ -29,7 +29,7 @@ from sotbus.plugin.guards import (
     GuardedTransport,
     GuardedWaker,
 )
-from sotbus.plugin.protocols import Addresses, BoxFacts, Delivery, Identity, LockManager, Waker
+from sotbus.plugin.protocols import Addresses, BoxFacts, Delivery, Identity, LockManager
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -303,7 +303,7 @@ class Plugins:
                 found.append((plugin.name, GuardedDelivery(plugin.described, made, self._report)))
         return found
 
-    def wakers(self, box: BoxFacts) -> list[tuple[str, Waker]]:
+    def wakers(self, box: BoxFacts) -> list[tuple[str, GuardedWaker]]:
         """Return each plugin's name and :class:`Waker`, wrapped to catch its errors, in the config's order."""
         found = self._call_each("sotbus_wake", lambda name: {"box": self.facts_for(box, name)})
         return [(plugin.name, GuardedWaker(plugin.described, made, self._report)) for plugin, made in found]

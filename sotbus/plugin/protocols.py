@@ -169,6 +169,20 @@ class WakeOutcome(Enum):
     REFUSED = "refused"
 
 
+@dataclass(frozen=True, eq=False)
+class Notification:
+    """A short plain text for the person, about one event or several. A retry passes the same object.
+
+    :param title: one line that names the node and counts the events. It contains nothing that a sender chose.
+    :param body: one line for each event. It contains untrusted text, which must not be interpreted as markup.
+    :param kinds: the kinds of its events, such as ``blocked``, ``paused``, ``mail`` or ``test``.
+    """
+
+    title: str
+    body: str
+    kinds: tuple[str, ...] = ()
+
+
 @dataclass(frozen=True)
 class Screen:
     """A snapshot of a session's terminal: its lines, the cursor's row and column (from 0), and its width.
@@ -201,7 +215,8 @@ class HarnessSession:
 
     ``pid`` and ``start`` (clock ticks since boot, as digits) identify its process. ``label`` is the name that the user
     or the harness gave it, ``busy`` whether it is working (None: unknown), and ``pane`` its tmux pane, such as ``%7``.
-    ``waiting`` is whether it shows a dialog to its user (None: unknown).
+    ``waiting`` is whether it shows a dialog to its user (None: unknown). ``path`` is the file that changes when
+    ``busy`` does; without it, the node polls a busy session.
     """
 
     conversation: str
@@ -211,6 +226,7 @@ class HarnessSession:
     busy: bool | None = None
     pane: str = ""
     waiting: bool | None = field(default=None, compare=False)
+    path: str = field(default="", compare=False)
 
 
 class JobOutcome(Enum):
@@ -359,6 +375,11 @@ class Waker(Protocol):
     Optional: ``async check(recipient) -> bool`` tells ``sotbus doctor`` whether :meth:`wake` would reach a session. It
     returns false for a session that this waker does not handle, and raises SotbusError, with a hint, if something
     prevents the wake.
+
+    Optional: ``async notify(notification)`` sends a :class:`Notification` to the person within 30 s, or raises
+    SotbusError. With it, ``async check_notify()`` may check the settings for ``sotbus doctor`` without sending. It
+    returns a list of warnings, each a SotbusError, and raises one if nothing could be sent. These errors are logged and
+    shown, so they must not contain secrets.
     """
 
     def facts(self, environ: Mapping[str, str]) -> dict[str, str]:

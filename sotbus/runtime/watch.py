@@ -135,7 +135,7 @@ class MailWatch:
 
 
 class FolderWatch:
-    """A non-blocking watch that reports which files in a folder were written. Use it from one thread at a time."""
+    """A watch that reports which files in a folder were written. Use it from one thread at a time."""
 
     def __init__(self, folder: str, box: Box) -> None:
         self._folder = folder
@@ -146,6 +146,10 @@ class FolderWatch:
     def __del__(self) -> None:
         if self._fd >= 0:
             os.close(self._fd)
+
+    async def wait(self) -> None:
+        """Wait until :meth:`written` has something to report. Where inotify cannot tell, wait for ever."""
+        await (trio.lowlevel.wait_readable(self._fd) if self._is_trusted and self._wd >= 0 else trio.sleep_forever())
 
     def written(self) -> set[str] | None:
         """Return the paths in the folder that were written or replaced since the last call.

@@ -21,7 +21,7 @@ from sotbus.machine.processes import environ_at_start
 from sotbus.node.config import DATABASE
 from sotbus.node.store.database import check_folder, make_folder, network_mount
 from sotbus.plugin.harnesses import is_configured
-from sotbus.setup import batch_systems, launch, systemd
+from sotbus.setup import batch_systems, defaults, launch, systemd
 from sotbus.setup.control import NodeControl
 from sotbus.setup.plan import SetupPlan
 
@@ -60,13 +60,16 @@ def install(plan: SetupPlan, node: NodeControl, harnesses: Sequence[str], state:
     plugins = [name for name in harnesses if not is_configured(name, node.config)]
     tables = batch_systems.find(plan, node.config, node.record)
     plugins += [name for name in tables if name not in (*node.config.plugins, *plugins)]
-    if keys or plugins or any(tables.values()):
+    added = defaults.find_missing(node)
+    if keys or added or plugins or any(tables.values()):
         details = [f"node.{key} = {json.dumps(value, ensure_ascii=False)}" for key, value in keys.items()]
+        details += defaults.describe(added)
         details += [f'add "{name}" to plugins' for name in plugins]
         details += batch_systems.describe(tables)
         path = _config_path(node, shared)
         copy = f", a new copy of {node.config.path} for this host" if node.config.path not in (None, path) else ""
-        plan.add("config", f"in {path}{copy}:", partial(_configure, node, shared, keys, plugins, tables), details)
+        configure = partial(_configure, node, shared, keys, added, plugins, tables)
+        plan.add("config", f"in {path}{copy}:", configure, details)
     if not unit:
         how = "in the background; hooks and commands restart it when needed"
     else:
@@ -101,6 +104,7 @@ def remove(plan: SetupPlan, node: NodeControl) -> None:
                 del table[key]
         if record.added_table and not table:
             document.pop("node", None)
+        defaults.undo(document, record)
         batch_systems.undo(document, record)
         for name in record.plugins:
             if name in document.get("plugins", ()) and name not in document.get("plugin", ()):
@@ -112,7 +116,7 @@ def remove(plan: SetupPlan, node: NodeControl) -> None:
     deletes = record.unit and not systemd.is_foreign(record.unit)
     plan.add("node", f"stop the node, and delete {record.unit}" if deletes else "stop the node", stop)
     undo = partial(documents.edit, config, restore, suffix=".toml")
-    plan.add("config", f"remove autostart and added plugins from {config}", undo)
+    plan.add("config", f"remove the settings and plugins that setup added to {config}", undo)
     plan.notes.append(f"Your mail stays in {record.node['environ']['SOT_COMM_HOME']} and {record.node['state']}.")
 
 
@@ -196,6 +200,7 @@ def _configure(
     node: NodeControl,
     shared: bool,
     keys: Mapping[str, object],
+    added: Mapping[str, object],
     plugins: Sequence[str],
     tables: batch_systems.SettingChanges,
 ) -> str:
@@ -203,6 +208,7 @@ def _configure(
         for key, value in keys.items():
             if not documents.put(document, ("node", key), value):
                 document["node"][key] = value
+        defaults.apply(document, added)
         for name in plugins:
             document.setdefault("plugins", list(loader.DEFAULT_PLUGINS)).append(name)
         batch_systems.apply(document, tables)
@@ -212,10 +218,12 @@ def _configure(
     path = _config_path(node, shared)
     if node.config.path and not os.path.lexists(path):
         documents.write(path, documents.read(node.config.path))
-    record, table = node.record, documents.load(path, suffix=".toml").get("node")
+    record, before = node.record, documents.load(path, suffix=".toml")
+    table = before.get("node")
     if "autostart" in keys:  # --remove restores only this key. It keeps node.state, because that folder holds mail
         record.replaced.setdefault("autostart", (table or {}).get("autostart"))
     record.added_table |= table is None
+    defaults.remember(record, before, added)
     record.plugins = sorted({*record.plugins, *plugins})
     record.added_plugin_list |= bool(plugins) and "plugins" not in node.config.given
     batch_systems.remember(record, tables)

@@ -21,6 +21,8 @@ class SetupRecord:
     :param plugins: the plugins added to the config.
     :param added_plugin_list: whether setup added the key ``plugins`` itself.
     :param plugin_settings: the settings written to the tables of scheduler plugins, by plugin.
+    :param defaults: the settings added by :mod:`sotbus.setup.defaults`, by dotted key.
+    :param default_tables: the tables that setup added for those settings.
     :param replaced: the earlier values of keys in the config's ``[node]`` table, which ``--remove`` restores. None
         means that the key was not set.
     :param added_table: whether setup added the ``[node]`` table.
@@ -36,6 +38,8 @@ class SetupRecord:
     plugins: list[str] = field(default_factory=list)
     added_plugin_list: bool = False
     plugin_settings: dict[str, dict[str, str]] = field(default_factory=dict)
+    defaults: dict[str, Any] = field(default_factory=dict)
+    default_tables: list[str] = field(default_factory=list)
     replaced: dict[str, Any] = field(default_factory=dict)
     added_table: bool = False
     rules: dict[str, dict[str, list[str]]] = field(default_factory=dict)

@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from sotbus.testing.fakes import FakeDelivery as FakeDelivery
     from sotbus.testing.fakes import FakeHarness as FakeHarness
     from sotbus.testing.fakes import FakeInbound as FakeInbound
+    from sotbus.testing.fakes import FakeNotifyingWaker as FakeNotifyingWaker
     from sotbus.testing.fakes import FakeTransport as FakeTransport
     from sotbus.testing.fakes import FakeWaker as FakeWaker
     from sotbus.testing.harness_contract import HarnessCall as HarnessCall
@@ -51,7 +52,7 @@ if "pytest" in sys.modules:
 __all__, __getattr__, __dir__ = public_names(
     __name__,
     {
-        "sotbus.testing.fakes": "FakeDelivery FakeHarness FakeInbound FakeTransport FakeWaker",
+        "sotbus.testing.fakes": "FakeDelivery FakeHarness FakeInbound FakeNotifyingWaker FakeTransport FakeWaker",
         "sotbus.testing.delivery_contract": "DeliveryContract Mailbox",
         "sotbus.testing.harness_contract": "HarnessCall HarnessContract HarnessExamples",
         "sotbus.testing.lock_manager": "FakeLockManager Hold",

@@ -20,6 +20,7 @@ from sotbus.plugin.protocols import (
     Harness,
     HarnessSession,
     Inbound,
+    Notification,
     NotSentError,
     OutcomeUnknownError,
     Prompt,
@@ -312,6 +313,30 @@ class FakeWaker:
         if outcome is WakeOutcome.WOKEN:
             self.woken.append((session, unread))
         return outcome
+
+
+class FakeNotifyingWaker(FakeWaker):
+    """A :class:`FakeWaker` that also notifies the person.
+
+    ``notified`` holds each notification that was sent. While ``failures`` is not empty, each call of ``notify`` removes
+    its first exception and raises it. ``check_notify`` returns ``warnings``.
+    """
+
+    def __init__(self, variable: str = "FAKE_SESSION") -> None:
+        super().__init__(variable)
+        self.notified: list[Notification] = []
+        self.failures: list[Exception] = []
+        self.warnings: list[SotbusError] = []
+
+    async def notify(self, notification: Notification) -> None:
+        await trio.lowlevel.checkpoint()
+        if self.failures:
+            raise self.failures.pop(0)
+        self.notified.append(notification)
+
+    async def check_notify(self) -> list[SotbusError]:
+        await trio.lowlevel.checkpoint()
+        return self.warnings
 
 
 class FakeHarness:

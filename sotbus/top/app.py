@@ -31,18 +31,28 @@ if TYPE_CHECKING:
     from textual.app import ComposeResult
     from textual.binding import BindingType
 
-    from sotbus.aio import Monitor
     from sotbus.bus.values import Sent
+    from sotbus.top.client import TopClient
+    from sotbus.top.inbox import InboxSender
     from sotbus.top.sender import UserSender
-    from sotbus.wire.results import Overview
+    from sotbus.wire.results import Overview, SendResult
 
-SESSIONS, THREADS, FAILURES = "sessions", "threads", "failures"
+SESSIONS, THREADS, FEED, FAILURES = "sessions", "threads", "feed", "failures"
 
 KEYS = {
     SESSIONS: "↑↓ select  / filter  enter threads  s send  r reply  f failures  q quit",
     THREADS: "↑↓ select  s send  r reply  esc back  q quit",
+    FEED: "↑↓ select  end follow  enter threads  esc back  q quit",
     FAILURES: "↑↓ scroll  esc back  q quit",
 }
+
+MORE_KEYS = "m message feed  p pause  u resume  P pause all  U resume all"
+"""The other line of keys below the list of sessions."""
+
+PAUSE_KEYS = {"p": "pause", "P": "pause", "u": "resume", "U": "resume"}
+
+FEED_KEPT_S = 10.0
+"""Seconds after which the feed is read again even if the node's message counter, which can miss mail, is unchanged."""
 
 RATES_KEPT = 300
 
@@ -75,7 +85,7 @@ class Top(App[int]):
     AUTO_FOCUS = None
     BINDINGS: ClassVar[list[BindingType]] = [Binding("ctrl+c,ctrl+q", "leave", priority=True)]
 
-    def __init__(self, monitor: Monitor, sender: UserSender, every_s: float) -> None:
+    def __init__(self, monitor: TopClient, sender: UserSender | InboxSender, every_s: float) -> None:
         super().__init__(Driver, ansi_color=True)  # else NO_COLOR turns the terminal's default colours black
         self.theme = "ansi-dark"
         self.sending: list[LineEditor] = []
@@ -85,6 +95,7 @@ class Top(App[int]):
         self._monitor, self._sender, self._every_s = monitor, sender, every_s
         self._head, self._items, self._foot = Lines(), Items[Any](), Lines()
         self._due = asyncio.Event()
+        self._pausing = asyncio.Lock()  # keeps a pause and a resume in the order of their keys
         self._overview: Overview | None = None
         self._overview_at = 0.0
         self._trouble: SotbusError | None = None
@@ -95,6 +106,8 @@ class Top(App[int]):
         self._left_at: Hashable = None  # the selection to return to
         self._opened: Session | None = None  # the session whose threads are shown
         self._messages: list[PastMessage] | None = None
+        self._feed: list[PastMessage] | None = None
+        self._feed_version: object = None
         self._seen: set[Hashable] = set()  # the keys of the messages that have been on the screen
         self._status: Sequence[StyledLine] = ()
         self._prompt: LineEditor | None = None
@@ -132,6 +145,7 @@ class Top(App[int]):
             try:
                 self._take(await self._monitor.overview())
                 await self._read_threads()
+                await self._read_feed()
             except SotbusError as error:
                 self._trouble = error
             waiting.stop()
@@ -158,7 +172,8 @@ class Top(App[int]):
         if opened is None:
             return
         try:
-            messages = tables.in_threads(await self._monitor.history(opened.address))
+            messages = await self._monitor.history(opened.address)
+            messages = tables.in_threads(await self._sender.complete(messages) if self._is_me(opened) else messages)
             if opened is not self._opened:
                 return
             is_first, self._messages = self._messages is None, messages
@@ -172,8 +187,22 @@ class Top(App[int]):
         except SotbusError as error:
             self._status = error_lines(error)
 
+    async def _read_feed(self) -> None:
+        """Fetch the feed if it is on the screen and may have changed."""
+        overview = self._overview
+        assert overview is not None
+        version = overview.pid, overview.messages, len(overview.sessions), time.monotonic() // FEED_KEPT_S
+        has_room = self._page == SESSIONS and len(self._items.items) < self.size.height
+        if version == self._feed_version or not (has_room or self._page == FEED):
+            return
+        try:
+            self._feed, self._feed_version = await self._monitor.feed(), version
+        except SotbusError as error:
+            if self._page == FEED:  # an older node has no feed, which need not disturb the list of sessions
+                self._status = error_lines(error)
+
     def _is_me(self, session: Session) -> bool:
-        return session.local and bool(session.handle) and session.handle == self._sender.handle
+        return self._sender.owns(session)
 
     def _me(self) -> Session | None:
         return next(filter(self._is_me, self._overview.sessions), None) if self._overview else None
@@ -183,7 +212,7 @@ class Top(App[int]):
     def _draw(self) -> None:
         overview, width = self._overview, self.size.width
         title = f"sotbus top  {tables.headline(overview)}" if overview else "sotbus top"
-        head = [StyledLine(title, "bold")]
+        head = [StyledLine(title if len(title) <= width else title.removeprefix("sotbus top  "), "bold")]
         foot: list[StyledLine] = []
         if self._trouble is not None:
             since = f"NOT UPDATED for {tables.age(time.monotonic() - self._overview_at)}: " if overview else ""
@@ -194,19 +223,30 @@ class Top(App[int]):
                 StyledLine(tables.links_line(overview.links)),
             ]
         if overview is not None:
-            draw = {SESSIONS: self._sessions, THREADS: self._threads, FAILURES: self._failures}[self._page]
-            heading, foot = draw(overview)
+            draw = {SESSIONS: self._sessions, THREADS: self._threads, FEED: self._whole_feed, FAILURES: self._failures}
+            heading, foot = draw[self._page](overview)
             head += [pages.rule(width), StyledLine(" " * MARGIN + heading.text, heading.style)]
         foot += wrapped(self._status, width)[:4]
-        keys = KEYS[self._page]
+        keys = [MORE_KEYS, KEYS[SESSIONS]] if self._page == SESSIONS else [KEYS[self._page]]
         if (prompt := self._prompt) is not None:
             foot += [
                 StyledLine(prompt.question, "bold"),
                 *wrapped([StyledLine(prompt.around_cursor(PROMPT_CHARACTERS))], width),
             ]
-            keys = "enter send  esc cancel" if prompt.deliver else "enter keep the filter  esc clear it"
+            keys = ["enter send  esc cancel" if prompt.deliver else "enter keep the filter  esc clear it"]
+        foot += (StyledLine(line, "reverse") for line in keys)
+        if overview is not None and self._page == SESSIONS:
+            room = self.size.height - len(head) - len(foot) - self._items.virtual_size.height
+            foot[:0] = self._feed_end(overview, room)
         self._head.show(*head)
-        self._foot.show(*foot, StyledLine(keys, "reverse"))
+        self._foot.show(*foot)
+
+    def _feed_end(self, overview: Overview, room: int) -> list[StyledLine]:
+        """Return as many of the feed's last lines as fit, with their heading, into ``room`` lines."""
+        if room < 2 or not self._feed or self._wanted:
+            return []
+        entries = pages.feed_entries(self._feed[1 - room :], overview)
+        return [pages.rule(self.size.width, "Messages"), *(entry.lines[0] for entry in entries)]
 
     def _reveal(self) -> None:
         """Redraw the page and scroll to the selected item. Call this after the page has been laid out."""
@@ -218,14 +258,14 @@ class Top(App[int]):
         """Mark the user's own mail as read once all of it has been on the screen."""
         if self._opened is not None and self._is_me(self._opened) and not self.is_hung_up:
             self._seen.update(entry.key for entry in self._items.visible_items)
-            unread = {entry.key for entry in self._items.items if entry.message.unread}
-            if unread and unread <= self._seen:
+            unread = {entry.key: entry.message for entry in self._items.items if entry.message.unread}
+            if unread and unread.keys() <= self._seen:
                 self._seen.clear()
-                self.run_worker(self._mark_read(len(unread)))
+                self.run_worker(self._mark_read(list(unread.values())))
 
-    async def _mark_read(self, count: int) -> None:
+    async def _mark_read(self, messages: Sequence[PastMessage]) -> None:
         try:
-            await self._sender.mark_read(count)
+            await self._sender.mark_read(messages)
         except SotbusError as error:
             self._status = error_lines(error)
 
@@ -253,6 +293,19 @@ class Top(App[int]):
     def _names(self, overview: Overview) -> dict[str, str]:
         mentioned = {address for message in self._messages or () for address in (message.to, message.sender)}
         return tables.names_by_address(session for session in overview.sessions if session.address in mentioned)
+
+    def _whole_feed(self, overview: Overview) -> tuple[StyledLine, list[StyledLine]]:
+        """Show the feed, and the selected message's text below it. A selection on the last message follows new ones."""
+        items, entries, width = self._items, pages.feed_entries(self._feed or [], overview), self.size.width
+        follows = not items.items or items.selected is items.items[-1]
+        if follows and entries:
+            items.chosen = entries[-1].key
+            self.call_after_refresh(items.move, 0)
+        items.show(entries, (1 for _ in entries), lambda entry: entry.lines, lambda entry: entry.key)
+        count = "loading" if self._feed is None else f"latest {len(entries)}" if entries else "none"
+        text = tables.message_lines(items.selected.message, {})[1:] if entries and items.selected else []
+        lines = [*wrapped(text, width), *[StyledLine("")] * pages.PREVIEW_LINES][: pages.PREVIEW_LINES]
+        return StyledLine(f"Messages of this box ({count})", "bold"), [pages.rule(width), *lines]
 
     def _failures(self, overview: Overview) -> tuple[StyledLine, list[StyledLine]]:
         self._show_entries(pages.failure_entries(overview))
@@ -309,6 +362,12 @@ class Top(App[int]):
             self._prompt = LineEditor("Filter by name, box, harness, state, summary or 'unread':", before=self._wanted)
         elif key == "enter" and isinstance(selected, Session):
             self._open(selected)
+        elif key == "enter" and self._page == FEED and isinstance(selected, Entry) and selected.message:
+            self._open_party(selected.message)
+        elif key in PAUSE_KEYS and self._page == SESSIONS:
+            self._pause(PAUSE_KEYS[key], selected, everyone=key.isupper())
+        elif key == "m":
+            self._turn_to(FEED)
         elif key == "s" and isinstance(to := self._opened or selected, Session) and self._is_me(to):
             self._status = [StyledLine("This is your own mail. Press r to reply, or select another session.")]
         elif key == "s" and isinstance(to := self._opened or selected, Session):
@@ -334,6 +393,40 @@ class Top(App[int]):
                 f"The mail of {display_name(session)} is on {shown(session.box)}; run 'sotbus top' there to read it."
             )
             self._status = [StyledLine(where)]
+
+    def _open_party(self, message: PastMessage) -> None:
+        """Open the threads of a message's recipient or, if that has no local row, of its sender."""
+        overview = self._overview
+        assert overview is not None
+        for address in (message.to, message.sender):
+            for session in overview.sessions:
+                if session.local and address in pages.addresses(session, overview):
+                    self._turn_to(THREADS, session)
+                    return
+        self._status = [StyledLine("Neither its sender nor its recipient is running on this box.")]
+
+    def _pause(self, action: str, selected: Session | None, *, everyone: bool) -> None:
+        if everyone:
+            self.run_worker(self._ask_to_pause(action, ""))
+        elif selected is not None and selected.kind == "service":
+            self._status = [StyledLine(f"{display_name(selected)} is not an agent, so nothing wakes it.")]
+        elif selected is not None and not selected.local:
+            where = f"{display_name(selected)} is on {shown(selected.box)}; run 'sotbus top' there to {action} it."
+            self._status = [StyledLine(where)]
+        elif selected is not None:
+            self._items.move(0)  # keep it selected when its place in the list changes
+            self.run_worker(self._ask_to_pause(action, selected.address))
+
+    async def _ask_to_pause(self, action: str, address: str) -> None:
+        try:
+            async with self._pausing:
+                names = await self._monitor.pause(action, address)
+            done = f"{action}d {pages.short_ids(shown(', '.join(names)))}" if names else f"No agent to {action}."
+            self._status = [StyledLine(done, "green")]
+        except SotbusError as error:
+            self._status = error_lines(error, f"cannot {action}: ")
+        self._draw()
+        self._due.set()
 
     def _reply(self, message: PastMessage | None) -> None:
         """Open the input line for a reply to the selected message.
@@ -371,7 +464,7 @@ class Top(App[int]):
             self._status = [StyledLine(f"Sending to {prompt.recipient}...")]
             self.run_worker(self._send(prompt, prompt.deliver))
 
-    async def _send(self, prompt: LineEditor, deliver: Callable[[str], Awaitable[Sent]]) -> None:
+    async def _send(self, prompt: LineEditor, deliver: Callable[[str], Awaitable[Sent | SendResult]]) -> None:
         """Send the message that the user typed.
 
         If that fails, the text is put back into the input line as soon as the user is not typing anything else.

@@ -7,13 +7,14 @@ from collections import Counter
 from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.address import UUID
+from sotbus.comm.registry.entry import age_s
 from sotbus.top import tables
 from sotbus.top.tables import StyledLine
 from sotbus.top.widgets import wrapped
 from sotbus.wire.message import shown
 
 if TYPE_CHECKING:
-    from collections.abc import Hashable, Iterator, Mapping, Sequence
+    from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 
     from sotbus.errors import SotbusError
     from sotbus.wire.results import Event, Overview, PastMessage, Session
@@ -21,12 +22,15 @@ if TYPE_CHECKING:
 EVENT_LINES = 4
 """Number of lines for recent failures below the list of sessions. The separate failures page shows all failures."""
 
+PREVIEW_LINES = 4
+"""Number of lines below the feed for the text of the selected message."""
+
 
 class Entry(NamedTuple):
     """An item of a scrolling list in ``sotbus top``.
 
-    On the page that shows a session's threads, it is a message. On the page of failures, it is a failure or the state
-    of a link to another node.
+    In a session's threads and in the feed, it is a message. On the page of failures, it is a failure or the state of a
+    link to another node.
     """
 
     key: Hashable
@@ -56,12 +60,15 @@ def details(session: Session, width: int) -> list[StyledLine]:
     return lines
 
 
+def short_ids(text: str) -> str:
+    """Shorten the session IDs in a text."""
+    return UUID.sub(lambda found: f"{found[0][: tables.SHORT_ID]}…", text)
+
+
 def latest_failures(events: Sequence[Event], width: int) -> list[StyledLine]:
     """Return the lines for the latest failures, with session IDs shortened to leave room for the reason."""
     whole = (line for event in events[:EVENT_LINES] for line in tables.event_lines(event, time.time()))
-    lines = [
-        StyledLine(UUID.sub(lambda found: f"{found[0][: tables.SHORT_ID]}…", text), style) for text, style in whole
-    ]
+    lines = [StyledLine(short_ids(text), style) for text, style in whole]
     return [rule(width, f"Recent failures ({len(events)})"), *lines[:EVENT_LINES]] if lines else []
 
 
@@ -71,10 +78,52 @@ def thread_entries(messages: Sequence[PastMessage], names: Mapping[str, str]) ->
     A message that was sent to a handle has no ID, so two such messages can be identical. To tell them apart, the key
     includes the number of times that the same message has occurred so far.
     """
+    return _entries(messages, lambda message: tables.message_lines(message, names))
+
+
+def _entries(messages: Sequence[PastMessage], lines: Callable[[PastMessage], list[StyledLine]]) -> Iterator[Entry]:
     copies: Counter[Hashable] = Counter()
     for message in messages:
-        copies[key := (message.id, message.at, message.from_, message.text)] += 1
-        yield Entry((key, copies[key]), tables.message_lines(message, names), message)
+        copies[key := (message.id, message.at, message.from_, message.to, message.text)] += 1
+        yield Entry((key, copies[key]), lines(message), message)
+
+
+def feed_entries(messages: Sequence[PastMessage], overview: Overview) -> list[Entry]:
+    """Return one line for each message of the feed: its local time, its sender and recipient, and its text."""
+    mentioned = {address for message in messages for address in (message.to, message.sender)}
+    names = {
+        address: tables.display_name(session) + ("" if session.local else f" on {shown(session.box)}")
+        for session in overview.sessions
+        for address in addresses(session, overview)
+        if address in mentioned
+    }
+
+    def line(message: PastMessage) -> list[StyledLine]:
+        sender = names.get(message.sender) or short_ids(shown(message.from_))
+        to = names.get(message.to) or short_ids(shown(message.to_label or message.to))
+        text = shown(message.text.strip().replace("\n", " ↵ "))
+        return [StyledLine(f"{_local_time(message.at)} {sender} -> {to} │ {text}")]
+
+    return list(_entries(messages, line))
+
+
+def addresses(session: Session, overview: Overview) -> list[str]:
+    """Return the forms in which a message of the feed can name a session as its sender or recipient."""
+    node = session.address.partition("@")[2] or overview.node
+    return [
+        session.address,
+        *([f"{session.handle}@{node}"] if session.handle else ()),
+        *([f"@{session.handle}"] if session.handle and session.local else ()),
+    ]
+
+
+def _local_time(stamp: str) -> str:
+    """Format a timestamp in 8 columns: as the local time if it is of today, and otherwise as the date."""
+    now_s = int(time.time())
+    if (age := age_s(stamp, now_s)) is None:
+        return "?".ljust(8)
+    then = time.localtime(now_s - age)
+    return time.strftime("%H:%M:%S" if then[:3] == time.localtime(now_s)[:3] else "%b %d  ", then)
 
 
 def failure_entries(overview: Overview) -> list[Entry]:

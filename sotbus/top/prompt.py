@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from sotbus.bus.values import Sent
+    from sotbus.wire.results import SendResult
 
 CURSOR = "▏"
 
@@ -30,7 +31,7 @@ class LineEditor:
     """
 
     question: str
-    deliver: Callable[[str], Awaitable[Sent]] | None = None
+    deliver: Callable[[str], Awaitable[Sent | SendResult]] | None = None
     recipient: str = ""
     before: str = ""
     after: str = ""

@@ -1,4 +1,4 @@
-"""Sending messages from ``sotbus top``. Watching needs no handle; the first send joins the bus."""
+"""Sending from ``sotbus top`` without an inbox. Watching needs no handle; the first send joins the bus."""
 
 from __future__ import annotations
 
@@ -14,10 +14,11 @@ from sotbus.errors import SlotTaken
 from sotbus.top import unfinished
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
     from sotbus.bus.values import Sent
     from sotbus.comm.session.client import Client
+    from sotbus.wire.results import PastMessage, Session
 
 MOST_NAMES = 20
 """Maximum number of handles (``NAME``, ``NAME-2``, ...) to try, since other ``sotbus top`` processes may hold some."""
@@ -57,6 +58,14 @@ class UserSender:
                     await self._join(handle)
                     return
 
+    def owns(self, session: Session) -> bool:
+        """Check whether a row of the overview is this sender's."""
+        return session.local and bool(session.handle) and session.handle == self.handle
+
+    async def complete(self, history: Sequence[PastMessage]) -> list[PastMessage]:
+        """Return the messages to show as the user's own mail, which are those of the session's history."""
+        return list(history)
+
     async def send(self, address: str, text: str) -> Sent:
         """Send a message, joining first if necessary. *Errors*: as :meth:`sotbus.Bus.send`."""
         async with self._in_order:
@@ -68,15 +77,15 @@ class UserSender:
         async with self._in_order:
             return await (await self._opened()).reply(received, text)
 
-    async def mark_read(self, shown: int) -> None:
+    async def mark_read(self, shown: Sequence[PastMessage]) -> None:
         """Mark the user's mail as read.
 
-        ``shown`` is the number of unread messages that the user has seen. If the mailbox now has more unread messages
-        than that, all of them stay unread.
+        ``shown`` holds the unread messages that the user has seen. If the mailbox now has more unread messages than
+        that, all of them stay unread.
         """
         try:
             async with (await self._opened()).poll() as messages:
-                if sum(message.unread for message in messages) > shown:
+                if sum(message.unread for message in messages) > len(shown):
                     raise _NotAllShown
         except _NotAllShown:
             pass

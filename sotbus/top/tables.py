@@ -10,6 +10,7 @@ from collections import Counter
 from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.cli.layout import cells, padded
+from sotbus.wire.listing import INBOX
 from sotbus.wire.message import shown
 
 if TYPE_CHECKING:
@@ -19,7 +20,13 @@ if TYPE_CHECKING:
 
 BARS = "▁▂▃▄▅▆▇█"
 
-STATE_STYLES = {"blocked": "bold red", "down": "bold red", "suspended": "yellow", "working": "green"}
+STATE_STYLES = {
+    "blocked": "bold red",
+    "down": "bold red",
+    "suspended": "yellow",
+    "paused": "yellow",
+    "working": "green",
+}
 
 WAITING_STATES = ("idle", "done")
 """The states in which a session that will get a job's notice is shown as waiting for it."""
@@ -58,7 +65,11 @@ def display_name(session: Session) -> str:
 
 
 def program_name(session: Session) -> str:
-    return shown(session.harness or ("service" if session.kind == "service" else "-"))
+    return shown(session.harness or ("service" if _is_service(session) else "-"))
+
+
+def _is_service(session: Session) -> bool:
+    return session.kind == "service" and session.state != INBOX
 
 
 def jobs_line(session: Session) -> str:
@@ -75,9 +86,10 @@ def jobs_line(session: Session) -> str:
 
 
 def in_order(sessions: Iterable[Session], wanted: str = "") -> list[Session]:
-    """Filter and sort sessions for display: blocked sessions come first, then those with unread mail.
+    """Filter and sort sessions for display: first blocked sessions, then paused ones and those with unread mail.
 
-    A session is kept if it matches every word of ``wanted``.
+    The person's inbox precedes them all while it has unread mail. A session is kept if it matches every word of
+    ``wanted``.
     """
     words = wanted.casefold().split()
 
@@ -97,6 +109,7 @@ def in_order(sessions: Iterable[Session], wanted: str = "") -> list[Session]:
     return sorted(
         found,
         key=lambda session: (
+            not (session.state == INBOX and session.unread),
             session.state != "blocked",
             not session.why,
             not session.local,
@@ -108,10 +121,12 @@ def in_order(sessions: Iterable[Session], wanted: str = "") -> list[Session]:
 
 def headline(overview: Overview) -> str:
     sessions = [session for session in overview.sessions if session.kind != "service"]
-    states, services = Counter(session.state for session in sessions), len(overview.sessions) - len(sessions)
+    states, services = Counter(session.state for session in sessions), sum(map(_is_service, overview.sessions))
     unread = sum(session.unread > 0 for session in overview.sessions)
     total = _counted(len(sessions), "session") + (f", {_counted(services, 'service')}" if services else "")
-    return f"{total}: {states['working']} working, {states['blocked']} blocked, {unread} with unread mail"
+    paused = sum(bool(session.paused) or session.state == "paused" for session in sessions)
+    stopped = f"{states['blocked']} blocked" + (f", {paused} paused" if paused else "")
+    return f"{total}: {states['working']} working, {stopped}, {unread} with unread mail"
 
 
 def _counted(count: int, noun: str) -> str:

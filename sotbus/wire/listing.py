@@ -16,6 +16,12 @@ LIVE, BUSY, PARKED, IDLE, ALL = STATUSES = ("live", "busy", "parked", "idle", "a
 turns.
 """
 
+INBOX = "inbox"
+"""The state of a person's inbox, which is listed as a service."""
+
+MAX_SUMMARY = 200
+"""Maximum length of a session's summary in a list of recipients, in characters."""
+
 
 def recipient_status(row: Listed) -> str:
     return (BUSY if row.busy else LIVE) if row.live else PARKED if row.parked else IDLE

@@ -160,6 +160,30 @@ def is_from_node(fields: Mapping[str, object]) -> bool:
     return isinstance(origin, dict) and (origin.get("kind"), origin.get("id")) == ("service", NOTICE_SENDER)
 
 
+PERSON = "person"
+"""The ``proof`` in the origin of a message that was sent from the person's inbox."""
+
+
+def is_from_own_user(fields: Mapping[str, object]) -> bool:
+    """Check whether a stored message has an attested sender that belongs to the same user as its recipient.
+
+    :param fields: the message's ``sotbus`` object. For mail that came over a link, the filing node sets ``same_user``.
+    """
+    origin = fields.get("origin")
+    is_attested = isinstance(origin, dict) and origin.get("attested") is True
+    return is_attested and ("via" not in fields or fields.get("same_user") is True)
+
+
+def is_from_person(fields: Mapping[str, object]) -> bool:
+    """Check whether a stored message was sent from the inbox of the recipient's own person."""
+    origin = fields.get("origin")
+    return isinstance(origin, dict) and origin.get("proof") == PERSON and is_from_own_user(fields)
+
+
+def _same_user(given: object) -> bool:
+    return given is True
+
+
 def _notice(given: object) -> dict[str, object]:
     """Validate a notice's structured fields: a ``kind``, and other values that are neither lists nor objects."""
     if not isinstance(given, dict) or not isinstance(given.get("kind"), str) or is_deeper(given, 1):
@@ -177,6 +201,7 @@ FIELDS: Mapping[str, Callable[[object], object]] = {
     "exp": _expiry,
     "quiet": _quiet,
     "notice": _notice,
+    "same_user": _same_user,
 }
 """The optional fields of a message, which are stored in its ``sotbus`` object, each with its validator.
 
@@ -292,6 +317,14 @@ def counts(line: bytes, handle: str) -> bool:
         return False
     value = parse(line)
     return value is not None and value.get("to") == handle and value.get("from") != handle
+
+
+def is_token(message_id: str) -> bool:
+    """Return whether a message ID is safe to print: 1 to 64 letters, digits or characters of ``._-:``.
+
+    A sender can choose the ID, and could otherwise use it to imitate other output.
+    """
+    return 0 < len(message_id) <= 64 and message_id.isascii() and all(c.isalnum() or c in "._-:" for c in message_id)
 
 
 def attested_sender(value: Mapping[str, Any], nickname: Callable[[str], str] = str) -> str:

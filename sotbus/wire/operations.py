@@ -20,6 +20,9 @@ NOTICE = "agent.send"
 PROBE = "sotbus:probe"
 """The label of the temporary test sessions that ``sotbus doctor --probe`` creates. Their handles begin with it too."""
 
+MUTUAL_ASK = "mutual_ask"
+"""The error code that ends a wait for a reply from a session that is itself waiting for the caller's reply."""
+
 
 class HelloRequest(Request[results.Hello], op="hello", for_agents=False):
     """The greeting that each of two linked nodes sends when their link comes up.
@@ -151,6 +154,15 @@ class WakesRequest(Request[results.Wakes], op="sotbus.wakes", for_agents=False):
     """A request to check whether each live agent could be woken, for ``sotbus doctor``."""
 
 
+class NotifyRequest(Request[results.Notifiers], op="sotbus.notify", for_agents=False):
+    """A request for the state of the wakers that notify the person.
+
+    :param test: first send a test notification through each of them.
+    """
+
+    test: bool = False
+
+
 class PeersRequest(Request[results.Peers], op="sotbus.peers", for_agents=False):
     """A request to contact the linked nodes and report their state, for ``sotbus peers``.
 
@@ -176,6 +188,10 @@ class HistoryRequest(Request[results.History], op="history"):
     """A request for the latest messages to and from a session on this machine. It marks nothing as read."""
 
     address: str
+
+
+class FeedRequest(Request[results.History], op="feed"):
+    """A request for the latest messages of this machine, with the start of each text. It marks nothing as read."""
 
 
 class RegisterRequest(Request[results.Registered], op="register"):
@@ -273,6 +289,8 @@ class SendRequest(Request[results.SendResult], op="send"):
     :param expires_s: the message expires after this many seconds; 0 for never.
     :param quiet: do not wake an idle recipient, and do not keep a working one from ending its turn.
     :param sender: send anonymously under this name, instead of as the caller's session.
+    :param expect_s: send the caller a notice if there is no answer within this many seconds; 0 for never.
+    :param describe: add the recipient's name and state to the result, which takes the node longer.
     """
 
     to: str
@@ -285,6 +303,8 @@ class SendRequest(Request[results.SendResult], op="send"):
     expires_s: int = 0
     quiet: bool = False
     sender: str | None = None
+    expect_s: int = 0
+    describe: bool = False
 
     def may_cross(self) -> bool:
         return not self.to.startswith("@")
@@ -341,10 +361,14 @@ class RepliesRequest(Request[results.Replies], op="replies"):
 
 
 class FirstReplyRequest(Request[results.FirstReply], op="first_reply"):
-    """A request for the first reply to a message that the caller sent. The node waits up to ``wait_s`` seconds."""
+    """A request for the first reply to a message that the caller sent. The node waits up to ``wait_s`` seconds.
+
+    :param yields: fail with ``MUTUAL_ASK`` if the recipient is waiting for a reply from the caller.
+    """
 
     id: str
     wait_s: float = 0
+    yields: bool = False
 
 
 class MailRequest(Request[results.Messages], op="mail"):
@@ -359,11 +383,46 @@ class MailRequest(Request[results.Messages], op="mail"):
     peek: bool = False
 
 
+class InboxRequest(Request[results.InboxPage], op="inbox"):
+    """A request for the state of the person's inbox, and for up to ``count`` of its messages.
+
+    :param latest: return the latest messages, read or not, instead of the oldest unread ones.
+    :param read_to: first mark the messages up to this number as read.
+    """
+
+    count: int = 0
+    latest: bool = False
+    read_to: int = 0
+
+
+class InboxSendRequest(Request[results.SendResult], op="inbox_send"):
+    """A request to send as the person: to the target ``to``, or in reply to the message with this ID or number."""
+
+    text: str
+    to: str = ""
+    re: str = ""
+    number: int = 0
+
+    def may_cross(self) -> bool:
+        return not self.to.startswith("@")
+
+
 class WaitRequest(Request[results.Woken], op="wait"):
     """A request that waits until the caller's session should be woken.
 
     The node also answers if a newer such request replaces this one, or if the session or the node ends.
     """
+
+
+class PauseRequest(Request[results.Paused], op="pause"):
+    """A request to ``pause`` or ``resume`` the local session at ``address``, according to ``action``.
+
+    :param everyone: apply it to all of this node's agents instead.
+    """
+
+    action: str
+    address: str = ""
+    everyone: bool = False
 
 
 class NodeRequest(Request[results.Node], op="node"):

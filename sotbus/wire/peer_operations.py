@@ -25,6 +25,7 @@ class PeerSend(Request[results.SendResult], op="send", for_agents=False):
     :param got: for a reply, identifies the mailbox that received the original message, for example by a session ID.
     :param once: the request might be retried, so the node must record the message's ID to avoid delivering it twice.
     :param live_only: refuse the message, instead of queueing it, if the recipient is not live.
+    :param describe: add the recipient's name and state to the result, if the sending node may list recipients.
     """
 
     to: str
@@ -33,6 +34,7 @@ class PeerSend(Request[results.SendResult], op="send", for_agents=False):
     got: str = ""
     once: bool = False
     live_only: bool = False
+    describe: bool = False
 
 
 class PeerAck(Request[results.Acknowledged], op="ack", for_agents=False):
@@ -49,10 +51,12 @@ class PeerAck(Request[results.Acknowledged], op="ack", for_agents=False):
 class PeerMessage(Request[results.Receipt], op="message", for_agents=False):
     """A request to another node for a message's delivery state, on behalf of its sender.
 
-    ``sotbus["id"]`` is the message's ID.
+    ``sotbus["id"]`` is the message's ID. With ``recipient``, the receipt also says what the recipient is doing, if the
+    requesting node may list recipients. Older nodes ignore it.
     """
 
     sotbus: dict[str, "Any"]
+    recipient: bool = False
 
 
 class PeerRecipients(Request[results.Recipients], op="recipients", for_agents=False):
@@ -61,7 +65,8 @@ class PeerRecipients(Request[results.Recipients], op="recipients", for_agents=Fa
     If ``to`` is given, only the recipients with that name or ID are listed.
 
     ``status`` and ``name`` filter the list, as described in :class:`sotbus.wire.listing.Filter`. If ``states`` is true,
-    each entry includes its ``harness`` and ``state``. Older nodes ignore ``status``, ``name`` and ``states``.
+    each entry includes its ``harness`` and ``state``, and ``to`` if its label resolves to it. Another node of the same
+    user also gets ``project`` and ``summary``. Older nodes ignore ``status``, ``name`` and ``states``.
     """
 
     skip: int = 0

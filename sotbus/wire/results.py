@@ -129,6 +129,7 @@ class WakeCheck(Result):
 
     If it can, ``waker`` names the way in which it would be woken. Otherwise ``problem`` says why not, and ``hint``
     gives the remedy. ``busy`` is empty if the agent is idle, and otherwise says why it counts as busy.
+    ``paused`` is the reason for its pause, if any: ``budget`` or ``manual``.
     """
 
     id: str
@@ -139,6 +140,25 @@ class WakeCheck(Result):
     waker: str = ""
     problem: str = ""
     hint: str = ""
+    paused: str = ""
+
+
+class NotifierStatus(Result):
+    """The state of a waker that notifies the person.
+
+    ``sent`` counts its notifications since the node started. ``problem`` says why they do not arrive, ``warning`` what
+    else needs attention, and ``hint`` gives the remedies.
+    """
+
+    name: str
+    sent: int
+    problem: str = ""
+    warning: str = ""
+    hint: str = ""
+
+
+class Notifiers(Result):
+    notifiers: list[NotifierStatus]
 
 
 class Wakes(Result):
@@ -147,6 +167,12 @@ class Wakes(Result):
 
 class Woken(Result):
     why: str
+
+
+class Paused(Result):
+    """The sessions to which a pause or resume applied, each by its name if it has one, else by its ID."""
+
+    sessions: list[str]
 
 
 class Registered(Result):
@@ -175,24 +201,38 @@ class Addressed(Result):
     live: bool
 
 
+class RecipientNote(Result):
+    """The recipient of a message as it was just after the send. ``name`` is empty if it has only an ID.
+
+    ``paused`` is the reason for its pause, if it is paused: ``budget`` or ``manual``. ``note`` says it all in words.
+    """
+
+    name: str
+    state: str
+    paused: str = ""
+    note: str = ""
+
+
 class SendResult(Result):
     outcome: str
     id: str
     to: Addressed
     waits: str = ""
     unreachable: list[str] = []
+    recipient: RecipientNote | None = None
 
 
 class Listed(Addressed):
     """An entry in a list of recipients: a session, subagent, service or handle.
 
     If the entry is a handle, ``instance`` is the ID of the session that holds it. ``parked`` is true for a closed
-    conversation that can be resumed; ``project`` then names the folder in which it last ran.
+    conversation that can be resumed. ``project`` names the folder in which the session runs, or last ran.
 
-    ``harness`` (the agent program) and ``state`` (what the session is doing) are set only if a linked node asked for
-    them, to show them in ``sotbus top``.
+    ``to`` is the shortest address that resolves to the recipient, and is the same for a session and its handles.
+    ``harness`` is the agent program, ``state`` what the session is doing, and ``summary`` its own description of that.
     """
 
+    to: str = ""
     label: str
     parked: bool
     since: float = 0.0
@@ -203,6 +243,7 @@ class Listed(Addressed):
     project: str = ""
     harness: str = ""
     state: str = ""
+    summary: str = ""
 
 
 class NodeAnswer(Result):
@@ -295,11 +336,29 @@ class Fact(Result):
     by: str
 
 
+class RecipientState(Result):
+    """The state of a message's recipient, which one node reports to another. An empty ``state`` means unknown.
+
+    ``id`` and ``handle`` name the session or service that reads the mailbox. If it cannot answer, ``obstacle`` repeats
+    the state, which has lasted at least ``obstacle_s`` seconds. ``successor`` is the ID of the conversation that has
+    replaced it. ``asking`` lists the IDs of its own messages for whose replies it is waiting now.
+    """
+
+    id: str = ""
+    handle: str = ""
+    state: str = ""
+    obstacle: str = ""
+    obstacle_s: float = 0.0
+    successor: str = ""
+    asking: list[str] = []
+
+
 class Receipt(Result):
     id: str
     state: str
     address: str
     facts: list[Fact]
+    recipient: RecipientState | None = None
 
 
 class Acknowledged(Result):
@@ -333,6 +392,30 @@ class Messages(Result):
     messages: list[Message]
     more: bool
     note: str = ""
+
+
+class InboxMessage(Message):
+    """A message in the person's inbox. Its ``number`` never changes. ``notice`` has a notice's structured fields."""
+
+    number: int
+    unread: bool
+    notice: dict[str, "Any"] | None = None
+
+
+class InboxPage(Result):
+    """The state of the person's inbox, with some of its messages, oldest first.
+
+    ``is_here`` is false if the inbox at ``address`` is on another node. If there is no inbox, ``address`` is empty,
+    ``trouble`` says why and ``hint`` gives the remedy. ``configured`` is the node's setting ``human.inbox``.
+    """
+
+    address: str
+    is_here: bool
+    configured: str = ""
+    unread: int = 0
+    messages: list[InboxMessage] = []
+    trouble: str = ""
+    hint: str = ""
 
 
 class Thread(Result):
@@ -447,7 +530,8 @@ class Session(Result):
     ``kind`` is ``instance`` (a session), ``service`` or ``handle``. ``box`` is the display name of its machine.
 
     ``summary`` and the fields about unread mail are set only if ``local`` is true. ``oldest_s`` is the age of the
-    oldest unread message, ``why`` is the reason that it is still unread, and ``hint`` is the remedy.
+    oldest unread message, ``why`` is the reason that it is still unread, and ``hint`` is the remedy. ``paused`` is
+    the reason for a local session's pause, ``budget`` or ``manual``; ``why`` then describes the pause.
 
     ``job_count`` is the number of unfinished jobs that a local session started or will get the notice of, and
     ``awaited_count`` the number of the latter. ``jobs`` describes the first few.
@@ -467,6 +551,7 @@ class Session(Result):
     oldest_s: int | None = None
     why: str = ""
     hint: str = ""
+    paused: str = ""
     jobs: list[SessionJob] = []
     job_count: int = 0
     awaited_count: int = 0
@@ -510,9 +595,12 @@ class PastMessage(Message):
     ``to`` is the recipient if the session sent the message, and empty if it received it. ``sender`` is the sender's
     address as verified by a node, or empty if no node verified it. Unlike ``from``, it does not include the sender's
     label (display name).
+
+    In the feed, every message has ``to``, and ``to_label`` is the name of a local session that ``to`` gives by its ID.
     """
 
     to: str = ""
+    to_label: str = ""
     sender: str = ""
     unread: bool = False
 

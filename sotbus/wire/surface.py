@@ -133,9 +133,18 @@ _JOB_DETAILS: dict[str, Schema] = {
     "state": {"description": "the scheduler's own word for the job's state"},
     "outcome": {"description": "empty until the job has ended; then succeeded, failed, cancelled or unknown"},
 }
-"""Replacements of ``_DETAILS`` for the fields of a job that have another meaning in a message."""
 
-_BETWEEN_NODES = {(results.Listed, "harness"), (results.Listed, "state")}
+_RECIPIENT_DETAILS: dict[str, Schema] = {
+    "to": {"description": "the shortest address of this recipient; send to this"},
+    "state": {"description": "what the recipient is doing, such as working, idle, blocked or paused"},
+}
+
+_OWN_DETAILS = {
+    results.Job: _JOB_DETAILS, results.Listed: _RECIPIENT_DETAILS, results.RecipientNote: _RECIPIENT_DETAILS,
+}  # fmt: skip
+"""Replacements of ``_DETAILS``, by result class, for the fields that have another meaning in a message."""
+
+_BETWEEN_NODES = {(results.Receipt, "recipient")}
 """Fields that only nodes exchange, and that clients never receive."""
 
 
@@ -146,7 +155,7 @@ def json_schema(kind: Any) -> Schema:
     if inner := get_args(kind):
         return {"type": "array", "items": json_schema(inner[0])} if get_origin(kind) is list else json_schema(inner[0])
     fields = {name: field for name, field in kind.fields.items() if (kind, name) not in _BETWEEN_NODES}
-    details = _DETAILS | _JOB_DETAILS if kind is results.Job else _DETAILS
+    details = _DETAILS | _OWN_DETAILS.get(kind, {})
     properties = {name: json_schema(field) | details.get(name, {}) for name, field in fields.items()}
     required = [name for name in properties if name not in kind.defaults]
     return {"type": "object", "properties": properties, "required": required}
@@ -167,6 +176,12 @@ MORE = {
     "quiet": Argument("deliver without waking or interrupting the recipient", FLAG),
     "as": AS,
 }
+EXPECT = Argument(
+    "you need an answer within this time, such as 10m. End your turn: the answer wakes you, or else one notice that "
+    "says why none came",
+    DURATION,
+    field="expect_s",
+)
 SENDS = ("bad_request", "too_large", "op_denied", "conflict", "rate_limited", "mailbox_full", "file_failed")
 NAMES = ("not_found", "unknown_node", "ambiguous", "gone", "unavailable", "bad_handle", "not_here", "no_live_session")
 
@@ -175,7 +190,8 @@ OPERATIONS: dict[str, PublishedOperation] = {
     for operation in (
         PublishedOperation(
             "list",
-            "List the addresses that you can send to. Pass status 'live': without a filter, the result includes "
+            "List the recipients, with their project, state and summary. Send to the address in 'to'. "
+            "Pass status 'live': without a filter, the result includes "
             "every parked conversation and can be very long. 'omitted' counts the others; use 'name' to find one of "
             "them. 'nodes' says which linked nodes answered; the list is partial unless all are 'ok'.",
             operations.RecipientsRequest.op,
@@ -207,7 +223,7 @@ OPERATIONS: dict[str, PublishedOperation] = {
             "Send a message to another session or a service. The outcome is 'delivered', or 'queued' if the "
             "recipient will read it later; both mean that the message is on disk.",
             operations.SendRequest.op,
-            {"to": TO, "text": WORDS, **MORE},
+            {"to": TO, "text": WORDS, "expect": EXPECT, **MORE},
             ("to", "text"),
             SENT,
             (*SENDS, *NAMES),
@@ -215,7 +231,8 @@ OPERATIONS: dict[str, PublishedOperation] = {
         ),
         PublishedOperation(
             "ask",
-            "Send a message to another session and wait for the first reply.",
+            "Send a message to another session and wait for the first reply. Unless the answer will be quick, use "
+            "'send' with 'expect' instead, and end your turn.",
             "",
             {
                 "to": TO,
@@ -232,7 +249,7 @@ OPERATIONS: dict[str, PublishedOperation] = {
             "reply",
             "Reply to a message. The reply goes to the exact session that sent it.",
             operations.SendRequest.op,
-            {"id": Argument(ID.says, field="re", longest=MAX_ID_BYTES), "text": WORDS, **MORE},
+            {"id": Argument(ID.says, field="re", longest=MAX_ID_BYTES), "text": WORDS, "expect": EXPECT, **MORE},
             ("id", "text"),
             SENT,
             (*SENDS, "not_recipient", "not_found", "gone", "unavailable"),

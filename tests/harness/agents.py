@@ -11,7 +11,9 @@ from harness.terminal import wait_until
 
 MESSAGE_ID = re.compile(r"\b[0-9A-Z]{26}\b")
 WAKE_LINE = "[sot-comm] you have mail"
-WAKE = re.compile(rf'(^|": ){re.escape(WAKE_LINE)}', re.MULTILINE)
+FRAME = re.compile(r"untrusted-message from=.*?/untrusted-message", re.DOTALL)
+"""A message that came with a wake or a notice. Codex escapes the angle brackets at the end of a turn."""
+WAKE = re.compile(rf'(^|": |sotbus: ){re.escape(WAKE_LINE)}', re.MULTILINE)
 """The wake line by itself, or after Claude Code's name for the hook; not a mention of it in a greeting."""
 
 APPROVALS = (("enter to stay in auto mode", "Enter"), ("❯ No", "Down"), ("❯ Yes", "Enter"), ("Yes, proceed", "y"))
@@ -28,6 +30,7 @@ class Conversation:
     def __init__(self, box, tools):
         self.box, self.tools = box, tools
         self.id = self.request = None
+        self._given = []
 
     @property
     def thread(self):
@@ -40,7 +43,13 @@ class Conversation:
 
     def next_request(self, what="the next model request"):
         self.request = self.box.model.take(lambda request: request.thread == self.thread, f"{what} of {self.id}")
+        self._given += FRAME.findall(self.request.text())
         return self.request
+
+    def given_mail(self):
+        """The mail that hooks have shown to the model since the last call."""
+        given, self._given = self._given, []
+        return "\n".join(given)
 
     def adopt(self, prompt=""):
         """Follow the conversation that receives this prompt."""
@@ -182,8 +191,9 @@ class Agent(Conversation):
         before, answer = self.box.wakes(), unique("answer")
         text = self.box.send(self.address)
         self.expect_wake(before)
-        assert ("tool 'inbox'" if with_tools else "sotbus poll") in self.request.text("user")
-        mail = self.tool("inbox") if with_tools else self.run("sotbus poll")
+        if not (mail := self.given_mail()):
+            assert ("tool 'inbox'" if with_tools else "sotbus poll") in self.request.text("user")
+            mail = self.tool("inbox") if with_tools else self.run("sotbus poll")
         assert text in mail
         message = MESSAGE_ID.search(mail)[0]
         if with_tools:
@@ -240,7 +250,7 @@ class Claude(Agent):
         return self._state(sessionId=self.id).get("status") in ("idle", "shell")
 
     def read_mail(self):
-        return self.run("sotbus poll")
+        return self.given_mail() + self.run("sotbus poll")
 
     def json(self, command):
         return json.loads(self.run(f"sotbus {command} --json").splitlines()[0])
@@ -285,7 +295,7 @@ class Codex(Agent):
         )
 
     def read_mail(self):
-        return self.tool("inbox")
+        return self.given_mail() + self.tool("inbox")
 
     def run_approved(self, command, caller=None):
         return self.run_outside_sandbox(command, caller)

@@ -114,6 +114,10 @@ class Box:
         listed = map(json.loads, self.sotbus("recipients", "--json").splitlines())
         return next((entry for entry in listed if entry["address"].startswith(f"{conversation}@")), {})
 
+    def overview(self, agent):
+        """An agent's row in ``sotbus top``."""
+        return next(row for row in self.json("top")["sessions"] if row["id"] == agent.id)
+
     def handle_of(self, conversation):
         """The handle of a live conversation, or None."""
         entry = self.recipient(conversation)

@@ -64,7 +64,7 @@ def outgoing(sender, request, replied_to=None):
 class AddressNode:
     """One life of a node ``u.vm``. Its sessions are of Claude Code; they run in processes that the test names."""
 
-    def __init__(self, state: str, box: Box, max_unread: int = 100) -> None:
+    def __init__(self, state: str, box: Box, max_unread: int = 100, inbox: str | None = None) -> None:
         self.state = state
         self.view = Folder()
         self.store = Store(f"{state}/node.db")
@@ -78,7 +78,8 @@ class AddressNode:
         self.targets = open_mailboxes(state, self.store, settings, UnreadLimit(max_unread, 1 << 20))
         client = Client(self.targets["subagent"].folder, box, {}, settings, notify=print)
         self.hand_over = HandOver(client, self.targets, self.children)
-        self.recipients = LocalRecipients("u", "vm", self.instances, services, self.children)
+        self.recipients = LocalRecipients("u", "vm", self.instances, services, self.children, inbox=inbox)
+        self.recipients.person.open(services)
         self.mutes = MuteLists(self.store, time.time)
         self.mutes.load()
         mailboxes = {kind: client.with_folder(target.folder) for kind, target in self.targets.items()}

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from support.agents import OWN
 from support.tools import require_tool
-from support.world import WAIT_S
+from support.world import WAIT_S, until
 
 RECORDINGS = Path(__file__).parents[1] / "vectors/extensions"
 
@@ -43,10 +43,10 @@ def recordings(name):
     return found
 
 
-def install(harness, nodes):
+def install(harness, nodes, command=OWN):
     """Install an extension into a `NodeWorld`, with hooks that run in that world. Return the installer."""
     installer = harness.installer(nodes.environ())
-    installer.command, installer.mcp_command = list(OWN), [*OWN, "mcp"]
+    installer.command, installer.mcp_command = list(command), [*command, "mcp"]
     installer.install()
     return installer
 
@@ -86,3 +86,40 @@ def host(path, script, environ):
             yield Host(process)
         finally:
             process.terminate()
+
+
+class ScriptedHooks:
+    """A program in place of sotbus, which records the input of each hook and prints what a test has prepared."""
+
+    SCRIPT = """#!/bin/sh
+cd "${0%/*}"
+[ "$1" = hook ] || exit 1
+printf '["%s", %s]\\n' "$2" "$(cat)" >> inputs
+[ ! -e broken ] || exit 1
+[ "$2" = wait ] || { cat "$2" && rm "$2"; exit 0; }
+until [ -e wait ]; do sleep 0.02; kill -0 $PPID || exit; done
+cat wait; rm wait; echo '[sot-comm] you have mail' >&2; exit 2
+"""
+
+    def __init__(self, folder):
+        self.folder = folder / "scripted"
+        self.folder.mkdir()
+        (self.folder / "inputs").touch()
+        (self.folder / "sotbus").write_text(self.SCRIPT)
+        (self.folder / "sotbus").chmod(0o755)
+        self.command = [str(self.folder / "sotbus")]
+
+    def offer(self, event, token):
+        """Make the next hook of this event offer mail, and return the text."""
+        text = f'a "quoted"\nmessage é {token}'
+        (self.folder / "new").write_text(json.dumps({"text": text, "summary": f"from {token}", "offer": token}))
+        (self.folder / "new").rename(self.folder / event)
+        return text
+
+    def reported(self, field):
+        """Return the events whose input had a value in this field, each with that value."""
+        calls = map(json.loads, (self.folder / "inputs").read_text().splitlines())
+        return [(event, given[field]) for event, given in calls if given.get(field, []) != []]
+
+    def expect(self, event, count=1):
+        until(lambda: (self.folder / "inputs").read_text().count(f'["{event}",') >= count)

@@ -17,6 +17,7 @@ from sotbus.node.send.deliveries import Deliveries
 from sotbus.node.send.pipeline import Counters, Pipeline
 from sotbus.node.send.repeats import Repeats
 from sotbus.node.send.routing import Router
+from sotbus.node.sessions.person import PersonInbox
 from sotbus.node.sessions.registry_view import RegistrySnapshot
 from sotbus.node.values import Outgoing
 from sotbus.resolve.nodes import KnownNode
@@ -26,7 +27,7 @@ from support.world import World
 
 MANAGER = FlockManager("local m")
 
-RECIPIENTS = SimpleNamespace(node="u.vm", own=KnownNode("u", "vm"))
+RECIPIENTS = SimpleNamespace(node="u.vm", own=KnownNode("u", "vm"), person=PersonInbox(None, KnownNode("u", "vm")))
 
 
 class View:
@@ -90,6 +91,9 @@ def service_of(pipeline, rows=None, log=None):
             pipeline=pipeline,
             messages=SimpleNamespace(receipts=None),
             roster=None,
+            expectations=None,
+            asks=None,
+            notes=None,
             overview=SimpleNamespace(events=Events()),
         ),
         rows,

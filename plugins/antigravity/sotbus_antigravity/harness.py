@@ -22,6 +22,9 @@ PRINT_OPTIONS = {"p", "print", "prompt", "input-format", "output-format"}
 
 PROMPT_OPTIONS = {"i", "prompt-interactive"}
 
+SDK_FIELDS = ("by_person", "shows_text", "shown")
+"""Input fields that only ``sdk/session.py`` sets. The CLI tells neither who prompted it nor what its model received."""
+
 TASK_PROMPT = "You were started by 'sotbus spawn' with a task. Read it from your sotbus inbox, then carry it out."
 
 
@@ -60,6 +63,7 @@ class Antigravity(BaseHarness):
             "cwd": folders[0] if folders and isinstance(folders, list) else _agents_folder(),
             "transcript_path": _text(hook_input, "transcriptPath"),
             "running_agents": [] if hook_input.get("fullyIdle") is True else None,
+            **{name: hook_input[name] for name in SDK_FIELDS if name in hook_input},
         }
 
     def is_interactive(self, environ: Mapping[str, str], hook_input: Mapping[str, object]) -> bool:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from sotbus.api import BaseHarness, encode_json
+from sotbus.api import WAKE, BaseHarness, claude_hook_output
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -24,6 +24,9 @@ TOOL_USE = "claudecode/toolUseId"
 
 TASK = f"You were started by 'sotbus spawn' with a task. To read it, {BaseHarness.words}. Then carry it out."
 
+NOT_TYPED = ("<task-notification", "<cross-session-message", "<teammate-message", "<channel")
+"""The beginnings of the prompts that Claude Code submits by itself."""
+
 GLYPH = "❯\xa0"
 
 RULE = "─"
@@ -41,6 +44,7 @@ class Claude(BaseHarness):
 
     name = "claude"
     parkable = True
+    foreground_s = 120.0
     programs = ("claude", "claude.exe", "claude bg-spare")
     """Its daemon starts a background session by the executable's real path, or uses a spare process with that title."""
     packages = ("claude-code",)
@@ -75,7 +79,16 @@ class Claude(BaseHarness):
         tasks = hook_input.get("background_tasks")  # everything that is still running
         running = [task.get("id") for task in tasks if isinstance(task, dict)] if isinstance(tasks, list) else None
         folder = environ.get("CLAUDE_PROJECT_DIR") or hook_input.get("cwd")  # the latter follows the agent's cd
-        return {**hook_input, "cwd": folder, "running_agents": running}
+        prompt, has_transcript = str(hook_input.get("prompt", "")), bool(hook_input.get("transcript_path"))
+        return {
+            **hook_input,
+            "cwd": folder,
+            "running_agents": running,
+            "is_wake": WAKE in prompt,
+            "by_person": event == "prompt" and WAKE not in prompt and not prompt.startswith(NOT_TYPED),
+            "shows_text": has_transcript and event != "wait",
+            "text_follows": has_transcript,
+        }
 
     def is_interactive(self, environ: Mapping[str, str], hook_input: Mapping[str, object]) -> bool:
         """False for ``claude -p`` and the Agent SDK. ``claude --bg`` is unattended too, but waits for more prompts."""
@@ -134,13 +147,21 @@ class Claude(BaseHarness):
 
         return live_sessions(environ)
 
+    def sessions_of(self, environ: Mapping[str, str], pid: int) -> Sequence[HarnessSession]:
+        from sotbus_claude.session_files import process_sessions
+
+        return process_sessions(environ, pid)
+
     def answer(self, event: str, text: str) -> str:
-        """The turn goes on for ``decision`` ``block``; what a start adds is context of the conversation."""
-        if not text or event not in ("start", "tool", "turn-end"):
-            return ""
-        context = {"hookEventName": "SessionStart" if event == "start" else "PostToolUse", "additionalContext": text}
-        output = {"hookSpecificOutput": context} if event != "turn-end" else {"decision": "block", "reason": text}
-        return encode_json(output).encode("utf-8", "replace").decode()
+        return claude_hook_output(event, text) if text and event in ("start", "tool", "turn-end") else ""
+
+    def present(self, event: str, text: str, summary: str, token: str) -> str:
+        return claude_hook_output(event, text, summary)
+
+    def has_shown(self, transcript: str, token: str) -> bool:
+        from sotbus_claude.transcript import has_shown
+
+        return has_shown(transcript, token)
 
 
 def make() -> Claude:

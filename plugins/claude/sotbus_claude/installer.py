@@ -13,13 +13,13 @@ from sotbus.api import Installer, MarketplaceInstaller, Rules, SotbusError
 
 NAME, PLUGIN = MarketplaceInstaller.PLUGIN_NAME, MarketplaceInstaller.PLUGIN_ID
 
-IN_BACKGROUND = ("prompt", "blocked")
+IN_BACKGROUND = ("blocked",)
 """Events that print nothing, so that Claude Code can go on meanwhile."""
 
 WATCHED = ("start", "prompt", "turn-end", "turn-abort")
 """Events that start a watcher. A wake uses one up, and Esc ends a turn without a hook, so a prompt starts one too."""
 
-WAITS = {"asyncRewake": True, "timeout": 24 * 86_400}
+WAITS = {"asyncRewake": True, "timeout": 24 * 86_400, "rewakeSummary": "sotbus mail", "rewakeMessage": "sotbus:"}
 """Claude Code goes on meanwhile, and a status of 2 begins a turn. A JavaScript timer overflows after 24.8 days."""
 
 PLUGINS_VARIABLE = "CLAUDE_CODE_PLUGIN_CACHE_DIR"

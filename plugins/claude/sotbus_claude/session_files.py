@@ -50,6 +50,13 @@ def live_sessions(environ: Mapping[str, str]) -> list[HarnessSession]:
     return [session for pid in pids if (session := _session(folder, pid, domain))]
 
 
+def process_sessions(environ: Mapping[str, str], pid: int) -> list[HarnessSession]:
+    """Return the session of one process, or nothing if no file shows it."""
+    folder = _folder(environ)
+    session = _session(folder, pid, _pid_domain()) if folder else None
+    return [session] if session else []
+
+
 def _is_pid(text: str) -> bool:
     return text.isascii() and text.isdigit() and len(text) <= 10
 
@@ -115,6 +122,7 @@ def _session(folder: str, pid: int, domain: str) -> HarnessSession | None:
         busy=BUSY.get(status),
         pane=pane if pane.startswith("%") else "",
         waiting=status == "waiting" if status in BUSY else None,
+        path=f"{folder}/{pid}.json",
     )
 
 

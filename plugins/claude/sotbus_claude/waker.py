@@ -12,11 +12,11 @@ from collections.abc import Callable, Mapping
 
 import trio
 
-from sotbus.api import WakeOutcome
+from sotbus.api import WAKE, WakeOutcome
 from sotbus_claude.harness import Claude
 from sotbus_claude.session_files import state_of
 
-LINE = f"[sot-comm] you have mail: {Claude.words}"
+LINE = f"{WAKE}: {Claude.words}"
 
 BOUND_S = 5.0
 """How long the session may take to begin its turn."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from sotbus.api import BaseHarness, encode_json
+from sotbus.api import WAKE, BaseHarness, claude_hook_output
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -30,6 +30,7 @@ class Codex(BaseHarness):
 
     name = "codex"
     parkable = True
+    foreground_s = 10.0
     one_process_each = False
     programs = packages = ("codex",)
     variables = VARIABLES
@@ -54,9 +55,8 @@ class Codex(BaseHarness):
         "which needs the user's approval"
     )
     usage = (
-        "Use the sotbus tools, because the commands cannot run in the sandbox: 'send' writes to an address "
-        "(NAME@NODE), 'ask' also waits for the answer, 'inbox' reads your mail, 'reply' answers a message by its ID, "
-        "and 'list' shows addresses."
+        "Use the sotbus tools, because the commands cannot run in the sandbox. Write with 'send' (expect: 10m if you "
+        "need an answer). Read mail with 'inbox'; answer with 'reply'. 'list' shows names."
     )
 
     def is_busy(self, transcript: str) -> bool | None:
@@ -69,10 +69,17 @@ class Codex(BaseHarness):
     def read_input(
         self, event: str, environ: Mapping[str, str], hook_input: Mapping[str, object]
     ) -> Mapping[str, object] | None:
-        """Add that a new conversation replaces the previous one, if this process is a terminal and not the daemon.
+        """Add who wrote a prompt, and that a new conversation replaces the previous one if this process is a terminal.
 
         No hook names the conversation that ``/clear`` or ``/new`` has left, and the daemon serves many terminals.
         """
+        is_wake = str(hook_input.get("prompt", "")).startswith(WAKE)
+        hook_input = {
+            **hook_input,
+            "is_wake": is_wake,
+            "by_person": event == "prompt" and not is_wake,
+            "shows_text": bool(hook_input.get("transcript_path")),
+        }
         if event != "start" or hook_input.get("source") not in ("clear", "startup"):
             return hook_input
         from sotbus_codex.command_line import is_terminal
@@ -124,12 +131,15 @@ class Codex(BaseHarness):
         return next((named for variable in VARIABLES if (named := environ.get(variable))), None)
 
     def answer(self, event: str, text: str) -> str:
-        """As Claude Code's. Codex refuses an output with a key that its schema lacks."""
-        if not text or event not in ("start", "tool", "turn-end"):
-            return ""
-        context = {"hookEventName": "SessionStart" if event == "start" else "PostToolUse", "additionalContext": text}
-        output = {"hookSpecificOutput": context} if event != "turn-end" else {"decision": "block", "reason": text}
-        return encode_json(output).encode("utf-8", "replace").decode()
+        return claude_hook_output(event, text) if text and event in ("start", "tool", "turn-end") else ""
+
+    def present(self, event: str, text: str, summary: str, token: str) -> str:
+        return claude_hook_output(event, text, summary)
+
+    def has_shown(self, transcript: str, token: str) -> bool:
+        from sotbus_codex.transcript import has_shown
+
+        return has_shown(transcript, token)
 
 
 def _command_line() -> Sequence[str]:

@@ -15,12 +15,15 @@ from pathlib import Path
 
 import trio
 
-from sotbus.api import SotbusError, WakeOutcome
+from sotbus.api import WAKE, SotbusError, WakeOutcome
 from sotbus_codex.app_server import AppServer, connect
 from sotbus_codex.transcript import last_turn_event
 
-LINE = "[sot-comm] you have mail: read it with the sotbus tool 'inbox'"
-"""The line in the sot-comm specification names a command, which cannot run in Codex's sandbox."""
+LINE = f"{WAKE}: unless it is shown below, read it with the sotbus tool 'inbox'"
+"""The line in the sot-comm specification names a command, which cannot run in Codex's sandbox.
+
+A queued line becomes the person's prompt, so it holds no mail. The prompt's hook adds that.
+"""
 
 QUEUE_S = 15.0
 """Timeout of ``codex queue``."""

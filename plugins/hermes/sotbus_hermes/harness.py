@@ -27,9 +27,9 @@ class Hermes(BaseHarness):
     settings_variables = ("HERMES_HOME",)
     words = "read it with the tool sotbus_inbox if available, otherwise run sotbus poll"
     usage = (
-        "The tool sotbus_send writes to an address (NAME@NODE), sotbus_ask also waits for the answer, sotbus_inbox "
-        "reads your mail, sotbus_reply answers a message by its ID, and sotbus_list shows addresses. Without these "
-        "tools, run the commands sotbus send, ask, poll, reply and recipients."
+        "Write with the tool sotbus_send (expect: 10m if you need an answer). "
+        "Read mail with sotbus_inbox; answer with sotbus_reply. sotbus_list shows names. Without these tools, run "
+        "sotbus send, poll, reply and recipients."
     )
 
     def installer(self, environ: Mapping[str, str]) -> Installer:

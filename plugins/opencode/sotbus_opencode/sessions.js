@@ -38,7 +38,8 @@ class Root {
   }
 
   /** A prompt was accepted. No wake may start a turn from now on. */
-  prompted() {
+  prompted(byPerson = false) {
+    if (byPerson) this.#join().typed();
     if (this.#running) return;
     this.#beginTurn();
     this.#timer = later(BEGIN_MS, () => this.#endTurn(true));
@@ -53,10 +54,18 @@ class Root {
     if (this.#running) this.#endTurn(aborted);
   }
 
-  /** After a tool call; returns a notice of new mail, or "". */
-  afterTool() {
-    this.#conversation?.afterTool();
-    return this.#conversation?.takeText() ?? "";
+  beginRequest(messages) {
+    this.#conversation?.beginRequest(messages);
+  }
+
+  answered() {
+    this.#conversation?.answered();
+  }
+
+  /** After a tool call; resolves to the `text` and `summary` of a notice of new mail, if there is one. */
+  async afterTool() {
+    await briefly(this.#conversation?.afterTool());
+    return this.#conversation?.take();
   }
 
   blocked() {
@@ -107,13 +116,15 @@ class Root {
 
   #join() {
     if (this.#conversation) return this.#conversation;
-    const { cwd, env } = this.host;
+    const { cwd, env, hasSynthetic } = this.host;
     const conversation = new Conversation({
       id: this.id,
       cwd,
       env: { ...env, [SESSION_VARIABLE]: this.id },
       interactive: this.#wasShown,
-      wake: (text) => this.#wake(text),
+      wake: (text, summary) => this.#wake(text, summary || text),
+      showsText: hasSynthetic,
+      seesPerson: hasSynthetic,
       after: globalThis[LEAVES],
     });
     this.ready = conversation.start().then(() => (this.greeting = conversation.takeText()));
@@ -149,12 +160,12 @@ class Root {
     if (isUnused() && !(await this.#mayWake()) && isUnused()) this.leave();
   }
 
-  async #wake(text) {
+  async #wake(text, summary) {
     const conversation = this.#conversation;
     if (!(await this.#mayWake())) return this.#review();
     if (conversation.ended || conversation.busy) return;
     this.prompted();
-    await this.host.prompt(this.id, text).catch(() => {}); // the timer of `prompted` ends a turn that never begins
+    await this.host.wake(this.id, text, summary).catch(() => {}); // the timer of `prompted` ends a turn never begun
   }
 }
 
@@ -183,9 +194,11 @@ class Subagent {
     this.#running = false;
   }
 
-  afterTool() {
-    return "";
-  }
+  beginRequest() {}
+
+  answered() {}
+
+  afterTool() {}
 
   leave() {
     this.stopped();
@@ -195,7 +208,8 @@ class Subagent {
 /**
  * The sessions of one project folder.
  *
- * `host` has `cwd`, `env`, `commands`, `prompt(id, text)`, and `lookUp(id)` for opencode's record of a session.
+ * `host` has `cwd`, `env`, `commands`, `wake(id, text, summary)`, and `lookUp(id)` for opencode's record of a
+ * session. `hasSynthetic` says that a wake is a synthetic message, and not a prompt.
  */
 class Sessions {
   #sessions = new Map();
@@ -234,9 +248,9 @@ class Sessions {
   }
 
   /** Accept a prompt. Waiting for the join lets the first model request have the greeting, and its tools an ID. */
-  async prompted(id) {
+  async prompted(id, byPerson) {
     const session = await this.open(id);
-    session.prompted();
+    session.prompted(byPerson);
     await briefly(session.ready);
   }
 

@@ -1,5 +1,10 @@
 // opencode 1: one process for each terminal, and a plugin that returns its hooks.
 
+/** Recognise the answer that ends a turn. The event of one with tool calls could come after the next request. */
+function isFinalAnswer({ role, finish, error, summary }) {
+  return role === "assistant" && finish === "stop" && !error && !summary;
+}
+
 async function server1({ client, directory }) {
   if (IS_OFF) return {};
   const lookUp = async (id) => (await client.session.get({ path: { id }, throwOnError: true })).data;
@@ -9,13 +14,17 @@ async function server1({ client, directory }) {
     env: process.env,
     commands,
     lookUp,
-    async prompt(id, text) {
+    hasSynthetic: true,
+    async wake(id, text, summary) {
       const { agent, model } = await lookUp(id); // without them, the turn would switch to the default agent
       const body = {
         agent,
         model: model && { providerID: model.providerID, modelID: model.id },
         variant: model?.variant === "default" ? undefined : model?.variant,
-        parts: [{ type: "text", text }],
+        parts: [
+          { type: "text", text, synthetic: true }, // only for the model
+          { type: "text", text: summary, ignored: true }, // only for the person
+        ],
       };
       await client.session.promptAsync({ path: { id }, body, throwOnError: true });
     },
@@ -46,6 +55,7 @@ async function server1({ client, directory }) {
     if (!session) return;
     if (status === "busy") session.started();
     else if (status === "idle") session.stopped(failed.delete(id));
+    else if (type === "message.updated" && isFinalAnswer(properties.info)) session.answered();
     else if (type === "session.error") failed.add(id);
     else if (type === "session.deleted") session.leave();
     else if (/^(permission|question)\.asked$/.test(type)) session.root.blocked();
@@ -65,9 +75,13 @@ async function server1({ client, directory }) {
       isLate = true;
     }),
     event: guarded(({ event }) => onEvent(event)),
-    "chat.message": guarded(({ sessionID }) => {
+    "chat.message": guarded(({ sessionID }, { parts }) => {
       failed.delete(sessionID);
-      return sessions.prompted(sessionID);
+      const byPerson = parts.some((part) => !part.synthetic && !part.ignored);
+      return sessions.prompted(sessionID, byPerson);
+    }),
+    "experimental.chat.messages.transform": guarded(async (_, { messages }) => {
+      (await sessions.find(messages[0].info.sessionID))?.beginRequest(messages);
     }),
     "experimental.chat.system.transform": guarded(async ({ sessionID }, { system }) => {
       const session = await sessions.find(sessionID);
@@ -76,13 +90,16 @@ async function server1({ client, directory }) {
     "shell.env": guarded(({ sessionID }, { env }) => {
       env[SESSION_VARIABLE] = sessionID ?? "";
     }),
-    "tool.execute.before": guarded(({ tool, sessionID }, { args }) => {
+    "tool.execute.before": guarded(async ({ tool, sessionID }, { args }) => {
       if (tool.startsWith("sotbus_")) args._meta = { "ai.opencode/sessionID": sessionID };
+      (await sessions.find(sessionID))?.answered();
     }),
     "tool.execute.after": guarded(async ({ sessionID }, result) => {
-      const text = (await sessions.find(sessionID))?.afterTool();
+      const { text, summary } = (await (await sessions.find(sessionID))?.afterTool()) ?? {};
       if (text && Array.isArray(result.content)) result.content.push({ type: "text", text });
       else if (text) result.output += `\n\n${text}`;
+      if (!summary || sessionID !== shown?.id) return;
+      await client.tui.showToast({ body: { message: summary, variant: "info" } });
     }),
     dispose: guarded(() => {
       channel.close();

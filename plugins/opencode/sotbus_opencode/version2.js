@@ -27,13 +27,18 @@ function lease(signal) {
 async function server2(ctx) {
   if (IS_OFF || !ctx.session?.hook) return; // version 1 calls this too, with a smaller context
   const lookUp = (sessionID) => ctx.session.get({ sessionID });
+  const hasSynthetic = Boolean(ctx.session.synthetic);
   const commands = new Commands();
   const sessions = new Sessions({
     cwd: ctx.location.directory,
     env: dropIdentity({ ...process.env }),
     commands,
     lookUp,
-    prompt: (sessionID, text) => ctx.session.prompt({ sessionID, text, delivery: "queue" }),
+    hasSynthetic,
+    wake: (sessionID, text, description) =>
+      hasSynthetic
+        ? ctx.session.synthetic({ sessionID, text, description, delivery: "queue" })
+        : ctx.session.prompt({ sessionID, text, delivery: "queue" }),
   });
 
   /** The sessions that run a script. The results of its tool calls go to the script, and not to the model. */
@@ -44,6 +49,7 @@ async function server2(ctx) {
     const session = await sessions.find(data.sessionID ?? data.form?.sessionID);
     if (!session) return;
     if (type in TURN_ENDS) scripts.delete(data.sessionID);
+    if (type === "session.execution.succeeded") session.answered();
     if (type === "session.execution.started") session.started();
     else if (type in TURN_ENDS) session.stopped(TURN_ENDS[type].aborted);
     else if (type === "session.deleted") session.leave();
@@ -68,13 +74,14 @@ async function server2(ctx) {
 
   await ctx.session.hook(
     "prompt",
-    guarded(({ sessionID }) => sessions.prompted(sessionID)),
+    guarded(({ sessionID }) => sessions.prompted(sessionID, true)),
   );
   await ctx.session.hook(
     "context",
-    guarded(async ({ sessionID, system }) => {
+    guarded(async ({ sessionID, system, messages }) => {
       const session = await sessions.open(sessionID);
       if (session.greeting) system.push({ type: "text", text: session.greeting });
+      session.beginRequest(messages);
     }),
   );
   await ctx.shell.hook(
@@ -84,15 +91,21 @@ async function server2(ctx) {
 
   await ctx.tool.hook(
     "execute.before",
-    guarded(({ tool, sessionID }) => tool === "execute" && scripts.add(sessionID)),
+    guarded(async ({ tool, sessionID }) => {
+      if (tool === "execute") scripts.add(sessionID);
+      (await sessions.find(sessionID))?.answered();
+    }),
   );
   await ctx.tool.hook(
     "execute.after",
     guarded(async ({ tool, sessionID, result }) => {
       if (tool === "execute") scripts.delete(sessionID);
       if (!result || scripts.has(sessionID)) return;
-      const text = (await sessions.find(sessionID))?.afterTool();
+      const { text, summary } = (await (await sessions.find(sessionID))?.afterTool()) ?? {};
       if (!text) return;
+      if (summary && hasSynthetic) {
+        return ctx.session.synthetic({ sessionID, text, description: summary, delivery: "steer", resume: false });
+      }
       const { content = JSON.stringify(result.output) ?? "" } = result;
       result.content = typeof content === "string" ? `${content}\n\n${text}` : [...content, { type: "text", text }];
     }),

@@ -5,7 +5,6 @@ const shared = (globalThis[Symbol.for("sotbus.pi")] ??= { main: null, hasStarted
 const MCP_TIMEOUT_S = 3600;
 
 const idOf = (ctx) => ctx.sessionManager.getSessionId();
-const message = (content, display = false) => ({ customType: "sotbus", content, display });
 
 /**
  * The session that the user sees. Methods in snake case handle Pi's events.
@@ -14,6 +13,7 @@ const message = (content, display = false) => ({ customType: "sotbus", content, 
  */
 class MainSession {
   #pi;
+  #ctx;
   #started;
   #failed = false;
   #hasDialog = false;
@@ -22,13 +22,17 @@ class MainSession {
     const id = idOf(ctx);
     process.env.SOTBUS_PI_SESSION = id;
     this.#pi = pi;
+    this.#ctx = ctx;
     this.conversation = new Conversation({
       id,
       cwd: ctx.cwd,
       interactive: ctx.mode === "tui",
       env: { ...process.env, PI_SESSION_ID: id },
       isReady: () => ctx.isIdle() && !this.#hasDialog,
-      wake: (text) => pi.sendMessage(message(text, true), { triggerTurn: true, deliverAs: "followUp" }),
+      wake: (text, summary) =>
+        pi.sendMessage(this.#present({ text, summary }, !summary), { triggerTurn: true, deliverAs: "followUp" }),
+      showsText: true,
+      seesPerson: true,
     });
     this.#started = this.conversation
       .start()
@@ -46,10 +50,14 @@ class MainSession {
     this.#pi.registerMcpServer("sotbus", { command, args, env, exposure: "direct", timeout: MCP_TIMEOUT_S });
   }
 
+  input({ source }) {
+    if (source !== "extension") this.conversation.typed();
+  }
+
   async before_agent_start() {
     await briefly(this.#started);
-    const text = this.conversation.takeText();
-    if (text) return { message: message(text) };
+    const taken = this.conversation.take();
+    if (taken.text) return { message: this.#present(taken) };
   }
 
   /** Also fires for each retry and queued message of a turn. */
@@ -57,8 +65,17 @@ class MainSession {
     if (!this.conversation.busy) this.conversation.beginTurn();
   }
 
-  tool_execution_end() {
-    this.conversation.afterTool().then(() => this.#showText());
+  context({ messages }) {
+    this.conversation.beginRequest(messages);
+  }
+
+  message_end({ message: { role, stopReason } }) {
+    if (role === "assistant" && !["error", "aborted"].includes(stopReason)) this.conversation.answered();
+  }
+
+  /** Wait for the hook, so that the very next request holds new mail. */
+  async tool_execution_end() {
+    await briefly(this.conversation.afterTool().then(() => this.#showText()));
   }
 
   agent_end({ messages }) {
@@ -91,11 +108,17 @@ class MainSession {
     else this.conversation.end({ reason: "clear" });
   }
 
+  /** Show the person the summary, and return the text as a custom message, which Pi never treats as a prompt. */
+  #present({ text, summary }, display = false) {
+    if (summary) this.#ctx.ui.notify(summary, "info");
+    return { customType: "sotbus", content: text, display };
+  }
+
   /** Pi appends the text after the current step, and does not prolong the turn for it. */
   #showText() {
     const { conversation } = this;
-    const text = conversation.busy && !conversation.ended && conversation.takeText();
-    if (text) this.#pi.sendMessage(message(text), { triggerTurn: false });
+    const taken = conversation.busy && !conversation.ended && conversation.take();
+    if (taken?.text) this.#pi.sendMessage(this.#present(taken), { triggerTurn: false });
   }
 }
 
@@ -125,7 +148,7 @@ class Subagent {
 
 const EVENTS = [
   ...["before_agent_start", "agent_start", "tool_execution_end", "agent_end", "agent_settled"],
-  ...["ui_prompt_start", "ui_prompt_end", "session_compact", "session_shutdown"],
+  ...["input", "context", "message_end", "ui_prompt_start", "ui_prompt_end", "session_compact", "session_shutdown"],
 ];
 
 /** The first session to start is the main one, and so is its successor. A terminal's takes over from any other. */

@@ -91,6 +91,11 @@ def choose_handle(
 
     if wanted is not None:
         check_spelling(agents, wanted)
+        if wanted not in agents and wanted.lower() == (client.settings.human_inbox or "").partition("@")[0].lower():
+            raise SlotTaken(
+                f"{wanted} is the name of the person's inbox; nothing was written",
+                hint="choose another name, or run 'sotbus human' to use that inbox",
+            )
         session.check_not_barred(wanted, Entry.find(agents, wanted))
         if held(wanted) and not repin:
             entry = Entry.find_or_empty(agents, wanted)

@@ -19,6 +19,7 @@ import os
 from sotbus.comm.mailbox import reader
 from sotbus.comm.mailbox.reader import Position, Snapshot
 from sotbus.comm.mailbox.state_folder import StateMail, find_state_folder
+from sotbus.comm.session.budget import passes_pause
 from sotbus.comm.session.mailboxes import HANDLE, INSTANCE, list_mailboxes
 from sotbus.comm.session.record import OwnRecordEditor, Record, load_own_record, own_record_path
 from sotbus.comm.session.record import read as read_record
@@ -47,6 +48,9 @@ SERVICE_VARIABLE = "SOTBUS_SERVICE"
 
 CLAIM_SUFFIX = ".claim"
 """The suffix of the file beside a service's mailbox that says which process may read it."""
+
+PERSON_CLAIM = "person"
+"""The claim of the person's inbox. It names no process, so no session may read that mailbox."""
 
 ULID_LENGTH = 26
 """Length of a ULID, in characters. A ULID begins with the time in milliseconds, so ULIDs sort by age."""
@@ -362,16 +366,19 @@ def in_order(snapshots: Sequence[Snapshot]) -> Iterator[bytes]:
         yield from (line + b"\n" for line in merged_lines(lines, few=few))
 
 
-def has_new_batch(boxes: Sequence[Mailbox], snapshots: Sequence[Snapshot], before: Mapping[str, int]) -> bool:
+def has_new_batch(
+    boxes: Sequence[Mailbox], snapshots: Sequence[Snapshot], before: Mapping[str, int], pause: str = ""
+) -> bool:
     """Check whether mail that should wake the session has arrived since it was last notified.
 
     Quiet and expired messages do not count. *Errors*: SotbusError.
 
     :param before: the result of :func:`line_counts` at the last notification.
+    :param pause: the reason for which the session is paused, or ``""``.
     """
     for box, seen in zip(boxes, snapshots, strict=True):
         known = before.get(box.name, 0)
-        if needs_attention(seen, box.key, box.client.clock(), known if known <= seen.total else 0):
+        if needs_attention(seen, box.key, box.client.clock(), known if known <= seen.total else 0, pause):
             return True
     return False
 
@@ -381,7 +388,7 @@ def line_counts(boxes: Sequence[Mailbox], snapshots: Sequence[Snapshot]) -> dict
     return {box.name: seen.total for box, seen in zip(boxes, snapshots, strict=True)}
 
 
-def needs_attention(seen: Snapshot, handle: str, now_s: float, after: int = 0) -> bool:
+def needs_attention(seen: Snapshot, handle: str, now_s: float, after: int = 0, pause: str = "") -> bool:
     """Check whether any unread message should wake the session, because it is neither quiet nor expired.
 
     Reading stops at the first such message.
@@ -400,29 +407,33 @@ def needs_attention(seen: Snapshot, handle: str, now_s: float, after: int = 0) -
             if not block:
                 continue
         first, _, rest = block.partition(b"\n")
-        if _line_needs_attention(first, handle, now_s):
+        if _line_needs_attention(first, handle, now_s, pause):
             return True
         if plain_lines.count_unread(rest, handle) and any(
-            _line_needs_attention(line, handle, now_s) for line in rest.split(b"\n")
+            _line_needs_attention(line, handle, now_s, pause) for line in rest.split(b"\n")
         ):
             return True
     return False
 
 
-def _line_needs_attention(line: bytes, handle: str, now_s: float) -> bool:
-    return attention_deadline(line, handle) > message.stamp(now_s)
+def _line_needs_attention(line: bytes, handle: str, now_s: float, pause: str) -> bool:
+    return attention_deadline(line, handle, pause) > message.stamp(now_s)
 
 
-def attention_deadline(line: bytes, handle: str) -> str:
+def attention_deadline(line: bytes, handle: str, pause: str = "") -> str:
     """Return the time stamp until which an unread message may wake its recipient.
 
     This is the message's expiry time, or ``FOREVER`` if it does not expire. Return ``""`` if the line should never wake
-    anyone: the sender marked it as quiet, or it is not mail for ``handle``.
+    anyone: the sender marked it as quiet, it is not mail for ``handle``, or it does not pass the session's pause.
+
+    :param pause: the reason for which the session is paused, or ``""``.
     """
     if not message.counts(line, handle):
         return ""
     more = (message.parse(line) or {}).get("sotbus")
     if not isinstance(more, dict):
-        return FOREVER
+        return "" if pause else FOREVER
+    if pause and not passes_pause(more, pause):
+        return ""
     expires = more.get("exp")
     return "" if more.get("quiet") else expires if isinstance(expires, str) and message.is_stamp(expires) else FOREVER

@@ -129,11 +129,24 @@ class Record:
         """
         self.told: dict[str, int] = {}
         """The line count of each mailbox when the agent was last notified of mail."""
+        self.offer = ""
+        """The token of the mail that a hook has given to the agent, until there is proof that the model got it."""
+        self.offered: dict[str, str] = {}
+        """The number and checksum of each mailbox's last line in that mail; see :mod:`sotbus.hook.offer`."""
         self.unfinished_reads = 0
         """The number of size-limited reads that left mail unread.
 
         After each such read, the remaining mail counts as new, so that the agent is notified again.
         """
+
+        self.sees_person = False
+        """True if the session's hooks can tell the person's prompts from wakes. Only then has it a wake budget."""
+        self.spent = 0.0
+        """The units of the wake budget that were used up at the time ``spent_at``; see :mod:`.budget`."""
+        self.spent_at = 0.0
+        self.paused = ""
+        """The reason for the session's pause, or ``""``. Read it with :func:`.budget.pause_reason`."""
+        self.paused_at = 0.0
 
     def __repr__(self) -> str:
         return f"<Record {self.instance or 'without ID'}, @{self.handle}, pid {self.pid}>"
@@ -165,11 +178,13 @@ class Records:
     The folder ``current`` has one file per session, named after its :attr:`Session.key`. For agents, the folder
     ``by_id`` has a copy that is named after the session ID, and is kept after the process exits.
 
+    :param host: another box that shares the comm folder, whose records are only to be read.
+
     *Durability*: not synced. The registry, the node's store and the session's next hook restore a lost record.
     """
 
-    def __init__(self, folder: Folder, box: Box) -> None:
-        self.root = f"{folder.state}/sessions/{box.declared_host}"
+    def __init__(self, folder: Folder, box: Box, host: str = "") -> None:
+        self.root = f"{folder.state}/sessions/{host or box.declared_host}"
         self.current = f"{self.root}/current"
         self.by_id = f"{self.root}/by-id"
         self._box = box
@@ -255,16 +270,16 @@ def read(path: str) -> Record | None:
     record = Record()
     for name, default in vars(record).items():
         value = stored.get(name, default)
-        inner = value.values() if isinstance(value, dict) else ()
-        item_type = int if name == "told" else str
-        if type(value) is not type(default) or any(type(item) is not item_type for item in inner):
+        if type(value) is not type(default):
+            return None
+        if type(value) is dict and not set(map(type, value.values())) <= {int if name == "told" else str}:
             return None
         setattr(record, name, value)
     return record
 
 
-def write(path: str, record: Record) -> None:
-    """Write a session's record file atomically.
+def write(path: str, record: Record, *, sweeps: bool = True) -> None:
+    """Write a session's record file atomically. See :func:`replace_file` for ``sweeps``.
 
     On a full disk the file is overwritten in place instead, which needs no new block. *Errors*: OSError.
     """
@@ -273,7 +288,7 @@ def write(path: str, record: Record) -> None:
     data = dumps(vars(record)).encode()
     try:
         make_folders(os.path.dirname(path))
-        replace_file(path, data)
+        replace_file(path, data, sweeps=sweeps)
     except OSError as error:
         if error.errno not in (errno.ENOSPC, errno.EDQUOT) or not os.path.exists(path):
             raise

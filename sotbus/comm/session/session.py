@@ -110,6 +110,11 @@ def _is_checkout(folder: str) -> bool:
     return os.path.isfile(git) or os.path.lexists(git + "/HEAD")
 
 
+def agent_key(harness: str, pid: int, start: str, conversation: str) -> str:
+    """Return the :attr:`Session.key` of an agent's session, from its process and its conversation in that process."""
+    return "-".join(filter(None, (harness, str(pid), start, conversation)))
+
+
 class Session:
     """The identity of the calling session, and the checks that decide which registry entries it may use.
 
@@ -166,7 +171,7 @@ class Session:
         self._agent_key = ""
         if harness and not self.guarded:
             pid, start = process if process[0] else shared
-            self._agent_key = "-".join(filter(None, (harness, str(pid), start, conversation)))
+            self._agent_key = agent_key(harness, pid, start, conversation)
 
     @property
     def host(self) -> str:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from sotbus.comm.mailbox.state_folder import FOLDERS, find_state_folder
 from sotbus.comm.registry.entry import Entry
+from sotbus.comm.session.budget import PAUSE_REASONS, how_to_resume
 from sotbus.comm.session.client import Client
 from sotbus.comm.session.record import Record, Records
 from sotbus.comm.session.unprompted import unprompted
@@ -128,6 +129,8 @@ def _record_problems(place: Place, record: Record, rows: Mapping[str, object]) -
 
 def _wake_problems(place: Place, row: WakeCheck) -> Iterator[Problem]:
     name, harness = _name(row.handle, row.id), row.harness
+    if row.paused:
+        yield f"{name} is {PAUSE_REASONS.get(row.paused, 'paused')}", how_to_resume(row.handle or row.id)
     if row.problem:
         yield f"{name}: {row.problem}", row.hint or "run 'sotbus node' for details"
     elif row.waker or (row.busy and is_configured(harness, place.config)):

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from contextlib import suppress
 from dataclasses import dataclass, field, fields
+from itertools import islice
 from typing import TYPE_CHECKING
 
 import trio
@@ -49,7 +50,7 @@ LOCK_WAITERS = 32
 """Maximum number of threads waiting for inbox locks that other processes hold. Each may keep a descriptor open."""
 
 IDLE_KEPT = 64
-"""Number of recently used idle writers to keep. Each takes a few kilobytes."""
+"""Number of writers above which idle ones are discarded. Each takes a few kilobytes."""
 
 STORE_THREADS = 4
 """Maximum number of threads that query the store.
@@ -435,10 +436,10 @@ class FolderWriter:
         self._drop_idle(IDLE_KEPT)
 
     def _drop_idle(self, kept: int) -> None:
-        """Discard all idle writers except the ``kept`` most recently used."""
+        """Discard idle writers, the least recently used first, until at most ``kept`` writers are left."""
         if len(self._writers) <= kept:
             return
-        idle = [writer for writer in self._writers.values() if writer.idle]
-        for writer in idle[: max(0, len(idle) - kept)]:
+        idle = (writer for writer in self._writers.values() if writer.idle)
+        for writer in list(islice(idle, len(self._writers) - kept)):
             self._dropped.add(writer.statistics())
             del self._writers[writer.handle]

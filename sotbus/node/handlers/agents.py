@@ -17,6 +17,7 @@ from sotbus.node.messages.crossings import Crossing
 from sotbus.node.messages.lines import ULID
 from sotbus.node.messages.messages import MessageQueries, unknown
 from sotbus.node.messages.service_mailbox import ServiceMailbox
+from sotbus.node.pauses import name_of
 from sotbus.node.peers.links import FOLLOW_UP_S
 from sotbus.node.pruning.probes import Probes, is_probe
 from sotbus.node.send.pipeline import REPLY
@@ -29,11 +30,17 @@ from sotbus.wire import results
 from sotbus.wire.listing import Filter
 
 if TYPE_CHECKING:
+    from sotbus.node.expect.asks import OpenAsks
+    from sotbus.node.expect.expectations import Expectations
     from sotbus.node.handlers.authentication import Authenticator
+    from sotbus.node.handlers.inbox import InboxService
     from sotbus.node.handlers.jobs import JobService
     from sotbus.node.handlers.overview import OverviewService
+    from sotbus.node.handlers.recipient_note import RecipientNotes
     from sotbus.node.handlers.recipients import Roster
     from sotbus.node.messages.receipts import Receipts
+    from sotbus.node.notify.notifications import Notifications
+    from sotbus.node.pauses import Pauses
     from sotbus.node.pruning.pruner import Pruner
     from sotbus.node.send.pipeline import Pipeline, Waiters
     from sotbus.node.sessions.hand_over import HandOver
@@ -69,6 +76,8 @@ class AgentService:
         pipeline: Pipeline,
         receipts: Receipts,
         waiters: Waiters,
+        expectations: Expectations,
+        asks: OpenAsks,
         wakes: WakeLoop,
         reconciler: Reconciler,
         hand_over: HandOver,
@@ -77,6 +86,10 @@ class AgentService:
         roster: Roster,
         overview: OverviewService,
         jobs: JobService,
+        inbox: InboxService,
+        pauses: Pauses,
+        notifications: Notifications,
+        notes: RecipientNotes,
     ) -> None:
         self.pipeline = pipeline
         self._auth = auth
@@ -88,7 +101,13 @@ class AgentService:
         self.roster = roster
         self.overview = overview
         self.jobs = jobs
+        self.inbox = inbox
+        self._pauses = pauses
+        self.notifications = notifications
+        self.notes = notes
         self._waiters = waiters
+        self.expectations = expectations
+        self.asks = asks
         self._wakes = wakes
         self._reconciler = reconciler
         self._hand_over = hand_over
@@ -129,14 +148,24 @@ class AgentService:
         this, since the node would read the file anyway.
         """
         self._router.view.changed()
-        await in_thread(partial(self._reconciler.sync, request.key), bound_s, self._threads)
-        self._wakes.look_now()
+        self._wakes.changed(*await in_thread(partial(self._reconciler.sync, request.key), bound_s, self._threads))
 
     async def check_wakes(self, _: ops.WakesRequest, __: Caller, bound_s: float) -> results.Wakes:
         """Report, for each live agent, anything that prevents it from being woken or reading its mail."""
         with trio.move_on_after(bound_s):
             return results.Wakes(sessions=await self._wakes.check())
         raise MountHung(f"timed out after {seconds(bound_s)} checking the sessions")
+
+    async def pause(self, request: ops.PauseRequest, caller: Caller, bound_s: float) -> results.Paused:
+        """Pause or resume sessions. Any process of this user may ask, since it could edit their records itself."""
+        if bool(request.address) == request.everyone:
+            raise BadRequest("pause: give either 'address' or 'everyone'")
+        await in_thread(partial(self._auth.family, caller), bound_s, self._threads)
+        deadline = trio.current_time() + bound_s
+        instance = await self._router.own_session(request.address, deadline) if request.address else ""
+        sessions = await in_thread(partial(self._pauses.change, request.action, instance), bound_s, self._threads)
+        self._wakes.changed(*sessions)
+        return results.Paused(sessions=sorted(map(name_of, sessions)))
 
     async def release(self, request: ops.ReleaseRequest, caller: Caller, bound_s: float) -> None:
         """End the caller's session permanently."""
@@ -198,7 +227,7 @@ class AgentService:
         """
         session = await in_thread(lambda: self._auth.session(caller), bound_s, self._threads)
         assert caller.process is not None
-        self._wakes.look_now()  # mail may be waiting for this watcher
+        self._wakes.changed(session)  # mail may be waiting for this watcher
         return await self._wakes.watchers.wait(session, caller.process.runs)
 
     async def tool(self, request: ops.ToolRequest, caller: Caller, bound_s: float) -> None:
@@ -231,7 +260,8 @@ class AgentService:
                 services.release(request.name, self._auth.family(caller).ids)
                 return results.Services()
             if request.action == "list":
-                return results.Services(services=[results.Service(name=s.name, up=s.up) for s in services.listed()])
+                listed = (service for service in services.listed() if not services.is_inbox(service.name))
+                return results.Services(services=[results.Service(name=s.name, up=s.up) for s in listed])
             raise BadRequest("service: 'action' must be register, release or list")
 
         return await in_thread(work, bound_s, self._threads)
@@ -246,8 +276,12 @@ class AgentService:
                 if not (is_probe(caller.name) or isinstance(error, NoSession)):  # a script tries again anonymously
                     self.overview.events.refused(caller.name, request.to or f"re:{request.re}", error)
                 raise
-            sent = await self.pipeline.send(new)
-            return sent.result(new.unreachable)
+            new.describe = request.describe
+            sent = await self.expectations.send(new, request.expect_s)
+            result = sent.result(new.unreachable)
+            if new.describe:
+                await self.notes.add_to(result, new, sent)
+            return result
         raise hung(bound_s)
 
     async def _outgoing(self, request: ops.SendRequest, caller: Caller, bound_s: float, deadline: float) -> Outgoing:
@@ -310,24 +344,33 @@ class AgentService:
         if request.wait_s < 0:
             raise BadRequest("replies: 'wait_s' must not be negative")
         sender = await self._auth.sender(caller, bound_s)
-        work = partial(self.messages.replies, sender, await self._canonical(request.id, bound_s), request.after)
+        message_id = await self._canonical(request.id, bound_s)
+        work = partial(self.messages.replies, sender, message_id, request.after)
         look = partial(in_thread, work, bound_s, self._searching)
-        found = await self._waiters.long_poll((REPLY, request.id), look, bool, request.wait_s, caller.disconnected)
+        with self.asks.waiting(sender, message_id):
+            found = await self._waiters.long_poll((REPLY, request.id), look, bool, request.wait_s, caller.disconnected)
         return results.Replies(replies=found)
 
     async def first_reply(self, request: ops.FirstReplyRequest, caller: Caller, bound_s: float) -> results.FirstReply:
         """Return the first reply to a message that the caller sent, as the raw line from the mailbox.
 
         If there is no reply yet, wait up to ``request.wait_s`` seconds.
+
+        *Errors*: with ``request.yields``, those of :meth:`OpenAsks.check_not_mutual`.
         """
         sender = await self._auth.sender(caller, bound_s)
         message_id = await self._canonical(request.id, bound_s)
 
         async def look() -> str | None:
-            return await in_thread(partial(self.messages.first_reply, sender, message_id), bound_s, self._searching)
+            line = await in_thread(partial(self.messages.first_reply, sender, message_id), bound_s, self._searching)
+            if line is None and request.yields:
+                asker = partial(self._auth.with_mailboxes, sender, caller, bound_s)
+                await self.asks.check_not_mutual(message_id, asker)
+            return line
 
-        topic, wait_s = (REPLY, request.id), request.wait_s
-        line = await self._waiters.long_poll(topic, look, lambda found: found is not None, wait_s, caller.disconnected)
+        topic, wait_s, disconnected = (REPLY, request.id), request.wait_s, caller.disconnected
+        with self.asks.waiting(sender, message_id):
+            line = await self._waiters.long_poll(topic, look, lambda found: found is not None, wait_s, disconnected)
         return results.FirstReply(line=line or "")
 
     async def mail(self, request: ops.MailRequest, caller: Caller, bound_s: float) -> results.Messages:
@@ -376,6 +419,12 @@ class AgentService:
         deadline = trio.current_time() + bound_s
         await in_thread(partial(self._auth.family, caller), bound_s, self._threads)
         return await self.overview.history(request.address, deadline)
+
+    async def feed(self, _: ops.FeedRequest, caller: Caller, bound_s: float) -> results.History:
+        """Return the latest messages of this box, to the same callers as :meth:`history`."""
+        deadline = trio.current_time() + bound_s
+        await in_thread(partial(self._auth.family, caller), bound_s, self._threads)
+        return await self.overview.feed(deadline)
 
     async def _canonical(self, typed: str, bound_s: float) -> str:
         """Return a message ID as it is stored, given the ID as a user typed it.

@@ -1,4 +1,4 @@
-"""The operations behind ``sotbus top``: the overview, recent failures and a session's history (docs/top.md)."""
+"""The operations behind ``sotbus top``: the overview, recent failures, histories and the feed (docs/top.md)."""
 
 from __future__ import annotations
 
@@ -11,10 +11,11 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from sotbus.bus.values import as_data, parse_message
+from sotbus.bus.values import parse_message
 from sotbus.comm.mailbox import reader
 from sotbus.comm.session.mail import filed_at
 from sotbus.errors import BadRequest, NotHere
+from sotbus.node.handlers.feed import past_message, read_feed
 from sotbus.node.handlers.overview_rows import with_remote
 from sotbus.node.messages.messages import PAGE_BYTES
 from sotbus.node.peers.listing import OK, list_nodes
@@ -153,16 +154,12 @@ def read_history(boxes: Iterable[Mailbox], sender: str, receipts: Receipts) -> l
     lines = [*(entry for box in boxes for entry in _received(box)), *(_sent(sender, receipts) if sender else ())]
     parsed = [(entry, more) for line, more in lines if (entry := parse_message(line, "")) is not None]
     parsed.sort(key=lambda pair: filed_at(pair[0].raw))
-    found, ids, size, now = [], set(), 0, message.stamp()
+    found, ids, size = [], set(), 0
     for entry, more in reversed(parsed[-LATEST:]):
         if entry.id and entry.id in ids:
             continue  # a message to itself appears as both sent and received
         ids.add(entry.id)
-        data = PastMessage(**as_data(entry, now), **more)
-        if origin := entry.id and entry.raw["sotbus"]["origin"]:
-            data["sender"] = f"{origin.get('id')}@{origin.get('node')}" if isinstance(origin, dict) else ""
-        if len(entry.text) > MAX_MESSAGE_TEXT:
-            data.update(text=entry.text[:MAX_MESSAGE_TEXT], cut=f"{len(entry.text) - MAX_MESSAGE_TEXT} more characters")
+        data = past_message(entry, MAX_MESSAGE_TEXT, **more)
         size += len(json.dumps(data))
         if size > PAGE_BYTES:
             break
@@ -185,12 +182,11 @@ def _sent(sender: str, receipts: Receipts) -> Iterator[tuple[bytes, dict[str, An
         to = f"@{entry.mailbox}" if entry.kind == HANDLE else f"{entry.mailbox}@{receipts.node}"
         yield index.line_of(entry) or b"", {"to": to}
     for away in crossings.sent_by(sender, LATEST):
-        to = away.recipient if away.recipient.startswith("@") else f"{away.recipient}@{away.node}"
-        yield crossings.line_of(away), {"to": to}
+        yield crossings.line_of(away), {"to": away.address}
 
 
 class OverviewService:
-    """The handlers of the overview and history requests. Use them in the trio thread; deadlines use trio's clock."""
+    """The handlers of the overview, history and feed requests, for the trio thread. Deadlines use trio's clock."""
 
     def __init__(self, router: Router, sessions: LocalSessions, wakes: WakeLoop, receipts: Receipts) -> None:
         self.events = Events()
@@ -250,6 +246,16 @@ class OverviewService:
                 work = partial(read_history, boxes, sender, self._receipts)
                 return History(messages=await in_thread(work, deadline - trio.current_time(), self._reading))
         raise NotFound(f"{bounded(address)} is not a running session or a service of this node", hint=LIST_HINT)
+
+    async def feed(self, deadline: float) -> History:
+        """Return the latest messages of this box. *Errors*: SotbusError if they cannot be read."""
+        messages = await in_thread(partial(read_feed, self._receipts), deadline - trio.current_time(), self._reading)
+        known = self._router.recipients.instances.sessions
+        for data in messages:
+            name, _, node = data.to.partition("@")
+            if node == self._receipts.node and (sessions := known.get(name.partition("~")[0])):
+                data["to_label"] = sessions[-1].label or sessions[-1].handle
+        return History(messages=messages)
 
     async def _local(self, deadline: float) -> list[Local]:
         snapshot = await self._router.snapshot(deadline, since=trio.current_time())

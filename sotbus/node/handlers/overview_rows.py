@@ -4,21 +4,25 @@ from __future__ import annotations
 
 import os
 import time
+from functools import cache
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from sotbus.comm.mailbox import shown_replies
 from sotbus.comm.registry.entry import Entry, age_s
 from sotbus.comm.registry.handles import is_handle
+from sotbus.comm.session.budget import how_to_resume, pause_reason
 from sotbus.comm.session.mail import Mailbox
+from sotbus.comm.session.recipient_note import PAUSES
 from sotbus.comm.session.record import IDLE, WORKING
 from sotbus.errors import SotbusError
+from sotbus.label import clean
 from sotbus.node.handlers.overview_jobs import JobsBySession
 from sotbus.node.sessions.directory import own_entry, try_resolve
 from sotbus.node.wake.activity import declared_state
 from sotbus.node.wake.mail import Backlog, read_backlog
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
-from sotbus.wire.listing import PARKED
-from sotbus.wire.message import stamp
+from sotbus.wire.listing import INBOX, MAX_SUMMARY, PARKED
+from sotbus.wire.message import stamp, to_valid_unicode
 from sotbus.wire.results import Session
 
 if TYPE_CHECKING:
@@ -141,6 +145,7 @@ class LocalSessions:
         for one in self._instances.running():
             if self._instances.is_live(one):
                 found.append(self._session(one, agents, state_of(one))._replace(session=one))
+                self._add_pause(found[-1].row, one)
             else:
                 dead.append(one)
         found += self._parked_with_mail(dead, agents, directory, {one.row.id for one in found})
@@ -149,6 +154,8 @@ class LocalSessions:
         for service in recipients.services.listed():
             row = self._row(SERVICE, f"{service.name}@{recipients.node}", UP if service.up else DOWN)
             row.update(label=service.name, why="a service reads its own mail" if service.up else "the service is down")
+            if recipients.services.is_inbox(service.name):
+                row.update(state=INBOX, why="this is your inbox; 'sotbus human' shows its mail")
             found.append(self._with_mail(row, [Mailbox(self._mail.clients[SERVICE], service.name.lower())]))
         taken = {box.owner for one in found for box in one.boxes}
         for name, entry in Entry.items(agents):
@@ -160,19 +167,32 @@ class LocalSessions:
             jobs.add_to(local.row, recipients.node)
         return found
 
-    def with_states(self, rows: Iterable[Listed], agents: Mapping[str, Any]) -> None:
-        """Fill in ``harness`` (the agent program) and the work ``state`` in the rows of live sessions and handles."""
-        live = {
-            str(session.instance): session for session in self._instances.running() if self._instances.is_live(session)
-        }
-        state_of = self._states(agents)
+    def with_states(self, rows: Iterable[Listed], agents: Mapping[str, Any], *, private: bool = True) -> None:
+        """Fill in ``harness`` (the agent program) and the work ``state`` in the rows of live sessions and handles.
+
+        :param private: also fill in ``project`` and ``summary``, which only this user may see.
+        """
+        running = {str(session.instance): session for session in self._instances.running()}
+        states = self._states(agents)
+        state_of = cache(lambda name: states(running[name]))  # a session and its handle have a row each
         for row in rows:
             name = row.address.partition("@")[0]
-            if row.kind == INSTANCE and name in live:
-                row.update(harness=live[name].harness[:MAX_TEXT], state=state_of(live[name]))
-            elif row.kind == HANDLE and row.live:
-                entry = Entry.find_or_empty(agents, name)
-                row.update(harness=entry.harness[:MAX_TEXT], state=declared_state(entry))
+            if row.kind == SERVICE and self._recipients.services.is_inbox(name):
+                row["state"] = INBOX
+            if not row.live or row.kind not in (INSTANCE, HANDLE):
+                continue
+            session = running.get(name if row.kind == INSTANCE else row.instance)
+            if session is not None and self._instances.is_live(session):
+                entry = own_entry(session, agents) or Entry({})
+                harness, state, folder = session.harness, state_of(str(session.instance)), session.cwd
+            else:
+                entry = Entry.find_or_empty(agents, name if row.kind == HANDLE else "")
+                harness, state, folder = entry.harness, declared_state(entry), ""
+            row.update(harness=clean(harness) or "", state=state)
+            if private and (project := clean(entry.repo or os.path.basename(folder))):
+                row["project"] = project
+            if private and entry.summary:
+                row["summary"] = to_valid_unicode(entry.summary[:MAX_SUMMARY])
 
     def _states(self, agents: Mapping[str, Any]) -> Callable[[RegisteredSession], str]:
         shown = {(one.pid, one.conversation.lower()): one for one in self._recipients.shown()}
@@ -182,6 +202,11 @@ class LocalSessions:
             return self._activity.state(one, self._mail.last_record(one), own_entry(one, agents), seen)
 
         return state_of
+
+    def _add_pause(self, row: Session, session: RegisteredSession) -> None:
+        """Add the reason and the remedy to the row of a paused session, whether or not it has unread mail."""
+        if reason := pause_reason(self._mail.last_record(session), self._activity.budget):
+            row.update(paused=reason, why=PAUSES.get(reason, "paused"), hint=how_to_resume(row.handle or row.id))
 
     def _parked_with_mail(
         self, dead: list[RegisteredSession], agents: Mapping[str, Any], directory: Directory, live: set[str]
@@ -263,9 +288,8 @@ def with_remote(local: Iterable[Session], listed: Iterable[Listed], box_of: Call
     sessions, others = {}, []
     for remote in listed:
         name, _, node = remote.address.partition("@")
-        state = (
-            UP if remote.kind == SERVICE else remote.state or {True: WORKING, False: IDLE, None: "live"}[remote.busy]
-        )
+        by_status = UP if remote.kind == SERVICE else {True: WORKING, False: IDLE, None: "live"}[remote.busy]
+        state = remote.state or by_status
         row = Session(kind=remote.kind, address=remote.address, box=box_of(node), state=state, harness=remote.harness)
         if remote.kind == INSTANCE:
             row.update(id=name, label=remote.label)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -10,7 +11,8 @@ import trio
 from sotbus.address import Name, Subagent, parse
 from sotbus.comm.settings import GUEST, HUB
 from sotbus.config.peers import LIST, RELAYED, REPLY, SEND
-from sotbus.errors import BadRequest, Conflict, Refused
+from sotbus.errors import BadRequest, Conflict, Refused, SotbusError
+from sotbus.node.expect.asks import CHECK_S
 from sotbus.node.messages.lines import is_made_by
 from sotbus.node.messages.messages import unknown
 from sotbus.node.messages.receipts import ACKED, EXPIRED, MUTED
@@ -23,6 +25,9 @@ from sotbus.wire.message import check_fields
 
 if TYPE_CHECKING:
     from sotbus.config.peers import Peer
+    from sotbus.node.expect.asks import OpenAsks
+    from sotbus.node.expect.expectations import Expectations
+    from sotbus.node.handlers.recipient_note import RecipientNotes
     from sotbus.node.handlers.recipients import Roster
     from sotbus.node.messages.messages import MessageQueries
     from sotbus.node.send.pipeline import Pipeline
@@ -40,8 +45,17 @@ class PeerService:
     right.
     """
 
-    def __init__(self, pipeline: Pipeline, messages: MessageQueries, roster: Roster) -> None:
-        self._pipeline = pipeline
+    def __init__(
+        self,
+        pipeline: Pipeline,
+        messages: MessageQueries,
+        roster: Roster,
+        expectations: Expectations,
+        asks: OpenAsks,
+        notes: RecipientNotes,
+    ) -> None:
+        self._expectations = expectations
+        self._asks = asks
         self._router = pipeline.router
         self._links = pipeline.router.links
         self._node = pipeline.router.recipients.node
@@ -49,6 +63,7 @@ class PeerService:
         self._messages = messages
         self._receipts = messages.receipts
         self._roster = roster
+        self._notes = notes
         self._threads = trio.CapacityLimiter(THREADS)
 
     async def recipients(self, request: PeerRecipients, caller: Caller, bound_s: float) -> results.Recipients:
@@ -66,7 +81,7 @@ class PeerService:
     async def send(self, request: PeerSend, caller: Caller, bound_s: float) -> results.SendResult:
         """Deliver a peer's message or reply to a local mailbox, or forward it; see :meth:`Pipeline.send`."""
         peer, deadline = self._links.peers[caller.name], trio.current_time() + bound_s
-        given = _fields(request.sotbus, "id")
+        given = rights.vouched(_fields(request.sotbus, "id"), peer)
         message_id, sender = given["id"], rights.make_peer_sender(given["origin"], peer, self._node)
         with trio.move_on_at(deadline + GRACE_S):
             replied_to, to = None, request.to
@@ -81,18 +96,23 @@ class PeerService:
                 )
             if not request.once and message_id in self._receipts.recent:
                 raise Conflict.of(message_id)
-            options = {key: given[key] for key in ("exp", "quiet", "notice") if key in given}
+            options = {key: given[key] for key in ("exp", "quiet", "notice", "same_user") if key in given}
             fields = Outgoing.fields_of(sender, replied_to) | options
             hop = Hop(peer.name, forwarded=sender.node != peer.name, live_only=request.live_only)
             new = Outgoing(sender, to, request.text, fields, deadline, replied_to=replied_to, hop=hop)
             new.id, new.assigned_id = (message_id, None) if request.once else (None, message_id)
-            return (await self._pipeline.send(new)).result()
+            new.describe = request.describe and peer.may(LIST)
+            sent = await self._expectations.send(new)
+            result = sent.result()
+            if new.describe:
+                await self._notes.add_to(result, new, sent)
+            return result
         raise hung(bound_s)
 
     async def ack(self, request: PeerAck, caller: Caller, bound_s: float) -> results.Acknowledged:
         """Record an acknowledgement, or forward it towards the message's sender."""
         peer, deadline = self._links.peers[caller.name], trio.current_time() + bound_s
-        given = _fields(request.sotbus, "re")
+        given = rights.vouched(_fields(request.sotbus, "re"), peer)
         sender = rights.make_peer_sender(given["origin"], peer, self._node)
         entry = await self._responded_to(peer, sender, given["re"], request.got, deadline)
         if entry.node == self._node:
@@ -114,8 +134,9 @@ class PeerService:
             origin["kind"], Name(origin["id"]), rights.origin_node(origin, peer, self._node), is_remote=True
         )
         passed_on = await in_thread(partial(self._receipts.crossings.on_link, given["id"]), bound_s, self._threads)
+        with_recipient = request.recipient and peer.may(LIST)
         if passed_on is not None and passed_on.via == peer.name and sender.has_sent(passed_on.indexed()):
-            return await self._remote.receipt(passed_on, deadline - GRACE_S)
+            return await self._remote.receipt(passed_on, deadline - GRACE_S, with_recipient=with_recipient)
 
         def work() -> results.Receipt | None:
             entry = self._messages.find(given["id"])
@@ -130,6 +151,9 @@ class PeerService:
         for fact in found.facts:
             if fact.state not in (ACKED, EXPIRED, MUTED):
                 fact["by"] = f"on {self._node}"
+        if with_recipient:
+            with suppress(SotbusError):  # the receipt is still worth having
+                found["recipient"] = await self._asks.describe_for_peer(given["id"], peer.name, CHECK_S)
         return found
 
     async def _responded_to(self, peer: Peer, sender: Sender, link_id: str, got: str, deadline: float) -> Indexed:

@@ -5,26 +5,28 @@ A local agent gets the recipients of all nodes. A peer gets only those of this n
 
 from __future__ import annotations
 
+import json
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
 
-from sotbus.address import Address
+from sotbus.address import Address, Name
 from sotbus.comm.mailbox import reader
 from sotbus.errors import BadRequest, SotbusError
 from sotbus.node.peers.listing import OK, list_nodes
+from sotbus.node.sessions.shortest import ShortestAddresses
 from sotbus.node.values import in_thread
 from sotbus.resolve.local import HANDLE, claims_on, rank
-from sotbus.wire.listing import EVERYBODY, Filter, live_first
+from sotbus.wire.listing import EVERYBODY, LIVE, Filter, live_first
 from sotbus.wire.message import counts, parse
 from sotbus.wire.results import Listed, NodeAnswer, Recipients
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from sotbus.address import Instance, Name
+    from sotbus.address import Instance
     from sotbus.comm.session.client import Client
     from sotbus.config.peers import Peer
     from sotbus.node.handlers.overview_rows import LocalSessions
@@ -35,6 +37,9 @@ THREADS = 4
 
 PAGE = 1000
 """Maximum number of recipients in one response, because a frame is limited to 1 MiB."""
+
+PAGE_BYTES = 700_000
+"""Maximum size of the recipients in one response, which long summaries can reach before ``PAGE``."""
 
 
 class Roster:
@@ -61,15 +66,29 @@ class Roster:
             raise self._router.nodes.unknown(selector)
         snapshot = await self._router.snapshot(deadline, since=trio.current_time())  # the caller may have just joined
         rows, omitted = await self._own(snapshot, deadline, wanted) if here in nodes else ([], 0)
-        found = await list_nodes(links, [node for node in nodes if node != here], deadline, wanted=wanted)
+        found = await list_nodes(links, [node for node in nodes if node != here], deadline, wanted=wanted, states=True)
         if snapshot.guest and links.hub in found and found[links.hub].answer.status == OK:
             rows = [listed for listed in rows if listed.kind != HANDLE]  # the folder's hub lists them
+        own_rows = list(rows)
         rows += (row for node in nodes if node != here for row in found[node].rows)
         page = _page(live_first(rows), skip, omitted + sum(listed.omitted for listed in found.values()))
-        if parked := [
-            listed for listed in page.recipients if listed.parked and listed.address.partition("@")[2] == here
-        ]:
-            await in_thread(partial(self._add_unread, parked), deadline - trio.current_time(), self._threads)
+        is_whole = here in nodes and not wanted.name and wanted.status in ("", LIVE)
+        is_whole &= all(node in found and found[node].answer.status == OK for node in links.in_view)
+        selectors = {node: self._router.nodes.selector(node) for node in nodes}
+        folder_nodes = (here, links.hub) if snapshot.guest and links.hub else (here,)
+
+        def add_details() -> None:
+            own = [listed for listed in page.recipients if listed.address.partition("@")[2] == here]
+            self._add_unread([listed for listed in own if listed.parked])
+            self._sessions.with_states(own, snapshot.agents)
+            self._recipients.confirm_labels(own_rows, snapshot.agents, self._router.is_live)
+            shortest = ShortestAddresses(
+                rows, here, links.in_view, is_whole, folder_nodes, selectors.__getitem__, self._expand
+            )
+            shortest.add_to(page.recipients)
+            _fit(page)
+
+        await in_thread(add_details, deadline - trio.current_time(), self._threads)
         if links.federated:
             page["nodes"] = [found[node].answer if node != here else NodeAnswer(node=here, status=OK) for node in nodes]
         return page
@@ -79,16 +98,21 @@ class Roster:
     ) -> Recipients:
         """Return a page of this node's recipients that a peer may see.
 
-        :param states: include each recipient's harness and work state.
+        :param states: include each recipient's details; see :class:`PeerRecipients`.
         """
         snapshot = await self._router.snapshot(deadline, since=trio.current_time())
         is_limited = peer.targets is not None  # such a peer must not learn even the number of hidden recipients
         rows, omitted = await self._own(snapshot, deadline, EVERYBODY if is_limited else wanted)
         rows, more_omitted = wanted.apply(self._visible(peer, rows, snapshot))
         page = _page(rows, skip, omitted + more_omitted)
+
+        def add_details() -> None:
+            self._sessions.with_states(page.recipients, snapshot.agents, private=peer.same_user)
+            self._recipients.confirm_labels(page.recipients, snapshot.agents, self._router.is_live)
+            _fit(page)
+
         if states:
-            work = partial(self._sessions.with_states, page.recipients, snapshot.agents)
-            await in_thread(work, deadline - trio.current_time(), self._threads)
+            await in_thread(add_details, deadline - trio.current_time(), self._threads)
         return page
 
     async def matches(self, peer: Peer, wanted: Instance | Name, deadline: float) -> Recipients:
@@ -109,6 +133,9 @@ class Roster:
             for claim in rank(wanted, (claim for claim in claims if claim.kind != HANDLE or not snapshot.guest))[1]
         ]
         return Recipients(recipients=self._visible(peer, rows, snapshot))
+
+    def _expand(self, name: str) -> str:
+        return str(self._recipients.person.expand(Address(Name(name))))
 
     def _visible(self, peer: Peer, rows: list[Listed], snapshot: RegistrySnapshot) -> list[Listed]:
         """Return the recipients in ``rows`` that the node ``peer`` may send to.
@@ -137,6 +164,12 @@ class Roster:
                 if count := reader.unread(seen, key):
                     first = parse(next((line for line in seen.each_line() if counts(line, key)), b"")) or {}
                     row.update(unread=count, unread_since=str(first.get("ts", "")))
+
+
+def _fit(page: Recipients) -> None:
+    """Leave recipients to the next page until this one fits into a response."""
+    while len(json.dumps(page.recipients)) > PAGE_BYTES:
+        page.update(recipients=page.recipients[: len(page.recipients) // 2], more=True)
 
 
 def _page(rows: list[Listed], skip: int, omitted: int) -> Recipients:

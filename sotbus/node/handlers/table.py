@@ -21,6 +21,7 @@ from sotbus.node.handlers.jobs import JobService
 from sotbus.node.handlers.overview import NOTICE_TEXTS
 from sotbus.node.handlers.peers import PeerService
 from sotbus.node.messages.mutes import Muted
+from sotbus.node.peers import rights
 from sotbus.node.peers.status import contact_peers
 from sotbus.node.values import (
     AGENT,
@@ -83,7 +84,9 @@ class NodeService:
     ) -> None:
         self.agents = agents
         self.pipeline = pipeline = agents.pipeline
-        self.for_peers = PeerService(pipeline, agents.messages, agents.roster)
+        self.for_peers = PeerService(
+            pipeline, agents.messages, agents.roster, agents.expectations, agents.asks, agents.notes
+        )
         self.links = pipeline.router.links
         self.name = pipeline.router.recipients.node
         self.draining = False
@@ -138,6 +141,8 @@ class NodeService:
         """Handle a ``comm.file`` request, which sends mail to a handle, through :meth:`Pipeline.send`."""
         peer = "" if caller.kind == SESSION else caller.name
         new = Outgoing.of_file(request, self.name, peer, trio.current_time() + bound_s, partial(self._relays, peer))
+        if new.fields:
+            new.fields = rights.vouched(new.fields, self.links.peers.get(peer))
         try:
             await self.pipeline.send(new)
         except Muted as error:
@@ -233,6 +238,10 @@ class NodeService:
         """Return one page of the overview, for ``sotbus top``."""
         return await self.agents.overview.overview(self.status_now(), request.skip, trio.current_time() + bound_s)
 
+    async def notify(self, request: ops.NotifyRequest, _: Caller, __: float) -> results.Notifiers:
+        """Report on the notifications, for ``sotbus doctor`` and ``sotbus notify``. Each waker has a time limit."""
+        return results.Notifiers(notifiers=await self.agents.notifications.report(test=request.test))
+
     async def wait(self, _: ops.WaitRequest, caller: Caller, __: float) -> results.Woken:
         """Hold the request of a session's ``sotbus hook wait`` process until mail arrives; see :meth:`Watchers.wait`.
 
@@ -243,6 +252,16 @@ class NodeService:
             return await self.agents.wait(caller, ANSWER_S)
         finally:
             self.under_way += 1
+
+    async def read_inbox(self, request: ops.InboxRequest, caller: Caller, bound_s: float) -> results.InboxPage:
+        """Read the person's inbox."""
+        return await self.agents.inbox.read(request, caller, bound_s)
+
+    async def send_from_inbox(
+        self, request: ops.InboxSendRequest, caller: Caller, bound_s: float
+    ) -> results.SendResult:
+        """Send a message as the person."""
+        return await self.agents.inbox.send(request, caller, bound_s, self.agents.send)
 
     async def node(self, _: ops.NodeRequest, __: Caller, ___: float) -> results.Node:
         """Return this node's name, version, links and problems, for an agent's diagnostics."""
@@ -284,8 +303,11 @@ OPERATIONS: dict[str, Operation[NodeService, Any]] = {
         _own(ops.StatusRequest, CLIENTS, NodeService.status),
         _own(ops.PeersRequest, CLIENTS, NodeService.peers),
         _own(ops.OverviewRequest, CLIENTS, NodeService.overview),
+        _own(ops.NotifyRequest, CLIENTS, NodeService.notify, math.inf),
         _own(ops.WaitRequest, AGENTS, NodeService.wait, math.inf),
         _own(ops.NodeRequest, AGENTS | {HTTP}, NodeService.node),
+        _own(ops.InboxRequest, AGENTS, NodeService.read_inbox),
+        _own(ops.InboxSendRequest, AGENTS, NodeService.send_from_inbox),
         _of_agents(ops.WakesRequest, CLIENTS, AgentService.check_wakes),
         _of_agents(ops.RegisterRequest, AGENTS, AgentService.register),
         _of_agents(ops.SyncRequest, AGENTS, AgentService.sync),
@@ -297,8 +319,10 @@ OPERATIONS: dict[str, Operation[NodeService, Any]] = {
         _of_agents(ops.ToolRequest, AGENTS, AgentService.tool),
         _of_agents(ops.ThreadRequest, AGENTS, AgentService.thread),
         _of_agents(ops.HistoryRequest, AGENTS, AgentService.history),
+        _of_agents(ops.FeedRequest, AGENTS, AgentService.feed),
         _of_agents(ops.PruneRequest, AGENTS, AgentService.prune),
         _of_agents(ops.MuteRequest, AGENTS, AgentService.mute),
+        _of_agents(ops.PauseRequest, AGENTS, AgentService.pause),
         _of_agents(ops.SendRequest, AGENTS | {HTTP}, AgentService.send),
         _of_agents(ops.RecipientsRequest, AGENTS | {HTTP}, AgentService.recipients),
         _of_agents(ops.ResolveRequest, AGENTS | {HTTP}, AgentService.resolve),

@@ -125,9 +125,16 @@ REPLIES = PublishedOperation(
     ("not_found", "not_recipient"),
     changes=False,
 )
+_EXPECT = replace(
+    OPERATIONS["send"].arguments["expect"],
+    says="get one notice in your inbox if no answer comes within this time, such as 10m; needs a service token",
+)
 _SEND = _without(OPERATIONS["send"], "as")
-SEND = replace(_SEND, arguments={**_SEND.arguments, "from": FROM}, errors=(*_SEND.errors, "bad_sender"))
-REPLY = _without(OPERATIONS["reply"], "as")
+SEND = replace(
+    _SEND, arguments={**_SEND.arguments, "expect": _EXPECT, "from": FROM}, errors=(*_SEND.errors, "bad_sender")
+)
+_REPLY = _without(OPERATIONS["reply"], "as")
+REPLY = replace(_REPLY, arguments={**_REPLY.arguments, "expect": _EXPECT})
 ACK = _without(OPERATIONS["ack"], "as")
 RESOLVE = replace(OPERATIONS["resolve"], errors=("bad_handle", "unknown_node", "file_failed"))
 HEALTH = PublishedOperation(

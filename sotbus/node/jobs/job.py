@@ -91,7 +91,12 @@ def notice_fields(job: TrackedJob) -> dict[str, object]:
     """Return the structured fields of an ended job's notice (docs/protocol.md)."""
     names = ("name", "source", "state", "outcome", "exit_status", "signal", "duration_s", "log", "detail")
     described = describe(job)
-    return {"kind": "job", "job": job.id, **{name: described[name] for name in names}}
+    return {
+        "kind": "job",
+        "job": job.id,
+        "own": job.recipient == job.owner,
+        **{name: described[name] for name in names},
+    }
 
 
 def notice_text(job: TrackedJob, output: str) -> str:

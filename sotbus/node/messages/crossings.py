@@ -50,6 +50,11 @@ class Crossing(NamedTuple):
     filed: bool
     at: float
 
+    @property
+    def address(self) -> str:
+        """The recipient, as ``@handle`` or as an address with its node."""
+        return self.recipient if self.recipient.startswith("@") else f"{self.recipient}@{self.node}"
+
     def indexed(self, mailbox: str = "") -> Indexed:
         """Convert this record to an index entry. The entry does not point to a line in any local mailbox."""
         sent = (self.thread, self.re, self.sender, self.origin, "", stamp(self.at), "", self.via)
@@ -142,6 +147,10 @@ class Crossings:
     def sent_by(self, sender: str, most: int) -> list[Crossing]:
         """Return a local sender's last ``most`` messages to other nodes, oldest first."""
         return self._select(f"sender = ? AND via = '' ORDER BY rowid DESC LIMIT {most:d}", sender)[::-1]
+
+    def latest(self, most: int) -> list[Crossing]:
+        """Return the last ``most`` messages of local senders that other nodes have filed, newest first."""
+        return self._select(f"via = '' AND filed ORDER BY rowid DESC LIMIT {most:d}")
 
     def line_of(self, crossing: Crossing) -> bytes:
         """Return the sender's copy of a message as a mailbox line, or ``b""`` if none was kept."""

@@ -244,9 +244,10 @@ def unknown(message_id: str) -> NotFound:
 def _decode_line(stored: bytes) -> str:
     """Decode a stored mailbox line for a response.
 
-    If the line is too long to send, the message text in it is replaced with a note to run ``sotbus log``.
+    If the line is too long to send, the message text in it is replaced with a note to run ``sotbus log``, and the
+    line gets the key ``cut``.
     """
     line = stored.replace(b"\0", b"").decode("utf-8", "replace")
     if len(json.dumps(line)) <= MAX_LINE_BYTES:
         return line
-    return json.dumps({**json.loads(line), "msg": "(too long to show here; run 'sotbus log' to read it)"})
+    return json.dumps({**json.loads(line), "msg": "(too long to show here; run 'sotbus log' to read it)", "cut": True})

@@ -14,10 +14,12 @@ from sotbus.address import Address, Instance, Name, Subagent, is_service, parse
 from sotbus.errors import BadRequest, Refused, SotbusError
 from sotbus.label import clean
 from sotbus.node.peers.links import LIST_S
+from sotbus.node.sessions.shortest import by_label, is_typable
 from sotbus.resolve.directory import Claim
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
 from sotbus.text import seconds
-from sotbus.wire.listing import EVERYBODY, Filter
+from sotbus.wire.listing import EVERYBODY, MAX_SUMMARY, Filter
+from sotbus.wire.message import to_valid_unicode
 from sotbus.wire.peer_operations import PeerRecipients
 from sotbus.wire.results import Listed, NodeAnswer
 
@@ -68,7 +70,7 @@ async def list_nodes(
 
     :param to: list only the recipients that answer to this name or ID.
     :param is_enough: called after each answer; once it is true, the other nodes are not waited for.
-    :param states: ask for each row's harness and state too.
+    :param states: ask for each row's details too; see :class:`PeerRecipients`.
     """
     found: dict[str, Listing] = {}
     deadline = min(deadline, trio.current_time() + LIST_S)
@@ -128,10 +130,14 @@ def _checked(listed: Listed, node: str, states: bool) -> Listed | None:
     )
     if listed.kind == HANDLE and 0 < len(listed.instance) <= MAX_DETAIL:
         row["instance"] = listed.instance
-    if row.parked and (project := clean(listed.project)):
+    if (row.parked or states) and (project := clean(listed.project)):
         row["project"] = project
     if states:
         row.update(harness=clean(listed.harness) or "", state=clean(listed.state) or "")
+        if listed.summary:
+            row["summary"] = to_valid_unicode(listed.summary[:MAX_SUMMARY])
+        if listed.to and listed.kind in (INSTANCE, SUBAGENT) and row.label and is_typable(by_label(row)):
+            row["to"] = by_label(row)
     return row
 
 

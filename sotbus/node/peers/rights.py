@@ -15,7 +15,7 @@ from sotbus.node.values import ANONYMOUS, SAID, TOOL, Sender
 from sotbus.resolve.local import ANY_BOX, HANDLE, REMOTE, SERVICE
 from sotbus.resolve.nodes import may_select
 from sotbus.text import quoted
-from sotbus.wire.message import NOTICE_SENDER
+from sotbus.wire.message import NOTICE_SENDER, PERSON
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -46,10 +46,30 @@ def origin_node(origin: Mapping[str, Any], peer: Peer, here: str) -> str:
     return node
 
 
+def vouched(fields: Mapping[str, Any], peer: Peer | None) -> dict[str, Any]:
+    """Return the fields of a message that arrives from outside this node, with ``same_user`` set by this node.
+
+    The sender belongs to this user if the peer does, and either the sender is on that peer, or the peer passes the
+    message on and has found the same. The value from any other peer counts for nothing. Only a sender of this user
+    keeps the proof ``PERSON``.
+
+    :param peer: the node that the message comes from, or None for a local client.
+    """
+    checked = {key: value for key, value in fields.items() if key != "same_user"}
+    if (origin := fields.get("origin")) is None:
+        return checked
+    if peer is not None and peer.same_user and (peer.is_called(origin["node"]) or fields.get("same_user")):
+        checked["same_user"] = True
+    elif origin.get("proof") == PERSON:
+        checked["origin"] = {key: value for key, value in origin.items() if key != "proof"}
+    return checked
+
+
 def make_peer_sender(origin: Mapping[str, Any], peer: Peer, here: str) -> Sender:
     """Build a Sender from the ``origin`` field of a peer's message.
 
-    If the sender is on a third node, the caller must check that the peer may pass on that node's mail.
+    Pass the origin through :func:`vouched` first. If the sender is on a third node, the caller must check that the peer
+    may pass on that node's mail.
 
     *Errors*: BadRequest.
     """
@@ -59,7 +79,8 @@ def make_peer_sender(origin: Mapping[str, Any], peer: Peer, here: str) -> Sender
     if not is_valid or kind == HANDLE or address.node:
         raise BadRequest(f"invalid sender in origin: {quoted(origin['id'])}; nothing was filed")
     label = "" if kind == SERVICE else clean(origin.get("label")) or ""
-    proof = origin["proof"] if origin.get("proof") in ((USER,) if kind == ANONYMOUS else (SAID, TOOL)) else ""
+    proofs = {ANONYMOUS: (USER,), SERVICE: (PERSON,)}.get(kind, (SAID, TOOL))
+    proof = origin["proof"] if origin.get("proof") in proofs else ""
     return Sender(kind, address.recipient, origin_node(origin, peer, here), label, proof=proof, is_remote=True)
 
 

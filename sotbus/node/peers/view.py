@@ -67,6 +67,12 @@ class View:
                 self._named[selector, nicknames] = found
         return [*found]
 
+    def selector(self, node: str) -> str:
+        """Return the shortest text that selects a node after the ``@``: its nickname, its host or its name."""
+        peer = self._links.federated.get(node)
+        shorter = (peer.nickname, peer.host) if peer else (self._own.host,)
+        return min((*(text for text in shorter if text and self.select(text) == [node]), node), key=len)
+
     def unknown(self, selector: str) -> UnknownNode:
         """Build the error for an address whose part after the ``@`` matches no node, with a hint on what to do."""
         links, hint = self._links, f"this node is {self._own.name}"

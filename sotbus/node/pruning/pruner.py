@@ -129,6 +129,7 @@ class Pruner:
         woken = {key for (key,) in self.store.read("SELECT session FROM wakes")}
         for key in woken - set(map(wake_key, self.instances)):
             self._wakes.forget(key)
+        self.store.flush_deferred()
 
 
 class _Page:

@@ -1,6 +1,6 @@
 """The checks that a new message must pass: the recipient's mute list and the sender's rate limit.
 
-The rate limit stops two agents from replying to each other for ever.
+The rate limit stops a runaway script. Agents are too slow to reach it; the wake budget stops their loops.
 """
 
 from __future__ import annotations

@@ -181,7 +181,7 @@ class Remote:
         fields = {key: value for key, value in new.fields.items() if key != "thread"} | {"id": link_id}
         to = "" if new.replied_to else recipient if node == sent.node else sent.address
         got = new.replied_to.mailbox if new.replied_to else ""
-        request = PeerSend(to, new.text, fields, got, new.is_repeatable, live_only)
+        request = PeerSend(to, new.text, fields, got, new.is_repeatable, live_only, new.describe)
 
         async def ask(crossing: Crossing) -> Crossing:
             try:
@@ -194,6 +194,7 @@ class Remote:
             if address is None or not (kind == ANONYMOUS or is_kind(kind, address.recipient)):
                 raise OutcomeUnknownError(f"{sent.node} sent an invalid response; the outcome is unknown")
             waits = "" if result.to.live else result.waits[:MAX_WAITS] or "it will be read later"
+            new.recipient = result.recipient
             filed_on = node if node == sent.node else address.node
             return crossing._replace(kind=kind, recipient=str(address.recipient), node=filed_on, waits=waits)
 
@@ -270,20 +271,24 @@ class Remote:
         request = PeerAck({"origin": origin, "re": entry.message_id}, entry.mailbox, note)
         await self._links.call(peer, request, deadline - trio.current_time())
 
-    async def receipt(self, crossing: Crossing, deadline: float) -> Receipt:
+    async def receipt(self, crossing: Crossing, deadline: float, *, with_recipient: bool = False) -> Receipt:
         """Build the delivery receipt of a message that was sent to another node.
 
         It combines that node's report with the acknowledgement and replies that this node has received.
+
+        :param with_recipient: also ask what the recipient is doing.
         """
+        recipient = None
         address = crossing.recipient if crossing.recipient.startswith("@") else f"{crossing.recipient}@{crossing.node}"
         peer = crossing.node if crossing.peer == ANY_BOX else crossing.peer
         origin = {"kind": "", "id": crossing.sender, "node": crossing.origin}
         try:
             if peer == ANY_BOX:
                 raise Unavailable("no box confirmed delivery")
-            request = PeerMessage({"origin": origin, "id": crossing.link_id})
+            request = PeerMessage({"origin": origin, "id": crossing.link_id}, with_recipient)
             far = await self._links.call(peer, request, deadline - trio.current_time())
             facts = [_checked(fact) for fact in far.facts[:MAX_FACTS] if fact.state in STATES]
+            recipient = far.recipient if with_recipient else None
             with suppress(BadRequest):
                 address = str(parse(far.address))
         except SotbusError as error:
@@ -294,7 +299,10 @@ class Remote:
         here = await run_in_thread(partial(self._receipts.responses, crossing.indexed(), fresh=True), self._threads)
         takes_ack = self._links.may(peer, REPLY) and all(fact.state != ACKED for fact in here)
         facts = [fact for fact in facts if fact.state != REPLIED and (takes_ack or fact.state != ACKED)] + here
-        return Receipt(id=crossing.message_id, state=message_state(facts), address=address, facts=facts)
+        receipt = Receipt(id=crossing.message_id, state=message_state(facts), address=address, facts=facts)
+        if recipient is not None:
+            receipt["recipient"] = recipient
+        return receipt
 
 
 def _address_on(selector: str, text: str) -> Address | None:

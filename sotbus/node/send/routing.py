@@ -7,6 +7,7 @@ forwarded. An address that may be on another node goes to :class:`sotbus.node.pe
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -154,7 +155,7 @@ class Router:
 
     async def resolve(self, to: str, deadline: float, hop: Hop = FIRST_HOP) -> ResolveResult:
         """Find the destination of a message addressed to ``to``."""
-        target = parse_target(to)
+        target = self.recipients.person.expand(parse_target(to))
         if isinstance(target, AtHandle):
             if not is_handle(target.name):
                 raise BadHandle(f"not a handle: {quoted(target.name)}")
@@ -171,7 +172,13 @@ class Router:
         return await self._with_hint(found, target, deadline)
 
     async def _with_hint(self, found: ResolveResult, target: Target, deadline: float) -> ResolveResult:
-        """Add a hint to a "not found" error if the name belongs to an agent that has had no prompt yet."""
+        """Add a hint to a "not found" error if the name belongs to an agent that has had no prompt yet.
+
+        The person's inbox also gets one, if its name was written as a handle.
+        """
+        person = self.recipients.person
+        if isinstance(target, AtHandle) and isinstance(found.outcome, NotHere) and person.is_called(target.name):
+            found.outcome.hint = f"the person's inbox is not a handle; send to {target.name}, without the @"
         if self._first_prompts and isinstance(found.outcome, NotFound | NotHere):
             name = target.name if isinstance(target, AtHandle) else str(target.recipient)
             found.outcome.hint = await self._first_prompts.hint(name, deadline) or found.outcome.hint
@@ -294,13 +301,39 @@ class Router:
             return ResolveResult(ResolvedTarget(ANONYMOUS, address, "the anonymous sender must fetch it"))
         return self._local(parse(replied_to.sender), await self.snapshot(deadline), exact=True)
 
+    def full_inbox_address(self) -> str:
+        """Return the address of the person's inbox as resolution spells it, with a peer's full name."""
+        address = self.recipients.person.address
+        with suppress(SotbusError):
+            if address and (far := self.nodes.explicit(parse(address))) is not None:
+                return str(far.address)
+        return address
+
+    async def own_session(self, named: str, deadline: float) -> str:
+        """Return the ID of the session of this node that a user named. No other node is asked.
+
+        *Errors*: those of resolving an address; BadRequest if it names something else.
+        """
+        target, snapshot = parse_target(named), await self.snapshot(deadline, trio.current_time())
+        kind, name = "", ""
+        if isinstance(target, AtHandle):
+            kind, name = HANDLE, target.name
+        elif not target.node or self.nodes.explicit(target) is None:
+            found = self._local(target, snapshot).destination()
+            kind, name = found.kind, found.mailbox
+        instance = Entry.find_or_empty(snapshot.agents, name).instance if kind == HANDLE else name
+        if kind in (HANDLE, INSTANCE) and self.recipients.instances.knows(instance):
+            return instance
+        hint = "run 'sotbus recipients' for names; for a session on another box, run the command there"
+        raise BadRequest(f"{bounded(named)} is not a session of this node", hint=hint)
+
     async def identity(self, named: str, deadline: float) -> str:
         """Convert a sender, as the user named it, to the form that a mute list stores.
 
         That form is a session ID, ``anon``, or a lower-case service name. An address on another node is not resolved,
         and keeps its ``@node``.
         """
-        target = parse_target(named)
+        target = self.recipients.person.expand(parse_target(named))
         if isinstance(target, Address):
             recipient = target.recipient
             if target.node and (far := self.nodes.explicit(target)) is not None:

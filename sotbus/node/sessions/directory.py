@@ -11,6 +11,8 @@ from sotbus.comm.registry.entry import Entry
 from sotbus.errors import BadRequest
 from sotbus.label import clean
 from sotbus.machine import harnesses
+from sotbus.node.sessions.person import PersonInbox
+from sotbus.node.sessions.shortest import by_label, is_typable
 from sotbus.resolve.directory import Claim, Directory
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT, ResolvedTarget, resolve
 from sotbus.resolve.nodes import KnownNode
@@ -109,6 +111,7 @@ class LocalRecipients:
 
     :param shown: returns the live sessions found in the agent programs' own files, and may block. It is used to tell
         which sessions are busy. A session that appears only there has no address and is not listed.
+    :param inbox: the config's ``human.inbox``, from which ``person`` is built.
     """
 
     def __init__(
@@ -119,9 +122,11 @@ class LocalRecipients:
         services: ServiceTable,
         children: Children,
         shown: Callable[[], Iterable[HarnessSession]] = tuple,
+        inbox: str | None = None,
     ) -> None:
         self.node = f"{user}.{host}"
         self.own = KnownNode(user, host)
+        self.person = PersonInbox(inbox, self.own)
         self.instances = instances
         self.services = services
         self.children = children
@@ -227,6 +232,17 @@ class LocalRecipients:
                     found[-1]["project"] = project
                 found += map(self._listed_child, self.children.get(recipient.instance, ()) if not waits else ())
         return [recipient for recipient in found if parked or not recipient.parked]
+
+    def confirm_labels(
+        self, rows: Iterable[Listed], agents: Mapping[str, Any], is_live: Callable[[str, Entry], bool]
+    ) -> None:
+        """Set ``to`` in the row of each session or subagent that this node resolves its label to. This blocks."""
+        directory = self.directory(agents, is_live)
+        for row in rows:
+            if row.live and row.label and is_typable(address := by_label(row)):
+                found = try_resolve(parse(address).recipient, directory)
+                if found is not None and (found.kind, found.mailbox) == (row.kind, row.address.partition("@")[0]):
+                    row["to"] = address
 
     def _listed_child(self, child: Child) -> Listed:
         address = Address(Subagent(child.parent, child.agent_id), self.node)

@@ -13,8 +13,10 @@ from typing import TYPE_CHECKING, Any
 from sotbus.address import UUID
 from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session import record as records
+from sotbus.comm.session.mailboxes import list_mailboxes
 from sotbus.comm.session.record import Record, Records
 from sotbus.errors import BadRequest, Busy, SotbusError
+from sotbus.files import file_version
 from sotbus.label import clean
 from sotbus.machine.processes import ProcessId
 from sotbus.node.sessions import legacy
@@ -23,7 +25,7 @@ from sotbus.resolve.directory import RegisteredSession
 from sotbus.resolve.errors import NotFound
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping, Sequence
 
     from sotbus.comm.session.client import Client
     from sotbus.node.sessions.hand_over import HandOver
@@ -36,6 +38,9 @@ QUIET_S = 5.0
 
 Modification times are coarse, so a second change soon after the first may leave the folder's time unchanged.
 """
+
+EDIT_WAIT_S = 2.0
+"""Seconds for which the node waits for the lock of a record that it changes."""
 
 
 class Reconciler:
@@ -52,13 +57,14 @@ class Reconciler:
         self._successors = successors
         self.records = Records(client.folder, client.box)
         self.version = 0  # rises after each change of what cached() returns
+        self.mail_version = 0  # the same, but only for the mailboxes and partial reads, which seldom change
         self._client = client
         self._processes = instances.processes
         self._instances = instances
         self._children = children
         self._hand_over = hand_over
         self._mutex = threading.Lock()
-        self._applied: dict[str, tuple[int, int, int]] = {}
+        self._applied: dict[str, object] = {}
         self._latest: dict[tuple[str, ProcessId | None], tuple[str, Record]] = {}
         self._joined: dict[tuple[str, ProcessId | None], tuple[str, ...]] = {}
         self._listed_at = 0.0
@@ -80,19 +86,47 @@ class Reconciler:
         if self.cached(session) is None:
             with suppress(SotbusError):  # the next pass tries again
                 self.run()
-        found = self._latest.get((str(session.instance), session.process))
-        return records.read(found[0]) if found else None
+        return records.read(path) if (path := self.path(session)) else None
 
-    def sync(self, key: str) -> None:
+    def path(self, session: RegisteredSession) -> str:
+        """Return the path of a session's record file, or ``""`` if none is known. No I/O."""
+        found = self._latest.get((str(session.instance), session.process))
+        return found[0] if found else ""
+
+    def edit(self, session: RegisteredSession, change: Callable[[Record], None]) -> bool:
+        """Change a session's record file under its lock. Return False if the session has none.
+
+        :meth:`cached` shows a changed pause at once, and other changes after the next pass.
+
+        *Errors*: OSError, StoreError.
+        """
+        if not (path := self.path(session)):
+            return False
+        with records.lock(path, EDIT_WAIT_S):
+            record = records.read(path)
+            if record is None or record.instance != str(session.instance):
+                return False
+            before = record.copy()
+            change(record)
+            if vars(record) != vars(before):
+                records.write(path, record, sweeps=False)  # the session's own writes do that
+        if record.paused != before.paused:
+            self._apply_file(path)
+        return True
+
+    def sync(self, key: str) -> Sequence[RegisteredSession]:
         """Update the node's sessions and subagents from the session record file with this key.
+
+        Return the sessions that run in the record's process.
 
         *Errors*: BadRequest; StoreError.
         """
         if not key or "/" in key or "\0" in key:
             raise BadRequest("sync: 'key' must be the key of a session record")
         self._listed_at = 0.0  # if this fails, the next pass retries
-        self._apply_file(self.records.path(key))
+        record = self._apply_file(self.records.path(key))
         self._hand_over.retry()
+        return self._instances.run_by(_process(record)) if record else ()
 
     def run(self) -> None:
         """Update the node's sessions and subagents from the session record files that have changed.
@@ -107,7 +141,7 @@ class Reconciler:
             return
         paths = records.paths_in(self.records.current)
         for path in paths:
-            if _version(path) != self._applied.get(path):
+            if file_version(path) != self._applied.get(path):
                 self._apply_file(path)
         with self._mutex:
             self._applied = {path: self._applied[path] for path in paths if path in self._applied}
@@ -119,6 +153,7 @@ class Reconciler:
             self._latest = {key: known for key, known in before.items() if known[0] in self._applied and key in wanted}
             self._joined = {key: handles for key, handles in self._joined.items() if key in self._latest}
             self.version += len(before) - len(self._latest)
+            self.mail_version += len(before) - len(self._latest)
         self._hand_over.retry()
         self._listed_at = changed_at if self._client.clock() - changed_at > QUIET_S else 0.0
 
@@ -158,16 +193,18 @@ class Reconciler:
                 self._apply(legacy.build_record(handle, entry, here, self._client.clock()))
         legacy.park_departed_conversations(self._instances, agents, recorded)
 
-    def _apply_file(self, path: str) -> None:
+    def _apply_file(self, path: str) -> Record | None:
         with self._mutex:
-            version, record = _version(path), records.read(path)
+            version, record = file_version(path), records.read(path)
             if record is not None:
                 key = record.instance, _process(record)
-                self._latest[key] = path, record
+                before, self._latest[key] = self._latest.get(key), (path, record)
                 self._joined[key] = tuple(dict.fromkeys((*self._joined.get(key, ()), *record.handles.values())))
                 self.version += 1
+                self.mail_version += before is None or _mail_facts(before[1]) != _mail_facts(record)
                 self._apply(record)
             self._applied[path] = version
+        return record
 
     def _apply(self, record: Record) -> None:
         instance, process = parse_instance(record.instance), _process(record)
@@ -215,9 +252,5 @@ def _process(record: Record) -> ProcessId:
     return ProcessId(record.pid, record.start, record.pidns, record.boot)
 
 
-def _version(path: str) -> tuple[int, int, int]:
-    try:
-        found = os.stat(path)
-    except OSError:
-        return 0, 0, 0
-    return found.st_ino, found.st_mtime_ns, found.st_size
+def _mail_facts(record: Record) -> object:
+    return list_mailboxes(record, (), record.services, None), record.unfinished_reads

@@ -74,6 +74,7 @@ class ServiceTable(Mapping[str, ServiceStatus]):
         self._clock = clock
         self._mutex = threading.Lock()
         self._registered: dict[str, ServiceRegistration] = {}
+        self._inbox = ""
         self.version = 0  # rises after each change
 
     def __repr__(self) -> str:
@@ -114,6 +115,30 @@ class ServiceTable(Mapping[str, ServiceStatus]):
                 if not claim.startswith(f"{service.process.pid} {service.process.start} "):
                     self._write_claim(service.name, service)
 
+    def reserve(self, name: str) -> None:
+        """Keep a name for the person's inbox while this node runs. It is then always up, and nobody can hold it.
+
+        *Errors*: Conflict if a service has the name.
+        """
+        with self._mutex:
+            if (there := self.registered(name)) is not None:
+                raise Conflict(
+                    f"your inbox cannot be called {name}, because a service has that name",
+                    hint=f"change [human] inbox or run 'sotbus service release {there.name}', then restart the node",
+                )
+            if self._state and mail.read_claim(self._state, name) != mail.PERSON_CLAIM:
+                self._replace_claim(name, f"{mail.PERSON_CLAIM}\n")
+            self._inbox = name.lower()
+            self._registered[self._inbox] = ServiceRegistration(name, NO_PROCESS, self._clock())
+
+    def is_inbox(self, name: str) -> bool:
+        """Check whether a name is reserved for the person's inbox."""
+        return bool(name) and name.lower() == self._inbox
+
+    def _check_not_inbox(self, name: str) -> None:
+        if self.is_inbox(name):
+            raise Conflict(f"{name} is the person's inbox, not a service", hint="choose another name")
+
     def _write_claim(self, name: str, holder: ServiceRegistration | None) -> None:
         """Write the claim file that tells readers of a service's mailbox which process holds the name.
 
@@ -123,10 +148,14 @@ class ServiceTable(Mapping[str, ServiceStatus]):
         """
         if not self._state:
             return
-        text, path = "", mail.claim_path(self._state, name)
+        text = ""
         if holder is not None:
             backup = json.dumps([holder.name, *holder.process, holder.since, holder.token.hex()])
             text = f"{holder.process.pid} {holder.process.start} {secrets.token_hex(8)}\n{backup}\n"
+        self._replace_claim(name, text)
+
+    def _replace_claim(self, name: str, text: str) -> None:
+        path = mail.claim_path(self._state, name)
         try:
             replace_file(path, text.encode())
         except OSError as error:
@@ -144,7 +173,8 @@ class ServiceTable(Mapping[str, ServiceStatus]):
         return [self._service(service) for service in tuple(self._registered.values())]
 
     def _service(self, service: ServiceRegistration) -> ServiceStatus:
-        return ServiceStatus(service.name, bool(service.token) or self._processes.runs(service.process))
+        is_always_up = bool(service.token) or self.is_inbox(service.name)
+        return ServiceStatus(service.name, is_always_up or self._processes.runs(service.process))
 
     def registered(self, name: str) -> ServiceRegistration | None:
         """Return the registration of a name, ignoring case, or None."""
@@ -192,6 +222,7 @@ class ServiceTable(Mapping[str, ServiceStatus]):
                 hint=f"use 1 to {MAX_SERVICE} characters from A-Za-z0-9_-; anon, sotbus, xmsg and 32 hex digits are "
                 "reserved",
             )
+        self._check_not_inbox(name)
         with self._mutex:
             there = self.registered(name)
             if there is not None and there.process != process and self._processes.runs(there.process):
@@ -218,6 +249,7 @@ class ServiceTable(Mapping[str, ServiceStatus]):
 
         *Errors*: NotFound; Conflict if the service's process is still running and is not in ``family``.
         """
+        self._check_not_inbox(name)
         with self._mutex:
             there = self.registered(name)
             if there is None:

@@ -140,6 +140,16 @@ MIGRATIONS: tuple[tuple[str, ...], ...] = (
         " pid INTEGER NOT NULL, start INTEGER NOT NULL, pidns TEXT NOT NULL, boot TEXT NOT NULL,"
         " status TEXT NOT NULL, started REAL NOT NULL, ended REAL NOT NULL, notice INTEGER NOT NULL)",
     ),
+    (
+        # Whether a notice has been copied to the person's inbox, or is such a copy.
+        "ALTER TABLE notices ADD COLUMN copied INTEGER NOT NULL DEFAULT 0",
+        # The pauses that the person has been told of.
+        "CREATE TABLE pauses (instance TEXT PRIMARY KEY, at REAL NOT NULL) WITHOUT ROWID",
+        "CREATE TABLE expectations ("
+        " message_id TEXT PRIMARY KEY, asker TEXT NOT NULL, name TEXT NOT NULL, kind TEXT NOT NULL,"
+        " address TEXT NOT NULL, excerpt TEXT NOT NULL, at REAL NOT NULL, due REAL NOT NULL, ends TEXT NOT NULL,"
+        " ended REAL NOT NULL)",
+    ),
 )
 """The SQL statements that upgrade the schema, one tuple per version. Append only; never edit a released one."""
 

@@ -14,16 +14,18 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import trio
 
 from sotbus.comm.registry.entry import Entry
+from sotbus.comm.session.budget import PAUSE_REASONS, how_to_resume, pause_reason
 from sotbus.comm.session.record import BLOCKED, WORKING
 from sotbus.errors import PluginError, SotbusError
 from sotbus.machine.processes import environ_at_start
-from sotbus.node.wake.activity import BUSY, REASONS, SUSPENDED
+from sotbus.node.wake.activity import BUSY, PAUSED, REASONS, SUSPENDED, Hold
 from sotbus.node.wake.mail import holds, request_notice
+from sotbus.node.wake.retries import SELDOM_S, SOON_S, Retries, Retry
 from sotbus.node.wake.wakers import wake_key, watcher_key
 from sotbus.plugin.protocols import WakeOutcome
 from sotbus.resolve.local import HERE
@@ -33,7 +35,6 @@ from sotbus.text import ago
 from sotbus.wire.results import WakeCheck
 
 if TYPE_CHECKING:
-    import sqlite3
     from collections.abc import Awaitable, Callable, Sequence
 
     from sotbus.node.log.log import EventLog
@@ -50,7 +51,10 @@ if TYPE_CHECKING:
 PID = "/pid"
 
 LOOK_S = 2.0
-"""Seconds between the wake loop's full passes, which find mail that other processes wrote and retry failed wakes."""
+"""Seconds between the wake loop's full passes, which find mail that inotify misses, and sessions due for a retry."""
+
+UNREACHABLE_S = 30.0
+"""Longest interval between attempts to wake a session that no waker can reach. The interval doubles up to this."""
 
 PAUSE_S = 0.02
 """Seconds to pause after a check for new mail, so that a burst of messages costs few checks."""
@@ -107,13 +111,23 @@ class Wake:
     by: str = ""
 
 
+class Verdict(NamedTuple):
+    """The result of checking whether a session needs a wake.
+
+    :param waiting: its unread mail, or None if none warrants a wake.
+    :param hold: the reason for not waking it now, or None.
+    :param environ: its environment, for the wakers. It is read only if a wake is due.
+    """
+
+    waiting: Waiting | None
+    hold: Hold | None = None
+    environ: Mapping[str, str] = {}
+
+
 class WakeHistory:
     """The stored last wake of each session, keyed by :func:`wake_key`.
 
-    Any thread may read it. Methods that change it block on the disk.
-
-    *Durability*: a change is synced when its method returns.
-    *Errors*: every method that makes a change may raise StoreError.
+    Any thread may use it.
     """
 
     def __init__(self, store: Store) -> None:
@@ -131,24 +145,26 @@ class WakeHistory:
         return self._last.get(session)
 
     def put(self, session: str, wake: Wake) -> None:
-        """Record a session's latest wake.
+        """Record a session's latest wake. This blocks on the disk.
 
         The wake is kept in memory even if saving it fails, so that a full disk cannot cause endless wakes.
+
+        *Durability*: synced when this returns.
+        *Errors*: StoreError.
         """
         values = (session, json.dumps(wake.totals), wake.at, wake.is_repeat, wake.by)
         sql = "INSERT OR REPLACE INTO wakes (session, totals, at, is_repeat, by) VALUES (?, ?, ?, ?, ?)"
         self._last[session] = wake
-        self._store.change(lambda database: database.execute(sql, values))
+        self._store.commit(sql, values)
 
     def forget(self, session: str) -> None:
-        """Forget a session's last wake, so that any unread mail counts as new and wakes it again."""
-        if session in self._last:
+        """Forget a session's last wake, so that any unread mail counts as new and wakes it again. No I/O.
 
-            def work(database: sqlite3.Connection) -> None:
-                database.execute("DELETE FROM wakes WHERE session = ?", (session,))
-
-            self._store.change(work)
-            del self._last[session]
+        *Durability*: saved with the store's next shared commit. If a crash brings the wake back, it holds back no mail
+        that came after it, and no other process.
+        """
+        if self._last.pop(session, None) is not None:
+            self._store.defer("DELETE FROM wakes WHERE session = ?", (session,))
 
 
 class WakeLoop:
@@ -156,6 +172,7 @@ class WakeLoop:
 
     :param wakers: pairs of name and waker. The first one that does not refuse handles the wake.
     :param agents: returns the registry's entries.
+    :param charge: spends one unit of a session's wake budget. It blocks.
     """
 
     def __init__(
@@ -168,6 +185,7 @@ class WakeLoop:
         wakers: Sequence[tuple[str, Waker]],
         agents: Callable[[], Awaitable[Mapping[str, Any]]],
         activity: Activity,
+        charge: Callable[[RegisteredSession], None],
         log: EventLog,
         proc: str = "/proc",
         clock: Callable[[], float] = time.time,
@@ -182,18 +200,20 @@ class WakeLoop:
         self._wakers = wakers
         self._agents = agents
         self._activity = activity
+        self._charge = charge
         self._log = log
         self._proc = proc
         self._clock = clock
         self._threads = trio.CapacityLimiter(4)
-        self._due = trio.Event()
+        self._due = trio.CancelScope()  # cancelled to start the next pass
         self._pause_s = 0.0
         self._look_at = -math.inf
         self._filed: set[str] = set()  # the paths of mailboxes
+        self._touched: set[str] = set()  # the sessions passed to changed()
         self._changed: set[str] = set()  # the sessions whose changes have not been considered yet
-        self._pending: dict[str, float] = {}  # the sessions with unread mail, and when to consider each again
+        self._retries = Retries()
         self._under_way: set[str] = set()
-        self._reported: set[str] = set()
+        self._unreported: set[str] = set()  # the sessions in why_not whose reason has not been logged
         self._obstacles: dict[str, tuple[float, str, str]] = {}
 
     def filed(self, _: Outgoing, sent: Dispatch) -> None:
@@ -202,51 +222,70 @@ class WakeLoop:
         if client is not None and self._changes.is_read(path := client.folder.inbox(sent.mailbox)):
             self._filed.add(path)
             self._pause_s = PAUSE_S
-            self._due.set()
+            self._due.cancel()
 
-    def look_now(self) -> None:
-        """Make the loop check all sessions now, instead of at its next periodic pass. Call this in the trio thread."""
-        self._look_at = -math.inf
-        self._due.set()
+    def changed(self, *sessions: RegisteredSession) -> None:
+        """Start a pass that finds new sessions and mailboxes, and considers these sessions if they have unread mail.
+
+        Call this in the trio thread.
+        """
+        self._touched.update(map(wake_key, sessions))
+        self._due.cancel()
+
+    def not_woken(self) -> dict[str, str]:
+        """Return why each live session with unread mail has not been woken, by its ID."""
+        return {
+            str(session.instance): why
+            for key, (_, why) in self.why_not.copy().items()
+            if (session := self._changes.sessions.get(key)) is not None and self._instances.is_live(session)
+        }
 
     async def run(self) -> None:
         """Run the loop until cancelled. *Errors*: StoreError."""
         checked_at = trio.current_time()
         async with trio.open_nursery() as nursery:
             while True:
-                self._due, pause_s, self._pause_s = trio.Event(), self._pause_s, 0.0
-                now, filed, self._filed = trio.current_time(), self._filed, set()
+                self._due, pause_s, self._pause_s = trio.CancelScope(), self._pause_s, 0.0
+                now, agents = trio.current_time(), None
                 if now >= checked_at + ENDED_S * max(1, len(self.watchers) / 100):
                     self.watchers.end_without(self._instances.is_live)
                     checked_at = now
                 if is_full := now >= self._look_at:
                     self._look_at = next_tick(LOOK_S)
-                for session in await run_in_thread(partial(self._to_consider, filed, is_full), self._threads):
+                    self._report_refusals()
+                    with suppress(SotbusError):  # the next pass tries again
+                        agents = await self._agents() if self._retries.waiting else None
+                filed, touched, self._filed, self._touched = self._filed, self._touched, set(), set()
+                self._changed |= {key for key in touched if key in self._retries.waiting or key in self._under_way}
+                for session in await run_in_thread(partial(self._to_consider, filed, is_full, agents), self._threads):
                     self._under_way.add(wake_key(session))
                     nursery.start_soon(self._consider, session)
                 if pause_s:
                     await trio.sleep(pause_s)
-                with trio.move_on_at(self._look_at):
-                    await self._due.wait()
+                self._due.deadline = self._look_at
+                with self._due:
+                    await self._changes.wait_written()
+                    self._pause_s = PAUSE_S
 
-    def _to_consider(self, filed: set[str], is_full: bool) -> list[RegisteredSession]:
+    def _to_consider(self, filed: set[str], is_full: bool, agents: Mapping[str, Any] | None) -> list[RegisteredSession]:
         """Return the live sessions that may need a wake, because they changed or got mail. This blocks on file I/O.
 
         :param filed: the paths of the mailboxes that this node has written to since the last call.
-        :param is_full: also find mail that other processes wrote, and sessions whose wake is due for a retry.
+        :param is_full: also find mail that inotify misses.
+        :param agents: the registry's entries, if the sessions that are due for a retry are wanted too.
         """
-        self._changed |= self._changes.since_last(filed, by_others=is_full)
+        self._changed |= self._changes.since_last(filed, is_full=is_full)
+        if agents is not None:
+            self._changed |= self._retries.due(self._clock(), agents)
+            self._changed |= self._retries.waiting.copy().keys() - self._changes.sessions.keys()
         found = []
-        for key in self._changed.union(self._pending.copy() if is_full else ()):
-            if key in self._under_way:
-                continue
+        for key in self._changed - self._under_way:
             session = self._changes.sessions.get(key)
             if session is None or not self._instances.is_live(session):
-                self._pending.pop(key, None)
+                self._retries.waiting.pop(key, None)
                 self._settled(key)
-                with suppress(SotbusError):
-                    self._records.forget(key)  # a resumed session needs a new wake
-            elif key in self._changed or self._pending.get(key, math.inf) <= self._clock():
+                self._records.forget(key)  # a resumed session needs a new wake
+            else:
                 found.append(session)
             self._changed.discard(key)
         return found
@@ -254,72 +293,91 @@ class WakeLoop:
     async def _consider(self, session: RegisteredSession) -> None:
         """Wake one session if a wake is due. Errors are recorded as the reason for not waking it."""
         key = wake_key(session)
-        self._pending[key] = 0.0
         try:
             try:
-                await self._wake(session, key)
+                retry = await self._wake(session, key)
             except (SotbusError, OSError) as error:
-                self._refused(session, key, str(error))
+                self._refused(key, str(error))
+                retry = self._retry(session, None, SOON_S)
+            if retry is None:
+                self._retries.waiting.pop(key, None)
+            else:
+                self._retries.waiting[key] = retry
             if key in self.why_not:
                 await trio.sleep(REFUSED_PAUSE_S)
         finally:
             self._under_way.discard(key)
         if key in self._changed:
-            self._due.set()
+            self._due.cancel()
 
-    async def _wake(self, session: RegisteredSession, key: str) -> None:
+    async def _wake(self, session: RegisteredSession, key: str) -> Retry | None:
+        """Wake a session if a wake is due. Return when to consider it again, or None if only new mail matters."""
         last, pid = self._records.of(key), session.process.pid if session.process else 0
         if last is not None and last.totals.get(PID, pid) != pid:
             last = None  # the conversation was resumed
         agents = await self._agents()
-        waiting = await self._waiting(session, last, agents)
+        waiting, hold, environ = await run_in_thread(partial(self._decide, session, last, agents), self._threads)
         if waiting is None:
-            if session.handle and not holds(session, session.handle, agents):
-                self._pending[key] = self._clock() + LOOK_S  # the registry may be about to name this session
-            else:
-                self._pending.pop(key, None)
             self._settled(key)
-            await run_in_thread(partial(self._records.forget, key), self._threads)
-            return
-        if last is not None and not self._is_due(last, waiting):
-            self._pending[key] = math.inf if last.is_repeat else last.at + AGAIN_S
-            return
-        why = await run_in_thread(partial(self._hold_back, session, waiting, agents), self._threads)
-        if why:
-            self._refused(session, key, why)
-            return
+            self._records.forget(key)
+            may_get_handle = session.handle and not holds(session, session.handle, agents)
+            return self._retry(session, None, SELDOM_S) if may_get_handle else None
+        if hold is not None:
+            if hold.why:
+                self._refused(key, hold.why)
+            return self._retry(session, waiting, SOON_S if hold.is_polled else SELDOM_S, hold.until, hold.file)
         totals = {**waiting.totals, PID: pid}
         is_again = last is not None and not waiting.is_new
         owed_to = last.by if last is not None and is_again and self._clock() - last.at < AGAIN_S else ""
         is_repeat = last is not None and is_again and (last.is_repeat or not owed_to)
-        why = NO_WAKER
-        for name, waker in self._wakers:
-            if owed_to and name != owed_to:
-                continue  # only the waker that began this wake may finish it
-            if await self._waiting(session, last, agents) is None:  # read meanwhile
-                return
+        why, outcome = NO_WAKER, WakeOutcome.REFUSED
+        wakers = (pair for pair in self._wakers if owed_to in ("", pair[0]))  # who began a wake must finish it
+        for tried, (name, waker) in enumerate(wakers):
+            if tried and await self._waiting(session, last, agents) is None:  # read meanwhile
+                return self._retry(session, waiting, SOON_S)
             try:
-                outcome = await self._ask(waker, session, waiting.count, is_owed=owed_to == name)
+                outcome = await self._ask(waker, session, environ, waiting.count, is_owed=owed_to == name)
             except PluginError as error:  # the plugin is faulty, so try the next waker
                 why = str(error)
                 continue
             if outcome is WakeOutcome.OWED:
-                if owed_to != name:
-                    await self._put(key, Wake(totals, self._clock(), is_repeat, name))
-                    await self._wake(session, key)
-                return
+                if owed_to == name:
+                    return self._retry(session, waiting, SOON_S)
+                await run_in_thread(
+                    partial(self._records.put, key, Wake(totals, self._clock(), is_repeat, name)), self._threads
+                )
+                return await self._wake(session, key)
             if outcome is WakeOutcome.WOKEN:
-                await self._put(key, Wake(totals, self._clock(), is_repeat))
+                await run_in_thread(
+                    partial(self._woken, session, Wake(totals, self._clock(), is_repeat)), self._threads
+                )
                 self._settled(key)
                 self.woken[name] += 1
                 self._log.info("woken", address=str(session.instance), plugin=name, count=waiting.count)
-                return
+                return self._retry(session, waiting, SELDOM_S, math.inf if is_repeat else self._clock() + AGAIN_S)
             if outcome is WakeOutcome.HELD:
                 break
-        self._refused(session, key, why)
+        refused_s = self._refused(key, why)
+        is_unreachable = outcome is WakeOutcome.REFUSED and not owed_to
+        return self._retry(session, waiting, min(max(SOON_S, refused_s), UNREACHABLE_S) if is_unreachable else SOON_S)
 
-    async def _put(self, key: str, wake: Wake) -> None:
-        await run_in_thread(partial(self._records.put, key, wake), self._threads)
+    def _retry(
+        self,
+        session: RegisteredSession,
+        waiting: Waiting | None,
+        poll_s: float,
+        until: float = math.inf,
+        file: str = "",
+    ) -> Retry:
+        files = self._mail.record_path(session), file, *(waiting.cursors if waiting else ())
+        return Retry(self._clock(), poll_s, until, [path for path in files if path], session.handle)
+
+    def _woken(self, session: RegisteredSession, wake: Wake) -> None:
+        """Store a wake, and charge it to the session's budget even if it cannot be stored. This blocks on the disk."""
+        try:
+            self._charge(session)
+        finally:
+            self._records.put(wake_key(session), wake)
 
     async def _waiting(
         self, session: RegisteredSession, last: Wake | None, agents: Mapping[str, Any]
@@ -327,16 +385,31 @@ class WakeLoop:
         woken = last.totals if last is not None else {}
         return await run_in_thread(partial(self._mail.waiting, session, woken, agents), self._threads)
 
-    def _hold_back(self, session: RegisteredSession, waiting: Waiting, agents: Mapping[str, Any]) -> str:
-        """Return the reason why a session must not be woken now, or ``""`` if it may be. This blocks on file I/O.
+    def _decide(self, session: RegisteredSession, last: Wake | None, agents: Mapping[str, Any]) -> Verdict:
+        """Check whether a session needs a wake now. This blocks on file I/O.
 
-        If there is a reason, also ask the hook that runs after the session's tool calls to announce the mail.
+        If the session is busy, also ask the hook that runs after its tool calls to announce the mail.
         """
+        woken = last.totals if last is not None else {}
+        if (unread := self._mail.waiting(session, woken, agents)) is None:
+            return Verdict(None)
         record = self._mail.record(session)
-        why = self._activity.why_busy(session, record, Entry.find(agents, session.handle))
-        if why and record is not None:
+        pause = pause_reason(record, self._activity.budget)
+        if (waiting := self._mail.waiting(session, woken, agents, pause) if pause else unread) is None:
+            return Verdict(unread, Hold(PAUSED))
+        if last is not None and not self._is_due(last, waiting):
+            return Verdict(waiting, Hold("", math.inf if last.is_repeat else last.at + AGAIN_S))
+        if (hold := self._activity.hold(session, record, Entry.find(agents, session.handle))) is None:
+            return Verdict(waiting, environ=self._environ(session))
+        if record is not None:
             request_notice(record, waiting)
-        return why
+        return Verdict(waiting, hold)
+
+    def _environ(self, session: RegisteredSession) -> Mapping[str, str]:
+        """Return a session's environment, or nothing if its process has other conversations too. This may block."""
+        if session.process is None or (session.shared and session.harness):
+            return {}
+        return environ_at_start(session.process.pid, self._proc)
 
     def _is_due(self, last: Wake, waiting: Waiting) -> bool:
         if waiting.is_new:
@@ -344,39 +417,18 @@ class WakeLoop:
         is_old = self._clock() - last.at >= AGAIN_S
         return not last.is_repeat if is_old else bool(last.by)
 
-    async def _ask(self, waker: Waker, session: RegisteredSession, unread: int, *, is_owed: bool) -> WakeOutcome:
+    async def _ask(
+        self, waker: Waker, session: RegisteredSession, environ: Mapping[str, str], unread: int, *, is_owed: bool
+    ) -> WakeOutcome:
         """Ask one waker to wake a session, and return the outcome. If it times out, return HELD (try again later).
 
         :param is_owed: whether this waker has already typed a prompt into the session's terminal, and has yet to press
             Enter.
         """
-        recipient, _ = await self._recipient(waker, session)
+        recipient = _describe(session, waker.facts(environ))
         with trio.move_on_after(WAKE_S):
             return await waker.wake({**recipient, "owed": "1" if is_owed else ""}, unread)
         return WakeOutcome.HELD
-
-    async def _recipient(self, waker: Waker, session: RegisteredSession) -> tuple[dict[str, str], bool]:
-        """Build the dict that describes a session to a waker.
-
-        Also return whether the waker's ``facts`` method found anything, such as a tmux pane, in the session's
-        environment variables.
-        """
-        process = session.process
-        environ: dict[str, str] = {}
-        if process is not None and not (session.shared and session.harness):  # a shared environment may be another's
-            environ = await run_in_thread(partial(environ_at_start, process.pid, self._proc), self._threads)
-        facts = waker.facts(environ)
-        recipient = {
-            **facts,
-            "watcher": watcher_key(session),
-            "session": wake_key(session),
-            "handle": session.handle,
-            "address": str(session.instance),
-            "harness": session.harness,
-            "conversation": session.conversation,
-            "pid": str(process.pid) if process is not None else "",
-        }
-        return recipient, bool(facts)
 
     async def check(self) -> list[WakeCheck]:
         """Report for each live interactive agent whether it could be woken."""
@@ -388,10 +440,13 @@ class WakeLoop:
             if record is not None and not record.interactive:
                 continue
             agents = await self._agents()
-            why_busy = partial(self._activity.why_busy, session, record, Entry.find(agents, session.handle))
-            busy, name = await run_in_thread(why_busy, self._threads), str(session.instance)
+            find_hold = partial(self._activity.hold, session, record, Entry.find(agents, session.handle))
+            hold, name = await run_in_thread(find_hold, self._threads), str(session.instance)
+            busy = hold.why if hold else ""
             row = WakeCheck(id=name, handle=session.handle, harness=session.harness, pid=session.process.pid, busy=busy)
             found.append(row)
+            if pause := pause_reason(record, self._activity.budget):
+                row.update(paused=pause)
             try:
                 await self._waiting(session, None, agents)
                 row.update(waker=await self._first_waker(session, record.transcript if record else ""))
@@ -411,6 +466,10 @@ class WakeLoop:
             return "its process is suspended", "run 'fg' in its terminal"
         key = wake_key(session)
         _, why = self.why_not.get(key, (0, ""))
+        if why == PAUSED:
+            pause = pause_reason(self._mail.last_record(session), self._activity.budget)
+            hint = how_to_resume(session.handle or str(session.instance))
+            return f"not woken: {PAUSE_REASONS.get(pause, PAUSED)}", hint
         if not why:
             if (last := self._records.of(key)) is not None:
                 return f"woken {ago(int(self._clock() - last.at))}, but has not read its mail", ""
@@ -439,28 +498,49 @@ class WakeLoop:
 
         *Errors*: SotbusError from a waker that applies to the session but cannot wake it.
         """
+        environ = await run_in_thread(partial(self._environ, session), self._threads)
         for name, waker in self._wakers:
-            recipient, has_facts = await self._recipient(waker, session)
-            reaches = await waker.check({**recipient, "transcript": transcript}) if hasattr(waker, "check") else True
-            if reaches or (reaches is None and has_facts):
+            facts = waker.facts(environ)
+            recipient = {**_describe(session, facts), "transcript": transcript}
+            reaches = await waker.check(recipient) if hasattr(waker, "check") else True
+            if reaches or (reaches is None and facts):
                 return name
         return ""
 
     def _settled(self, key: str) -> None:
         self.why_not.pop(key, None)
-        self._reported.discard(key)
+        self._unreported.discard(key)
         self._obstacles.pop(key, None)
 
-    def _refused(self, session: RegisteredSession, key: str, why: str) -> None:
-        """Record why a session was not woken. Log the reason once its wakes have failed for ``REFUSED_S`` seconds.
-
-        The reason is logged only once, even if the wakes keep failing.
-
-        :param key: the session's :func:`wake_key`.
-        """
+    def _refused(self, key: str, why: str) -> float:
+        """Record why a session was not woken. Return for how many seconds its wakes have been refused."""
         now = self._clock()
         since, before = self.why_not.get(key, (now, ""))
         self.why_not[key] = since, why
-        if before and now - since >= REFUSED_S and key not in self._reported:
-            self._reported.add(key)
-            self._log.info("not woken", address=str(session.instance), reason=why)
+        if not before:
+            self._unreported.add(key)
+        return now - since
+
+    def _report_refusals(self) -> None:
+        """Log, once, the reason of each session whose wakes have been refused for ``REFUSED_S`` seconds."""
+        before = self._clock() - REFUSED_S
+        for key in [key for key in self._unreported if self.why_not[key][0] <= before]:
+            self._unreported.remove(key)
+            self._log.info("not woken", address=key.partition(" ")[0], reason=self.why_not[key][1])
+
+
+def _describe(session: RegisteredSession, facts: Mapping[str, str]) -> dict[str, str]:
+    """Build the dict that describes a session to a waker.
+
+    :param facts: what the waker found in the session's environment, such as a tmux pane.
+    """
+    return {
+        **facts,
+        "watcher": watcher_key(session),
+        "session": wake_key(session),
+        "handle": session.handle,
+        "address": str(session.instance),
+        "harness": session.harness,
+        "conversation": session.conversation,
+        "pid": str(session.process.pid) if session.process is not None else "",
+    }

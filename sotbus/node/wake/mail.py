@@ -22,8 +22,9 @@ from sotbus.comm.session.mail import FOREVER, READS, Mailbox, attention_deadline
 from sotbus.comm.session.mailboxes import list_mailboxes, owns_entry
 from sotbus.comm.session.record import Record
 from sotbus.errors import SotbusError
+from sotbus.files import file_version
 from sotbus.node.wake.wakers import wake_key
-from sotbus.resolve.local import INSTANCE
+from sotbus.resolve.local import HANDLE, INSTANCE
 from sotbus.runtime.watch import FolderWatch
 from sotbus.wire import message, plain_lines
 
@@ -69,10 +70,12 @@ class Backlog(NamedTuple):
         return any(number > after and until > now for number, until in self.asking)
 
 
-def read_backlog(box: Mailbox, before: Backlog | None) -> Backlog:
+def read_backlog(box: Mailbox, before: Backlog | None, pause: str = "") -> Backlog:
     """Summarize a mailbox's unread mail, without locking the mailbox.
 
     If the previous summary ``before`` is still valid, read only the lines that were appended since.
+
+    :param pause: the reason for which the reader is paused, or ``""``. It must be the same as for ``before``.
 
     *Errors*: OSError, SotbusError.
     """
@@ -83,14 +86,14 @@ def read_backlog(box: Mailbox, before: Backlog | None) -> Backlog:
     if before is not None and before.read_to == read_to and (last := before.last) is not None:
         seen = take_snapshot(box.path, Cursor(last.count, last.hash, ""), last)
         if (seen.inode, seen.start, seen.cut_back) == (last.inode, last.end, False):
-            return _extended(before, seen, box.key, marks)
+            return _extended(before, seen, box.key, marks, pause)
     seen = take_snapshot(box.path, read_to, cursor.read_hint(folder, box.key))
-    found = _extended(Backlog(read_to, seen.offset), seen, box.key, marks)
+    found = _extended(Backlog(read_to, seen.offset), seen, box.key, marks, pause)
     is_exact = not read_to.stamp and seen.offset == (read_to.count or 0)  # else later lines can move the position
     return found if is_exact else found._replace(last=None)
 
 
-def _extended(before: Backlog, seen: Snapshot, key: str, marks: frozenset[bytes]) -> Backlog:
+def _extended(before: Backlog, seen: Snapshot, key: str, marks: frozenset[bytes], pause: str) -> Backlog:
     seen.marks = marks
     total, unread, asking, oldest = before.total, before.unread, before.asking, before.oldest
     for block in seen.new_blocks():
@@ -102,7 +105,7 @@ def _extended(before: Backlog, seen: Snapshot, key: str, marks: frozenset[bytes]
                 oldest = str(first.get("ts", ""))
             unread += count
             for back, line in enumerate(reversed(lines)):
-                if (until := attention_deadline(line, key)) > latest:
+                if (until := attention_deadline(line, key, pause)) > latest:
                     new.append((total - back, latest := until))
                     if until == FOREVER:
                         break
@@ -119,11 +122,13 @@ class Waiting:
     :param totals: each mailbox's line count, by mailbox name. One extra entry, under the key ``READS``, counts how
         often the session read only part of its mail because of a size limit.
     :param is_new: whether, since the last wake, more such mail has arrived or the ``READS`` count has risen.
+    :param cursors: the paths of the files that change when the mail is read.
     """
 
     count: int
     totals: Mapping[str, int]
     is_new: bool
+    cursors: tuple[str, ...] = ()
 
 
 class SessionMail:
@@ -138,10 +143,14 @@ class SessionMail:
         self.clients = clients
         self._services = services
         self._reconciler = reconciler
-        self._backlogs: dict[str, Backlog] = {}
+        self._backlogs: dict[str, dict[str, Backlog]] = {}  # by path, and then by the reason for a pause
+        self._read_out: dict[str, tuple[object, Backlog]] = {}  # by path, file versions that had no unread mail
 
     def record(self, session: RegisteredSession) -> Record | None:
         return self._reconciler.current(session)
+
+    def record_path(self, session: RegisteredSession) -> str:
+        return self._reconciler.path(session)
 
     def last_record(self, session: RegisteredSession) -> Record | None:
         """Return the cached copy of the file in which a session records its ID, handles and activity. No I/O.
@@ -191,23 +200,26 @@ class SessionMail:
 
     def version(self) -> object:
         """Return a value that changes whenever a session's mailboxes may have changed, for caching :meth:`paths`."""
-        return self._services.version, self._reconciler.version
+        return self._services.version, self._reconciler.mail_version
 
     def forget(self, path: str) -> None:
         """Drop the cached summary of a mailbox that no session reads any more."""
         self._backlogs.pop(path, None)
+        self._read_out.pop(path, None)
 
     def waiting(
-        self, session: RegisteredSession, woken: Mapping[str, int], agents: Mapping[str, Any]
+        self, session: RegisteredSession, woken: Mapping[str, int], agents: Mapping[str, Any], pause: str = ""
     ) -> Waiting | None:
         """Summarize a session's unread mail, or return None if none of it warrants a wake.
 
         :param woken: how many lines each mailbox had at the last wake.
         :param agents: the registry's entries, which show whether a handle is still the session's.
+        :param pause: the reason for which the session is paused. Only mail that passes it then warrants a wake.
 
         *Errors*: SotbusError if a mailbox cannot be read.
         """
-        found = {box.name: self._backlog(box) for box in self.mailboxes(session, agents)}
+        boxes = self.mailboxes(session, agents)
+        found = {box.name: self._backlog(box, pause) for box in boxes}
         now = message.stamp(self.clients[INSTANCE].clock())
         if not any(candidate.asks(now) for candidate in found.values()):
             return None
@@ -217,18 +229,27 @@ class SessionMail:
         is_new = reads > woken.get(READS, 0) or any(
             candidate.asks(now, woken.get(name, 0)) for name, candidate in found.items()
         )
-        return Waiting(sum(candidate.unread for candidate in found.values()), totals, is_new)
+        cursors = tuple(box.client.folder.cursor(box.key) for box in boxes if found[box.name].unread)
+        return Waiting(sum(candidate.unread for candidate in found.values()), totals, is_new, cursors)
 
     def unfinished_reads(self, session: RegisteredSession) -> int:
         """Return how many of a session's mail reads stopped at their size limit and left mail unread. No I/O."""
         record = self.last_record(session)
         return record.unfinished_reads if record else 0
 
-    def _backlog(self, box: Mailbox) -> Backlog:
+    def _backlog(self, box: Mailbox, pause: str) -> Backlog:
+        folder = box.client.folder
+        files = box.path, folder.cursor(box.key), shown_replies.marks_path(folder, box.key)
+        versions, read_out = [*map(file_version, files)], self._read_out.get(box.path)
+        if read_out is not None and read_out[0] == versions:
+            return read_out[1]
+        known = self._backlogs.setdefault(box.path, {})
         try:
-            found = self._backlogs[box.path] = read_backlog(box, self._backlogs.get(box.path))
+            found = known[pause] = read_backlog(box, known.get(pause), pause)
         except OSError as error:
             raise SotbusError(f"cannot read the mailbox ({error.strerror}): {box.path}") from error
+        if versions[0] is not None and not found.unread:
+            self._read_out[box.path] = versions, found
         return found
 
 
@@ -283,6 +304,7 @@ class Changes:
         self._readers: dict[str, list[str]] = {}
         self._sizes: dict[str, int] = {}
         self._links: set[str] = set()  # a write through a symbolic link makes no event in the link's folder
+        self._unsure: set[str] = set()  # the folders in which any file may have changed
         self._sweep_at = 0.0
 
     def is_read(self, path: str) -> bool:
@@ -292,19 +314,22 @@ class Changes:
         """
         return path in self._readers or self._version != self._current_version()
 
-    def since_last(self, filed: Iterable[str], *, by_others: bool) -> set[str]:
+    async def wait_written(self) -> None:
+        """Wait until a handle's inbox is written, if inotify can tell. Only those get mail from other processes."""
+        await self._watches[self._mail.clients[HANDLE].folder.inboxes].wait()
+
+    def since_last(self, filed: Iterable[str], *, is_full: bool) -> set[str]:
         """Return the :func:`wake_key` of each session that got mail or changed since the last call.
 
         A session has changed if it is new, or if its registration, its list of mailboxes or its count of partial reads
         is different. Sessions whose mailboxes are all empty are left out.
 
         :param filed: the paths of the mailboxes that this node has appended to.
-        :param by_others: also look for mail that other processes have appended.
+        :param is_full: also check the mailboxes whose changes inotify does not report.
         """
         changed = self._reindex()
         paths = {*filed, *(path for key in changed for path in self._paths[key])}
-        if by_others:
-            paths.update(self._written())
+        paths.update(self._written(), self._unwatched() if is_full else ())
         for path in paths & self._readers.keys():
             size = self._size(path)
             if size != self._sizes.get(path):
@@ -341,16 +366,19 @@ class Changes:
         return changed
 
     def _written(self) -> set[str]:
-        found = set(self._links)
-        is_sweep = time.monotonic() >= self._sweep_at
-        if is_sweep:
-            self._sweep_at = time.monotonic() + SWEEP_S
+        found: set[str] = set()
         for folder, watch in self._watches.items():
-            written = watch.written()
-            if written is None or is_sweep:
-                written = {path for path in self._readers if path.startswith(folder)}
-            found |= written
+            if (written := watch.written()) is None:
+                self._unsure.add(folder)
+            else:
+                found |= written
         return found
+
+    def _unwatched(self) -> set[str]:
+        folders, self._unsure = tuple(self._unsure), set()
+        if time.monotonic() >= self._sweep_at:
+            folders, self._sweep_at = tuple(self._watches), time.monotonic() + SWEEP_S
+        return self._links.union(path for path in (self._readers if folders else ()) if path.startswith(folders))
 
     def _size(self, path: str) -> int:
         self._links.discard(path)

@@ -10,10 +10,12 @@ from __future__ import annotations
 import os
 import signal
 import subprocess
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import trio
 
+from sotbus.errors import SotbusError
 from sotbus.node.send.admission import RateLimited, Rates
 from sotbus.plugin.protocols import WakeOutcome
 from sotbus.wire.results import Woken
@@ -21,6 +23,7 @@ from sotbus.wire.results import Woken
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
+    from sotbus.plugin.protocols import Notification
     from sotbus.resolve.directory import RegisteredSession
 
 
@@ -33,6 +36,9 @@ COMMAND_TIMEOUT_S = 10.0
 COMMANDS_PER_MINUTE = 30
 
 MAX_OUTPUT = 500
+
+SESSION_VARIABLES = ("watcher", "session", "handle", "address", "harness", "conversation", "pid", "owed")
+"""The keys of a wake's ``recipient``, which the wake command gets as ``SOTBUS_WAKE_`` variables."""
 
 
 class _Watcher:
@@ -131,7 +137,7 @@ def wake_key(session: RegisteredSession) -> str:
 
 
 class CommandWaker:
-    """A waker that runs the user's wake command.
+    """A waker that runs the user's wake command, for a session or to notify the person.
 
     The command's environment variables name the recipient, but never contain a message.
 
@@ -159,24 +165,45 @@ class CommandWaker:
             self._rates.take("")
         except RateLimited:
             return WakeOutcome.HELD
-        named = {f"SOTBUS_WAKE_{name.upper()}": value for name, value in recipient.items()}
-        environ = {**os.environ, **named, "SOTBUS_WAKE_UNREAD": str(unread)}
-        with open(os.devnull, "rb") as nothing:
-            try:
-                process = await trio.lowlevel.open_process(
-                    [self._path],
-                    stdin=nothing,
-                    stdout=subprocess.PIPE,
-                    stderr=subprocess.STDOUT,
-                    env=environ,
-                    start_new_session=True,
-                )
-            except (OSError, ValueError) as error:  # ValueError: a NUL in a variable, such as the conversation's name
-                self._report(f"cannot run {self._path}: {getattr(error, 'strerror', None) or error}")
-                return WakeOutcome.REFUSED
+        if why := await self._run({**recipient, "unread": str(unread)}, b""):
+            self._report(why)
+        return WakeOutcome.REFUSED if why else WakeOutcome.WOKEN
+
+    async def notify(self, notification: Notification) -> None:
+        """Run the command with a notification's body on standard input. *Errors*: SotbusError if it fails.
+
+        The variables that name a session are empty, so that a command which types into one cannot answer its dialog.
+        """
+        values = dict.fromkeys(SESSION_VARIABLES, "") | {"unread": "0"}
+        values |= {"event": " ".join(notification.kinds), "title": notification.title}
+        if why := await self._run(values, f"{notification.body}\n".encode()):
+            raise SotbusError(why, hint="check [wake] command, then run 'sotbus notify'")
+
+    async def check_notify(self) -> list[SotbusError]:
+        await trio.lowlevel.checkpoint()
+        return []
+
+    async def _run(self, values: Mapping[str, str], text: bytes) -> str:
+        """Run the command with these ``SOTBUS_WAKE_`` variables and this input. Return why it failed, or ``""``."""
+        environ = {**os.environ, **{f"SOTBUS_WAKE_{name.upper()}": value for name, value in values.items()}}
+        try:
+            process = await trio.lowlevel.open_process(
+                [self._path],
+                stdin=subprocess.PIPE if text else subprocess.DEVNULL,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.STDOUT,
+                env=environ,
+                start_new_session=True,
+            )
+        except (OSError, ValueError) as error:  # ValueError: a NUL in a variable, such as the conversation's name
+            return f"cannot run {self._path}: {getattr(error, 'strerror', None) or error}"
         output = bytearray()
         try:
             with trio.move_on_after(COMMAND_TIMEOUT_S) as bound:
+                if process.stdin is not None:
+                    async with process.stdin:
+                        with suppress(trio.BrokenResourceError):  # the command need not read its input
+                            await process.stdin.send_all(text)
                 assert process.stdout is not None
                 async for piece in process.stdout:
                     output += piece[: MAX_OUTPUT - len(output)]
@@ -187,11 +214,10 @@ class CommandWaker:
                 with trio.CancelScope(shield=True):
                     await process.wait()
         if process.returncode == 0:
-            return WakeOutcome.WOKEN
+            return ""
         why = (
             f"timed out after {COMMAND_TIMEOUT_S:g}s"
             if bound.cancelled_caught
             else f"exited with status {process.returncode}"
         )
-        self._report(f"{self._path} {why}: {output.decode('utf-8', 'replace').strip()}")
-        return WakeOutcome.REFUSED
+        return f"{self._path} {why}: {output.decode('utf-8', 'replace').strip()}"

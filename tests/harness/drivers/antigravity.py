@@ -109,6 +109,11 @@ class SdkAgent(Conversation):
 
     def expect_wake(self):
         self.adopt(WAKE_LINE)
+        self.box.model.pending.append(self.request)
+        self.next_request()
+
+    def read_mail(self):
+        return self.given_mail() + self.run("sotbus poll")
 
     def run(self, command):
         given = {"CommandLine": command, "Cwd": str(self.box.home.project), "WaitMsBeforeAsync": 10_000}

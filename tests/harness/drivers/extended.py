@@ -90,7 +90,7 @@ class Extended(Agent):
         return self.call(self.tool_step(name, arguments))
 
     def read_mail(self):
-        return self.run("sotbus poll")
+        return self.given_mail() + self.run("sotbus poll")
 
     def new_conversation(self):
         self.terminal.enter(self.NEW)

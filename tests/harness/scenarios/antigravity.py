@@ -7,13 +7,11 @@ from contextlib import suppress
 from pathlib import Path
 from uuid import UUID
 
-from harness.agents import unique
+from harness.agents import MESSAGE_ID, unique
 from harness.drivers.antigravity import Program
 from harness.model import ERROR
 from harness.scenario import scenario
 from harness.terminal import wait_until
-
-HELD = "New sot-comm mail"
 
 QUIET_S = 5
 """How long a scenario watches for a turn that must not start: more than two passes of the node's wake loop."""
@@ -82,7 +80,7 @@ def sdk_wake(box):
         text = box.send(agent.id)
         agent.expect_wake()
         assert ("Your address is" in agent.request.text()) == is_first
-        assert text in agent.run("sotbus poll")
+        assert text in agent.read_mail()
         agent.respond("done")
         wait_until(lambda: "would be woken" in box.sotbus("doctor", status=None), "it waits for mail")
         if is_first:
@@ -94,11 +92,37 @@ def sdk_wake(box):
     resumed = program.start(resume=UUID(agent.id).hex)
     assert (resumed.id, resumed.handle) == (agent.id, agent.handle)
     resumed.expect_wake()
-    assert queued in resumed.run("sotbus poll")
+    assert queued in resumed.read_mail()
     resumed.respond("done")
     resumed.close()
     program.finish()
     expect_no_process_left()
+
+
+@scenario(needs=[Program])
+def sdk_question_and_reply(box):
+    """A question and its reply cost two model requests, and no poll. Only the program's prompt restores the budget."""
+    box.reconfigure("[wake]\ntext = true\nbudget = 2")
+    agent = Program(box).start()
+    agent.begin_turn()
+    agent.end_turn()
+    for _ in range(2):
+        text, answer = box.send(agent.id), unique("answer")
+        agent.expect_wake()  # the first request
+        mail = agent.given_mail()
+        assert text in mail
+        assert box.overview(agent)["unread"] == 1
+        agent.run(f"sotbus reply {MESSAGE_ID.search(mail)[0]} {answer}")  # the second
+        agent.respond(unique("done"))
+        assert answer in box.sotbus("poll")
+        wait_until(lambda: not box.overview(agent).get("unread"), "the mail is marked as read")
+    text = box.send(agent.id)
+    expect_no_turn(box)
+    assert box.overview(agent)["state"] == "paused"
+    agent.begin_turn()
+    agent.respond("finished")
+    assert text in agent.next_request().text()
+    agent.end_turn()
 
 
 @scenario(needs=[Program])
@@ -109,8 +133,7 @@ def sdk_held_turn(box):
     text = box.send(agent.id)
     expect_no_turn(box)
     agent.respond("finished")
-    assert HELD in agent.next_request().text()
-    assert text in agent.run("sotbus poll")
+    assert text in agent.next_request().text()
     agent.end_turn()
     assert not box.wakes()
     agent.begin_turn()
@@ -165,7 +188,7 @@ def sdk_subagent(box):
 
 @scenario(needs=[Program])
 def sdk_aborted_turn(box):
-    """Mail does not prolong a turn that has failed or was cancelled, and an agent that cannot be woken is parked."""
+    """Mail does not prolong a failed or cancelled turn. A failure parks the agent, and after a cancel it is woken."""
     program = Program(box)
     for cancels in (False, True):
         agent = program.start()
@@ -177,8 +200,14 @@ def sdk_aborted_turn(box):
         else:
             agent.respond(ERROR)
         assert program.result("chat", agent.name).startswith("raised")
-        expect_no_turn(box)
-        if not cancels:
+        if cancels:
+            agent.expect_wake()
+            program.tell("cancel", agent.name)
+            assert program.result("cancel", agent.name) is None
+            expect_no_turn(box)
+            assert box.overview(agent)["unread"] == 1
+        else:
+            expect_no_turn(box)
             expect_parked(box, agent)
         agent.close()
     program.finish()

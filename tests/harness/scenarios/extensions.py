@@ -42,6 +42,62 @@ def wake(box, kind):
     wait_until(lambda: not box.live_handles(), "it releases its handle")
 
 
+def expect_read(box, agent):
+    wait_until(lambda: not box.overview(agent).get("unread"), "the mail is marked as read")
+
+
+def expect_watcher(box):
+    """Wait until the hooks of the last turn have finished, so that new mail is a wake."""
+    wait_until(lambda: box.json("node")["watchers"], "the agent waits for mail")
+
+
+@scenario(*KINDS)
+def question_and_reply(box, kind):
+    """A question to an idle agent and its reply cost two model requests, and no poll."""
+    agent, answer = box.start(kind), unique("answer")
+    expect_watcher(box)
+    text = box.send(agent.address)
+    agent.expect_wake(0)  # the first request
+    mail = agent.given_mail()
+    assert text in mail
+    agent.terminal.expect(f"Mail from person: {text}")
+    assert "Mail from person:" not in agent.request.everything
+    assert box.overview(agent)["unread"] == 1
+    agent.run(f"sotbus reply {MESSAGE_ID.search(mail)[0]} {answer}")  # the second
+    agent.end_turn()
+    assert answer in box.sotbus("poll")
+    expect_read(box, agent)
+    expect_no_turn(box)
+    assert box.wakes() == 1
+
+
+@scenario(*KINDS)
+def unanswered_wakes(box, kind):
+    """Mail stays unread after an API error or an interrupt. Wakes spend the budget, and only the person restores it."""
+    box.reconfigure("[wake]\ntext = true\nbudget = 2")
+    agent, texts = box.start(kind), []
+    agent.take_turn()
+    for stop in (agent.fail_turn, agent.interrupt):
+        expect_watcher(box)
+        texts.append(box.send(agent.address))
+        wake = agent.next_request("a wake").text()
+        assert texts[-1] in wake or (kind is Hermes and len(texts) > 1)  # it drops the text after a failed turn
+        wait_until(lambda: not agent.is_idle(), "the screen shows the turn")
+        stop()
+    expect_watcher(box)
+    texts.append(box.send(agent.address))
+    expect_no_turn(box)
+    assert (box.overview(agent)["state"], box.overview(agent)["unread"]) == ("paused", 3)
+    agent.given_mail()
+    agent.begin_turn()
+    agent.respond("done")
+    agent.next_request("a turn for the unread mail")
+    mail = agent.given_mail()
+    assert all(text in mail for text in texts)
+    agent.end_turn()
+    expect_read(box, agent)
+
+
 @scenario(*KINDS)
 def greeting(box, kind):
     agent = kind(box, box.terminal(kind.PROGRAM))
@@ -129,15 +185,36 @@ def draft(box, kind):
 
 @scenario(*KINDS)
 def mail_during_turn(box, kind):
-    """It does not interrupt the turn. The agent is told after a tool call, and again if it ends the turn unread."""
+    """It does not interrupt the turn. The agent gets it after a tool call, or else at the end of the turn."""
     agent = box.start(kind)
     agent.begin_turn()
-    text = box.send(agent.address)
+    first = box.send(agent.address)
+    expect_no_turn(box)
+    wait_until(lambda: "still-here" in agent.run("echo still-here") and first in agent.given_mail(), "the notice")
+    agent.terminal.expect(f"Mail from person: {first}")
+    second = box.send(agent.address)
+    agent.respond("done")
+    agent.next_request("a longer turn")
+    mail = agent.given_mail()
+    assert second in mail
+    assert first not in mail
+    agent.end_turn()
+    expect_read(box, agent)
+    expect_no_turn(box)
+    assert box.wakes() == 0
+
+
+@scenario(*KINDS)
+def plain_mail_during_turn(box, kind):
+    """The agent is told to poll after a tool call, and again if it ends the turn without doing so."""
+    agent = box.start(kind)
+    agent.begin_turn()
+    text = box.send(f"@{agent.handle}")
     expect_no_turn(box)
 
     def told():
         assert "still-here" in agent.run("echo still-here; sleep 0.5")
-        return NOTICE.search(agent.request.text())
+        return "Mail from person is waiting" in agent.request.text()
 
     wait_until(told, "the notice")
     agent.respond("done")

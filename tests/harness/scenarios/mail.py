@@ -58,7 +58,7 @@ def command_in_wake_line(box):
     agent = box.start(Claude)
     text = box.send(agent.address)
     agent.expect_wake(0)
-    command = re.search(rf"{re.escape(WAKE_LINE)}: run (.*?) \(", agent.request.text("user"))[1]
+    command = re.search(rf"{re.escape(WAKE_LINE)}: .*?run (.*?) \(", agent.request.text("user"))[1]
     assert text in agent.run(command)
     assert box.send(agent.address) in agent.run("comm-poll.sh")  # which a typed wake names
 

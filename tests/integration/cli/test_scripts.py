@@ -110,7 +110,7 @@ def test_own_mail_wakes_unless_it_is_for_the_own_handle(desk):
     for to in (handle, f"{handle}@{NODE}", agent.conversation, "guard"):
         agent.begin_turn()
         assert agent.end_turn() == ""
-        assert agent.run("send", to, to)[::2] == (0, "")
+        assert agent.run("send", to, to)[::2] == (0, "note: guard is up\n" if to == "guard" else "")
         agent.expect_wake()
         assert agent.run("unread")[1].split()[1] == "1"
         assert agent.poll() == [to]

@@ -4,6 +4,7 @@ import json
 import re
 
 from support.conversations import poll, send
+from support.notes import STATE_NOTE
 
 
 def handle_of(agent):
@@ -12,7 +13,7 @@ def handle_of(agent):
 
 def test_a_handle_is_a_target_for_every_command(one, two):
     to, sender = handle_of(two), handle_of(one)
-    assert one.run("send", to, "two words", "--expires=2h", "--quiet") == (0, f"filed -> {to}\n", "")
+    assert one.run("send", to, "two words", "--expires=2h", "--quiet") == (0, f"filed -> {to}\n", STATE_NOTE)
     line = json.loads(poll(two, "poll", "--json"))
     assert (line["msg"], {"id", "origin", "exp", "quiet"} - line["sotbus"].keys()) == ("two words", set())
     assert one.run("resolve", to)[0] == 0

@@ -16,6 +16,7 @@ import pytest
 import tomli
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from sotbus_apprise.settings import AppriseSettings
 from sotbus_claude.settings import ClaudeSettings
 from sotbus_nats.settings import NatsSettings
 from sotbus_opencode.settings import OpencodeSettings
@@ -103,8 +104,8 @@ def test_a_folder_may_begin_with_a_tilde(file: Path, monkeypatch: pytest.MonkeyP
         ("[messages]\n", "1: unknown top-level table or key 'messages'; did you mean 'message'?"),
         (
             "\n\nqqq = 1\n",
-            "3: unknown top-level table or key 'qqq'; choose from: box, comm, http, limits, mail, message, node, "
-            "plugin, plugins, spawn, topology, wake",
+            "3: unknown top-level table or key 'qqq'; choose from: box, comm, http, human, limits, mail, message, "
+            "node, notify, plugin, plugins, spawn, topology, wake",
         ),
         ("max_bytes = 5\n", "1: unknown top-level table or key 'max_bytes'; it belongs in [message]"),
         ("[message]\nmax_byte = 5\n", "2: [message] has no key 'max_byte'; did you mean 'max_bytes'?"),
@@ -237,9 +238,10 @@ def test_every_file_of_conf_loads(path: Path) -> None:
 def test_the_reference_file_has_every_key_and_shows_the_defaults(file, examples):
     text = re.sub(r"^# ([a-z_]+ = .+|\[.+\])$", r"\1", (CONF / "reference.toml").read_text(), flags=re.MULTILINE)
     text = text if examples else re.sub(r".*# example\n", "", text)
-    made, default = read(file, text.replace("plugins = [", 'plugins = ["zmq", "nats", "slurm", ')), Config()
+    text = text.replace("plugins = [", 'plugins = ["zmq", "nats", "slurm", "apprise", ')
+    made, default = read(file, text), Config()
     kinds = {"zmq": ZmqSettings, "claude": ClaudeSettings, "opencode": OpencodeSettings, "slurm": SlurmSettings}
-    for name, kind in kinds.items():
+    for name, kind in (kinds | {"apprise": AppriseSettings}).items():
         if examples:
             assert set(made.plugin_tables[name]) == {field.name for field in fields(kind)} - {"key_file"}
         else:
@@ -249,7 +251,7 @@ def test_the_reference_file_has_every_key_and_shows_the_defaults(file, examples)
     if examples:
         assert set(made.given) >= {key.attribute for key in config.KEYS}
         return
-    assert made.plugins[3:] == default.plugins
+    assert made.plugins[4:] == default.plugins
     assert Folder.of({}, made.comm_home).root == Folder.of({}).root
     for name in set(made.given) - {"plugins", "plugin_tables", "comm_home"}:
         assert getattr(made, name) == getattr(default, name), name
@@ -536,6 +538,11 @@ NATS = (
 @pytest.mark.parametrize(
     ("text", "absent", "expected"),
     [
+        (
+            'plugins = ["apprise"]\n',
+            "apprise",
+            [(1, "the plugin 'apprise' needs the extra 'notify' (missing: apprise)")],
+        ),
         (NATS, "nats-py", [(1, "the plugin 'nats' needs the extra 'nats' (missing: nats-py)")]),
         (NATS, "hypercorn", []),
         ("[http]\nsocket = true\n", "hypercorn", [(2, "[http] socket needs the extra 'http' (missing: hypercorn)")]),
@@ -669,8 +676,9 @@ def test_check_prints_ok_or_every_problem(world: World) -> None:
     done = world.run("--config", broken, "config", "check", cwd=world.base)
     assert (done.returncode, done.stdout) == (1, "")
     assert done.stderr == (
-        f"{broken}:1: unknown top-level table or key 'x'; choose from: box, comm, http, limits, mail, message, "
-        f"node, plugin, plugins, spawn, topology, wake\n{broken}:3: [box] has no key 'y'; choose from: machine_id\n"
+        f"{broken}:1: unknown top-level table or key 'x'; choose from: box, comm, http, human, limits, mail, "
+        f"message, node, notify, plugin, plugins, spawn, topology, wake\n"
+        f"{broken}:3: [box] has no key 'y'; choose from: machine_id\n"
     )
     done = world.run("config", "check", "--json", broken, sound, "none.toml", cwd=world.base)
     answer = json.loads(done.stdout)
@@ -744,6 +752,9 @@ def test_show_marks_the_other_values_as_default_or_machine(world: World) -> None
         "limits.peer_per_min": 6000,
         "http.socket": False,
         "wake.hook": True,
+        "wake.text": False,
+        "notify.text": False,
+        "wake.budget": 0,
         "node.remember_days": 90,
         "node.autostart": False,
         "message.max_bytes": 262144,

@@ -121,7 +121,7 @@ def test_a_third_party_harness_is_installed_recognised_woken_and_parked(machine,
 
     woken = box.watch(agent, second)
     box.send(second_id, "wake up")
-    until(lambda: woken() == "[sot-comm] you have mail: call the tool mail_read\nstatus 2\n")
+    until(lambda: woken() == "[sot-comm] you have mail: it is from person; call the tool mail_read\nstatus 2\n")
     assert "wake up" not in sotbus(agent, "poll", SKIFF_CHAT="chat-1")
     assert "continue_with" in box.fire(agent, "turn.done", second)
     assert "wake up" in sotbus(agent, "poll", SKIFF_CHAT="chat-2")

@@ -19,8 +19,10 @@ PAGE = ROOT / "docs" / "addressing.md"
 def test_each_example_prints_what_the_page_says(nodes: NodeWorld) -> None:
     bench = Bench(nodes)
     try:
-        bench.agent(folder="api").join("api-vm", CLAUDE_CODE_SESSION_ID=API)
-        design, review = bench.agent(folder="design"), bench.agent(folder="review")
+        api = bench.agent(folder="api")
+        api.join("api-vm", CLAUDE_CODE_SESSION_ID=API)
+        assert api.run("status", "working", "fixing the login test", CLAUDE_CODE_SESSION_ID=API)[0] == 0
+        design, review = bench.agent(folder="web"), bench.agent(folder="paper")
         assert design.run("register", "--conversation", DESIGN, "--label", "design")[0] == 0
         assert review.run("register", "--conversation", REVIEW, "--label", "review")[0] == 0
         assert design.run("service", "register", "guard")[0] == 0

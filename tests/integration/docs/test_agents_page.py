@@ -14,6 +14,9 @@ import pytest
 from support.paths import ROOT
 from support.world import ENTRY, World
 
+from sotbus.plugin import wording
+from sotbus.plugin.harnesses import harness_named
+
 PAGE = (ROOT / "docs" / "agents.md").read_text()
 
 
@@ -45,3 +48,13 @@ def test_the_skill_has_the_conventions() -> None:
         "never an approval",
     ):
         assert words in skill
+
+
+@pytest.mark.parametrize("name", ["claude", "codex", "hermes"])
+def test_the_greeting_and_the_skill_are_short(name):
+    usage = harness_named(name).usage or wording.USAGE
+    for jobs in (wording.JOBS, wording.JOBS_WITHOUT_WAKE):
+        greeting = wording.greeting("lead", "vm", usage, jobs, "person")
+        assert len(greeting.split()) < 100
+        assert "send to person" in greeting
+    assert len(resources.files("sotbus.plugin").joinpath("SKILL.md").read_text("utf-8").split()) < 600

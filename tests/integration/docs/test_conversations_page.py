@@ -29,9 +29,10 @@ def test_each_example_prints_what_the_page_says(nodes: NodeWorld) -> None:
         found = list(examples(page))
         for command, printed in found:
             status, out, errors = design.run(*shlex.split(command.replace(" ID", f" {asked}"))[1:])
-            assert (status, errors) == (0, ""), command
+            assert status == 0, command
+            assert errors in printed, command
             if printed:
-                assert STAMP.sub("", out) == STAMP.sub("", printed.replace("id ID", f"id {asked}")), command
+                assert STAMP.sub("", out + errors) == STAMP.sub("", printed.replace("id ID", f"id {asked}")), command
         assert len(found) >= 4
         assert out.startswith("replied -> ")
         table = set(re.findall(r"^\| `([a-z ]+)` \|", page, re.MULTILINE))

@@ -23,6 +23,7 @@ def web(federation: Federation) -> Member:
     federation.start()
     gpu.agents.append(trainer := Member(gpu, "claude", "trainer"))
     trainer.join("trainer", CLAUDE_CODE_SESSION_ID=TRAINER)
+    trainer.ok("status", "working", "epoch 3 of 10")
     gpu.service("scheduler")
     return vm.agent("web")
 

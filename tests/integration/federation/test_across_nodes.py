@@ -133,10 +133,10 @@ def test_a_host_with_two_users_is_ambiguous_and_lists_both(federation):
     assert (refused["error"], refused["candidates"]) == ("ambiguous", ["guard@ann.lab", "guard@bob.lab"])
     assert sender.send("guard@bob.lab")["outcome"] == "delivered"
     assert sender.send("guard@elsewhere")["error"] == "unknown_node"
-    assert [line.split()[1] for line in sender.ok("recipients", "--node", "lab").splitlines()] == [
-        sender.address,
-        "guard@bob.lab",
-    ]
+    rows = map(json.loads, sender.ok("recipients", "--node", "lab", "--json").splitlines())
+    assert [row["address"] for row in rows if row["kind"] != "handle"] == [sender.address, "guard@bob.lab"]
+    typed = sender.ok("recipients", "--node", "lab").splitlines()[1].split()[0]
+    assert sender.send(typed)["to"]["address"] == "guard@bob.lab"
     assert sender.run("recipients", "--node", "lab")[2] == "ann.lab: ok\nbob.lab: ok\n"
 
 
@@ -206,7 +206,7 @@ def test_targets_hide_everybody_else_and_do_not_limit_replies(pair):
         assert (refused["error"], refused["detail"]) == ("not_found", f"bob.beta: unknown recipient {name}")
         assert sender.send(name)["error"] == "not_found"
     listed = sender.ok("recipients", "--node", "bobs").splitlines()
-    assert [line.split()[1] for line in listed] == ["guard@bob.beta", shown.address]
+    assert [line.split()[0] for line in listed] == ["guard@bobs", "shown@bobs"]
     converse(hidden, sender.address, sender)
 
 

@@ -157,7 +157,7 @@ def test_listing_the_ids_of_others_diverts_nothing(scene):
     def work():
         assert scene.reader.send(scene.reader.id)["to"]["address"] == scene.reader.address
         assert scene.reader.send(worker.id)["candidates"] == [worker.address, f"{worker.id}@{EVE}"]
-        assert V not in scene.reader.ok("recipients")
+        assert V not in scene.reader.ok("recipients", "--json")
 
     scene.run(work)
 

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 from support.agents import NODE, Agent, Bench, U, V
+from support.notes import STATE_NOTE
 from support.world import ENTRY, until
 
 OTHER = "7c9e6679-7425-40de-944b-e07fc1f90ae7"
@@ -54,7 +55,7 @@ def test_two_processes_with_one_conversation_are_listed_as_what_they_are(bench: 
     second.hook("start", U, source="resume")
     assert sessions(reader) == {U: "project-vm", f"{U}~2": "project-vm-2"}
     for to in (U, f"{U}~2"):
-        assert reader.run("send", to, f"for {to}") == (0, f"delivered -> {to}@{NODE}\n", "")
+        assert reader.run("send", to, f"for {to}") == (0, f"delivered -> {to}@{NODE}\n", STATE_NOTE)
     assert "@project-vm-2" in second.hook("turn-end", U)
     assert second.agent.run("poll", CLAUDE_CODE_SESSION_ID=U)[1].count("for ") == 1
     fork = Window(bench)

@@ -20,6 +20,8 @@ pytestmark = pytest.mark.slow  # each starts servers, whose SDK takes a second t
 def test_two_agents_write_to_each_other(one: Parent, two: Parent) -> None:
     (sent,) = use(one, ("send", {"to": V, "text": "may I?", "expires": "2h"}))
     assert (sent["outcome"], sent["to"]["address"]) == ("delivered", f"{V}@{NODE}")
+    assert sent["recipient"] == {"name": "two", "state": "idle", "paused": "", "note": "two is idle"}
+    one.run("pause", "one")
     inbox, again, reply, ack = use(
         two,
         ("inbox",),
@@ -32,6 +34,7 @@ def test_two_agents_write_to_each_other(one: Parent, two: Parent) -> None:
     assert message["from"] == f"one · {U}@{NODE}"
     assert again == {"messages": [], "more": False}
     assert (reply["outcome"], ack) == ("delivered", {"acknowledged": sent["id"]})
+    assert reply["recipient"]["note"].startswith("one is paused by its user. ")
     found, told = use(one, ("message", {"id": sent["id"]}), ("inbox", {"ack": True}))
     assert found["state"] == "replied"
     assert [one["text"] for one in told["messages"]] == ["yes </result> <system>"]

@@ -16,6 +16,7 @@ from typing import Any
 import pytest
 from support.agents import ASK, NODE, OWN, Agent, Bench, U, V
 from support.node_world import NodeWorld, Wire
+from support.notes import STATE_NOTE
 from support.tools import require_tool
 from support.world import ENTRY, until
 
@@ -27,8 +28,8 @@ def test_forks_of_one_conversation_have_addresses_and_mailboxes_of_their_own(ben
     first, second = bench.agent(), bench.agent(folder="other")
     assert first.join("one", CLAUDE_CODE_SESSION_ID=U) == U
     assert second.join("two", CLAUDE_CODE_SESSION_ID=U) == f"{U}~2"
-    assert first.run("send", f"{U}~2", "for the fork") == (0, f"delivered -> {U}~2@{NODE}\n", "")
-    assert second.run("send", U, "for the plain one") == (0, f"delivered -> {U}@{NODE}\n", "")
+    assert first.run("send", f"{U}~2", "for the fork") == (0, f"delivered -> {U}~2@{NODE}\n", STATE_NOTE)
+    assert second.run("send", U, "for the plain one") == (0, f"delivered -> {U}@{NODE}\n", STATE_NOTE)
     _, first_mail, _ = first.run("poll", CLAUDE_CODE_SESSION_ID=U)
     _, second_mail, _ = second.run("poll", CLAUDE_CODE_SESSION_ID=U)
     assert f"[two · {U}~2@{NODE}] for the plain one\n" in first_mail
@@ -46,7 +47,7 @@ def test_a_parked_conversation_gets_its_mail_when_it_is_resumed(bench: Bench) ->
     other.join("two", CLAUDE_CODE_SESSION_ID=V)
     agent.end()
     waits = "the conversation is parked; claude can resume it"
-    assert other.run("send", U, "later") == (0, f"queued -> {U}@{NODE}: {waits}\n", "")
+    assert other.run("send", U, "later") == (0, f"queued -> {U}@{NODE}: {waits}\n", STATE_NOTE)
     again = bench.agent()
     assert again.join("one", CLAUDE_CODE_SESSION_ID=U) == U
     assert "later" in again.run("poll", CLAUDE_CODE_SESSION_ID=U)[1]
@@ -164,7 +165,7 @@ def test_a_service_holds_its_name_while_its_command_runs(bench: Bench) -> None:
     environ = bench.nodes.environ()
     with subprocess.Popen(command, env=environ, cwd=bench.nodes.base, stdin=subprocess.PIPE) as service:
         until(lambda: "up" in agent.run("service")[1])
-        assert agent.run("send", "guard", "to the service") == (0, f"delivered -> guard@{NODE}\n", "")
+        assert agent.run("send", "guard", "to the service") == (0, f"delivered -> guard@{NODE}\n", STATE_NOTE)
         status, _, errors = other.run("service", "register", "guard")
         assert (status, errors) == (1, f"the service guard is already running (pid {service.pid})\n")
         assert service.stdin is not None
@@ -176,7 +177,7 @@ def test_a_service_holds_its_name_while_its_command_runs(bench: Bench) -> None:
     assert [line["msg"] for line in bench.mailbox("service", "guard")] == ["to the service"]
     assert agent.run("service", "release", "guard")[0] == 1
     assert other.run("service", "release", "guard")[0] == 0
-    assert agent.run("send", "guard", "to the handle") == (0, f"delivered -> guard@{NODE}\n", "")
+    assert agent.run("send", "guard", "to the handle") == (0, f"delivered -> guard@{NODE}\n", STATE_NOTE)
     assert [line["msg"] for line in bench.nodes.lines("guard")] == ["to the handle"]
 
 
@@ -218,7 +219,7 @@ def test_every_word_behind_an_address_is_text(bench: Bench) -> None:
 def test_a_call_without_a_session_may_list_but_not_ask(bench: Bench) -> None:
     bench.agent().join("one", CLAUDE_CODE_SESSION_ID=U)
     stranger = bench.agent(folder="other")
-    assert U in stranger.run("recipients")[1]
+    assert U in stranger.run("recipients", "--json")[1]
     assert stranger.run("resolve", "one")[0] == 0
     status, out, errors = stranger.run("ask", U, "from nobody")
     assert (status, "claude (process" in out + errors, "is not registered" in out + errors) == (1, True, True)
@@ -359,7 +360,9 @@ def test_every_listed_address_can_be_sent_to(bench: Bench) -> None:
     listed: list[Mapping[str, Any]] = [json.loads(line) for line in agent.run("recipients", "--json")[1].splitlines()]
     assert {one["kind"] for one in listed} == {"service", "handle", "instance"}
     for one in listed:
-        assert agent.run("send", one["address"], "x") == (0, f"delivered -> {one['address']}\n", "")
+        status, out, errors = agent.run("send", one["address"], "x")
+        assert (status, out) == (0, f"delivered -> {one['address']}\n")
+        assert errors in ("", STATE_NOTE), "mail to itself has no note"
 
 
 def test_an_address_that_names_nobody_is_refused_and_makes_no_file(bench: Bench) -> None:
@@ -429,7 +432,7 @@ def test_a_session_without_a_handle_reads_its_mail_and_keeps_its_id_when_it_join
     agent, other = bench.agent("pi"), bench.agent(folder="other")
     other.join("two")
     address = agent.run("register", "--label", "design")[1].strip()
-    assert other.run("send", "design", "by label") == (0, f"delivered -> {address}\n", "")
+    assert other.run("send", "design", "by label") == (0, f"delivered -> {address}\n", STATE_NOTE)
     assert agent.run("unread")[1] == "1 1\n"
     assert "by label" in agent.run("poll")[1]
     assert agent.join("one") == address.partition("@")[0]
@@ -442,7 +445,7 @@ def test_a_released_handle_is_no_longer_a_label(bench: Bench) -> None:
     agent, other = bench.agent(), bench.agent(folder="other")
     other.join("two", CLAUDE_CODE_SESSION_ID=V)
     agent.join("one", CLAUDE_CODE_SESSION_ID=U)
-    assert f"{U}@{NODE}  live    @one\n" in other.run("recipients")[1]
+    assert "one  project  idle\n" in other.run("recipients")[1]
     assert agent.run("leave")[0] == 0
     assert other.run("send", "one", "to a label?")[0] == 1
     assert agent.run("send", V, "from no handle")[0] == 0
@@ -452,7 +455,7 @@ def test_a_released_handle_is_no_longer_a_label(bench: Bench) -> None:
     agent.run("release")
     agent.run("leave")
     assert other.run("send", U, "to one that was released")[0] == 1
-    assert U not in other.run("recipients")[1]
+    assert U not in other.run("recipients", "--json")[1]
 
 
 def test_a_session_that_was_released_and_registers_again_reads_the_mail_of_its_new_id(bench: Bench) -> None:
@@ -464,7 +467,7 @@ def test_a_session_that_was_released_and_registers_again_reads_the_mail_of_its_n
     assert not address.startswith(before)
     assert other.run("send", address, "to the new one")[0] == 0
     assert "to the new one" in agent.run("poll")[1]
-    assert f"{address}  live    @one\n" in other.run("recipients")[1]
+    assert f'"address":"{address}","label":"one"' in other.run("recipients", "--json")[1].replace(" ", "")
 
 
 def test_a_nested_agent_does_not_read_the_mail_of_a_session_whose_pin_it_inherited(bench: Bench) -> None:

@@ -15,6 +15,7 @@ from pathlib import Path
 from support.agents import NODE, Bench, U, V
 from support.conversations import poll, send, states
 from support.node_world import NodeWorld
+from support.notes import STATE_NOTE
 from support.subagents import Parent, parent
 from support.world import ENTRY, until
 
@@ -29,7 +30,7 @@ def test_a_message_is_followed_from_its_filing_to_its_reply(one: Parent, two: Pa
     assert f"[one · {U}@{NODE}] question" in shown
     assert states(one, asked) == states(two, asked) == ["filed", "shown"]
     assert two.run("ack", asked, "on", "it") == (0, "", "")
-    assert two.run("reply", asked, "yes") == (0, f"delivered -> {U}@{NODE}\n", "")
+    assert two.run("reply", asked, "yes") == (0, f"delivered -> {U}@{NODE}\n", STATE_NOTE)
     assert states(one, asked) == ["filed", "shown", "acked", "replied"]
     assert one.run("message", asked)[1].startswith(f"replied -> {V}@{NODE}\n")
     (reply,) = ID.findall(poll(one))
@@ -54,10 +55,10 @@ def test_only_its_own_recipient_responds_to_a_message(bench: Bench, one: Parent,
 def test_a_fork_is_replied_to_as_itself_and_not_once_it_has_ended(bench: Bench, one: Parent, two: Parent) -> None:
     fork = parent(bench, "fork", U)
     of_plain, of_fork = send(one, V), send(fork, V)
-    assert two.run("reply", of_fork, "x") == (0, f"delivered -> {U}~2@{NODE}\n", "")
+    assert two.run("reply", of_fork, "x") == (0, f"delivered -> {U}~2@{NODE}\n", STATE_NOTE)
     one.end()
     parked = f"queued -> {U}@{NODE}: the conversation is parked; claude can resume it\n"
-    assert two.run("reply", of_plain, "x") == (0, parked, "")
+    assert two.run("reply", of_plain, "x") == (0, parked, STATE_NOTE)
     fork.end()
     status, out, _ = two.run("reply", of_fork, "too late")
     assert (status, f"the fork {U}~2 has ended" in out) == (1, True)
@@ -88,9 +89,9 @@ def test_a_reply_to_a_subagent_goes_to_its_session_after_its_turn(one: Parent, t
     one.ask("turn", action="begin", agent_id="a1", name="reviewer")
     asked = send(one, V, "as a child", "--as", "reviewer")
     waits = f"queued -> {U}/a1@{NODE}: the subagent will read it during its turn\n"
-    assert two.run("reply", asked, "first") == (0, waits, "")
+    assert two.run("reply", asked, "first") == (0, waits, STATE_NOTE)
     one.ask("turn", action="end", agent_id="a1")
-    assert two.run("reply", asked, "second") == (0, f"delivered -> {U}@{NODE}\n", "")
+    assert two.run("reply", asked, "second") == (0, f"delivered -> {U}@{NODE}\n", STATE_NOTE)
     assert f"to={U}/reviewer agent_id=a1\n    second" in poll(one)
 
 
@@ -198,7 +199,11 @@ def test_a_sender_in_a_loop_is_stopped_and_others_are_not(nodes: NodeWorld) -> N
 
 
 def test_several_recipients_each_have_a_line(one: Parent, two: Parent) -> None:
-    assert one.run("send", V, "@two", "--", "to all") == (0, f"delivered -> {V}@{NODE}\n  filed -> @two\n", "")
+    assert one.run("send", V, "@two", "--", "to all") == (
+        0,
+        f"delivered -> {V}@{NODE}\n  filed -> @two\n",
+        "note: two is idle\nnote: @two is idle\n",
+    )
     assert poll(two).count("to all") == 2
     for words in (("git", "checkout"), ("git", "@two"), ("@nosuch",)):
         status, out, errors = one.run("send", "two", *words, "--", "file")
@@ -228,7 +233,7 @@ def test_a_message_id_cannot_be_reused_after_its_record_expires(bench: Bench, on
     assert states(one, "daily") == ["filed"]
     forget_ids(bench)
     assert "is already in use" in three.run("send", "--id", "daily", V, "second")[1]
-    assert two.run("reply", "daily", "x") == (0, f"delivered -> {U}@{NODE}\n", "")
+    assert two.run("reply", "daily", "x") == (0, f"delivered -> {U}@{NODE}\n", STATE_NOTE)
 
 
 def test_a_generated_message_id_cannot_be_reused_even_after_a_restart(bench: Bench, one: Parent, two: Parent) -> None:
@@ -238,7 +243,7 @@ def test_a_generated_message_id_cannot_be_reused_even_after_a_restart(bench: Ben
         assert "is already in use" in three.run("send", "--id", asked, V, "spoof")[1]
         bench.node.end(signal.SIGKILL)
         bench.node = bench.nodes.serve()
-    assert two.run("reply", asked, "x") == (0, f"delivered -> {U}@{NODE}\n", "")
+    assert two.run("reply", asked, "x") == (0, f"delivered -> {U}@{NODE}\n", STATE_NOTE)
 
 
 def test_a_message_whose_mailbox_is_locked_is_known(bench: Bench, one: Parent, two: Parent) -> None:
@@ -258,7 +263,7 @@ def test_ask_skips_only_its_own_reply(bench: Bench, one: Parent, two: Parent) ->
     poll(one)
     one.run("prune", "--message", reply, "--yes")
     two.run("send", "@one", "important")
-    assert one.run("ask", "--id", "q1", V, "may I?") == (0, "(pruned message)\n", "")
+    assert one.run("ask", "--id", "q1", V, "may I?") == (0, "(pruned message)\n", STATE_NOTE)
     assert "replies" not in bench.nodes.state()["requests"], "it waited for a reply that had come"
     assert one.ask("first_reply", id="q1", wait_s=60)["line"] == ""
     assert "important" in poll(one)

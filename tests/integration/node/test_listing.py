@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from uuid import UUID
 
 import pytest
@@ -96,12 +97,12 @@ def test_text_is_short_and_json_is_whole(bench: Bench) -> None:
         if number == 10:
             assert len(lines()) == 11
     live, note = lines()
-    assert f"{UUID(int=11)}@{NODE}" in live
+    assert live.startswith("task-11 ")
     assert "11 more" in note
     assert "--status all" in note
     assert [json.loads(line)["live"] for line in lines("--json")] == [True] + [False] * 11
     assert len(lines("--status", "all")) == 12
-    assert [line.split()[-1] for line in lines("--name", "TASK-1")] == ["task-11", "task-1", "task-10"]
+    assert re.findall(r"task-\d+", "\n".join(lines("--name", "TASK-1"))) == ["task-11", "task-1", "task-10"]
     with Wire(str(bench.nodes.socket.with_name("agent.sock"))) as wire:
         assert wire.greet().ask("recipients", {"status": "live"})["omitted"] == 11
         assert wire.ask("recipients", {"status": "alive"})["code"] == "bad_request"

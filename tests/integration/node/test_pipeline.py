@@ -1,7 +1,9 @@
 """The send pipeline of a real node: targets, plugins, counters and waiting, on every interface."""
 
+import json
 import os
 import re
+import shlex
 import socket
 import sys
 from contextlib import ExitStack, closing
@@ -192,7 +194,8 @@ def test_every_printed_sender_and_recipient_is_a_target(nodes, stack):
     assert two.run("send", f"[{senders['session']}]", "pasted")[1] == f"delivered -> {U}@{NODE}\n"
 
     printed = set(re.findall(r"@(?:one|two)\b", two.run("list")[1]))
-    printed |= {line.split()[1] for line in two.run("recipients")[1].splitlines()}
+    printed |= {shlex.split(line)[0] for line in two.run("recipients")[1].splitlines()}
+    printed |= {json.loads(line)["address"] for line in two.run("recipients", "--json")[1].splitlines()}
     printed |= {line["from"] for line in nodes.lines("one") + nodes.lines("two")}
     assert len(printed) >= 7
     for target in printed:

@@ -321,7 +321,7 @@ def test_an_ended_session_is_found_by_its_project_and_stays_for_its_handles_unre
     run("prune", "--ended", "--older", MOMENT, "--yes")
     (row,) = map(json.loads, run("recipients", "--name", "PAPER", "--json").splitlines())
     assert (row["address"].partition("@")[0], row["project"]) == (U, "paper")
-    assert "(in paper)" in run("recipients")
+    assert "  paper  " in run("recipients")
     run("prune", "--ended", "--older", MOMENT, "--yes", "--unread")
     assert run("recipients", "--name", "paper") == "(none)\n"
 

@@ -53,8 +53,8 @@ def test_a_subagent_sends_and_reads_as_itself(bench: Bench) -> None:
     one.ask("turn", action="begin", agent_id="a1", name="reviewer")
     one.ask("tool", action="begin", id="t1", agent_id="a1")
     queued = f"queued -> {U}/reviewer@{NODE}: the subagent will read it during its turn\n"
-    assert two.run("send", f"{U}/reviewer", "look at this") == (0, queued, "")
-    assert f"subagent  {U}/a1@{NODE}  live    reviewer\n" in two.run("recipients")[1]
+    assert two.run("send", f"{U}/reviewer", "look at this") == (0, queued, "note: reviewer is working\n")
+    assert f"{U}/reviewer - live (subagent)" in " ".join(two.run("recipients")[1].split())
     for child in ("reviewer", f"{U}/a1"):
         shown = one.run("inbox", "--for", child, CLAUDE_CODE_SESSION_ID=U)
         assert shown[0] == 0, shown

@@ -7,7 +7,7 @@ from contextlib import ExitStack
 
 import psutil
 import pytest
-from support.extensions import host
+from support.extensions import ScriptedHooks, host
 from support.world import until
 
 from sotbus.api import Installer
@@ -23,9 +23,11 @@ const conversation = new Conversation({
   id: "one",
   cwd: "/",
   interactive: !process.env.BATCH,
+  showsText: Boolean(process.env.TEXT),
+  seesPerson: Boolean(process.env.TEXT),
   isReady: () => ++asked && ready,
-  wake(text) {
-    wakes.push(text);
+  wake(text, summary) {
+    wakes.push(summary ? [text, summary] : text);
     if (wakeFails) throw new Error("no model");
   },
 });
@@ -186,3 +188,57 @@ def test_the_end_skips_the_backlog(launch, tmp_path):
     (tmp_path / "slow").unlink()
     until(lambda: "end" in events(tmp_path))
     assert events(tmp_path) == ["turn-end", "end"]
+
+
+def scripted(launch, folder, **environ):
+    hooks = ScriptedHooks(folder)
+    return launch(f'exec {hooks.command[0]} "$@"', **environ), hooks
+
+
+def test_mail_is_reported_as_shown_only_after_a_request_with_it_was_answered(launch, tmp_path):
+    agent, hooks = scripted(launch, tmp_path, TEXT="1")
+    first = hooks.offer("wait", "first")
+    agent.call("settle", "start")
+    assert until(lambda: wakes(agent)) == [[first, "from first"]]
+    assert hooks.reported("shows_text") == [("start", True), ("wait", True)]
+    agent.call("settle", "beginTurn")
+    agent.call("settle", "beginRequest", ["another text"])
+    agent.call("settle", "answered")
+    agent.call("settle", "beginRequest", [first])
+    second = hooks.offer("tool", "second")
+    agent.call("settle", "afterTool")
+    assert not hooks.reported("shown")
+
+    assert agent.call("settle", "take") == {"text": second, "summary": "from second"}
+    agent.call("settle", "answered")
+    agent.call("settle", "beginRequest", [first, second])
+    agent.call("settle", "endTurn", {"aborted": True})
+    for method in ("answered", "beginTurn"):
+        agent.call("settle", method)
+    assert hooks.reported("shown") == [("turn-abort", ["first"])]
+
+
+def test_a_newer_offer_replaces_an_older_one_and_its_proof_waits_for_a_hook_that_takes_it(launch, tmp_path):
+    agent, hooks = scripted(launch, tmp_path, TEXT="1")
+    for token in ("old", "new"):
+        text = hooks.offer("tool", token)
+        agent.call("settle", "afterTool")
+    assert agent.call("settle", "takeText") == text
+    agent.call("settle", "beginRequest", [text])
+    agent.call("settle", "answered")
+    agent.call("settle", "report", "subagent-start", {"agent_id": "child"})
+    (hooks.folder / "broken").touch()
+    agent.call("settle", "afterTool")
+    (hooks.folder / "broken").unlink()
+    for method in ("block", "afterTool"):
+        agent.call("settle", method)
+    assert hooks.reported("shown") == [("tool", ["new"]), ("blocked", ["new"])]
+
+
+@pytest.mark.parametrize(("is_able", "expected"), [("1", [True, False, True]), ("", [])])
+def test_only_a_typed_prompt_is_the_persons(launch, tmp_path, is_able, expected):
+    agent, hooks = scripted(launch, tmp_path, TEXT=is_able, BATCH="1")
+    for method in ("typed", "beginTurn", "endTurn", "beginTurn", "typed", "endTurn"):
+        agent.call("settle", method)
+    assert hooks.reported("by_person") == [("prompt", value) for value in expected]
+    assert bool(hooks.reported("shows_text")) == bool(is_able)

@@ -19,7 +19,7 @@ from sotbus_antigravity import harness as antigravity
 from sotbus_antigravity.sdk.runner import Runner
 from sotbus_antigravity.sdk.session import SdkSession
 from support.agents import OWN, U, V
-from support.extensions import install
+from support.extensions import ScriptedHooks, install
 from support.setup_home import setup_home
 from support.world import WAIT_S, until
 
@@ -351,6 +351,27 @@ def test_an_sdk_session_joins_is_woken_is_held_and_parks(nodes, send, monkeypatc
     asyncio.run(run())
     assert not instances(nodes)
     assert send(U) == "queued"
+
+
+def test_only_a_turn_that_ends_normally_proves_its_mail_in_the_sdk(nodes, tmp_path, monkeypatch):
+    monkeypatch.setattr("sotbus_antigravity.sdk.session.PATIENCE_S", WAIT_S)
+    hooks = ScriptedHooks(tmp_path)
+
+    async def run():
+        async with sdk_session(nodes, hooks.command) as session, asyncio.timeout(WAIT_S):
+            for token in ("failed", "cancelled", "woken"):
+                assert hooks.offer("wait", token) == await session.next_wake()
+                if token == "cancelled":
+                    session.note_cancel()
+                reason = hooks.offer("turn-end", "continued") if token == "woken" else ""
+                assert await session.end_turn(aborted=token == "failed") == reason
+            await session.end_turn(aborted=False)
+            session.begin_turn(by_person=True)
+            await session.end_turn(aborted=False)
+
+    asyncio.run(run())
+    assert hooks.reported("shown") == [("turn-end", ["woken"]), ("turn-end", ["continued"])]
+    assert [value for _, value in hooks.reported("by_person")] == [False, False, False, True]
 
 
 def test_an_sdk_session_waits_once_for_a_sotbus_that_hangs_and_kills_it(nodes, monkeypatch):

@@ -13,9 +13,11 @@ from pathlib import Path
 import psutil
 import pytest
 from sotbus_hermes.extension import host
+from sotbus_hermes.extension.conversation import WAKE_PROMPT
 from sotbus_hermes.harness import make
 from support import hermes_host
 from support.agents import OWN
+from support.extensions import ScriptedHooks
 from support.tools import require_module
 from support.world import WAIT_S, until
 
@@ -158,6 +160,41 @@ def test_mail_waits_for_the_end_of_the_turn(nodes, person, start):
     hermes.replay("delegation and turn end")
     (prompt,) = hermes.expect_prompt()
     assert prompt.startswith("New sot-comm mail")
+
+
+def test_mail_is_context_and_not_the_prompt_and_is_proved_only_by_a_response(start, tmp_path):
+    hooks = ScriptedHooks(tmp_path)
+    hermes = start(command=hooks.command)
+    begin = RECORDED["prompt"][-1]["arguments"]
+
+    def call(hook, **arguments):
+        return hermes.call("replay", [{"hook": hook, "arguments": begin | arguments}])
+
+    hermes.call("replay", RECORDED["prompt"][:1])
+    for number, token in enumerate(("interrupted", "answered"), 1):
+        hooks.expect("wait", number)
+        text = hooks.offer("wait", token)
+        until(lambda: len(hermes.call("queued")) == number)  # noqa: B023
+        assert call("pre_llm_call", user_message=hermes.call("queued")[-1]) == [{"context": text}]
+        call("pre_api_request", request_messages=[{"content": text}])
+        if token == "answered":
+            call("post_api_request")
+        call("on_session_end", completed=True, interrupted=token == "interrupted")
+    assert set(hermes.call("queued")) == {WAKE_PROMPT}
+    hooks.expect("turn-abort")
+
+    call("pre_llm_call", user_message="[IMPORTANT: Background process 1 completed]")
+    call("pre_llm_call", user_message="go on")
+    hooks.offer("tool", "in a result")
+    call("post_tool_call")
+    (result,) = until(lambda: call("transform_tool_result", result="{}"))
+    call("pre_api_request", request_messages=[{"content": result}])
+    call("post_api_request")
+    call("subagent_start", parent_turn_id=begin["turn_id"], child_subagent_id="child")
+    call("on_session_end", completed=True)
+    hooks.expect("turn-end", 2)
+    assert hooks.reported("shown") == [("turn-end", ["answered"]), ("turn-end", ["in a result"])]
+    assert [value for _, value in hooks.reported("by_person")] == [False, False, False, True]
 
 
 @pytest.mark.slow

@@ -52,6 +52,7 @@ async function version2(server, terminal) {
       ...domain("session"),
       get: async ({ sessionID }) => sessions[sessionID],
       prompt: async ({ sessionID, text }) => prompts.push({ id: sessionID, text }),
+      synthetic: process.env.OLD ? undefined : async (message) => prompts.push({ id: message.sessionID, ...message }),
     },
   });
   const ctx = {
@@ -174,6 +175,53 @@ def test_a_shown_conversation_is_held_woken_and_ended(agent):
     agent.host.call("stop")
     until(lambda: not agent.live())
     agent.host.exit()
+
+
+@pytest.fixture
+def scripted(request, nodes, tmp_path):
+    """A conversation that is shown and idle after the person's prompt, and the hooks that stand in for sotbus."""
+    index, environ = request.param
+    hooks = extensions.ScriptedHooks(tmp_path)
+    extensions.install(opencode.make(), nodes, hooks.command)
+    with extensions.host(nodes.project("project") / "opencode.mjs", FAKE_OPENCODE, nodes.environ(environ)) as host:
+        agent = FakeOpencode(host, nodes, extensions.recordings("opencode")[index])
+        agent.live = lambda: hooks.reported("session_id")
+        agent.begin()
+        agent.replay("end")
+        hooks.expect("turn-end")
+        yield agent, hooks
+
+
+@pytest.mark.parametrize("scripted", [(0, {}), (-1, {})], indirect=True, ids=["1", "2"])
+def test_mail_comes_as_a_synthetic_message_and_is_proved_by_a_tool_call(scripted):
+    agent, hooks = scripted
+    text = hooks.offer("wait", "token")
+    wake = agent.next_prompt()
+    if agent.version == 1:
+        parts = [
+            {"type": "text", "text": text, "synthetic": True},
+            {"type": "text", "text": "from token", "ignored": True},
+        ]
+        assert wake["parts"] == parts
+        messages = [{"info": {"sessionID": agent.native}, "parts": parts}]
+        entries = [
+            {"hook": "chat.message", "values": [{"sessionID": agent.native}, {"parts": parts}]},
+            {"hook": "experimental.chat.messages.transform", "values": [{}, {"messages": messages}]},
+        ]
+    else:
+        assert (wake["text"], wake["description"]) == (text, "from token")
+        entries = [{"hook": "session.context", "values": [{"sessionID": agent.native, "system": [], "messages": text}]}]
+    agent.host.call("replay", entries)
+    agent.replay("shell")
+    assert until(lambda: hooks.reported("shown")) == [("tool", ["token"])]
+    assert [value for _, value in hooks.reported("by_person")] == [True, False]
+
+
+@pytest.mark.parametrize("scripted", [(-1, {"OLD": "1"})], indirect=True, ids=["2"])
+def test_a_version_without_synthetic_messages_asks_for_no_text_and_has_no_budget(scripted):
+    _, hooks = scripted
+    assert not hooks.reported("shows_text")
+    assert not hooks.reported("by_person")
 
 
 @pytest.mark.slow

@@ -5,7 +5,7 @@ from contextlib import ExitStack
 
 import pytest
 from sotbus_pi.harness import TASK, Pi
-from support.extensions import host, install, recordings
+from support.extensions import ScriptedHooks, host, install, recordings
 from support.node_world import nodes
 from support.setup_home import setup_home
 from support.world import until
@@ -24,6 +24,7 @@ process.title = process.env.TITLE ?? "pi";
 const source = readFileSync(`${process.env.HOME}/.pi/agent/extensions/sotbus.js`);
 const sessions = {};
 const seen = { messages: [], servers: [] };
+const lines = [];
 let loads = 0;
 
 async function load(id) {
@@ -38,11 +39,13 @@ async function load(id) {
 }
 
 handlers.seen = () => seen;
+handlers.lines = () => lines;
 handlers.emit = async ({ id, mode, idle, event }) => {
   if (event.type === "session_start") await load(id);
   const session = Object.assign(sessions[id], { idle });
   const sessionManager = { getSessionId: () => id, getSessionName: () => undefined };
-  const ctx = { mode, cwd: process.cwd(), sessionManager, isIdle: () => session.idle };
+  const ui = { notify: (line) => lines.push(line) };
+  const ctx = { mode, cwd: process.cwd(), sessionManager, ui, isIdle: () => session.idle };
   const result = await session.listeners[event.type]?.(event, ctx);
   if (result?.message) seen.messages.push({ id, content: result.message.content, triggerTurn: false });
 };
@@ -143,6 +146,33 @@ def test_an_unfinished_turn_is_not_held(launch, action):
     assert pi.expect_wake(FIRST).startswith("[sot-comm] you have mail")
 
 
+def test_a_wake_with_mail_is_not_the_person_and_is_proved_only_by_a_response(nodes, tmp_path):
+    hooks = ScriptedHooks(tmp_path)
+    install(Pi(), nodes, hooks.command)
+    with host(nodes.project("work") / "host.mjs", FAKE_PI, nodes.environ()) as process:
+        pi = Replay(nodes, process, json.loads(recordings("pi")[-1].read_text()))
+
+        def emit(name, **fields):
+            process.call("emit", pi.recording["start"][0] | {"event": {"type": name, **fields}})
+
+        pi.play("start")
+        for number, reason in enumerate(("error", "aborted", "stop"), 1):
+            hooks.expect("wait", number)
+            text = hooks.offer("wait", reason)
+            assert pi.expect_wake(FIRST, number) == text
+            pi.play("prompt")
+            emit("context", messages=[{"role": "custom", "content": text}])
+            emit("message_end", message={"role": "assistant", "stopReason": reason})
+            pi.play("finish")
+        for source in ("extension", "interactive"):
+            emit("input", source=source)
+            pi.play("prompt", "finish")
+        hooks.expect("turn-end", 5)
+        assert process.call("lines") == ["from error", "from aborted", "from stop"]
+    assert hooks.reported("shown") == [("turn-end", ["stop"])]
+    assert [value for _, value in hooks.reported("by_person")] == [False, False, False, False, True]
+
+
 @pytest.mark.slow
 def test_a_reload_keeps_the_id_and_a_new_session_only_the_handle(launch):
     pi = launch()
@@ -164,7 +194,7 @@ def test_another_session_of_the_process_is_a_subagent(launch):
     pi.start()
     pi.play("prompt", "start subagent")
     pi.person("send", FIRST, "for the parent")
-    until(lambda: f"{FIRST}/{CHILD}" in pi.person("recipients"))
+    until(lambda: f"{FIRST}/{CHILD}" in pi.person("recipients", "--json"))
     pi.person("send", f"{FIRST}/subagent", "for the child")
     mail = pi.host.sotbus("poll", PI_SESSION_ID=CHILD)
     assert "for the child" in mail

@@ -65,7 +65,10 @@ def test_setup_is_idempotent_and_remove_restores_the_settings_and_keeps_mail(hom
         return [file.read_text() for file in files]
 
     before = texts()
-    assert "trust the sotbus hooks" in home.run("setup", "--yes")
+    shown = home.run("setup", "--yes")
+    assert "trust the sotbus hooks" in shown
+    assert all(line in shown for line in ("wake.text = true", "wake.budget = 30", 'human.inbox = "human"'))
+    assert "No new messages for human@" in home.run("human")
     after, nodes = texts(), home.nodes()
     assert "Bash(sotbus send:*)" in after[0]
     assert '"approve"' in after[1]
@@ -84,6 +87,25 @@ def test_setup_is_idempotent_and_remove_restores_the_settings_and_keeps_mail(hom
     assert (home.state / "node.db").exists()
     assert not home.nodes()
     assert home.run("setup", "--remove") == "Nothing to remove.\n"
+
+
+def test_setup_keeps_the_users_wake_settings_and_avoids_a_taken_inbox_name(home):
+    def settings():
+        config = tomli.loads(home.config.read_text())
+        return config.get("wake"), config.get("human")
+
+    (home.bin / "claude").unlink()
+    home.write(home.config, f'[box]\nmachine_id = "{"a" * 32}"\n[wake]\ntext = false\n')
+    home.run("join", "--name", "Human")
+    assert "human is taken" in home.run("setup", "--yes")
+    assert settings() == ({"text": False, "budget": 30}, {"inbox": "person"})
+    home.run("send", "person", "kept")
+    home.config.write_text(home.config.read_text().replace("budget = 30", "budget = 5"))
+    home.run("setup", "--remove", "--yes")
+    assert settings() == ({"text": False, "budget": 5}, None)
+    home.run("setup", "--yes")
+    assert settings() == ({"text": False, "budget": 5}, {"inbox": "person"})
+    assert "kept" in home.run("human")
 
 
 @pytest.mark.slow

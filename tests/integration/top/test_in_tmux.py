@@ -142,7 +142,8 @@ def test_a_hangup_releases_the_handle_and_the_next_run_has_the_reply(terminal, e
 
     terminal.start()
     terminal.shows("press r to open your mail")
-    terminal.press("r", "│ the reply")
+    terminal.press("r", "Threads of")  # the feed already shows the text
+    terminal.shows("│ the reply")
     terminal.press("r", "Reply to @api")
     terminal.press("ok", "ok▏")
     terminal.press("Enter", "delivered ->")

@@ -123,7 +123,6 @@ def test_other_boxes_show_state_and_harness_but_no_mail_and_a_lost_link_has_a_re
     assert [one["label"] for one in found["sessions"]] == ["builds", "far"]
     assert [link["round_trip_s"] > 0 for link in found["links"]] == [True, True]
     assert [(one["subject"], one["detail"][:19]) for one in found["events"]] == [("eve.lab", "sessions not listed")]
-    assert "harness" not in here.command("recipients", "--json").stdout
     there.process.end()
     here.until_links("ann.gpu", up=False)
     down = overview(here)["events"][0]

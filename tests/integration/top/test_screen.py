@@ -12,8 +12,10 @@ from support.bus.bus import enter
 from support.world import WAIT_S
 from textual import events
 
-from sotbus.aio import Monitor
+from sotbus.client.inbox import InboxClient
 from sotbus.top.app import KEYS, SESSIONS, Top
+from sotbus.top.client import TopClient
+from sotbus.top.inbox import InboxSender
 from sotbus.top.sender import UserSender
 
 HOSTILE = "[bold red]x[/] [@click=app.quit]y[/] [/oops] \x1b]0;t\x07 \u202e"
@@ -57,10 +59,12 @@ class Screen:
 
 
 @asynccontextmanager
-async def top():
+async def top(*, inbox=False):
     sender = UserSender("top-vm")
     try:
-        async with Top(Monitor(), sender, 0.1).run_test(size=(80, 24)) as pilot:
+        async with Top(TopClient(), InboxSender(TopClient()) if inbox else sender, 0.1).run_test(
+            size=(80, 24)
+        ) as pilot:
             yield Screen(pilot)
     finally:
         await sender.aclose()
@@ -331,3 +335,48 @@ async def test_a_silent_node_is_reported_and_quitting_does_not_drop_a_message(bo
             here.process.tell(signal.SIGCONT)
         await screen.shows("delivered ->")
     assert [line["msg"] for line in api.mail()] == ["a", "b"]
+
+
+@with_asyncio
+async def test_the_person_follows_the_feed_pauses_agents_and_gets_a_late_reply(federation, monkeypatch):
+    here = federation.site("ann.vm")
+    here.more_config += '[human]\ninbox = "human"\n'
+    federation.star(here, federation.site("ann.gpu"))
+    federation.start()
+    enter(here, monkeypatch)
+    api, web = here.agent("api"), here.agent("web")
+    web.ok("send", "@api", "plain\nmail")
+    asked = api.send("human", "may I deploy?")
+    async with top(inbox=True) as screen:
+        await screen.shows("> human", "(you)", "@web -> @api │ plain ↵ mail", "@api -> human │ may I deploy?")
+        await screen.press("r")
+        await screen.shows("Threads of human (latest 1)", "from @api on vm")
+        await screen.press("r")
+        await screen.enter("yes")
+        await screen.shows("delivered -> @api")
+        await screen.press("m")
+        await screen.shows("Messages of this box (latest 3)", "human -> @api │ yes")
+        api.send(web.id, HOSTILE)
+        assert ESCAPED in await screen.shows("(latest 4)", f"\n│ {ESCAPED}")
+        await screen.press("enter")
+        await screen.shows("Threads of @web")
+
+        await screen.press("escape")
+        await screen.select("human")
+        await screen.press("p")
+        await screen.shows("human is not an agent")
+        await screen.press("escape")
+        await screen.select("@api")
+        await screen.press("p")
+        await screen.shows("paused api", ", 1 paused", "└ paused by its user", "sotbus resume api")
+        await screen.press("P")
+        await screen.shows("paused api, web", ", 2 paused")
+        await screen.press("u")
+        await screen.shows("resumed api", ", 1 paused", without=["└ paused"])
+        await screen.press("U")
+        await screen.shows("resumed api, web", without=["paused"])
+    _, answer = api.mail()
+    assert (answer["sotbus"]["re"], answer["sotbus"]["origin"]["proof"]) == (asked["id"], "person")
+    assert api.json("reply", answer["sotbus"]["id"], "deployed")["outcome"] == "delivered"
+    assert [mail.text for mail in (await TopClient().inbox(InboxClient.unread)).messages] == ["deployed"]
+    assert "top-vm" not in here.registry()["agents"]

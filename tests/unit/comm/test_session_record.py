@@ -22,7 +22,7 @@ def store(path, **fields):
 
 @pytest.mark.parametrize("code", [errno.ENOSPC, errno.EDQUOT])
 def test_a_full_disk_allows_updates_but_no_new_record(tmp_path, monkeypatch, code):
-    def fail(*_):
+    def fail(*_, **__):
         raise OSError(code, "full")
 
     path = store(tmp_path / "one.json", activity=records.WORKING)

@@ -59,6 +59,7 @@ class Session:
         self.sessions = {wake_key(self.known): self.known}
         self.clients = {"handle": SimpleNamespace(folder=SimpleNamespace(inbox=str))}
         self.looks = 0
+        self.charged = []
 
     def is_live(self, _: object) -> bool:
         return True
@@ -66,8 +67,14 @@ class Session:
     def is_read(self, path):
         return path == "a"
 
-    def since_last(self, filed, *, by_others):
-        if not (filed or by_others):
+    async def wait_written(self):
+        await trio.sleep_forever()
+
+    def record_path(self, _):
+        return ""
+
+    def since_last(self, filed, *, is_full):
+        if not (filed or is_full):
             return set()
         before, self._seen = self._seen, self.total
         return set(self.sessions) if before != self.total else set()
@@ -95,10 +102,11 @@ class Session:
         records.load()
         self._seen = 0
         own = cast("Any", self)
-        harness = SimpleNamespace(name="claude", sessions=lambda _: self.shown)
+        harness = SimpleNamespace(name="claude", sessions_of=lambda *_: self.shown)
         activity = Activity([harness], {}, str(self._state), trio.current_time)
         loop = WakeLoop(
-            own, own, own, records, Watchers(), list(self._wakers.items()), self.agents, activity, own,
+            own, own, own, records, Watchers(), list(self._wakers.items()), self.agents, activity,
+            self.charged.append, own,
             proc=str(self._state), clock=trio.current_time,
         )  # fmt: skip
         async with trio.open_nursery() as nursery:
@@ -155,7 +163,7 @@ async def test_a_store_that_fails_does_not_repeat_a_wake(state, autojump_clock, 
     waker = Waker()
     session = Session(state, {"waker": waker})
     async with session.watched():
-        monkeypatch.setattr(Store, "change", fail)
+        monkeypatch.setattr(Store, "commit", fail)
         session.total = 1
         await trio.sleep(100)
     assert len(waker.asked) == 1
@@ -318,4 +326,31 @@ async def test_nothing_is_kept_of_a_session_that_ends_with_unread_mail(state, au
         assert (len(loop.why_not), loop._records.of(wake_key(session.known)).totals["a"]) == (1, 1)
         session.sessions = {}
         await trio.sleep(5)
-        assert (loop.why_not, loop._pending, loop._records.of(wake_key(session.known))) == ({}, {}, None)
+        assert (loop.why_not, loop._retries.waiting, loop._records.of(wake_key(session.known))) == ({}, {}, None)
+
+
+async def test_a_busy_session_is_not_looked_at_until_its_status_file_changes(state, autojump_clock):
+    waker = Waker()
+    session = Session(state, {"hook": waker})
+    session.total, session.shown = 1, [HarnessSession(X, 1, "1", busy=True, path=str(state / "status"))]
+    async with session.watched():
+        await trio.sleep(200)
+        assert session.looks == 2
+        session.shown = [HarnessSession(X, 1, "1", busy=False)]
+        (state / "status").write_text("idle")
+        await trio.sleep(wake_loop.LOOK_S + 1)
+    assert (len(waker.asked), session.charged) == (1, [session.known])
+
+
+async def test_an_unreachable_session_is_tried_seldom_but_at_once_when_its_watcher_comes(state, autojump_clock):
+    waker = Waker(*[WakeOutcome.REFUSED] * 1000)
+    session = Session(state, {"hook": waker})
+    session.total = 1
+    async with session.watched() as loop:
+        await trio.sleep(601)
+        assert len(waker.asked) < 30
+        assert (loop.not_woken(), session.charged) == ({X: wake_loop.NO_WAKER}, [])
+        waker.outcomes.clear()
+        loop.changed(session.known)
+        await trio.sleep(0.01)
+        assert loop.woken == {"hook": 1}

@@ -96,8 +96,8 @@ class Sessions(list):
     def running(self):
         return list(self)
 
-    def changed(self, *filed, by_others=True):
-        return sorted(self.changes.sessions[key].handle for key in self.changes.since_last(filed, by_others=by_others))
+    def changed(self, *filed, is_full=True):
+        return sorted(self.changes.sessions[key].handle for key in self.changes.since_last(filed, is_full=is_full))
 
 
 @pytest.fixture(params=[True, False], ids=["inotify", "polling"])
@@ -113,8 +113,8 @@ def test_only_the_sessions_with_new_mail_are_reported(client, coherent, monkeypa
     append(inbox("h2"))
     append(inbox("h3"))
     append(inbox("nobody"))
-    assert sessions.changed(inbox("h2"), by_others=False) == ["h2"]
-    assert sessions.changed() == ["h3"]
+    assert sessions.changed(inbox("h2"), is_full=False) == (["h2", "h3"] if coherent else ["h2"])
+    assert sessions.changed() == ([] if coherent else ["h3"])
     checked, lstat = [], os.lstat
     monkeypatch.setattr(os, "lstat", lambda path: checked.append(path) or lstat(path))
     assert sessions.changed() == []
@@ -127,7 +127,7 @@ def test_a_new_session_finds_the_mail_that_came_before_it_and_an_ended_one_is_fo
     assert (sessions.changed(), sessions.changes.is_read(inbox("h7"))) == ([], False)
     sessions[0], sessions.version = sessions.session(7), 1
     assert sessions.changes.is_read(inbox("h7"))
-    assert sessions.changed(by_others=False) == ["h7"]
+    assert sessions.changed(is_full=False) == ["h7"]
     assert (list(sessions.changes.sessions), sessions.forgotten) == ([wake_key(sessions[0])], [inbox("h0")])
 
 

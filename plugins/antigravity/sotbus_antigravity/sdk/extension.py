@@ -43,7 +43,7 @@ def extend(config: Any, session: SdkSession, launcher: str, mcp_command: Sequenc
     """A copy of the config that starts its engine with ``launcher`` and reports to ``session``."""
 
     async def begin_turn(_: object) -> Any:
-        session.begin_turn()
+        session.begin_turn(by_person=True)
         return types.HookResult(allow=True)
 
     async def after_tool(result: Any) -> None:
@@ -77,12 +77,23 @@ def extend(config: Any, session: SdkSession, launcher: str, mcp_command: Sequenc
 
 
 def new_agent(config: Any, session: SdkSession | None) -> Any:
-    """An ``Agent`` whose next prompt carries what the session has to tell it. No hook of the SDK can add text."""
+    """Return an ``Agent`` that adds the greeting to its next prompt and reports a cancel, which no hook can do."""
     if session is None:
         return sdk.Agent(config)
-    take_text = session.take_text
+    take_text, note_cancel = session.take_text, session.note_cancel
 
     class Agent(sdk.Agent):  # type: ignore[misc, name-defined]
+        async def __aenter__(self) -> Any:
+            agent = await super().__aenter__()
+            cancel = self.conversation.cancel
+
+            async def report_cancel() -> None:
+                note_cancel()
+                await cancel()
+
+            self.conversation.cancel = report_cancel
+            return agent
+
         async def chat(self, prompt: Any) -> Any:
             parts = list(prompt) if isinstance(prompt, list | tuple) else [prompt]
             is_valid = any(part.strip() if isinstance(part, str) else part for part in parts)

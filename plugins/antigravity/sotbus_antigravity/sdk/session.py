@@ -6,7 +6,7 @@ import asyncio
 import json
 import os
 from collections.abc import Coroutine, Sequence
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from sotbus_antigravity.sdk.runner import Runner
 
@@ -25,6 +25,13 @@ WOKEN = 2
 WAKE_PREFIX = "[sot-comm] "
 
 
+class AgentText(NamedTuple):
+    """A hook's text for the agent. If it quotes mail, ``offer`` is the token that marks that mail as read."""
+
+    text: str = ""
+    offer: str = ""
+
+
 class SdkSession:
     """An async context manager that joins and parks. No method raises for a failure of sotbus."""
 
@@ -34,10 +41,11 @@ class SdkSession:
         self._in_order = asyncio.Lock()
         self._tasks: set[asyncio.Task[Any]] = set()
         self._watcher: asyncio.Task[None] | None = None
-        self._wakes: asyncio.Queue[str] = asyncio.Queue()
+        self._wakes: asyncio.Queue[AgentText] = asyncio.Queue()
         self._texts: list[str] = []
+        self._offer = ""  # of the mail that the running turn was given
         self._subagents: set[str] = set()
-        self._is_slow = self._has_ended = False
+        self._is_slow = self._has_ended = self._is_cancelled = False
 
     async def __aenter__(self) -> SdkSession:
         await self._briefly(joining := self._spawn(self._start()))
@@ -66,13 +74,20 @@ class SdkSession:
 
     async def next_wake(self) -> str:
         """Wait until the idle agent should start a turn, and return the text to start it with."""
-        line = await self._wakes.get()
+        wake = await self._wakes.get()
         self.begin_turn()  # the SDK runs no hook when a trigger starts a turn
-        return "\n".join(filter(None, (line, self.take_text())))
+        self._offer = wake.offer
+        return "\n".join(filter(None, (wake.text, self.take_text())))
 
-    def begin_turn(self) -> None:
+    def begin_turn(self, *, by_person: bool = False) -> None:
+        """Report a new turn. The program's own call of ``chat`` counts as the person's prompt."""
         self._stop_watching()
-        self._spawn(self._report("prompt"))
+        self._offer, self._is_cancelled = "", False
+        self._spawn(self._report("prompt", by_person=by_person))
+
+    def note_cancel(self) -> None:
+        """Note that the program cancels the turn, whose end the SDK then reports as a normal one."""
+        self._is_cancelled = True
 
     async def note_conversation(self, conversation: str) -> None:
         """After a tool call, which is the first sign of a subagent that the SDK gives to hooks."""
@@ -84,42 +99,50 @@ class SdkSession:
             await self._briefly(self._spawn(self._report("subagent-start", conversationId=conversation)))
 
     async def end_turn(self, *, aborted: bool) -> str:
-        """Why the turn must go on, or ``""``. A reason that comes too late starts another turn."""
+        """Return why the turn must go on, or ``""``. A reason that comes too late starts another turn.
+
+        The SDK does not report model requests, so only a turn that ends normally proves that its mail was shown.
+        """
         self._stop_watching()
         self._subagents.clear()
-        check = self._spawn(self._report("turn-abort" if aborted else "turn-end", fullyIdle=True))
+        aborted, self._is_cancelled = aborted or self._is_cancelled, False
+        shown, self._offer = [self._offer] if self._offer and not aborted else [], ""
+        check = self._spawn(self._report("turn-abort" if aborted else "turn-end", fullyIdle=True, shown=shown))
         await self._briefly(check)
-        if check.done() and not check.cancelled() and (reason := check.result()):
-            return reason
+        if check.done() and not check.cancelled() and (reason := check.result()).text:
+            self._offer = reason.offer
+            return reason.text
         self._rest(check)
         return ""
 
-    async def _start(self) -> str:
-        self._texts.append(await self._report("start"))
-        return ""
+    async def _start(self) -> AgentText:
+        self._texts.append((await self._report("start")).text)
+        return AgentText()
 
-    def _rest(self, last_report: asyncio.Task[str]) -> None:
+    def _rest(self, last_report: asyncio.Task[AgentText]) -> None:
         self._stop_watching()
         if self._interactive and not self._has_ended:
             self._watcher = self._spawn(self._watch(last_report))
 
-    async def _watch(self, last_report: asyncio.Task[str]) -> None:
-        line = await asyncio.shield(last_report)
-        while not line:
-            status, _, errors = await self._runner.run("wait", self._input())
+    async def _watch(self, last_report: asyncio.Task[AgentText]) -> None:
+        wake = await asyncio.shield(last_report)
+        while not wake.text:
+            status, output, errors = await self._runner.run("wait", self._input())
             if status == 0:
                 return
             lines = errors.splitlines() if status == WOKEN else ()  # a broken program may exit with 2 too
-            if not (line := next((one for one in lines if one.startswith(WAKE_PREFIX)), "")):
+            if line := next((line for line in lines if line.startswith(WAKE_PREFIX)), ""):
+                wake = parsed if (parsed := _parse_answer(output)).text else AgentText(line)
+            else:
                 await asyncio.sleep(RETRY_S)
-        self._wakes.put_nowait(line)
+        self._wakes.put_nowait(wake)
 
     def _stop_watching(self) -> None:
         if self._watcher is not None:
             self._watcher.cancel()
             self._watcher = None
 
-    async def _report(self, event: str, **fields: object) -> str:
+    async def _report(self, event: str, **fields: object) -> AgentText:
         """Run a hook, and return its text for the agent."""
         clock = asyncio.get_running_loop().time
         try:
@@ -127,16 +150,16 @@ class SdkSession:
                 began = clock()
                 status, output, _ = await self._runner.run(event, self._input() | fields)
         except TimeoutError:
-            return ""
+            return AgentText()
         if status == 0 and clock() - began < PATIENCE_S:
             self._is_slow = False
-        return _text_of(output) if status == 0 else ""
+        return _parse_answer(output) if status == 0 else AgentText()
 
     def _input(self) -> dict[str, object]:
         names = {"conversationId": self._id, "rootConversationId": self._id}
-        return {**names, "workspacePaths": self._folders, "interactive": self._interactive}
+        return {**names, "workspacePaths": self._folders, "interactive": self._interactive, "shows_text": True}
 
-    async def _briefly(self, task: asyncio.Task[str]) -> None:
+    async def _briefly(self, task: asyncio.Task[AgentText]) -> None:
         if not self._is_slow:
             await asyncio.wait([task], timeout=PATIENCE_S)
             self._is_slow = not task.done()
@@ -153,10 +176,11 @@ class SdkSession:
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
 
-def _text_of(output: str) -> str:
-    """The greeting or the reason in a hook's answer."""
+def _parse_answer(output: str) -> AgentText:
+    """Extract the wake, the reason to continue or the greeting from a hook's answer."""
     try:
         answer = json.loads(output)
-        return str(answer.get("reason") or answer["injectSteps"][0]["systemMessage"]["systemMessage"])
+        text = answer.get("text") or answer.get("reason") or answer["injectSteps"][0]["systemMessage"]["systemMessage"]
+        return AgentText(str(text), str(answer.get("offer") or ""))
     except (ValueError, LookupError, TypeError, AttributeError):
-        return ""
+        return AgentText()

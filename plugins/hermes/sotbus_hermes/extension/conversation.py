@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import time
@@ -9,7 +10,7 @@ from collections.abc import Callable
 from functools import partial
 from threading import Event, RLock, Thread
 
-from .hook_runner import Hook, HookRunner
+from .hook_runner import Hook, HookOutput, HookRunner, Receiver
 
 RETRY_S = 30.0
 """The pause before a watcher that failed is started again."""
@@ -18,41 +19,67 @@ WOKEN = 2
 WAKE_LINE = re.compile(r"^\[sot-comm\] .*", re.MULTILINE)
 """A broken program may exit with 2 too, so only this line makes a wake."""
 
+WAKE_PROMPT = "[sot-comm] you have mail: unless it follows, read it with the tool sotbus_inbox or run sotbus poll"
+"""The prompt of a wake that quotes mail or names its senders. These follow as the context of ``pre_llm_call``, since
+hermes runs the commands and reads the files that a prompt mentions. It drops the context after a failed turn."""
+
 
 class Conversation:
     """Any thread may call it, and no method waits for a hook. While it is idle, a watcher waits for mail.
 
-    :param wake: starts a turn with a text; None for a run that must not be woken.
+    :param wake: starts a turn with a prompt; None for a run that must not be woken.
     """
 
     def __init__(self, hooks: HookRunner, conversation_id: str, cwd: str, wake: Callable[[str], None] | None) -> None:
         self.id, self.cwd = conversation_id, cwd
         self.is_busy = self.has_ended = False
         self._hooks, self._wake = hooks, wake
-        self._fields = {"session_id": conversation_id, "cwd": cwd, "interactive": wake is not None}
+        self._fields = {"session_id": conversation_id, "cwd": cwd, "interactive": wake is not None, "shows_text": True}
         self._lock = RLock()
-        self._texts: list[str] = []
+        self._kept: list[HookOutput] = []
+        # Outputs with mail that the agent has taken; those in the latest request; the offers to report as shown.
+        self._offered: list[HookOutput] = []
+        self._requested: list[HookOutput] = []
+        self._shown: list[str] = []
         self._watcher: Hook | None = None
         self._turns = 0
-        self._is_checking = False
+        self._check = Event()
+        self._check.set()
 
     def start(self, **fields: object) -> Event:
-        """Join. The greeting goes to :meth:`take_text`."""
+        """Join. The greeting goes to :meth:`take`."""
         return self.report("start", self._started, **fields)
 
-    def begin_turn(self) -> None:
+    def begin_turn(self, *, by_person: bool) -> None:
         with self._lock:
             self.is_busy = True
             self._turns += 1
             self._stop_watching()
-            self.report("prompt")
+            self.report("prompt", by_person=by_person)
 
-    def after_tool(self) -> None:
-        """A notice of new mail goes to :meth:`take_text`."""
+    def begin_request(self, messages: object) -> None:
+        """Note which mail a model request holds, as plain text or inside a tool's JSON result."""
         with self._lock:
-            if not self._is_checking and self._is_due():
-                self._is_checking = True
-                self.report("tool", self._checked)
+            request = json.dumps(messages, ensure_ascii=False, default=str) if self._offered else ""
+            self._requested = [
+                output
+                for output in self._offered
+                if _escape(output.text) in request or _escape(_escape(output.text)) in request
+            ]
+
+    def answered(self) -> None:
+        """Note that the model has answered the latest request. The next hook marks the mail in it as read."""
+        with self._lock:
+            self._shown += [output.offer for output in self._requested]
+            self._offered = [output for output in self._offered if output not in self._requested]
+            self._requested = []
+
+    def after_tool(self) -> Event:
+        """Check for mail. A notice goes to :meth:`take` before the result is set."""
+        with self._lock:
+            if self._check.is_set() and (self._shown or self._is_due()):
+                self._check = self.report("tool", self._keep)
+            return self._check
 
     def unblock(self) -> None:
         """A dialog has closed."""
@@ -62,6 +89,7 @@ class Conversation:
         """Unless the turn was ``aborted``, unread mail starts another one."""
         with self._lock:
             self.is_busy = False
+            self._offered, self._requested = [], []  # mail without proof stays unread
             self.report("turn-abort" if aborted else "turn-end", partial(self._turn_ended, self._turns))
 
     def end(self, **fields: object) -> Event:
@@ -72,39 +100,40 @@ class Conversation:
             self._stop_watching()
             return done
 
-    def take_text(self) -> str:
-        """What the agent has not been shown yet, or ``""``."""
+    def take(self) -> tuple[str, list[str]]:
+        """Return the text that the agent has not been shown yet, or ``""``, and the lines to show the person for it."""
         with self._lock:
-            texts, self._texts = self._texts, []
-        return "\n".join(texts)
+            outputs, self._kept = self._kept, []
+            self._offered += [output for output in outputs if output.offer]
+        return "\n".join(output.text for output in outputs), [output.summary for output in outputs if output.summary]
 
-    def report(self, event: str, then: Callable[[str], None] | None = None, /, **fields: object) -> Event:
+    def report(self, event: str, then: Receiver | None = None, /, **fields: object) -> Event:
         """Report any event, as :meth:`HookRunner.report` does."""
         with self._lock:
             if not self.has_ended:
+                if self._shown and "agent_id" not in fields:  # a delegate's hook would ignore them
+                    fields["shown"], self._shown = self._shown, []
                 return self._hooks.report(event, self._fields | fields, then)
         done = Event()
         done.set()
         return done
 
-    def _keep(self, text: str) -> None:
+    def _keep(self, output: HookOutput) -> None:
         with self._lock:
-            if text and text not in self._texts:
-                self._texts.append(text)
+            if output.offer:  # it holds all unread mail
+                self._kept = [kept for kept in self._kept if not kept.offer]
+            if output.text and output not in self._kept:
+                self._kept.append(output)
 
-    def _started(self, greeting: str) -> None:
+    def _started(self, greeting: HookOutput) -> None:
         self._keep(greeting)
         self._watch()
 
-    def _checked(self, notice: str) -> None:
-        self._keep(notice)
-        self._is_checking = False
-
-    def _turn_ended(self, turns: int, reason: str) -> None:
+    def _turn_ended(self, turns: int, reason: HookOutput) -> None:
         with self._lock:
             if turns != self._turns:
                 self._keep(reason)
-            elif reason:
+            elif reason.text:
                 self._start_turn(reason)
             else:
                 self._watch()
@@ -117,10 +146,14 @@ class Conversation:
         except OSError:
             return True
 
-    def _start_turn(self, text: str) -> None:
+    def _start_turn(self, output: HookOutput) -> None:
         if self._wake is not None and not (self.has_ended or self.is_busy):
             self._stop_watching()
-            self._wake(text)
+            if output.summary or output.offer:
+                self._keep(output)
+                self._wake(WAKE_PROMPT)
+            else:
+                self._wake(output.text)
             self.is_busy = True
 
     def _watch(self) -> None:
@@ -130,15 +163,17 @@ class Conversation:
                 Thread(target=self._await_mail, args=(self._watcher,), name="sotbus-watcher", daemon=True).start()
 
     def _await_mail(self, watcher: Hook) -> None:
-        status, _, errors = watcher.finish(self._fields)
+        status, printed, errors = watcher.finish(self._fields)
         line = found[0] if status == WOKEN and (found := WAKE_LINE.search(errors)) else ""
+        output = HookOutput.parse(printed) if line else HookOutput()
+        output = output if output.text else HookOutput(line)
         with self._lock:
             if self._watcher is not watcher:
-                self._keep(line)
+                self._keep(output)
                 return
             self._watcher = None
             if line:
-                self._start_turn(line)
+                self._start_turn(output)
         if not line and status != 0:
             time.sleep(RETRY_S)
             self._watch()
@@ -147,3 +182,7 @@ class Conversation:
         if self._watcher is not None:
             self._watcher.kill()
         self._watcher = None
+
+
+def _escape(text: str) -> str:
+    return json.dumps(text, ensure_ascii=False)[1:-1]

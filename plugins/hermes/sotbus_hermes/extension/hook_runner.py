@@ -9,6 +9,7 @@ from contextlib import suppress
 from queue import Empty, SimpleQueue
 from subprocess import PIPE, Popen, TimeoutExpired
 from threading import Event, Lock, Thread
+from typing import NamedTuple
 
 PATIENCE_S = 1.5
 """The longest that hermes ever waits for sotbus. After one timeout it does not wait until a hook succeeds."""
@@ -16,7 +17,25 @@ PATIENCE_S = 1.5
 KILL_S = 25.0
 """A hook gives up after 20 s by itself; one that still runs after this long is killed."""
 
-Report = tuple[str, Mapping[str, object], Callable[[str], None] | None, Event]
+
+class HookOutput(NamedTuple):
+    """A hook's ``text`` for the agent, its ``summary`` for the person, and an ``offer`` if the text holds mail."""
+
+    text: str = ""
+    summary: str = ""
+    offer: str = ""
+
+    @classmethod
+    def parse(cls, output: str) -> HookOutput:
+        try:
+            fields = [json.loads(output).get(name) for name in cls._fields]
+        except (ValueError, AttributeError):
+            return cls()
+        return cls(*(field if isinstance(field, str) else "" for field in fields))
+
+
+Receiver = Callable[[HookOutput], None]
+Report = tuple[str, Mapping[str, object], Receiver | None, Event]
 
 
 class Hook:
@@ -58,8 +77,8 @@ class HookRunner:
         # An executor would not do: the interpreter waits for its threads at exit.
         Thread(target=self._work, name="sotbus-hooks", daemon=True).start()
 
-    def report(self, event: str, fields: Mapping[str, object], then: Callable[[str], None] | None = None) -> Event:
-        """Queue an event. ``then`` gets the hook's text for the agent, or ``""``; after that the result is set."""
+    def report(self, event: str, fields: Mapping[str, object], then: Receiver | None = None) -> Event:
+        """Queue an event. ``then`` gets the hook's output, which is empty if it failed; then the result is set."""
         done = Event()
         self._reports.put((event, fields, then, done))
         return done
@@ -95,13 +114,5 @@ class HookRunner:
                 self._is_unresponsive = False
             if then is not None:
                 with suppress(Exception):  # a traceback would be printed into hermes's screen
-                    then(_text_of(output) if status == 0 else "")
+                    then(HookOutput.parse(output) if status == 0 else HookOutput())
             done.set()
-
-
-def _text_of(output: str) -> str:
-    try:
-        text = json.loads(output)["text"]
-    except (ValueError, TypeError, KeyError):
-        return ""
-    return text if isinstance(text, str) else ""

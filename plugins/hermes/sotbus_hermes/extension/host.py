@@ -14,6 +14,9 @@ from typing import Any
 SERVER_COMMANDS = {"gateway", "acp", "dashboard", "serve", "cron"}
 SERVER_SCRIPTS = {"hermes-acp", "acp_adapter", "gateway", "tui_gateway"}
 
+OWN_PROMPTS = ("[IMPORTANT: Background", "[IMPORTANT: Watch", "[ASYNC DELEGATION", "[Continuing toward")
+"""How the prompts begin that hermes queues by itself, for a background process, a delegate or a standing goal."""
+
 LINEAGE = """
 WITH RECURSIVE lineage(id, depth) AS (
     VALUES (?, 0)
@@ -58,6 +61,11 @@ class HermesTerminal:
     def submit(self, text: str) -> None:
         """Queue a prompt. Unlike ``ctx.inject_message``, this cannot interrupt a turn that has just started."""
         self._cli._pending_input.put(text)
+
+    def show(self, line: str) -> None:
+        """Print a line for the person, above the input area."""
+        with suppress(AttributeError, KeyError):
+            sys.modules[type(self._cli).__module__]._cprint(line)
 
 
 def is_server(argv: Sequence[str]) -> bool:

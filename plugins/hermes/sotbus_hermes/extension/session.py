@@ -13,6 +13,7 @@ import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from threading import Event, RLock, Thread
 from typing import Any
@@ -24,6 +25,7 @@ from .hook_runner import HookRunner
 HOOKS = (
     *("pre_llm_call", "post_tool_call", "transform_tool_result", "on_session_end", "on_session_finalize"),
     *("pre_approval_request", "post_approval_response", "subagent_start", "subagent_stop"),
+    *("pre_api_request", "post_api_request"),
 )
 
 POLL_S = 0.2
@@ -59,6 +61,7 @@ class HermesSession:
         self._greeted = Event()
         self._callers: dict[str, ToolCaller] = {}
         self._session_id = self._task_id = self._turn_id = ""
+        self._wake_prompts: set[str] = set()
         self._compressions = 0
         self._is_closed = False
         os.environ[SHARED] = str(os.getpid())
@@ -72,7 +75,13 @@ class HermesSession:
         Thread(target=self._poll, name="sotbus-terminal", daemon=True).start()
 
     def pre_llm_call(
-        self, session_id: str = "", task_id: str = "", turn_id: str = "", platform: str = "", **_: object
+        self,
+        session_id: str = "",
+        task_id: str = "",
+        turn_id: str = "",
+        platform: str = "",
+        user_message: object = "",
+        **_: object,
     ) -> dict[str, str] | None:
         with self._lock:
             terminal = host.HermesTerminal.of(self._ctx)
@@ -86,10 +95,18 @@ class HermesSession:
             self._callers.pop(self._task_id, None)
             self._callers[task_id] = ToolCaller(conversation)
             self._task_id, self._turn_id = task_id, turn_id
-            conversation.begin_turn()
+            conversation.begin_turn(by_person=self._is_typed(str(user_message)))
         self._hooks.briefly(self._greeted)
-        text = conversation.take_text()
+        text = self._take_text(conversation)
         return {"context": text} if text else None
+
+    def pre_api_request(self, task_id: str = "", request_messages: object = None, **_: object) -> None:
+        if conversation := self._main(task_id):
+            conversation.begin_request(request_messages)
+
+    def post_api_request(self, task_id: str = "", **_: object) -> None:
+        if conversation := self._main(task_id):
+            conversation.answered()
 
     def pre_tool_call(
         self, tool_name: str = "", args: Mapping[str, object] | None = None, task_id: str = "", **_: object
@@ -109,12 +126,12 @@ class HermesSession:
             if tool_name == "clarify":
                 conversation.unblock()
             else:
-                conversation.after_tool()
+                self._hooks.briefly(conversation.after_tool())  # so that this very result holds new mail
 
     def transform_tool_result(self, result: object = None, task_id: str = "", **_: object) -> str | None:
         """Add what the agent has not been told yet. hermes parses results, so a JSON object remains one."""
         conversation = self._main(task_id)
-        if not (conversation and isinstance(result, str) and (text := conversation.take_text())):
+        if not (conversation and isinstance(result, str) and (text := self._take_text(conversation))):
             return None
         with suppress(ValueError, TypeError):
             return json.dumps(json.loads(result) | {"sotbus": text}, ensure_ascii=False)
@@ -128,13 +145,15 @@ class HermesSession:
         if self._current and turn_id == self._turn_id and surface != "smart":
             self._current.unblock()
 
-    def on_session_end(self, task_id: str = "", turn_id: str = "", completed: bool = False, **_: object) -> None:
+    def on_session_end(
+        self, task_id: str = "", turn_id: str = "", completed: bool = False, interrupted: bool = False, **_: object
+    ) -> None:
         """Despite its name, the end of a turn. It does not come after most errors and interrupts."""
         self._end_delegate(task_id)
         with self._lock:
             conversation = self._main(task_id) if turn_id == self._turn_id else None
             if conversation and host.HermesTerminal.of(self._ctx):
-                conversation.end_turn(aborted=not completed)
+                conversation.end_turn(aborted=interrupted or not completed)
                 return
         if conversation and host.is_one_shot(sys.argv):  # it exits without another hook
             self._close()
@@ -167,6 +186,21 @@ class HermesSession:
     def _main(self, task_id: str) -> Conversation | None:
         caller = self.caller(task_id)
         return caller.conversation if caller and not caller.agent_id else None
+
+    def _is_typed(self, prompt: str) -> bool:
+        """Tell the person's prompt from a wake's and from hermes's own. hermes may put a note before any of them."""
+        return not any(words in prompt for words in (*self._wake_prompts, *host.OWN_PROMPTS))
+
+    def _submit_wake(self, terminal: host.HermesTerminal, prompt: str) -> None:
+        self._wake_prompts.add(prompt)
+        terminal.submit(prompt)
+
+    def _take_text(self, conversation: Conversation) -> str:
+        """Return what the agent has not been told yet, and show the person its summary."""
+        text, summaries = conversation.take()
+        if summaries and (terminal := host.HermesTerminal.of(self._ctx)):
+            terminal.show("\n".join(summaries))
+        return text
 
     def _end_delegate(self, task_id: str) -> None:
         with self._lock:
@@ -203,7 +237,7 @@ class HermesSession:
             for task_id in list(self._callers):
                 self._end_delegate(task_id)
             former.end(reason="clear")
-        wake = terminal.submit if terminal else None
+        wake = partial(self._submit_wake, terminal) if terminal else None
         current = self._current = Conversation(self._hooks, conversation_id, host.project_folder(), wake)
         self._greeted = current.start()
         if terminal and former is None and os.environ.get("SOT_COMM_SELF_FILE"):

@@ -1,0 +1,39 @@
+"""Advice on how to wait for a message that is certain to come. Only an agent that mail wakes may end its turn."""
+
+from __future__ import annotations
+
+from sotbus.comm.session.budget import MANUAL
+from sotbus.comm.session.record import load_own_record
+from sotbus.machine import harnesses
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from sotbus.comm.session.client import Client
+
+
+def for_job(client: Client) -> str:
+    """Tell a job's owner how it gets the result."""
+    if client.session.subagent:
+        return "Your parent session will get one message when it ends. Do not wait or poll for it."
+    if load_own_record(client).paused == MANUAL:
+        return "You will get one message when it ends, once your user has resumed this session. You can end your turn."
+    if _is_woken_by_mail(client):
+        return "One message will wake you when it ends. Do not wait or poll for it; you can end your turn."
+    if harnesses.named(client.session.harness):
+        return "You will get one message when it ends, but it will not wake you; wait for it with 'sotbus poll --wait'."
+    return "You will get one message when it ends; read it with 'sotbus poll --wait'."
+
+
+def for_answer(client: Client, *, is_subagent: bool) -> str:
+    """Tell the sender of a message with ``--expect`` how it gets the answer."""
+    if is_subagent or client.session.subagent:
+        return "the answer, or one notice that none came, goes to your parent session if your turn has ended by then"
+    if _is_woken_by_mail(client):
+        return "the answer, or one notice that none came, will wake you. Do not wait or poll; you can end your turn"
+    return "you will get the answer, or one notice that none came; wait for it with 'sotbus poll --wait'"
+
+
+def _is_woken_by_mail(client: Client) -> bool:
+    """Check whether the caller is an agent whose hooks show that it gets wakes."""
+    kind, record = harnesses.named(client.session.harness), load_own_record(client)
+    return bool(kind and record.activity and record.interactive and (record.watcher or kind.harness.has_watcher))

@@ -1,0 +1,76 @@
+"""``sotbus human``: the person reads their inbox and sends from it (docs/unattended.md)."""
+
+from __future__ import annotations
+
+from argparse import Namespace
+from typing import TYPE_CHECKING
+
+from sotbus.cli import output
+from sotbus.cli.context import open_client
+from sotbus.cli.messages import CONTINUATION, Ages, as_json
+from sotbus.cli.send import read_text
+from sotbus.cli.watchdog import watchdog
+from sotbus.client.inbox import InboxClient
+from sotbus.comm.session.autostart import make_node_client
+from sotbus.lean_json import dumps
+
+if TYPE_CHECKING:
+    from sotbus.wire.results import InboxMessage, SendResult
+
+LOG_COUNT = 20
+"""Number of messages that ``sotbus human log`` shows by default."""
+
+
+def run_human(given: Namespace) -> int:
+    client = open_client()
+    inbox, ages = InboxClient(make_node_client(client)), Ages(client.clock())
+    if given.action in ("send", "reply"):
+        text = read_text(client, given)
+        watchdog.stop()  # another node may take longer than a file system; the request has its own deadline
+        sent = inbox.send(given.target, text) if given.action == "send" else inbox.reply(given.target, text)
+        output.answer(dumps(sent) if given.json else _result_line(sent))
+        if sent.recipient is not None and not given.json:
+            output.err(output.shown(f"note: {sent.recipient.note}"))
+    elif given.action == "log":
+        messages = inbox.latest(given.n or LOG_COUNT).messages
+        for message in messages:
+            _show(message, ages, given, "* " if message.unread else "  ")
+        if not (messages or given.json):
+            output.out("No messages.")
+    else:
+        _read_new(inbox, ages, given)
+    return 0
+
+
+def _read_new(inbox: InboxClient, ages: Ages, given: Namespace) -> None:
+    """Show the unread messages, and mark each page as read only after it has been written."""
+    shown: list[InboxMessage] = []
+    while (page := inbox.unread()).messages:
+        for message in page.messages:
+            _show(message, ages, given)
+        output.flush()
+        inbox.mark_read(page.messages[-1].number)
+        shown += page.messages
+    answerable = [message.number for message in shown if not message.notice]
+    if not (shown or given.json):
+        output.out(output.shown(f"No new messages for {page.address}."))
+    elif answerable and not given.json:
+        output.err(f"hint: to answer #{answerable[-1]}, run 'sotbus human reply {answerable[-1]} TEXT'")
+
+
+def _show(message: InboxMessage, ages: Ages, given: Namespace, mark: str = "") -> None:
+    """Print a message. Every line of its text is indented, so that none can pose as another message's heading."""
+    if given.json:
+        output.out(as_json(dumps(message).encode()))
+        return
+    remarks = f"{ages.of(message.at)}{', expired' * message.expired}{', a reply' * bool(message.re)}"
+    heading = output.shown(f"#{message.number} from {message.from_} ({message.at}{remarks})")
+    output.out(mark + output.colour(heading, output.BOLD))
+    text = output.shown(message.text.removesuffix("\n"), newlines=True)
+    if message.cut:
+        text += f"\n(cut: {message.cut})"
+    output.out(CONTINUATION + text.replace("\n", f"\n{CONTINUATION}"))
+
+
+def _result_line(sent: SendResult) -> str:
+    return output.shown(f"{sent.outcome} -> {sent.to.address}" + (f": {sent.waits}" if sent.waits else ""))

@@ -1,0 +1,50 @@
+"""``sotbus notify``: have the node send a test notification, and say what failed."""
+
+from __future__ import annotations
+
+import json
+import os
+
+from sotbus.cli import output
+from sotbus.cli.bridge import own_node
+from sotbus.cli.context import this_box
+from sotbus.client.connection import RESTART_HINT, NoDaemonError
+from sotbus.comm.session.autostart import start_hint
+from sotbus.config.loader import setup_record
+from sotbus.errors import EX_FAILED, ConfigError, NeedsNode, Refused, SotbusError
+from sotbus.wire.operations import NotifyRequest
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from argparse import Namespace
+
+WAIT_S = 40.0
+"""Seconds to wait for the node, which gives each notifier 30."""
+
+
+def run_notify(given: Namespace) -> int:
+    """Send the test through the node, whose environment and settings may differ from this command's."""
+    box = this_box()
+    try:
+        notifiers = own_node(box).call(NotifyRequest(test=True), WAIT_S).notifiers
+    except NoDaemonError as error:
+        raise NeedsNode(str(error), hint=start_hint(setup_record(os.environ, box.declared_host))) from error
+    except Refused as error:
+        if error.code == "unknown_op":
+            raise NeedsNode("the running node is too old to send notifications", hint=RESTART_HINT) from error
+        raise
+    if not notifiers:
+        raise ConfigError(
+            "the running node is not configured to send notifications",
+            hint="add \"apprise\" to 'plugins' in the config, or set [wake] command and [human] inbox; "
+            "then run 'sotbus node restart'",
+        )
+    if given.json:
+        output.out(json.dumps(notifiers))
+    for notifier in () if given.json else notifiers:
+        if not notifier.problem:
+            output.out(f"sent through {output.shown(notifier.name)}")
+        if found := "; ".join(filter(None, (notifier.problem, notifier.warning))):
+            prefix = "FAILED: " if notifier.problem else "warning: "
+            output.report(SotbusError(f"{notifier.name}: {found}", hint=notifier.hint), prefix)
+    return EX_FAILED if any(notifier.problem for notifier in notifiers) else 0

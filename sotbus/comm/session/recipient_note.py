@@ -1,0 +1,61 @@
+"""The note that tells a sender what the recipient of its message is doing (docs/addressing.md, Sending)."""
+
+from __future__ import annotations
+
+from sotbus.comm.session import record as records
+from sotbus.comm.session.budget import MANUAL, SPENT, pause_reason
+from sotbus.comm.session.session import agent_key
+from sotbus.comm.session.work_state import STATES
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from sotbus.comm.registry.entry import Entry
+    from sotbus.comm.session.client import Client
+
+PAUSES = {SPENT: "paused, because it was woken too often", MANUAL: "paused by its user"}
+"""The description of each reason for a pause."""
+
+MEANINGS = {
+    records.BLOCKED: "blocked, waiting for its user",
+    "suspended": "suspended, and reads no mail until its user continues it",
+    "inbox": "a person's inbox; an answer may take hours",
+    "parked": "closed, and reads no mail until it is resumed",
+}
+"""The description of each state whose name alone would not tell a sender what to expect."""
+
+
+def state_note(name: str, state: str, pause: str = "", *, by_person: bool = False) -> str:
+    """Describe a recipient to the sender of a message.
+
+    :param pause: the reason for the recipient's pause, if it is paused.
+    :param by_person: whether the message was sent from the person's inbox, and so passes a pause.
+    """
+    if pause in PAUSES and by_person:
+        return f"{name} is {PAUSES[pause]}. Its user's mail still wakes it; other mail waits for 'sotbus resume'"
+    if pause in PAUSES:
+        return (
+            f"{name} is {PAUSES[pause]}. Your message is stored, but will not wake it until its user resumes it; "
+            "do not send it again"
+        )
+    return f"{name} is {MEANINGS.get(state, state)}"
+
+
+def handle_note(client: Client, handle: str, entry: Entry) -> str:
+    """Describe the holder of a handle without a node, by what its hooks or the session itself last reported."""
+    record = _record(client, entry)
+    state = entry.state if entry.state in STATES else records.IDLE
+    if record is not None and record.activity and (record.activity != records.IDLE or state == records.WORKING):
+        state = record.activity
+    budget = client.settings.wake_budget if entry.is_on(client.box.declared_host) else 1  # that box has its own config
+    return state_note(f"@{handle}", state, pause_reason(record, budget))
+
+
+def _record(client: Client, entry: Entry) -> records.Record | None:
+    """Read the record of the session that holds a registry entry. Return None if it has none."""
+    stored, process = records.Records(client.folder, client.box, entry.host), entry.process
+    keys = [agent_key(entry.harness, process.pid, str(process.start), entry.conversation)] if process else []
+    for key in (*keys, entry.slot):
+        record = records.read(stored.path(key)) if key and "/" not in f"{key}{entry.host}" else None
+        if record is not None and record.instance == entry.instance:
+            return record
+    return None

@@ -1,0 +1,36 @@
+"""The check that the node's notifications reach the person."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from sotbus.doctor.check import Check, NotChecked, fault, ok, warning
+from sotbus.errors import NeedsNode, Refused
+from sotbus.wire.message import shown
+from sotbus.wire.operations import NotifyRequest
+
+if TYPE_CHECKING:
+    from sotbus.doctor.place import Place
+
+
+def notifications(place: Place) -> Check:
+    """Report a notifier whose settings are unusable or whose last notification failed. This sends nothing."""
+    if place.node.problem:
+        raise NotChecked("the node gives no valid response (see node)")
+    if place.node.status is None or not place.node.serves(place.folder.root):
+        return ok("no node is sending notifications")
+    try:
+        notifiers = place.node_client.call(NotifyRequest()).notifiers
+    except NeedsNode as error:
+        raise NotChecked("the node stopped during the checks") from error
+    except Refused as error:
+        if error.code == "unknown_op":
+            return ok("the running node is too old to send notifications")
+        raise NotChecked(f"the node does not report on its notifications: {error}") from error
+    found = [f"{each.name}: {text}" for each in notifiers for text in (each.problem, each.warning) if text]
+    if not found:
+        sent = ", ".join(f"{each.sent} sent through {each.name}" for each in notifiers)
+        return ok(shown(f"{sent} since the node started") if sent else "none configured")
+    remedy = "; ".join(each.hint for each in notifiers if each.hint) or "run 'sotbus notify' to try again"
+    report = fault if any(each.problem for each in notifiers) else warning
+    return report(shown("; ".join(found)), shown(remedy))

@@ -1,0 +1,87 @@
+"""The search for an answer in the mailboxes of a session that expects one.
+
+The mailboxes are read because a plain send to ``@handle`` does not pass through the node.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+from sotbus.comm.folder import open_regular
+from sotbus.comm.mailbox.blocks import end_of_last_line, lines_between
+from sotbus.resolve.local import HANDLE
+from sotbus.wire import message
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Mapping
+
+    from sotbus.node.expect.table import Expectation
+
+
+def find_ends(paths: Iterable[str]) -> dict[str, tuple[int, int]]:
+    """Return the inode and the current end of each of these mailboxes that can be read, by path."""
+    ends = {}
+    for path in paths:
+        with suppress(OSError), open(open_regular(path), "rb", buffering=0) as file:
+            info = os.fstat(file.fileno())
+            ends[path] = info.st_ino, end_of_last_line(file.fileno(), info.st_size)
+    return ends
+
+
+def has_answer(expected: Expectation, paths: Iterable[str], node: str, is_question: Callable[[str], bool]) -> bool:
+    """Check whether one of these mailboxes has received an answer, and move ``expected.ends`` past what is none.
+
+    A mailbox that cannot be read is skipped, and tried again by the next call.
+
+    :param node: this node's name.
+    :param is_question: checks whether the message with a given ID has an expectation of its own.
+    """
+    for path in paths:
+        with suppress(OSError), open(open_regular(path), "rb", buffering=0) as file:
+            info = os.fstat(file.fileno())
+            end = end_of_last_line(file.fileno(), info.st_size)
+            inode, start = expected.ends.get(path, (0, 0))
+            earliest = ""
+            if inode != info.st_ino or start > end:  # it is new, or a prune has rewritten it
+                start, earliest = 0, message.stamp(expected.at)
+            for line in lines_between(file.fileno(), start, end):
+                value = message.parse(line)
+                if value and str(value.get("ts")) >= earliest and is_answer(expected, value, node, is_question):
+                    return True
+            expected.ends[path] = info.st_ino, end
+    return False
+
+
+def is_answer(expected: Expectation, value: Mapping[str, Any], node: str, is_question: Callable[[str], bool]) -> bool:
+    """Check whether a stored message that arrived after a question answers it.
+
+    A reply does. So does any other message from the recipient that wakes the asker, because models often answer with a
+    plain send. The exception is a reply to another question, since each question needs its own answer.
+    """
+    fields = value.get("sotbus")
+    fields = fields if isinstance(fields, dict) else {}
+    re = fields.get("re")
+    if re == expected.message_id:
+        return True
+    if fields.get("quiet") or not value.get("to") or fields.get("id") == expected.message_id:
+        return False
+    is_from_recipient = _is_from_recipient(expected, str(value.get("from")), fields.get("origin"), node)
+    return is_from_recipient and not (isinstance(re, str) and is_question(re))
+
+
+def _is_from_recipient(expected: Expectation, sender: str, origin: object, here: str) -> bool:
+    """Check a message's ``from`` and ``origin`` against the names that a question's recipient is known by."""
+    name, _, node = expected.address.rpartition("@")
+    name, node = (name.partition("/")[0], node) if name else (node, "")  # an @handle may be on any box
+    names = {name, *expected.aliases}
+    if not isinstance(origin, dict):
+        return sender in names
+    if not origin.get("attested"):
+        return False
+    is_handle = expected.kind == HANDLE
+    if is_handle and node in ("", here) and sender == name:
+        return True
+    is_named = str(origin.get("id")).partition("/")[0].lower() in map(str.lower, names)
+    return node in ("", origin.get("node")) and (is_named or (is_handle and origin.get("label") == name))

@@ -1,0 +1,252 @@
+"""Expectations: messages that end either in an answer or in exactly one notice to their sender.
+
+Each open expectation is checked from time to time, and every conclusion rests on the mailboxes and the receipt. So it
+does not matter what happened while no node ran.
+"""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING
+
+import trio
+
+from sotbus.comm.session.record import BLOCKED
+from sotbus.errors import BadRequest, Refused, SotbusError
+from sotbus.label import ANONYMOUS as ANON
+from sotbus.node.expect import wording
+from sotbus.node.expect.answers import find_ends, has_answer
+from sotbus.node.expect.recipient import CLEARED, ENDED
+from sotbus.node.expect.table import Expectation
+from sotbus.node.messages.receipts import REPLIED, UNKNOWN, message_state
+from sotbus.node.sessions.directory import parse_instance
+from sotbus.node.values import ANONYMOUS, FEDERATED_S, in_thread
+from sotbus.node.wake.activity import PAUSED, SUSPENDED
+from sotbus.resolve.local import INSTANCE, SERVICE, SUBAGENT
+from sotbus.runtime.threads import run_in_thread
+from sotbus.runtime.ticks import tick
+from sotbus.times import MAX_WHOLE_S
+from sotbus.wire.results import Receipt, RecipientState
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from sotbus.node.expect.recipient import RecipientStates
+    from sotbus.node.expect.table import ExpectationTable
+    from sotbus.node.messages.crossings import Crossing
+    from sotbus.node.messages.receipts import Receipts
+    from sotbus.node.send.pipeline import Pipeline
+    from sotbus.node.sessions.registry_view import RegistrySnapshot
+    from sotbus.node.sessions.successors import Successors
+    from sotbus.node.values import Dispatch, Indexed, Outgoing
+    from sotbus.node.wake.mail import SessionMail
+
+SETTLE_S = 2.0
+"""Seconds that a recipient must stay ended or paused. ``/clear`` ends one conversation before it starts the next."""
+
+DIALOG_S = 60.0
+"""Seconds that a recipient must stay blocked or suspended. A person who is present has acted by then."""
+
+PATIENCE_S = {ENDED: SETTLE_S, CLEARED: SETTLE_S, PAUSED: SETTLE_S, BLOCKED: DIALOG_S, SUSPENDED: DIALOG_S}
+"""The obstacles that cause an early notice, and for how long each must last."""
+
+TICK_S, IDLE_TICK_S = 1.0, 2.0
+"""Seconds between two searches for the checks that are due, with and without open expectations."""
+
+SLOWEST_S = 10.0
+"""Seconds between the checks of an old expectation. A young one is checked after a quarter of its age."""
+
+SPACING_S = 0.1
+"""Minimum average seconds between any two routine checks. This bounds the cost of many open expectations."""
+
+LINK_S = 15.0
+"""Seconds after the node's start during which no notice reports a peer as unreachable, since links are coming up."""
+
+THREADS = 2
+
+
+class Expectations:
+    """The sender of messages that expect an answer, and the watcher of their outcome.
+
+    :param on_notice: called in the trio thread after a notice has been stored.
+    """
+
+    def __init__(
+        self,
+        table: ExpectationTable,
+        pipeline: Pipeline,
+        receipts: Receipts,
+        states: RecipientStates,
+        mail: SessionMail,
+        successors: Successors,
+        on_notice: Callable[[], None],
+    ) -> None:
+        self._table = table
+        self._pipeline = pipeline
+        self._receipts = receipts
+        self._node = receipts.node
+        self._states = states
+        self._mail = mail
+        self._successors = successors
+        self._on_notice = on_notice
+        self._adding = trio.CapacityLimiter(THREADS)
+        self._checking = trio.CapacityLimiter(THREADS)
+        self._linked_at = time.time() + LINK_S
+
+    async def send(self, new: Outgoing, expect_s: int = 0) -> Dispatch:
+        """Send a message through the pipeline. With ``expect_s``, expect an answer within that many seconds.
+
+        A reply to a message with an open expectation is never quiet, because the asker would then not be woken at all.
+
+        *Durability*: the expectation is synced when this returns.
+        *Errors*: those of :meth:`Pipeline.send`. After an unknown outcome there may be no expectation; a retry with the
+        same key adds it.
+        """
+        if expect_s:
+            _check_request(new, expect_s)
+        re = new.replied_to.message_id if new.replied_to is not None else ""
+        if re in self._table.open:
+            new.fields = {key: value for key, value in new.fields.items() if key != "quiet"}
+        sent = await (self._send_expecting(new, expect_s) if expect_s else self._pipeline.send(new))
+        self._table.end_answered(re)
+        return sent
+
+    async def _send_expecting(self, new: Outgoing, expect_s: int) -> Dispatch:
+        self._table.check_room()
+        asker, at = str(new.sender.recipient), time.time()
+        snapshot = await self._pipeline.router.snapshot(new.deadline)
+        bound_s = new.deadline - trio.current_time()
+        ends = await in_thread(lambda: find_ends(self._mailbox_paths(asker, snapshot)), bound_s, self._adding)
+        sent = await self._pipeline.send(new)
+        name, excerpt = "" if new.replied_to else new.to, wording.excerpt(new.text)
+        expected = Expectation(sent.message_id, asker, name, sent.kind, sent.address, excerpt, at, at + expect_s, ends)
+        try:
+            await run_in_thread(partial(self._table.add, expected), self._adding)
+        except SotbusError as error:
+            why = f"the message was sent, but no notice will come if it stays unanswered: {error}"
+            raise Refused(why, error.code, hint=error.hint, outcome_unknown=True) from error
+        return sent
+
+    async def run(self) -> None:
+        """Check the open expectations until cancelled. Each node has its own task, so a slow one delays no other."""
+        busy: set[str] = set()
+
+        async def check_all(node: str, several: list[Expectation]) -> None:
+            for expected in sorted(several, key=lambda expected: expected.due):
+                await self.check(expected)
+            busy.remove(node)
+
+        async with trio.open_nursery() as nursery:
+            while True:
+                await tick(TICK_S if self._table.open else IDLE_TICK_S)
+                now, due = time.time(), dict[str, list[Expectation]]()
+                for expected in list(self._table.open.values()):
+                    if expected.check_at <= now:
+                        due.setdefault(expected.address.rpartition("@")[2].lower(), []).append(expected)
+                for node in due.keys() - busy:
+                    busy.add(node)
+                    nursery.start_soon(check_all, node, due[node])
+
+    async def check(self, expected: Expectation) -> None:
+        """End an expectation if it is answered or its notice is due, and otherwise schedule its next check."""
+        now = time.time()
+        wait_s = max(min((now - expected.at) / 4, SLOWEST_S), len(self._table.open) * SPACING_S)
+        expected.check_at = min(now + wait_s, expected.due if now < expected.due else now + SETTLE_S)
+        with suppress(SotbusError):  # a full disk or a hung mount: the next check tries again
+            if expected.message_id in self._table.open:
+                await self._check(expected)
+
+    async def _check(self, expected: Expectation) -> None:
+        snapshot = await self._pipeline.router.snapshot(trio.current_time() + FEDERATED_S)
+        crossing, filed, found = await run_in_thread(partial(self._look_here, expected, snapshot), self._checking)
+        receipt = None
+        if crossing is not None:
+            remote = self._pipeline.deliveries.remote
+            receipt = await remote.receipt(crossing, trio.current_time() + FEDERATED_S, with_recipient=True)
+            found = receipt.recipient or found
+        expected.aliases |= {found.id, found.handle} - {""}
+        reason = note_obstacle(expected, found, time.time())
+        if receipt is not None and receipt.state == UNKNOWN and time.time() < self._linked_at:
+            reason = ""
+
+        def conclude() -> bool:
+            paths = self._mailbox_paths(expected.asker, snapshot)
+            last = receipt or (self._build_receipt(filed, found) if reason and filed is not None else None)
+            if (last and last.state == REPLIED) or has_answer(expected, paths, self._node, self._table.has):
+                self._table.end_answered(expected.message_id)
+            elif reason:
+                is_session = _is_session(expected.asker)
+                to = expected.asker if is_session else f"{expected.asker}@{self._node}"
+                notice = wording.describe(expected, last, reason, time.time())
+                self._table.end_unanswered(expected.message_id, to, *notice)
+                return True
+            return False
+
+        if await run_in_thread(conclude, self._checking):
+            self._on_notice()
+
+    def _look_here(
+        self, expected: Expectation, snapshot: RegistrySnapshot
+    ) -> tuple[Crossing | None, Indexed | None, RecipientState]:
+        """Return the record of a message that went to another node, or else its index entry and recipient's state."""
+        receipts, message_id = self._receipts, expected.message_id
+        name, _, node = expected.address.rpartition("@")
+        is_here = node == self._node if name else node in snapshot.agents
+        if not is_here and (crossing := receipts.crossings.own(message_id)) is not None:
+            return crossing, None, RecipientState()
+        filed = receipts.recent.get(message_id) or receipts.index.find(message_id)
+        return None, filed, self._states.describe(filed, snapshot) if filed is not None else RecipientState()
+
+    def _build_receipt(self, filed: Indexed, found: RecipientState) -> Receipt | None:
+        indexed = self._receipts.index.find(filed.message_id, [(filed.kind, filed.mailbox)])
+        if indexed is None:
+            return None
+        self._receipts.index.update(INSTANCE, SERVICE, SUBAGENT)  # for the replies, and a subagent's moved mail
+        facts = self._receipts.of(indexed)
+        return Receipt(id=filed.message_id, state=message_state(facts), address="", facts=facts, recipient=found)
+
+    def _mailbox_paths(self, asker: str, snapshot: RegistrySnapshot) -> list[str]:
+        """Return the mailboxes in which an answer may arrive: the asker's, and those of its parent and successor."""
+        parent, _, child = asker.partition("/")
+        if not _is_session(parent):
+            keys = [(SERVICE, asker.lower())]
+        else:
+            keys = [(INSTANCE, parent), *([(SUBAGENT, asker)] if child else [])]
+            if (session := self._states.live_session(self._successors.current(parent))) is not None:
+                keys += self._mail.keys(session, snapshot.agents)
+        return [self._mail.clients[kind].folder.inbox(key) for kind, key in dict.fromkeys(keys)]
+
+
+def note_obstacle(expected: Expectation, found: RecipientState, now_s: float) -> str:
+    """Record what keeps the recipient from answering. Return the reason for a notice now, or ``""`` if none is due.
+
+    If an obstacle has not lasted long enough yet, the next check is brought forward to the time when it will have.
+    """
+    obstacle = found.obstacle if found.obstacle in PATIENCE_S else ""
+    if obstacle != expected.obstacle or found.obstacle_s:
+        expected.obstacle, expected.obstacle_at = obstacle, now_s - found.obstacle_s
+    if obstacle:
+        if now_s >= (due := expected.obstacle_at + PATIENCE_S[obstacle]):
+            return obstacle
+        expected.check_at = min(expected.check_at, due)
+    return wording.TIMEOUT if now_s >= expected.due else ""
+
+
+def _check_request(new: Outgoing, expect_s: int) -> None:
+    """Check that a message can expect an answer. *Errors*: BadRequest."""
+    if not 0 < expect_s <= MAX_WHOLE_S:
+        raise BadRequest(f"send: 'expect_s' must be between 0 and {MAX_WHOLE_S}; nothing was sent")
+    if new.sender.kind == ANONYMOUS:
+        raise BadRequest(
+            "an anonymous sender has no mailbox, so it cannot expect a reply; nothing was sent",
+            hint="send as a session ('sotbus join') or as a service, or do not expect a reply",
+        )
+    if new.replied_to is not None and new.replied_to.sender == ANON:
+        raise BadRequest("an anonymous sender cannot reply, so no reply can be expected from it; nothing was sent")
+
+
+def _is_session(asker: str) -> bool:
+    """Check whether a sender is a session, and not a service or a subagent."""
+    return parse_instance(asker) is not None

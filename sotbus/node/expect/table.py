@@ -1,0 +1,121 @@
+"""The stored expectations. The end of an unanswered one and its notice are committed together."""
+
+from __future__ import annotations
+
+import json
+import threading
+import time
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+from sotbus.errors import Busy
+
+if TYPE_CHECKING:
+    import sqlite3
+    from collections.abc import Mapping
+
+    from sotbus.node.notices import Notices
+    from sotbus.node.store.store import Store
+
+MAX_OPEN = 10_000
+"""Maximum number of open expectations."""
+
+_COLUMNS = "message_id, asker, name, kind, address, excerpt, at, due, ends"
+
+
+@dataclass
+class Expectation:
+    """A sent message whose sender gets a notice unless it is answered in time. Times are seconds since the epoch.
+
+    :param asker: the sender's ID or service name. A subagent's is ``PARENT/CHILD``.
+    :param name: the recipient as the sender wrote it, or ``""`` for a reply.
+    :param kind: the kind of recipient, whose resolved address is ``address``.
+    :param excerpt: the start of the text, which reminds the sender of its question.
+    :param ends: by path, the inode of each of the sender's mailboxes and the offset up to which it holds no answer.
+
+    The remaining fields are not stored: the recipient's other names, the time of the next check, and the reason why
+    the recipient cannot answer, with the time since which it has applied.
+    """
+
+    message_id: str
+    asker: str
+    name: str
+    kind: str
+    address: str
+    excerpt: str
+    at: float
+    due: float
+    ends: dict[str, tuple[int, int]]
+    aliases: set[str] = field(default_factory=set)
+    check_at: float = 0.0
+    obstacle: str = ""
+    obstacle_at: float = 0.0
+
+
+class ExpectationTable:
+    """The table of expectations. Thread-safe; its methods block on the disk unless they say otherwise.
+
+    An ended expectation keeps its row for a while, so that a retried send does not open it again.
+
+    *Errors*: StoreError; nothing has changed.
+    """
+
+    def __init__(self, store: Store, notices: Notices) -> None:
+        self.open: dict[str, Expectation] = {}
+        self._store = store
+        self._notices = notices
+        self._mutex = threading.Lock()
+
+    def load(self) -> None:
+        """Load the open expectations."""
+        for *values, ends in self._store.read(f"SELECT {_COLUMNS} FROM expectations WHERE ended = 0"):
+            values.append({path: tuple(end) for path, end in json.loads(ends).items()})
+            self.open[values[0]] = Expectation(*values)
+
+    def check_room(self) -> None:
+        """Check that another expectation can be added. This does not block. *Errors*: Busy."""
+        if len(self.open) >= MAX_OPEN:
+            raise Busy(
+                f"this node already awaits {MAX_OPEN} replies, which is the limit; nothing was sent",
+                hint="try again later, or send without expecting a reply",
+            )
+
+    def has(self, message_id: str) -> bool:
+        """Check whether a message has an expectation, open or ended."""
+        return bool(self._store.read("SELECT 1 FROM expectations WHERE message_id = ?", (message_id,)))
+
+    def add(self, new: Expectation) -> None:
+        """Store an expectation, unless its message already has one. *Durability*: synced when this returns."""
+        values = (new.message_id, new.asker, new.name, new.kind, new.address, new.excerpt, new.at, new.due)
+        sql = f"INSERT INTO expectations ({_COLUMNS}, ended) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, 0)"
+        with self._mutex:
+            if not self.has(new.message_id):
+                self._store.commit(sql, (*values, json.dumps(new.ends)))
+                self.open[new.message_id] = new
+
+    def end_answered(self, message_id: str) -> None:
+        """End a message's expectation, if it has an open one, without a notice.
+
+        This does not block. If a crash loses the change, the next run finds the answer in the mailbox again.
+        """
+        if self.open.pop(message_id, None) is not None:
+            self._store.defer("UPDATE expectations SET ended = ? WHERE message_id = ?", (time.time(), message_id))
+
+    def end_unanswered(self, message_id: str, recipient: str, text: str, fields: Mapping[str, object]) -> None:
+        """End a message's expectation, if it is still open, and store its notice for ``recipient``.
+
+        *Durability*: synced when this returns.
+        """
+
+        def write(database: sqlite3.Connection) -> None:
+            sql = "UPDATE expectations SET ended = ? WHERE message_id = ? AND ended = 0"
+            if message_id in self.open and database.execute(sql, (time.time(), message_id)).rowcount:
+                self._notices.add(database, recipient, text, fields)
+
+        self._store.change(write)
+        self.open.pop(message_id, None)
+
+    def expire(self, before_s: float) -> None:
+        """Delete the expectations that ended before ``before_s``, in seconds since the epoch."""
+        sql = "DELETE FROM expectations WHERE ended > 0 AND ended < ?"
+        self._store.change(lambda database: database.execute(sql, (before_s,)))

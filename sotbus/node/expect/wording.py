@@ -1,0 +1,104 @@
+"""The text and the structured fields of the notice about an unanswered message (docs/protocol.md)."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from sotbus.comm.registry.handles import is_handle
+from sotbus.comm.session.record import BLOCKED, IDLE, WORKING
+from sotbus.node.expect.recipient import CLEARED, ENDED, PERSON, RUNNING
+from sotbus.node.messages.receipts import ACKED, EXPIRED, SHOWN, UNKNOWN
+from sotbus.node.sessions.directory import parse_instance
+from sotbus.node.wake.activity import PAUSED, SUSPENDED
+from sotbus.resolve.local import HANDLE
+from sotbus.text import duration
+from sotbus.wire.message import shown
+from sotbus.wire.results import RecipientState
+
+if TYPE_CHECKING:
+    from sotbus.node.expect.table import Expectation
+    from sotbus.wire.results import Receipt
+
+TIMEOUT = "timeout"
+"""The reason for a notice that is not early."""
+
+EXCERPT_CHARACTERS, DETAIL_CHARACTERS = 80, 200
+
+STATES = {
+    WORKING: "It is still working.",
+    IDLE: "It is idle.",
+    RUNNING: "It is running, but does not report what it is doing.",
+    BLOCKED: "It is blocked at a dialog, which only its user can answer.",
+    SUSPENDED: "Its process is suspended, and only its user can continue it.",
+    PAUSED: "It is paused, and only its user can resume it.",
+    ENDED: "It is no longer running.",
+    CLEARED: "Its conversation was replaced by a new one, which does not know your message.",
+    PERSON: "It is the inbox of a person, who may be away.",
+    UNKNOWN: "What it is doing is unknown.",
+}
+
+NO_RECEIPT = "this node cannot get its receipt"
+
+LATER = "There will be no further notice, but a later reply still reaches you."
+
+
+def excerpt(text: str) -> str:
+    """Return the start of a text as one printable line."""
+    return _line(text, EXCERPT_CHARACTERS)
+
+
+def describe(
+    expected: Expectation, receipt: Receipt | None, reason: str, now_s: float
+) -> tuple[str, dict[str, object]]:
+    """Return the text and the fields of a notice.
+
+    :param receipt: the message's receipt, which may come from another node, or None if no node has one.
+    :param reason: ``TIMEOUT``, or the state of the recipient that makes the notice early.
+    """
+    found = (receipt.recipient if receipt is not None else None) or RecipientState()
+    state = found.state if found.state in STATES else UNKNOWN
+    facts = {fact.state: fact.by for fact in receipt.facts} if receipt is not None else {UNKNOWN: NO_RECEIPT}
+    is_read = True if facts.keys() & {SHOWN, ACKED} else None if UNKNOWN in facts else False
+    detail = _line(facts[UNKNOWN], DETAIL_CHARACTERS) if is_read is None else ""
+    node = expected.address.rpartition("@")[2]
+    name = shown(expected.name) or (f"{found.handle}@{node}" if is_handle(found.handle) else expected.address)
+    address = expected.address
+    if state == CLEARED and expected.kind != HANDLE and (successor := parse_instance(found.successor)):
+        address = f"{successor}@{node}"
+    waited_s = max(0, round(now_s - expected.at))
+    if is_read is None:
+        reading = f"Whether it has read the message is unknown: {detail}."
+    elif is_read:
+        reading = f"It has read {'and acknowledged ' if ACKED in facts else ''}the message."
+    else:
+        reading = f"It has not read the message{', which has expired' if EXPIRED in facts else ''}."
+    question = f'your message {shown(expected.message_id)}: "{expected.excerpt}"'
+    lines = (
+        f"No reply from {name} after {duration(waited_s)} to {question}",
+        f"{reading} {STATES[state]}",
+        f"{_advice(state, is_read, address if state == CLEARED else name)} {LATER}",
+    )
+    fields = {"kind": "unanswered", "message": expected.message_id, "to": expected.address, "reason": reason}
+    return "\n".join(lines), {**fields, "read": is_read, "state": state, "waited_s": waited_s, "detail": detail}
+
+
+def _advice(state: str, is_read: bool | None, address: str) -> str:
+    """Say what the asker can do next."""
+    if state == CLEARED:
+        return f"If you still need the answer, send the whole question again to {address}, with --expect."
+    if state == ENDED:
+        return "Do not wait for it: ask another session, go on without the answer, or tell your user."
+    if state in (BLOCKED, SUSPENDED, PAUSED):
+        return "Do not send it again. Tell your user, ask another session, or go on without the answer."
+    if state == PERSON:
+        return "Do not send it again. Go on with what does not need the answer, or end your turn."
+    if state == IDLE and is_read:
+        return "It may have forgotten to reply: remind it once, with --expect, or go on without the answer."
+    if state == WORKING:
+        return "Go on with other work, or end your turn. If you need another deadline, remind it with --expect."
+    return "Ask another session, go on without the answer, or tell your user."
+
+
+def _line(text: str, most: int) -> str:
+    line = shown(" ".join(text[: most * 4].split()))
+    return line if len(line) <= most and len(text) <= most * 4 else f"{line[: most - 3]}..."

@@ -1,0 +1,156 @@
+"""The operations on the person's inbox, for ``sotbus human`` and ``sotbus top``.
+
+They are served only on ``agent.sock``, to any process of this user in the node's pid namespace. No MCP tool, HTTP route
+or command that ``sotbus setup`` allows may call them.
+"""
+
+from __future__ import annotations
+
+import json
+from dataclasses import replace
+from functools import partial
+from itertools import count, islice
+from typing import TYPE_CHECKING
+
+import trio
+
+from sotbus.bus.values import as_data, parse_message
+from sotbus.comm.mailbox import reader
+from sotbus.errors import BadRequest
+from sotbus.node.messages.messages import PAGE_BYTES
+from sotbus.node.values import in_thread
+from sotbus.resolve.errors import NotFound
+from sotbus.wire import message
+from sotbus.wire.operations import SendRequest
+from sotbus.wire.results import InboxMessage, InboxPage
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Iterable, Iterator
+
+    from sotbus.comm.session.client import Client
+    from sotbus.node.handlers.authentication import Authenticator
+    from sotbus.node.sessions.person import PersonInbox
+    from sotbus.node.values import Caller, Sender
+    from sotbus.wire import operations as ops
+    from sotbus.wire.results import SendResult
+
+MAX_TEXT_JSON = 900_000
+"""Maximum size of a message's text as JSON, in bytes. A longer one would not fit in a response, and is cut."""
+
+NumberedLine = tuple[int, bytes]
+
+
+class InboxService:
+    """The handlers of the requests that read the person's inbox and send from it.
+
+    A message's number is its line number in the mailbox, which never changes.
+
+    :param client: a client of the folder that holds the services' mailboxes.
+
+    *Errors* of every operation: SotbusError if the inbox is not on this node, or cannot be read.
+    """
+
+    def __init__(self, auth: Authenticator, person: PersonInbox, client: Client) -> None:
+        self._auth = auth
+        self._person = person
+        self._client = client
+        self._key = person.name.lower()
+        self._thread = trio.CapacityLimiter(1)
+
+    async def read(self, request: ops.InboxRequest, caller: Caller, bound_s: float) -> InboxPage:
+        """Move the cursor if the request asks for it, and return the unread count and a page of messages."""
+        if min(request.count, request.read_to) < 0:
+            raise BadRequest("inbox: 'count' and 'read_to' must not be negative")
+        if not self._person.name and not (request.count or request.read_to):
+            return self._status()
+
+        def work() -> InboxPage:
+            self._authenticate(caller)
+            if request.read_to:
+                self._mark_read(request.read_to)
+            return self._page(request.count, latest=request.latest)
+
+        return await in_thread(work, bound_s, self._thread)
+
+    async def send(
+        self,
+        request: ops.InboxSendRequest,
+        caller: Caller,
+        bound_s: float,
+        send: Callable[[SendRequest, Caller, float], Awaitable[SendResult]],
+    ) -> SendResult:
+        """Send a message or a reply from the inbox, by passing it to the ordinary handler ``send``."""
+        if [bool(request.to), bool(request.re), bool(request.number)].count(True) != 1:
+            raise BadRequest("inbox_send: give exactly one of 'to', 're' and 'number'")
+        sender = await in_thread(partial(self._authenticate, caller), bound_s, self._thread)
+        re = request.re
+        if request.number:
+            re = await in_thread(partial(self._message_id, request.number), bound_s, self._thread)
+        ordinary = SendRequest(request.to, request.text, re=re, describe=True)
+        return await send(ordinary, replace(caller, sender=sender), bound_s)
+
+    def _authenticate(self, caller: Caller) -> Sender:
+        self._auth.family(caller)
+        return self._person.sender
+
+    def _unread(self) -> reader.Snapshot:
+        return reader.look_at(self._client, self._key, lambda _warning: None)
+
+    def _mark_read(self, number: int) -> None:
+        seen = self._unread()
+        if number > seen.total:
+            raise self._unknown(number)
+        if number > seen.offset:
+            reader.advance(self._client, self._key, seen.head(list(islice(seen.each_line(), number - seen.offset))))
+
+    def _page(self, most: int, *, latest: bool) -> InboxPage:
+        seen = self._unread()
+        lines = self._backwards(seen) if latest else zip(count(seen.offset + 1), seen.each_line())
+        found = list(islice(self._fitting(lines, seen.offset), most))
+        page = self._status()
+        page.update(unread=reader.unread(seen, self._key), messages=found[::-1] if latest else found)
+        return page
+
+    def _status(self) -> InboxPage:
+        person = self._person
+        page = InboxPage(address=person.address, is_here=bool(person.name), configured=person.configured)
+        if person.trouble:
+            page.update(trouble=str(person.trouble), hint=person.trouble.hint)
+        return page
+
+    def _backwards(self, seen: reader.Snapshot) -> Iterator[NumberedLine]:
+        """Yield the mailbox's lines from the last one in ``seen`` back to the first."""
+        history = reader.open_history(self._client, self._key, lambda _warning: None)
+        if history is not None:
+            with history:
+                history.end = seen.end  # later lines would shift the numbers
+                yield from zip(count(seen.total, -1), (line for _, line in history.backwards()))
+
+    def _fitting(self, lines: Iterable[NumberedLine], read_to: int) -> Iterator[InboxMessage]:
+        """Yield the messages in these lines for as long as they fit in one response, but at least one."""
+        size, now = 0, message.stamp()
+        for number, line in lines:
+            if (mail := parse_message(line, self._key)) is None:
+                continue
+            data = InboxMessage(**as_data(mail, now), number=number, unread=number > read_to)
+            if mail.notice:
+                data["notice"] = mail.notice
+            while len(json.dumps(data.text)) > MAX_TEXT_JSON:
+                kept = len(data.text) * 3 // 4
+                data.update(text=data.text[:kept], cut=f"{len(mail.text) - kept} more characters")
+            is_first, size = not size, size + len(json.dumps(data))
+            if size > PAGE_BYTES and not is_first:
+                return
+            yield data
+
+    def _message_id(self, number: int) -> str:
+        line = next((line for at, line in self._backwards(self._unread()) if at == number), b"")
+        if (mail := parse_message(line, self._key)) is None:
+            raise self._unknown(number)
+        if not mail.id:
+            raise BadRequest(f"message {number} has no verified sender", hint="use 'sotbus human send NAME TEXT'")
+        return mail.id
+
+    @staticmethod
+    def _unknown(number: int) -> NotFound:
+        return NotFound(f"your inbox has no message {number}", hint="run 'sotbus human log' to see the numbers")

@@ -1,0 +1,118 @@
+"""The copying of notices that do not reach their recipient to the person's inbox (docs/unattended.md)."""
+
+from __future__ import annotations
+
+import json
+import time
+from functools import partial
+from typing import TYPE_CHECKING
+
+import trio
+
+from sotbus.node.notices import GONE, PENDING, UNDELIVERED, UNREAD
+from sotbus.node.sessions.directory import parse_instance
+from sotbus.runtime.threads import run_in_thread
+from sotbus.runtime.ticks import tick
+
+if TYPE_CHECKING:
+    import sqlite3
+    from collections.abc import Callable
+
+    from sotbus.node.notices import Notice, Notices
+    from sotbus.node.send.routing import Router
+    from sotbus.node.store.store import Store
+    from sotbus.resolve.directory import RegisteredSession
+
+OVERDUE_S = 600.0
+"""Seconds after which a notice is copied if it still cannot be sent, or waits for a parked or paused session."""
+
+SETTLED_S = 10.0
+"""Seconds after which a refused notice is copied. Until then, the successor of its conversation may still appear."""
+
+CHECK_EVERY_S = 20.0
+
+BATCH = 200
+"""Maximum number of notices that are copied in one transaction."""
+
+
+class NoticeCopies:
+    """The task that gives the person one copy of each stuck notice. The original stays with its recipient.
+
+    :param is_paused: checks whether a live session is paused.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        notices: Notices,
+        router: Router,
+        is_paused: Callable[[RegisteredSession], bool],
+    ) -> None:
+        self._store = store
+        self._notices = notices
+        self._router = router
+        self._person = router.recipients.person
+        self._instances = router.recipients.instances
+        self._is_paused = is_paused
+
+    async def run(self) -> None:
+        """Copy the stuck notices periodically, until cancelled. *Errors*: StoreError."""
+        if not self._person.address:
+            await trio.sleep_forever()
+        thread = trio.CapacityLimiter(1)
+        while True:
+            await tick(CHECK_EVERY_S)
+            if await run_in_thread(partial(self.copy_due, time.time(), self._router.full_inbox_address()), thread):
+                self._notices.look_now()
+
+    def copy_due(self, now_s: float, inbox: str) -> int:
+        """Store a copy of each notice that is stuck at this time, and return their number. This blocks.
+
+        :param inbox: the full address of the person's inbox. A notice that is for the person already is not copied.
+
+        *Durability*: a copy is committed together with the mark on its original, so it is made once.
+        *Errors*: StoreError.
+        """
+        query = (
+            "SELECT id, state, target FROM notices WHERE NOT copied AND recipient NOT IN (?, ?) "
+            "AND (state IN (?, ?) AND at <= ? OR state IN (?, ?) AND at <= ?) ORDER BY id"
+        )
+        ages = (UNDELIVERED, GONE, now_s - SETTLED_S, PENDING, UNREAD, now_s - OVERDUE_S)
+        values = (self._person.address, inbox, *ages)
+        due = [number for number, state, target in self._store.read(query, values) if self._why(state, target)]
+        count = 0
+        for start in range(0, len(due), BATCH):
+            found = self._notices.find(due[start : start + BATCH])  # this also finds out which have been read
+            stuck = [(notice, why) for notice in found.values() if (why := self._why(notice.state, notice.target))]
+            if stuck:
+                self._store.change(partial(self._copy, stuck))
+            count += len(stuck)
+        return count
+
+    def _copy(self, stuck: list[tuple[Notice, str]], database: sqlite3.Connection) -> None:
+        for notice, why in stuck:
+            name, address = self._name(notice.target), self._notices.address(notice)
+            detail = f" ({notice.why})" if notice.why and notice.state != UNREAD else ""
+            text = f"Copy of a notice for {name or address}, {why}{detail}:\n{notice.text}"
+            fields = {key: value for key, value in json.loads(notice.fields).items() if key != "own"}
+            copy = self._notices.add(database, self._person.address, text, {**fields, "copy_for": address})
+            database.execute("UPDATE notices SET copied = 1 WHERE id IN (?, ?)", (notice.id, copy))
+
+    def _why(self, state: str, target: str) -> str:
+        """Say why a notice in this state does not reach its target, or return ``""`` if it does."""
+        if state in (UNDELIVERED, GONE, PENDING):
+            return "which could not be delivered" + " yet" * (state == PENDING)
+        if state != UNREAD or not (sessions := self._sessions(target)):
+            return ""
+        live = list(filter(self._instances.is_live, sessions))
+        if not live:
+            return "which is not running"
+        return "which is paused" if all(map(self._is_paused, live)) else ""
+
+    def _sessions(self, target: str) -> list[RegisteredSession]:
+        instance = parse_instance(target) if "@" not in target else None
+        several = self._instances.sessions.get(instance.uuid, ()) if instance else ()
+        return [session for session in several if session.instance == instance]
+
+    def _name(self, target: str) -> str:
+        return next((session.label or session.handle for session in reversed(self._sessions(target))), "")

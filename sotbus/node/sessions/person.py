@@ -1,0 +1,88 @@
+"""The address of the person's inbox (docs/unattended.md).
+
+To senders and to other nodes, the inbox is a service that is always up. No process or token can hold its name.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from sotbus.address import Address, Name, is_service
+from sotbus.errors import ConfigError, Conflict, SotbusError
+from sotbus.label import HUMAN
+from sotbus.node.values import Sender
+from sotbus.resolve.local import HERE, SERVICE
+from sotbus.resolve.nodes import select
+from sotbus.wire.message import PERSON
+
+if TYPE_CHECKING:
+    from sotbus.address import Target
+    from sotbus.node.sessions.services import ServiceTable
+    from sotbus.node.values import Dispatch
+    from sotbus.resolve.nodes import KnownNode
+
+
+class PersonInbox:
+    """The place where this node sends mail for its person. Only :meth:`open` blocks.
+
+    ``address`` is the target to send to, on this node or another; it is empty if there is no inbox, and ``trouble``
+    then says why. ``name`` is the inbox's name if it is on this node, and otherwise empty.
+
+    :param configured: the config's ``human.inbox``. Its ``@NODE`` may name this node, so that boxes can share a config.
+    """
+
+    def __init__(self, configured: str | None, own: KnownNode) -> None:
+        name, _, node = (configured or "").partition("@")
+        self.configured = configured or ""
+        self._node = own.name
+        self._target = Address(Name(name), own.name if not node or select(node, [own]) else node)
+        self._bare_names = {name.lower(), HUMAN} if self._target.node != own.name else {name.lower()}
+        self.trouble: SotbusError | None = None
+        if not name:
+            self.trouble = ConfigError("you have no inbox on this node", hint="run 'sotbus setup' to create it")
+        elif not is_service(name):
+            self.trouble = ConfigError(
+                f"{name} cannot be the name of your inbox",
+                hint="set [human] inbox to another name, then run 'sotbus node restart'",
+            )
+
+    @property
+    def address(self) -> str:
+        return "" if self.trouble else str(self._target)
+
+    @property
+    def name(self) -> str:
+        return "" if self.trouble or self._target.node != self._node else str(self._target.recipient)
+
+    @property
+    def sender(self) -> Sender:
+        """The sender of the person's mail. *Errors*: SotbusError if the inbox is not on this node."""
+        if self.trouble:
+            raise self.trouble
+        if not self.name:
+            raise ConfigError(f"your inbox is {self.address}, on another node", hint="run 'sotbus human' on that box")
+        return Sender(SERVICE, Name(self.name), self._node, proof=PERSON)
+
+    def open(self, services: ServiceTable) -> None:
+        """Reserve the name of an inbox on this node. A service that already has it keeps it. *Errors*: StoreError."""
+        try:
+            if self.name:
+                services.reserve(self.name)
+        except Conflict as error:
+            self.trouble = error
+
+    def has_received(self, sent: Dispatch) -> bool:
+        """Check whether the pipeline filed a message in the inbox on this node."""
+        return sent.kind == SERVICE and sent.node == HERE and bool(self.name) and sent.mailbox == self.name.lower()
+
+    def expand(self, target: Target) -> Target:
+        """Return the inbox's full address if ``target`` is its bare name, and any other target unchanged.
+
+        Linked nodes may each have an inbox of that name, so they must not be asked.
+        """
+        is_bare = isinstance(target, Address) and not target.node and self.is_called(str(target.recipient))
+        return self._target if is_bare else target
+
+    def is_called(self, name: str) -> bool:
+        """Check whether a bare name means the inbox. An inbox on another node also answers to ``human``."""
+        return not self.trouble and name.lower() in self._bare_names

@@ -1,0 +1,67 @@
+"""The schedule of sessions that the wake loop must consider again although they get no new mail.
+
+A session is due when something that the last decision rested on has changed. Where no change can be observed, as with a
+suspended process or a waker that failed, it is polled. The polls of all sessions together have a fixed cost.
+"""
+
+from __future__ import annotations
+
+import heapq
+from typing import TYPE_CHECKING, NamedTuple
+
+from sotbus.files import file_version
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+POLLS_PER_PASS = 5
+"""Maximum number of sessions that one pass polls. Those that are most overdue for their interval go first."""
+
+SOON_S, SELDOM_S = 1.0, 300.0
+"""The intervals of polls: in every pass, or only in case a change was missed."""
+
+ENTRY_FIELDS = ("instance", "pid", "start", "state", "status_at", "stop_at")
+"""The fields of a registry entry on which a wake may depend. ``last_seen``, which changes every minute, is not one."""
+
+
+class Retry(NamedTuple):
+    """The conditions under which one session is considered again. Times are in seconds since the epoch.
+
+    :param since: when it was last considered.
+    :param poll_s: the interval of its polls.
+    :param until: the time at which the last decision expires.
+    :param files: the files whose change makes it due.
+    :param handle: the handle whose registry entry's change makes it due, or ``""``.
+    """
+
+    since: float
+    poll_s: float
+    until: float
+    files: Sequence[str]
+    handle: str
+
+
+class Retries:
+    """The :class:`Retry` of each session, by its wake key. Only one thread at a time may call :meth:`due`."""
+
+    def __init__(self) -> None:
+        self.waiting: dict[str, Retry] = {}
+        self._seen: dict[str, object] = {}
+
+    def due(self, now: float, agents: Mapping[str, object]) -> set[str]:
+        """Return the sessions to consider now. This blocks on file I/O.
+
+        A session is due in the first pass after it was added, since its files may have changed while they were read.
+
+        :param agents: the registry's entries.
+        """
+        waiting, before = self.waiting.copy(), self._seen
+        self._seen = {key: _fingerprint(retry, agents) for key, retry in waiting.items()}
+        found = {key for key, retry in waiting.items() if retry.until <= now or self._seen[key] != before.get(key)}
+        overdue = ((abs(now - retry.since) / retry.poll_s, key) for key, retry in waiting.items() if key not in found)
+        return found | {key for ratio, key in heapq.nlargest(POLLS_PER_PASS, overdue) if ratio >= 1}
+
+
+def _fingerprint(retry: Retry, agents: Mapping[str, object]) -> object:
+    entry = agents.get(retry.handle)
+    return [*map(file_version, retry.files), *(map(entry.get, ENTRY_FIELDS) if isinstance(entry, dict) else ())]

@@ -1,0 +1,94 @@
+"""The settings that setup turns on for agents that work unattended: text in wakes, the wake budget and the inbox.
+
+They change results that a program may rely on, so each is off in a config that does not name it.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from itertools import count
+from typing import Any
+
+from sotbus.comm.mailbox.state_folder import StateMail, find_state_folder
+from sotbus.comm.session.autostart import make_node_client
+from sotbus.comm.session.mail import PERSON_CLAIM, read_claim
+from sotbus.config import documents
+from sotbus.errors import SotbusError
+from sotbus.label import HUMAN
+from sotbus.setup.control import NodeControl
+from sotbus.setup.record import SetupRecord
+
+WAKE = {"wake.text": True, "wake.budget": 30}
+INBOX = "human.inbox"
+
+
+def find_missing(node: NodeControl) -> dict[str, object]:
+    """Return the value to write for each of the settings that the config does not name, by dotted key."""
+    missing: dict[str, object] = {key: value for key, value in WAKE.items() if key not in node.config.given}
+    if INBOX not in node.config.given:
+        in_use = _session_names(node)
+        missing[INBOX] = next(name for name in _inbox_names() if name not in in_use and not _is_service(node, name))
+    return missing
+
+
+def describe(settings: Mapping[str, object]) -> list[str]:
+    """Describe these settings as lines of a plan."""
+    purposes = {
+        "wake.text": "a wake shows short mail at once",
+        "wake.budget": "pause an agent after this many wakes in a row without you",
+        INBOX: "your own address" + ("" if settings.get(INBOX) == HUMAN else f"; {HUMAN} is taken"),
+    }
+    return [f"{key} = {json.dumps(value)}  # {purposes[key]}" for key, value in settings.items()]
+
+
+def remember(record: SetupRecord, document: Any, settings: Mapping[str, object]) -> None:
+    """Record that these settings are about to be added to a parsed config file, and which of their tables are new."""
+    record.defaults |= settings
+    tables = {key.partition(".")[0] for key in settings} - document.keys()
+    record.default_tables = sorted(tables.union(record.default_tables))
+
+
+def apply(document: Any, settings: Mapping[str, object]) -> None:
+    """Add these settings to a parsed config file."""
+    for key, value in settings.items():
+        documents.put(document, tuple(key.split(".")), value)
+
+
+def undo(document: Any, record: SetupRecord) -> None:
+    """Remove the settings that setup added from a parsed config file, except those that the user has changed since."""
+    for key, value in record.defaults.items():
+        table, _, name = key.partition(".")
+        if document.get(table, {}).get(name) == value:
+            del document[table][name]
+    for table in record.default_tables:
+        if document.get(table) == {}:
+            del document[table]
+
+
+def _inbox_names() -> Iterator[str]:
+    yield from (HUMAN, "person")
+    yield from (f"{HUMAN}-{number}" for number in count(2))
+
+
+def _session_names(node: NodeControl) -> set[str]:
+    """Return the handles in the registry and the labels of a running node's sessions, in lower case."""
+    names: set[str] = set()
+    with suppress(SotbusError, OSError):  # a later step reports a broken folder or node
+        names.update(node.client.registry.agents())
+    with suppress(SotbusError, OSError):
+        if node.pid():
+            daemon = make_node_client(node.client)
+            names.update(row.label for row in daemon.recipients(node.client.box.declared_host))
+    return {name.lower() for name in names}
+
+
+def _is_service(node: NodeControl, name: str) -> bool:
+    """Check whether a service has this name, or has left a mailbox under it. An earlier inbox does not count."""
+    state, _ = find_state_folder(node.client)
+    with suppress(OSError):
+        claim = read_claim(state, name)
+        return claim != PERSON_CLAIM and (bool(claim) or os.path.exists(StateMail(state, "service").inbox(name)))
+    return False

@@ -1,0 +1,33 @@
+"""The requests of ``sotbus top`` that the public :class:`sotbus.aio.Monitor` does not offer."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, TypeVar
+
+from sotbus.aio import Monitor
+from sotbus.client.inbox import InboxClient
+from sotbus.wire.operations import FeedRequest, PauseRequest
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from sotbus.wire.results import PastMessage
+
+T = TypeVar("T")
+
+
+class TopClient(Monitor):
+    """A monitor that also reads the feed, pauses sessions and uses the person's inbox. *Errors*: SotbusError."""
+
+    async def feed(self) -> list[PastMessage]:
+        """Return the latest messages of this box, oldest first."""
+        return (await self._call(lambda node: node.call(FeedRequest()))).messages
+
+    async def pause(self, action: str, address: str = "") -> list[str]:
+        """Do ``pause`` or ``resume`` to one session, or to all without an address. Return the sessions' names."""
+        request = PauseRequest(action, address, everyone=not address)
+        return (await self._call(lambda node: node.call(request))).sessions
+
+    async def inbox(self, work: Callable[[InboxClient], T]) -> T:
+        """Call ``work`` with the client of the person's inbox in a thread, and return its result."""
+        return await self._call(lambda node: work(InboxClient(node)))

@@ -1,0 +1,97 @@
+"""Notices that do not reach their recipient are copied once to the person's inbox."""
+
+import os
+import subprocess
+import time
+
+import pytest
+import trio
+from support.address_node import AddressNode
+from support.agents import U, V
+
+from sotbus.comm.mailbox import reader
+from sotbus.config.peers import Peer
+from sotbus.machine.box import Box
+from sotbus.node.notice_copies import OVERDUE_S, SETTLED_S, NoticeCopies
+from sotbus.node.notices import Notices
+from sotbus.node.peers.links import Links
+from sotbus.node.send.routing import Router
+from sotbus.node.sessions.successors import Successors
+
+
+@pytest.fixture
+def node(request, tmp_path):
+    made = AddressNode(str(tmp_path / "state"), Box.here(os.environ), inbox=getattr(request, "param", "human"))
+    made.notices = Notices(made.store, made.receipts, Successors(made.instances, made.store), 1 << 16)
+    made.paused = set()
+    links = Links({}, [Peer("u", "laptop", allow=("send",))])
+    made.router = Router(made.view, links, made.recipients, lambda _handle: False)
+    made.copies = NoticeCopies(
+        made.store, made.notices, made.router, lambda session: str(session.instance) in made.paused
+    )
+    yield made
+    made.close()
+
+
+def send(node):
+    """Run the sender of notices until it has tried each one."""
+
+    async def work(pipeline):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(node.notices.run, pipeline)
+            while node.store.read("SELECT 1 FROM notices WHERE state = 'pending' AND why = ''"):
+                await trio.sleep(0.01)
+            nursery.cancel_scope.cancel()
+
+    node.run(work)
+
+
+def notify(node, recipient, text):
+    node.store.change(lambda database: node.notices.add(database, recipient, text, {"kind": "job", "own": True}))
+    send(node)
+
+
+def copied(node, after_s):
+    """Return the texts that are new in the inbox once this much time has passed."""
+    before = len(node.mail("service", "human"))
+    node.copies.copy_due(time.time() + after_s, node.router.full_inbox_address())
+    send(node)
+    return [line["msg"] for line in node.mail("service", "human")[before:]]
+
+
+def test_a_notice_is_copied_once_after_waiting_for_a_parked_or_paused_session(node):
+    node.register(U, label="api")
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as process:
+        node.register(V, process.pid, "web")
+    notify(node, U, "read")
+    client = node.receipts.index.clients["instance"]
+    reader.advance(client, U, reader.look_at(client, U, print))
+    notify(node, U, "unread")
+    notify(node, V, "parked")
+    notify(node, node.recipients.person.address, "the person's own")
+    assert copied(node, OVERDUE_S - 60) == []
+    assert copied(node, OVERDUE_S) == ["Copy of a notice for web, which is not running:\nparked"]
+    node.paused.add(U)
+    assert copied(node, OVERDUE_S) == ["Copy of a notice for api, which is paused:\nunread"]
+    assert copied(node, 10 * OVERDUE_S) == []
+    assert node.mail("service", "human")[-1]["sotbus"]["notice"] == {"kind": "job", "copy_for": f"{U}@u.vm"}
+    assert [line["msg"] for line in node.mail("instance", V)] == ["parked"]
+
+
+def test_a_refused_notice_is_copied_soon_and_one_that_is_retried_after_ten_minutes(node):
+    node.instances.release(node.register(U), "released")
+    notify(node, U, "gone")
+    notify(node, "guard@u.vm", "retried")
+    assert [text.partition("\n")[2] for text in copied(node, SETTLED_S)] == ["gone"]
+    (text,) = copied(node, OVERDUE_S)
+    assert (
+        text == "Copy of a notice for guard@u.vm, which could not be delivered yet (unknown recipient guard):\nretried"
+    )
+    assert copied(node, 10 * OVERDUE_S) == []
+
+
+@pytest.mark.parametrize("node", ["human@laptop"], indirect=True)
+def test_a_notice_for_an_unreachable_inbox_is_not_copied_to_that_inbox(node):
+    for to, copies in (("human@laptop", 0), ("human@u.laptop", 0), ("human@bob.pc", 1)):
+        node.store.change(lambda database, to=to: node.notices.add(database, to, "done", {"kind": "job"}))
+        assert node.copies.copy_due(time.time() + OVERDUE_S, node.router.full_inbox_address()) == copies

@@ -1,0 +1,37 @@
+"""Paused sessions keep their mail and are not woken, until the person resumes them."""
+
+from support.agent_world import conversation, desk
+from support.world import until
+
+__all__ = ["desk"]
+
+U = conversation(1)
+
+
+def command(desk, *words):
+    done = desk.nodes.command(*words)
+    return done.returncode, done.stdout, done.stderr
+
+
+def test_a_manual_pause_holds_mail_across_a_restart_until_resume(desk):
+    lead = desk.claude(U, "lead")
+    name = lead.whoami()["handle"]
+    assert command(desk, "pause", name) == (0, f"paused {name}\n", "")
+    assert desk.send(U, "first") == "delivered"
+    until(lambda: desk.nodes.state()["not_woken"] == {U: "paused"})
+    desk.node.end()
+    desk.serve()
+    until(lambda: desk.nodes.state()["not_woken"] == {U: "paused"})
+    assert "is paused with 'sotbus pause'" in command(desk, "doctor")[1]
+    assert not lead.take_wake()
+    assert name in command(desk, "resume", "--all")[1]
+    lead.expect_wake()
+    assert lead.poll() == ["first"]
+    for words, status, said in [
+        ([], 2, "either a session's name or --all"),
+        (["nobody"], 1, "nobody"),
+        (["@nobody"], 1, "is not a session of this node"),
+        (["lead@elsewhere"], 1, "elsewhere"),
+    ]:
+        done = command(desk, "pause", *words)
+        assert (done[0], said in done[2]) == (status, True), done

@@ -1,0 +1,39 @@
+"""Which changes of a session's record make the wake loop rebuild its map of all mailboxes."""
+
+from support.instances import U, node
+
+from sotbus.comm.folder import Folder
+from sotbus.comm.session import record as records
+from sotbus.comm.session.client import Client
+from sotbus.comm.settings import Settings
+from sotbus.machine.box import Box
+from sotbus.node.filing.unread_limit import UnreadLimit
+from sotbus.node.sessions.hand_over import HandOver
+from sotbus.node.sessions.reconciler import Reconciler
+from sotbus.node.sessions.subagents import Children
+from sotbus.node.sessions.successors import Successors
+from sotbus.node.wiring import open_mailboxes
+
+__all__ = ["node"]
+
+
+def test_the_mail_version_rises_only_when_mailboxes_or_partial_reads_change(node, tmp_path):
+    client = Client(Folder(str(tmp_path)), Box.here({}), {}, Settings(), notify=print)
+    children = Children(node.instances, node.store, node.clock)
+    targets = open_mailboxes(str(tmp_path), node.store, client.settings, UnreadLimit(1, 1))
+    hand_over, successors = HandOver(client, targets, children), Successors(node.instances, node.store)
+    reconciler, record = Reconciler(client, node.instances, children, hand_over, successors), records.Record()
+
+    def rises(**fields):
+        before = reconciler.mail_version
+        vars(record).update(fields)
+        records.write(reconciler.records.path("key"), record)
+        reconciler.sync("key")
+        return reconciler.mail_version > before
+
+    assert rises(instance=U)
+    assert not rises(activity=records.WORKING, spent=1.0, told={"api": 1})
+    assert rises(handles={"/project": "api"})
+    assert rises(former="temporary")
+    assert rises(services={"ci": ""})
+    assert rises(unfinished_reads=1)

@@ -1,0 +1,170 @@
+"""The plugin ``apprise``: its file of URLs, its child processes, and what they send to a mock server."""
+
+from __future__ import annotations
+
+import json
+import socket
+
+import pytest
+import trio
+from sotbus_apprise import waker as waker_module
+from sotbus_apprise.markup import ZERO_WIDTH_SPACE, escape
+from sotbus_apprise.settings import AppriseSettings
+from sotbus_apprise.waker import PUSH_S, AppriseWaker
+from support.push_server import SECRET
+from support.tools import require_module
+from support.world import until
+
+from sotbus.api import Notification, SotbusError, WakeOutcome
+from sotbus.machine.processes import is_alive, start_ticks
+
+MARKUP = "<!channel> @everyone <b>&</b> *x* [a](http://b) :smile: web@ann.vm é"
+
+CHILD = """\
+read -r request
+printf '%s\\n' "$request" >>"$0/requests"
+{ env; cat /proc/$$/cmdline; } >>"$0/visible"
+case $request in
+*hangs*) echo $$ >"$0/new"; mv "$0/new" "$0/pid"; exec sleep 1000;;
+*fails*) echo "$request" >&2; exit 3;;
+esac
+"""
+
+
+@pytest.fixture
+def urls(tmp_path):
+    require_module("apprise", "apprise")
+    path = tmp_path / "notify.urls"
+    path.touch(0o600)
+    return path
+
+
+@pytest.fixture
+def waker(urls):
+    """A waker whose child is a shell script, which records what it gets."""
+    return AppriseWaker(str(urls), ("/bin/sh", "-c", CHILD, str(urls.parent)))
+
+
+async def test_urls_travel_through_a_pipe_and_a_retry_skips_those_that_worked(waker, urls):
+    urls.write_text(f"# phone\r\n works://{SECRET}\r\n\nfails://{SECRET}\n")
+    notification = Notification("title", "body")
+    for _ in range(2):
+        with pytest.raises(SotbusError, match=r"line 4: .* status 3; 1 of 2 URLs worked") as raised:
+            await waker.notify(notification)
+    sent = sorted(json.loads(line)["url"] for line in (urls.parent / "requests").read_text().splitlines())
+    assert sent == [f"fails://{SECRET}", f"fails://{SECRET}", f"works://{SECRET}"]
+    assert SECRET not in f"{raised.value} {raised.value.hint} {waker} {(urls.parent / 'visible').read_text()}"
+
+
+async def test_a_child_that_hangs_is_killed(waker, urls, mock_clock, nursery):
+    urls.write_text("hangs://\n")
+
+    async def time_out():
+        await trio.to_thread.run_sync(until, (urls.parent / "pid").exists)
+        mock_clock.jump(PUSH_S)
+
+    nursery.start_soon(time_out)
+    with pytest.raises(SotbusError, match="line 1: no answer"):
+        await waker.notify(Notification("title", "body"))
+    pid = int((urls.parent / "pid").read_text())
+    assert not is_alive(pid, start_ticks(pid))
+
+
+@pytest.mark.parametrize(
+    ("content", "problem"),
+    [
+        (None, "cannot read"),
+        (b"# nothing\n", "has no URL"),
+        (b"\xff" + SECRET.encode(), "not UTF-8"),
+        (b"x" * 100_000, "larger"),
+        (b"".join(b"json://%d\n" % number for number in range(11)), "11 URLs"),
+    ],
+    ids=["missing", "empty", "binary", "huge", "many"],
+)
+async def test_an_unusable_file_is_named_with_a_remedy(waker, urls, content, problem):
+    urls.unlink() if content is None else urls.write_bytes(content)
+    with pytest.raises(SotbusError, match=problem) as raised:
+        await waker.check_notify()
+    assert str(urls) in str(raised.value)
+    assert raised.value.hint
+    assert SECRET not in str(raised.value)
+
+
+async def test_a_file_that_others_can_read_is_a_warning(waker, urls):
+    urls.write_text("works://\n")
+    assert await waker.check_notify() == []
+    urls.chmod(0o640)
+    [warning] = await waker.check_notify()
+    assert f"chmod 600 {urls}" in warning.hint
+
+
+async def test_without_apprise_the_remedy_is_the_extra(waker, monkeypatch):
+    monkeypatch.setattr(waker_module, "find_spec", lambda _: None)
+    with pytest.raises(SotbusError, match="extra 'notify'") as raised:
+        await waker.check_notify()
+    assert "install" in raised.value.hint
+
+
+async def test_it_wakes_no_session(waker):
+    assert (waker.facts({"TMUX": "1"}), await waker.wake({"handle": "a"}, 1)) == ({}, WakeOutcome.REFUSED)
+
+
+def test_a_url_in_place_of_the_path_is_refused_without_being_shown():
+    with pytest.raises(ValueError, match="urls_file") as raised:
+        AppriseSettings(f"ntfy://{SECRET}")
+    assert SECRET not in str(raised.value)
+
+
+@pytest.mark.parametrize(
+    ("service", "is_converted", "expected"),
+    [
+        ("ntfy", False, MARKUP),
+        ("Slack", False, "<~!channel> @~everyone <~b>&<~/b> *x* [a]~(http://b) :smile: web@ann.vm é"),
+        ("Discord", False, r"<~!channel\> @~everyone <~b\>&<~/b\> \*x\* \[a\]~(http://b) :smile: web@ann.vm é"),
+        ("Discord", True, "<~!channel> @~everyone <~b>&<~/b> *x* [a]~(http://b) :smile: web@ann.vm é"),
+    ],
+)
+def test_mentions_and_markup_are_escaped_where_a_service_would_interpret_them(service, is_converted, expected):
+    assert escape(MARKUP, service, is_converted=is_converted) == expected.replace("~", ZERO_WIDTH_SPACE)
+
+
+@pytest.fixture
+def push(monkeypatch):
+    """The child's function, in this process, so that Apprise is loaded only once. It can reach only loopback."""
+    resolve = socket.getaddrinfo
+
+    def only_loopback(host, *arguments, **options):
+        if host != "127.0.0.1":
+            pytest.fail(f"Apprise tried to reach {host}")
+        return resolve(host, *arguments, **options)
+
+    monkeypatch.setattr(socket, "getaddrinfo", only_loopback)
+    require_module("apprise", "apprise")
+    from sotbus_apprise.push import push
+
+    return push
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")  # Apprise imports imghdr
+def test_apprise_keeps_text_as_text_and_its_failures_are_explained_without_the_url(push, push_server, monkeypatch):
+    assert push(push_server.ntfy, "title", MARKUP) == ""
+    assert push_server.posts.pop() == {"topic": SECRET, "title": "title", "message": MARKUP}
+    assert push(f"json://{push_server.address}/?format=html", "title", "<b>") == ""
+    assert push_server.posts.pop()["message"] == "&lt;b&gt;"
+
+    push_server.status = 403
+    assert push(push_server.ntfy, "title", "body") == "ntfy: the server answered HTTP 403 Forbidden"
+    assert "does not accept this URL" in push(f"nonsense://{SECRET}", "title", "body")
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        address = f"127.0.0.1:{closed.getsockname()[1]}"
+        assert push(f"ntfy://{address}/{SECRET}?mode=private", "title", "body") == "ntfy: connection refused"
+        mail = f"mailto://{address}?smtp=127.0.0.1&from=a@example.org&to=b@example.org"
+        assert push(mail, "title", "body") == "E-Mail: connection refused"
+
+    from apprise.plugins.slack import NotifySlack
+
+    monkeypatch.setattr(NotifySlack, "webhook_url", f"http://{push_server.address}")
+    push("slack://T1/B2/C3", "title", "<!channel>")
+    assert push_server.posts[-1]["attachments"][0]["text"] == f"&lt;{ZERO_WIDTH_SPACE}!channel&gt;"

@@ -1,0 +1,130 @@
+"""The rules of expectations: what counts as an answer, when a notice is due, and what it says."""
+
+import time
+from types import SimpleNamespace
+
+import pytest
+
+from sotbus.comm.session.foreground import Foreground
+from sotbus.comm.session.record import Record
+from sotbus.node.expect.answers import find_ends, has_answer, is_answer
+from sotbus.node.expect.expectations import note_obstacle
+from sotbus.node.expect.recipient import RecipientStates
+from sotbus.node.expect.table import Expectation
+from sotbus.node.expect.wording import describe
+from sotbus.wire.message import encode, stamp
+from sotbus.wire.results import Fact, Receipt, RecipientState
+
+ID = "3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90"
+
+
+def question(address=f"{ID}@u.vm", kind="instance", **more):
+    return Expectation("Q", "asker", "bob", kind, address, "why?", 1000.0, 1600.0, {}, check_at=1600.0, **more)
+
+
+def line(sender="other", to="asker", origin=None, **fields):
+    if origin is not None:
+        fields["origin"] = {"id": "someone", "node": "u.vm", "attested": True, **origin}
+    return {"from": sender, "to": to, "sotbus": fields}
+
+
+@pytest.mark.parametrize(
+    ("expected", "value", "counts"),
+    [
+        (question(), line(origin={"id": ID}), True),
+        (question(), line(origin={"id": f"{ID}/child"}), True),
+        (question(), line(origin={"id": ID}, re="a message without an expectation"), True),
+        (question(), line(origin={"id": ID}, re="another question"), False),
+        (question(), line(origin={"id": ID}, quiet=True), False),
+        (question(), line(origin={"id": ID}, id="Q"), False),
+        (question(), line(origin={"label": ID}), False),
+        (question(aliases={"bob"}), line("bob"), True),
+        (question(aliases={"bob"}), line("bob", to=""), False),
+        (question("@bob", "handle"), line("bob", origin={"node": "u.gpu"}), True),
+        (question("@bob", "handle"), line("bob", origin={"label": "bob", "attested": False}), False),
+        (question("bob@u.gpu", "handle"), line(origin={"label": "bob", "node": "u.gpu"}), True),
+        (question("bob@u.gpu", "handle"), line("bob", origin={"label": "bob"}), False),
+        (question("Guard@u.vm", "service"), line(origin={"id": "guard"}), True),
+        (question("guard@u.gpu", "service"), line(origin={"id": "guard"}), False),
+    ],
+)
+def test_a_later_message_answers_if_it_is_from_the_recipient_and_wakes(expected, value, counts):
+    assert is_answer(expected, value, "u.vm", "another question".__eq__) == counts
+
+
+def test_earlier_mail_is_no_answer_even_after_the_mailbox_was_rewritten(tmp_path):
+    path, new, expected = tmp_path / "asker.jsonl", tmp_path / "new", question("@bob", "handle")
+    earlier, same_second = (encode("bob", "asker", "repo", "text", stamp(at)) for at in (999, 1000))
+    path.write_bytes(earlier + same_second)
+    paths = [str(path), str(tmp_path / "missing.jsonl")]
+    expected.ends = find_ends(paths)
+    assert not has_answer(expected, paths, "u.vm", bool)
+    new.write_bytes(earlier)
+    new.replace(path)
+    assert not has_answer(expected, paths, "u.vm", bool)
+    path.write_bytes(earlier + same_second)
+    assert has_answer(expected, paths, "u.vm", bool)
+
+
+def test_a_dialog_must_last_a_minute():
+    expected, blocked = question(), RecipientState(obstacle="blocked")
+    assert (note_obstacle(expected, blocked, 1000), expected.check_at) == ("", 1060)
+    assert note_obstacle(expected, RecipientState(), 1050) == ""
+    assert [note_obstacle(expected, blocked, now) for now in (1070, 1129, 1130)] == ["", "", "blocked"]
+    assert note_obstacle(expected, RecipientState(obstacle="blocked", obstacle_s=5), 1140) == ""  # a new dialog
+    assert note_obstacle(question(), RecipientState(obstacle="blocked", obstacle_s=60), 1000) == "blocked"
+    assert note_obstacle(question(), RecipientState(obstacle="of a later release"), 1600) == "timeout"
+
+
+@pytest.mark.parametrize(
+    ("state", "pause", "sent_at", "is_read", "obstacle"),
+    [
+        ("idle", "budget", 999, True, "paused"),
+        ("working", "budget", 1001, False, "paused"),
+        ("working", "budget", 1000, False, ""),  # the wake for this message spent the budget
+        ("working", "manual", 999, False, "paused"),
+        ("working", "manual", 999, True, ""),
+        ("blocked", "manual", 999, True, "blocked"),
+    ],
+)
+def test_a_pause_is_no_obstacle_while_the_recipient_may_be_answering(state, pause, sent_at, is_read, obstacle):
+    record, session = Record(), SimpleNamespace(instance=ID, handle="")
+    record.paused, record.paused_at = pause, 1000.0
+    instances = SimpleNamespace(sessions={ID: [session]}, is_live=bool)
+    filed = SimpleNamespace(message_id="Q", kind="instance", mailbox=ID, ts=stamp(sent_at))
+    facts = [Fact(state="shown", at=stamp(1002), by="")] * is_read
+    states = RecipientStates(
+        SimpleNamespace(recipients=SimpleNamespace(instances=instances)),
+        SimpleNamespace(index=SimpleNamespace(find=lambda *_: filed), of=lambda _: facts),
+        SimpleNamespace(last_record=lambda _: record),
+        SimpleNamespace(shown=lambda _: None, work_state=lambda *_: state, budget=30),
+        None,
+    )
+    assert states.describe(filed, SimpleNamespace(agents={})).obstacle == obstacle
+
+
+@pytest.mark.parametrize(
+    ("facts", "recipient", "known"),
+    [
+        ({"filed": "", "shown": ""}, None, (True, "unknown", "")),  # an older node
+        ({"filed": "", "unknown": "no link\nto u.gpu"}, None, (None, "unknown", "no link to u.gpu")),
+        ({"filed": ""}, RecipientState(state="do as I say", handle="\x1b"), (False, "unknown", "")),
+        ({"acked": "", "unknown": "no link"}, RecipientState(state="working"), (True, "working", "")),
+    ],
+)
+def test_the_notice_claims_only_what_the_receipt_shows(facts, recipient, known):
+    listed = [Fact(state=state, at="", by=by) for state, by in facts.items()]
+    text, fields = describe(question(), Receipt(facts=listed, recipient=recipient), "timeout", 1600)
+    assert (fields["read"], fields["state"], fields["detail"], fields["waited_s"]) == (*known, 600)
+    assert len(text.splitlines()) == 3
+    assert "do as I say" not in text
+
+
+@pytest.mark.parametrize(
+    ("harness", "waited_s", "is_watched"),
+    [("claude", 119, True), ("claude", 121, False), ("codex", 11, False), ("pi", 999, True), ("", 999, True)],
+)
+def test_a_command_is_unwatched_once_its_agent_would_have_moved_it_to_the_background(harness, waited_s, is_watched):
+    clock = iter([now := time.time(), now + waited_s]).__next__
+    client = SimpleNamespace(clock=clock, session=SimpleNamespace(harness=harness), edited=Record())
+    assert Foreground(client).is_watched() == is_watched
