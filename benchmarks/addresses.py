@@ -1,19 +1,23 @@
-"""Addresses: how long it takes to find one recipient among 10,000, to register, and to send to one."""
+"""Addresses: how long it takes to find one recipient among 10,000, to register and to send, and what traffic costs."""
 
 from __future__ import annotations
 
 import os
 import statistics
 import time
+from collections.abc import Iterator
 from functools import partial
-from itertools import count
+from itertools import count, cycle, islice
 from pathlib import Path
 from uuid import UUID
 
-from benchmarks.harness import RegressionLimit, at_most, in_blocks, memory_mib, ms, ratio, sized, timed
-from benchmarks.node_place import NodePlace, filing, must, sending
+from benchmarks.crowd import crowd, report_status
+from benchmarks.harness import RegressionLimit, at_least, at_most, cpu_s, in_blocks, memory_mib, ms, ratio, sized, timed
+from benchmarks.node_place import SETUP_WAKE, NodePlace, filing, must, sending
 from benchmarks.recipient import recipient
 from sotbus.address import Instance, Name
+from sotbus.comm.mailbox.reader import advance, look_at
+from sotbus.comm.mailbox.state_folder import StateMail
 from sotbus.machine.box import Box
 from sotbus.machine.process_watch import Processes
 from sotbus.machine.processes import start_ticks
@@ -31,6 +35,13 @@ RESOLVE_TARGET_US = 100.0
 SEND_ROUNDS = sized(1000, 3)
 SEND_LIMIT = RegressionLimit(1.6)
 TEXT = "x" * 200
+SESSIONS = sized(1000, 3)
+PER_S = 100
+TRAFFIC_LIMIT = RegressionLimit(120)
+TURN_S = sized(0.3, 0.1)
+WARM_S = sized(10.0, 0.1)
+"""Long enough for every session to get mail."""
+MEASURED_S = sized(30.0, 0.1)
 
 
 def resolution(base: Path) -> bool:
@@ -77,4 +88,44 @@ def sends(base: Path) -> bool:
     return at_most("send to an instance / comm.file", ratio(wall["send"], wall["file"]), SEND_LIMIT)
 
 
-BENCHMARKS = (resolution, sends)
+def traffic(base: Path) -> bool:
+    """Measure the node's CPU time while 1,000 sessions of Claude Code get 100 messages a second, in turn.
+
+    Each message wakes its session, which reads it and then waits again. The node has the wake settings that
+    ``sotbus setup`` writes, under which each wake also updates the session's record, or else none.
+    """
+    met = []
+    for name, wake in sized({"setup": SETUP_WAKE, "plain": ""}, {"setup": SETUP_WAKE}).items():
+        place = NodePlace(base, name)
+        place.configure_alone(wake)
+        with place.running() as pid, crowd(place, SESSIONS, watchers=True, harness="claude", turn_s=TURN_S) as ids:
+            report_status(place, "idle")
+            place.register()
+            recipients = cycle(ids)
+            sent = _send_and_read(place, recipients, WARM_S)
+            before, begun = cpu_s(pid), time.monotonic()
+            sent += _send_and_read(place, recipients, MEASURED_S)
+            percent = 100 * (cpu_s(pid) - before) / (time.monotonic() - begun)
+            woken = place.status()["woken"]["hook"]
+        print(f"{name}: {SESSIONS} sessions, {PER_S} messages/s; {woken} wakes for {sent} messages")
+        met.append(at_most("the node", percent, TRAFFIC_LIMIT, "% of a core"))
+        met.append(at_least("wakes / messages", woken / sent, 0.95))
+    return all(met)
+
+
+def _send_and_read(place: NodePlace, recipients: Iterator[str], length_s: float) -> int:
+    """Send ``PER_S`` messages a second for ``length_s``, and return how many. Each is read ``TURN_S`` later."""
+    reader = place.client("reader").with_folder(StateMail(f"{place.base}/state/sotbus", "instance"))
+    ids, lag = list(islice(recipients, int(length_s * PER_S))), int(TURN_S * PER_S)
+    with place.connect_agent() as sock:
+        begun = time.monotonic()
+        for number in range(len(ids) + lag):
+            time.sleep(max(0.0, begun + number / PER_S - time.monotonic()))
+            if number < len(ids):
+                must(sock, sending(ids[number], TEXT))
+            if number >= lag:
+                advance(reader, ids[number - lag], look_at(reader, ids[number - lag], print))
+    return len(ids)
+
+
+BENCHMARKS = (resolution, sends, traffic)

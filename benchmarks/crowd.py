@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import os
 import subprocess
 import sys
 import time
@@ -22,8 +24,8 @@ if TYPE_CHECKING:
     from benchmarks.node_place import NodePlace
 
 FORKER = """\
-import json, os, socket, sys
-path, host, protocol, count, waits = sys.argv[1:]
+import json, os, select, socket, sys
+path, host, protocol, harness, count, waits, turn_s = sys.argv[1:]
 children, (ready, tell) = [], os.pipe()
 def session(number):
     sock = socket.socket(socket.AF_UNIX)
@@ -33,11 +35,14 @@ def session(number):
         return op == "wait" or json.loads(sock.recv(65536))["payload"]
     call("hello", protocol=int(protocol), host=host, role="cli")
     start = int(open("/proc/self/stat").read().rpartition(")")[2].split()[19])
-    own = call("register", harness="pi", handle=f"worker-{number}", pid=os.getpid(), start=start)
+    own = call("register", harness=harness, handle=f"worker-{number}", pid=os.getpid(), start=start)
     print(os.getpid(), own["id"], flush=True)
     if waits == "True":
         call("wait")
     os.write(tell, b"1")
+    while turn_s != "None" and 0 not in select.select([0, sock], [], [])[0] and sock.recv(65536):
+        select.select([0], [], [], float(turn_s))
+        call("wait")
     os.read(0, 1)
 for number in range(int(count)):
     if not (pid := os.fork()):
@@ -56,27 +61,45 @@ for pid in children:
 
 
 @contextmanager
-def crowd(place: NodePlace, count: int, *, watchers: bool) -> Iterator[list[str]]:
-    """Keep sessions alive on a running node; yields their IDs. :param watchers: whether each waits to be woken."""
+def crowd(
+    place: NodePlace, count: int, *, watchers: bool, harness: str = "pi", turn_s: float | None = None
+) -> Iterator[list[str]]:
+    """Keep sessions alive on a running node, and yield their IDs.
+
+    :param watchers: whether each waits to be woken.
+    :param turn_s: the seconds after a wake at which a session waits again. By default it is woken only once.
+    """
     path = str(Path(place.socket).with_name("agent.sock"))
     client = place.client("template")
     template = join.join(client).handle
-    words = [sys.executable, "-S", "-c", FORKER, path, place.host, str(PROTOCOLS[0]), str(count), str(watchers)]
-    with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as forker:
+    arguments = map(str, (path, place.host, PROTOCOLS[0], harness, count, watchers, turn_s))
+    words = [sys.executable, "-S", "-c", FORKER, *arguments]
+    with subprocess.Popen(words, env=place.environ, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as forker:
         assert forker.stdout is not None
         entry, processes = client.registry.entry(template) or {}, Processes(client.box)
         entries: dict[str, Any] = {}
         for number in range(count):
             pid, instance = forker.stdout.readline().split(maxsplit=1)
             record, handle, root = records.Record(), f"worker-{number}", f"/home/u/project/{number}"
-            record.harness, record.instance = "pi", instance.strip()
+            record.harness, record.instance, record.sees_person = harness, instance.strip(), True
             record.conversation, record.since, record.activity = record.instance, time.time(), records.IDLE
             record.pid, record.start, record.pidns, record.boot = processes.named(int(pid), int(start_ticks(pid) or 0))
             record.handle = record.handles[root] = handle
-            records.write(records.Records(client.folder, client.box).path(f"pi-{pid}-{record.start}"), record)
-            own = {"pid": record.pid, "start": record.start, "instance": record.instance, "harness": "pi"}
+            records.write(records.Records(client.folder, client.box).path(f"{harness}-{pid}-{record.start}"), record)
+            own = {"pid": record.pid, "start": record.start, "instance": record.instance, "harness": harness}
             entries[handle] = entry | own | {"root": root, "slot": f"{handle}.txt"}
             for path in (client.folder.inbox(handle), client.folder.cursor(handle)):
                 Path(path).touch()
         client.registry.update(lambda document: document.update(agents=entries) or True, 5.0)
         yield [one["instance"] for one in entries.values()]
+
+
+def report_status(place: NodePlace, status: str) -> None:
+    """Write Claude Code's file for each session of a node, with a ``status`` such as ``idle`` or ``busy``."""
+    folder, machine = place.base / ".claude" / "sessions", Path("/etc/machine-id")
+    folder.mkdir(parents=True, exist_ok=True)
+    domain = f"linux:{machine.read_text().strip() if machine.exists() else ''}:{os.readlink('/proc/self/ns/pid')}"
+    client = place.client("template")
+    for record in records.Records(client.folder, client.box).live():
+        state = {"pid": record.pid, "procStart": str(record.start), "pidDomain": domain, "sessionId": record.instance}
+        (folder / f"{record.pid}.json").write_text(json.dumps(state | {"status": status}))

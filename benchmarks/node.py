@@ -39,6 +39,7 @@ ROUNDS = sized(5, 1)
 MANY_TARGET = 4.0
 LINES_PER_SYNC = 10.0
 JETSTREAM_LIMIT = RegressionLimit(1.0)
+ADDRESSED_LIMIT = RegressionLimit(0.55)
 JETSTREAM, REDIS = "NATS JetStream", "Redis Streams"
 
 
@@ -108,8 +109,8 @@ def many(base: Path) -> bool:
     """64 connections, each with one message under way for the same mailbox; beside one connection, and brokers.
 
     All the clients are one thread of this process, and the brokers' are the same loop (:mod:`benchmarks.brokers`). The
-    limits are for ``comm.file`` without a message ID, as a broker's message has none. The rates with IDs, and of a
-    session's ``send`` to an address, are stated beside it.
+    targets are for ``comm.file`` without a message ID, as a broker's message has none. The rate with IDs is stated
+    beside it, and a session's ``send`` to an address has a regression limit.
     """
     node = NodePlace(base, "hub")
     node.configure("hub")
@@ -178,6 +179,7 @@ def _compared(node: NodePlace, pid: int, sides: dict[str, Callable[[], float]]) 
             print(f"{name}, {CLIENTS} clients: {theirs:.0f} messages/s; {ratios}")
     if theirs := middle.get(JETSTREAM):
         met = at_least(f"the node / {JETSTREAM}", middle["node"] / theirs, JETSTREAM_LIMIT) and met
+        met = at_least(f"to an address / {JETSTREAM}", middle["addressed"] / theirs, ADDRESSED_LIMIT) and met
     return met
 
 

@@ -37,6 +37,15 @@ max_bytes = 1073741824
 """
 """A benchmark sends more than the default quotas allow, and reads nothing. The node still checks each of them."""
 
+SETUP_WAKE = """[wake]
+text = true
+budget = 30
+"""
+"""The wake settings that ``sotbus setup`` writes."""
+
+INHERITED = ("SOT", "XDG", "CLAUDE", "TMUX")
+"""The prefixes of the variables that would connect a node or its sessions to the user's own files or terminal."""
+
 USER = pwd.getpwuid(os.geteuid()).pw_name
 
 
@@ -50,7 +59,7 @@ class NodePlace:
         self.socket = str(self.base / "run" / "sotbus" / "sotbus.sock")
         for folder in (self.base / "run", self.config):
             folder.mkdir(parents=True, mode=0o700)
-        self.environ = {name: value for name, value in os.environ.items() if not name.startswith(("SOT", "XDG"))} | {
+        self.environ = {name: value for name, value in os.environ.items() if not name.startswith(INHERITED)} | {
             "HOME": str(self.base),
             "XDG_RUNTIME_DIR": str(self.base / "run"),
             "XDG_STATE_HOME": str(self.base / "state"),
@@ -74,10 +83,14 @@ class NodePlace:
         lines = ['plugins = ["filesystem", "zmq"]', "[topology]", f'hub = "{hub}"']
         if listen is not None:
             lines += ["[plugin.zmq]", f'listen = "{listen}"']
-        lines.append(NO_QUOTAS)
+        lines += [SETUP_WAKE, NO_QUOTAS]
         (self.config / f"{self.host}.toml").write_text("\n".join(lines) + "\n")
         self.sotbus("keys", "new")
         return str(json.loads(self.sotbus("keys", "show", "--json"))["public_key"])
+
+    def configure_alone(self, wake: str = SETUP_WAKE) -> None:
+        """Write the config of a node without links, which loads the default plugins, and so knows the agents."""
+        (self.config / f"{self.host}.toml").write_text(wake + NO_QUOTAS)
 
     def trust(self, host: str, key: str, role: str, address: str | None = None, more: str = "") -> None:
         """Add a peer to the peers file. :param more: further lines of its table."""

@@ -11,26 +11,61 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
+from statistics import median
 from uuid import uuid4
 
-from benchmarks.crowd import crowd
-from benchmarks.harness import at_most, in_blocks, ms, ratio, sized, until
+from benchmarks.crowd import crowd, report_status
+from benchmarks.harness import at_most, cpu_s, in_blocks, ms, ratio, sized, until
 from benchmarks.node_place import SOTBUS, NodePlace, ask
+from sotbus.comm.mailbox.reader import advance, look_at
+from sotbus.comm.registry.entry import Entry
+from sotbus.comm.session import join
+from sotbus.comm.session.outbox import Outbox
 from sotbus.machine.processes import start_ticks
+from sotbus.node.wake.activity import BUSY
+from sotbus.node.wake.loop import NO_WAKER
 
 ROUNDS = sized(30, 1)
 WOKEN_MS = 100.0
+SETTLE_S = sized(0.3, 0.0)
+"""Seconds between a watcher's arrival and a send, so that the check on its arrival does not find the message."""
 UNREAD = sized(5000, 5)
 SENDS = sized(4000, 5)
+SESSIONS = sized(1000, 2)
+WARM_S = sized(10.0, 0.0)
+MEASURED_S = sized(60.0, 0.1)
+"""Long enough to include the tasks that run once a minute."""
 
 
 def woken(base: Path) -> bool:
-    """From the response to a send to the end of ``sotbus hook wait``, which wakes its session by that."""
+    """Measure from the end of a send to the exit of ``sotbus hook wait``, which wakes its session.
+
+    A send to an address passes through the node. A plain send to ``@handle`` does not, so the node must notice it.
+    """
     place = NodePlace(base, "vm")
+    place.configure_alone()
     with place.running():
-        times = [send_to_wake(place) for _ in range(ROUNDS)]
-    print(f"woken after the response: {ms(times)}")
-    return at_most("median", sorted(times)[ROUNDS // 2] * 1e3, WOKEN_MS, "ms")
+        addressed = [send_to_wake(place) for _ in range(ROUNDS)]
+        plain = [_plain_send_to_wake(place) for _ in range(ROUNDS)]
+    print(f"woken after a send to an address: {ms(addressed)}; after a plain send to a handle: {ms(plain)}")
+    met = at_most("to an address, median", median(addressed) * 1e3, WOKEN_MS, "ms")
+    return at_most("to a handle, median", median(plain) * 1e3, WOKEN_MS, "ms") and met
+
+
+def _plain_send_to_wake(place: NodePlace) -> float:
+    """Return the seconds from the end of ``Outbox.send`` until its recipient, a new session, is woken."""
+    sender = place.client("sender")
+    join.join(sender)
+    with idle_session(place) as (address, until_woken):
+        entries = Entry.items(sender.registry.agents())
+        handle = next(handle for handle, entry in entries if entry.instance == address.partition("@")[0])
+        time.sleep(SETTLE_S)
+        Outbox(sender).send(handle, "x")
+        begun = time.perf_counter()
+        until_woken()
+        took = time.perf_counter() - begun
+    advance(sender, handle, look_at(sender, handle, print))  # the next session takes over the handle
+    return took
 
 
 def send_to_wake(place: NodePlace) -> float:
@@ -71,6 +106,7 @@ import subprocess, sys
 conversation, *sotbus = sys.argv[1:]
 own = {**__import__("os").environ, "CLAUDE_CODE_SESSION_ID": conversation}
 run = lambda *words: subprocess.run([*sotbus, *words], env=own, input="{}", capture_output=True, text=True)
+run("join")
 print(run("register", "--conversation", conversation).stdout.strip(), flush=True)
 print(run("hook", "wait", "--harness", "claude").returncode, flush=True)
 """
@@ -78,25 +114,54 @@ print(run("hook", "wait", "--harness", "claude").returncode, flush=True)
 
 
 def backlog(base: Path) -> bool:
-    """Sends to one session while another has much mail and cannot be woken; and the same on a node without it."""
+    """Measure what unread mail costs the node, and a send to another session, beside a node that has none.
+
+    First one session that cannot be woken has thousands of messages. Then 1,000 sessions of Claude Code have one each:
+    idle but without a watcher, and then busy.
+    """
+    clear, loaded = NodePlace(base, "clear"), NodePlace(base, "loaded")
     with ExitStack() as stack:
-        sides, nodes = {}, []
-        for name, unread in (("none", 0), ("unread", UNREAD)):
-            place = NodePlace(base, name)
-            place.configure(name)
-            nodes.append(stack.enter_context(place.running()))
-            busy, other = stack.enter_context(crowd(place, 2, watchers=False))
-            sock = stack.enter_context(place.connect_to(str(Path(place.socket).with_name("agent.sock"))))
-            ask(sock, "register", {"harness": "pi", "pid": os.getpid(), "start": int(start_ticks(os.getpid()) or 0)})
-            for _ in range(unread):
-                _send(sock, busy)
-            if unread:
-                until(lambda place=place: place.status()["not_woken"], "a refused wake, which the node keeps retrying")
-            sides[name] = partial(_send, sock, other)
-        wall = in_blocks(sides, SENDS, nodes, blocks=20)
-    print(f"a send beside no unread mail: {ms(wall['none'])}; beside {UNREAD} messages: {ms(wall['unread'])}")
-    print(f"  ratio of the means: {sum(wall['unread']) / sum(wall['none']):.2f} x")
-    return at_most("beside unread mail / beside none", ratio(wall["unread"], wall["none"]), 1.1)
+        clear_pid, clear_sock, (alone,) = stack.enter_context(_node_with_sessions(clear, 1))
+        pid, sock, (other, *stuck) = stack.enter_context(_node_with_sessions(loaded, 1 + SESSIONS))
+
+        def compare(what: str, most: float) -> bool:
+            sides = {"clear": partial(_send, clear_sock, alone), "loaded": partial(_send, sock, other)}
+            wall = in_blocks(sides, SENDS, (clear_pid, pid), blocks=20)
+            print(f"a send beside no unread mail: {ms(wall['clear'])}; beside {what}: {ms(wall['loaded'])}")
+            print(f"  ratio of the means: {sum(wall['loaded']) / sum(wall['clear']):.2f} x")
+            return at_most("ratio of the medians", ratio(wall["loaded"], wall["clear"]), most)
+
+        for _ in range(UNREAD):
+            _send(sock, stuck[0])
+        _until_refused(loaded, stuck[:1], NO_WAKER)
+        met = [compare(f"{UNREAD} unread messages of one session", 1.1)]
+        for status, why, what in (("idle", NO_WAKER, "unreachable"), ("busy", BUSY, "busy")):
+            report_status(loaded, status)
+            for address in stuck:
+                _send(sock, address)
+            _until_refused(loaded, stuck, why)
+            met.append(compare(f"{SESSIONS} {what} sessions with unread mail", 1.2))
+            time.sleep(WARM_S)
+            before = cpu_s(pid)
+            time.sleep(MEASURED_S)
+            met.append(at_most("the node", 100 * (cpu_s(pid) - before) / MEASURED_S, 2, "% of a core"))
+    return all(met)
+
+
+@contextmanager
+def _node_with_sessions(place: NodePlace, count: int) -> Iterator[tuple[int, socket.socket, list[str]]]:
+    """Run a node with idle sessions that have no watchers. Yield its pid, a sender's connection, and their IDs."""
+    place.configure_alone()
+    with place.running() as pid, crowd(place, count, watchers=False, harness="claude") as ids:
+        report_status(place, "idle")
+        place.register()
+        with place.connect_agent() as sock:
+            yield pid, sock, ids
+
+
+def _until_refused(place: NodePlace, ids: list[str], why: str) -> None:
+    wanted = dict.fromkeys(ids, why).items()
+    until(lambda: wanted <= place.status()["not_woken"].items(), f"wakes that are refused with '{why}'")
 
 
 def _send(sock: socket.socket, to: str) -> None:

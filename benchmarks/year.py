@@ -97,7 +97,7 @@ class _Use:
             "sotbus send @handle": lambda: reader.run(SOTBUS, "send", to, TEXT),
             "sotbus send --id ID @handle": lambda: reader.run(SOTBUS, "send", "--id", str(uuid.uuid4()), to, TEXT),
             "sotbus list": lambda: reader.run(SOTBUS, "list", expect=to),
-            "sotbus recipients": lambda: reader.run(SOTBUS, "recipients", expect=to),
+            "sotbus recipients": lambda: reader.run(SOTBUS, "recipients", expect=agent.handle),
             "sotbus poll": poll,
             "hook turn-end": lambda: reader.hook("turn-end"),
             "hook start": lambda: reader.hook("start", source="resume"),
