@@ -35,7 +35,9 @@ class Screen:
         self.pilot, self.press = pilot, pilot.press
 
     def lines(self):
-        return [strip.text.rstrip() for strip in self.pilot.app.screen._compositor.render_strips()]
+        screen = self.pilot.app.screen
+        screen._refresh_layout()  # else a widget that has just grown is drawn with its old height
+        return [strip.text.rstrip() for strip in screen._compositor.render_strips()]
 
     async def shows(self, *texts, without=()):
         """Wait until the screen has each text and none of the others; returns it."""
