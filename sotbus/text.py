@@ -35,6 +35,11 @@ def is_control(character: str) -> bool:
     return character < " " or "\x7f" <= character <= "\x9f" or character in "\u2028\u2029"
 
 
+def counted(number: int, noun: str, plural: str = "") -> str:
+    """Format a count with its noun: ``1 inbox``, ``2 inboxes``."""
+    return f"{number} {noun if number == 1 else plural or noun + 's'}"
+
+
 def seconds(length_s: float) -> str:
     """Format a duration for display: ``4.6s`` for 4.599983."""
     return f"{round(length_s, 1 if length_s >= 1 else 2):g}s"

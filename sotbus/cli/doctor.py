@@ -16,13 +16,14 @@ from sotbus.comm.folder import Folder
 from sotbus.comm.settings import Topology
 from sotbus.config import loader as configuration
 from sotbus.doctor import checkup, signals
-from sotbus.doctor.check import FAULT, OK, SKIPPED, Check, counted
+from sotbus.doctor.check import FAULT, OK, SKIPPED, Check
 from sotbus.doctor.checks.box import loadable
 from sotbus.doctor.place import Place
 from sotbus.doctor.prove import peer, probe, round_trip
 from sotbus.errors import EX_FAILED, ConfigError, FolderError, SotbusError, UsageError
 from sotbus.machine.box import Box
 from sotbus.plugin.lock_managers import resolve
+from sotbus.text import counted
 
 LEAST_ROOM = 20
 """Minimum number of terminal columns that must remain beside the check names for the checks' texts to be wrapped."""

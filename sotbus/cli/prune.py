@@ -25,11 +25,10 @@ from sotbus.comm.session import old_rows
 from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.mail import Mailbox, own_mailboxes
 from sotbus.comm.session.subagent_mail import subagent_mailboxes
-from sotbus.doctor.check import counted
 from sotbus.errors import EX_FAILED, FolderError, InboxBusy, NeedsNode, Refused, SotbusError, UsageError
 from sotbus.machine import HAS_NODE
 from sotbus.node.messages.lines import canonical_id, moved_id
-from sotbus.text import ago, bounded
+from sotbus.text import ago, bounded, counted
 from sotbus.wire.operations import PruneRequest, ThreadRequest
 
 TYPE_CHECKING = False

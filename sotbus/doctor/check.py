@@ -72,11 +72,6 @@ def some(items: Sequence[str]) -> str:
     return ", ".join(items[:LISTED]) + (f" and {more} more" if more > 0 else "")
 
 
-def counted(number: int, noun: str, plural: str = "") -> str:
-    """Format a count with its noun: ``1 inbox``, ``2 inboxes``."""
-    return f"{number} {noun if number == 1 else plural or noun + 's'}"
-
-
 def size(number: float) -> str:
     """Format a number of bytes with a binary unit, such as ``1.5 MiB``."""
     for unit in ("bytes", "KiB", "MiB", "GiB"):

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING
 import trio
 
 from sotbus.node.notices import GONE, PENDING, UNDELIVERED, UNREAD
-from sotbus.node.sessions.directory import parse_instance
 from sotbus.runtime.threads import run_in_thread
 from sotbus.runtime.ticks import tick
 
@@ -102,17 +101,12 @@ class NoticeCopies:
         """Say why a notice in this state does not reach its target, or return ``""`` if it does."""
         if state in (UNDELIVERED, GONE, PENDING):
             return "which could not be delivered" + " yet" * (state == PENDING)
-        if state != UNREAD or not (sessions := self._sessions(target)):
+        if state != UNREAD or not (sessions := self._instances.with_id(target)):
             return ""
         live = list(filter(self._instances.is_live, sessions))
         if not live:
             return "which is not running"
         return "which is paused" if all(map(self._is_paused, live)) else ""
 
-    def _sessions(self, target: str) -> list[RegisteredSession]:
-        instance = parse_instance(target) if "@" not in target else None
-        several = self._instances.sessions.get(instance.uuid, ()) if instance else ()
-        return [session for session in several if session.instance == instance]
-
     def _name(self, target: str) -> str:
-        return next((session.label or session.handle for session in reversed(self._sessions(target))), "")
+        return next((session.label or session.handle for session in reversed(self._instances.with_id(target))), "")

@@ -10,6 +10,7 @@ from collections import Counter
 from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.cli.layout import cells, padded
+from sotbus.text import counted
 from sotbus.wire.listing import INBOX
 from sotbus.wire.message import shown
 
@@ -82,7 +83,7 @@ def jobs_line(session: Session) -> str:
     texts = [f"#{job.id} {job.name} ({' '.join(filter(None, (job.state, age(job.age_s))))})" for job in jobs]
     more = f" and {count - len(jobs)} more" if count > len(jobs) else ""
     others = f"; started {session.job_count - count} for others" if session.job_count > count else ""
-    return shown(f"{'waiting for ' * is_waiting}{_counted(count, 'job')}: {', '.join(texts)}{more}{others}")
+    return shown(f"{'waiting for ' * is_waiting}{counted(count, 'job')}: {', '.join(texts)}{more}{others}")
 
 
 def in_order(sessions: Iterable[Session], wanted: str = "") -> list[Session]:
@@ -123,14 +124,10 @@ def headline(overview: Overview) -> str:
     sessions = [session for session in overview.sessions if session.kind != "service"]
     states, services = Counter(session.state for session in sessions), sum(map(_is_service, overview.sessions))
     unread = sum(session.unread > 0 for session in overview.sessions)
-    total = _counted(len(sessions), "session") + (f", {_counted(services, 'service')}" if services else "")
+    total = counted(len(sessions), "session") + (f", {counted(services, 'service')}" if services else "")
     paused = sum(bool(session.paused) or session.state == "paused" for session in sessions)
     stopped = f"{states['blocked']} blocked" + (f", {paused} paused" if paused else "")
     return f"{total}: {states['working']} working, {stopped}, {unread} with unread mail"
-
-
-def _counted(count: int, noun: str) -> str:
-    return f"{count} {noun}{'' if count == 1 else 's'}"
 
 
 class Table:

@@ -20,7 +20,7 @@ REFILL_S = 180.0
 SPENT, MANUAL = "budget", "manual"
 """The reasons for a pause: the budget has run out, or the person ran ``sotbus pause``."""
 
-PAUSE_REASONS = {SPENT: "paused, because its wake budget ran out", MANUAL: "paused with 'sotbus pause'"}
+PAUSE_REASONS = {SPENT: "paused, because its wake budget ran out", MANUAL: "paused by its user"}
 
 
 def how_to_resume(name: str) -> str:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from sotbus.comm.session import record as records
-from sotbus.comm.session.budget import MANUAL, SPENT, pause_reason
+from sotbus.comm.session.budget import PAUSE_REASONS, pause_reason
 from sotbus.comm.session.session import agent_key
 from sotbus.comm.session.work_state import STATES
 
@@ -11,9 +11,6 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.comm.registry.entry import Entry
     from sotbus.comm.session.client import Client
-
-PAUSES = {SPENT: "paused, because it was woken too often", MANUAL: "paused by its user"}
-"""The description of each reason for a pause."""
 
 MEANINGS = {
     records.BLOCKED: "blocked, waiting for its user",
@@ -30,12 +27,12 @@ def state_note(name: str, state: str, pause: str = "", *, by_person: bool = Fals
     :param pause: the reason for the recipient's pause, if it is paused.
     :param by_person: whether the message was sent from the person's inbox, and so passes a pause.
     """
-    if pause in PAUSES and by_person:
-        return f"{name} is {PAUSES[pause]}. Its user's mail still wakes it; other mail waits for 'sotbus resume'"
-    if pause in PAUSES:
+    if pause in PAUSE_REASONS and by_person:
+        return f"{name} is {PAUSE_REASONS[pause]}. Your mail still wakes it; other mail waits for 'sotbus resume'"
+    if pause in PAUSE_REASONS:
         return (
-            f"{name} is {PAUSES[pause]}. Your message is stored, but will not wake it until its user resumes it; "
-            "do not send it again"
+            f"{name} is {PAUSE_REASONS[pause]}. Your message is stored, but will not wake it until its user resumes "
+            "it; do not send it again"
         )
     return f"{name} is {MEANINGS.get(state, state)}"
 

@@ -9,12 +9,13 @@ from collections.abc import Callable, Iterator
 from functools import partial
 
 from sotbus.comm.folder import MADE_FOLDERS, OTHERS, ROOT_PREFIXES, Folder
-from sotbus.doctor.check import Check, NotChecked, counted, fault, ok, size, some
+from sotbus.doctor.check import Check, NotChecked, fault, ok, size, some
 from sotbus.doctor.checks.access import denied, unreadable
 from sotbus.doctor.place import PROBE_FILES, Place
 from sotbus.errors import FolderError
 from sotbus.files import is_there
 from sotbus.machine import mounts
+from sotbus.text import counted
 
 SPACE_BYTES = 1 << 20
 """Minimum free space. With less, appending a large message may fail (the default text limit is 256 KiB)."""

@@ -6,8 +6,9 @@ from typing import TYPE_CHECKING
 
 from sotbus.client.connection import RESTART_HINT
 from sotbus.client.inbox import InboxClient
-from sotbus.doctor.check import Check, NotChecked, counted, fault, ok, warning
+from sotbus.doctor.check import Check, NotChecked, fault, ok, warning
 from sotbus.errors import NeedsNode, Refused
+from sotbus.text import counted
 from sotbus.wire.message import shown
 from sotbus.wire.operations import ResolveRequest
 

@@ -7,9 +7,10 @@ from typing import TYPE_CHECKING
 
 from sotbus.comm.registry.entry import age_s
 from sotbus.comm.session.autostart import start_hint
-from sotbus.doctor.check import Check, NotChecked, counted, fault, ok, some, warning
+from sotbus.doctor.check import Check, NotChecked, fault, ok, some, warning
 from sotbus.errors import NeedsNode, Refused, SotbusError
 from sotbus.node.store.store import FILE
+from sotbus.text import counted
 from sotbus.wire.message import shown
 
 if TYPE_CHECKING:

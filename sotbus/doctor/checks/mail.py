@@ -10,8 +10,9 @@ from sotbus.comm.folder import open_regular, read_start
 from sotbus.comm.lock.flock import LockTimeoutError
 from sotbus.comm.mailbox.blocks import end_of_last_line, newlines_between
 from sotbus.comm.mailbox.cursor import Cursor
-from sotbus.doctor.check import Check, NotChecked, counted, fault, ok, size, some
+from sotbus.doctor.check import Check, NotChecked, fault, ok, size, some
 from sotbus.doctor.place import Place
+from sotbus.text import counted
 from sotbus.wire import message
 
 LINES_BYTES = 1 << 24

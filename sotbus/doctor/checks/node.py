@@ -8,11 +8,12 @@ from sotbus.comm.lock import gate
 from sotbus.comm.session.autostart import start_hint
 from sotbus.comm.settings import ENDPOINT, HUB
 from sotbus.config.loader import setup_record
-from sotbus.doctor.check import FAULT, Check, NotChecked, counted, fault, ok
+from sotbus.doctor.check import FAULT, Check, NotChecked, fault, ok
 from sotbus.doctor.checks.hooks import programs_with_hooks
 from sotbus.doctor.checks.node_start import obstacle
 from sotbus.doctor.place import Place
 from sotbus.machine import HAS_NODE, NO_NODE
+from sotbus.text import counted
 
 NONE_NEEDED = "no node is running; none is needed"
 SERVE = "run 'sotbus serve'" if HAS_NODE else NO_NODE

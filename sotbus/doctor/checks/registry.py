@@ -10,9 +10,10 @@ from sotbus.comm.folder import read_file
 from sotbus.comm.registry import json_text
 from sotbus.comm.registry.entry import Entry, age_s
 from sotbus.comm.registry.handles import is_handle
-from sotbus.doctor.check import Check, NotChecked, counted, fault, ok, some
+from sotbus.doctor.check import Check, NotChecked, fault, ok, some
 from sotbus.doctor.checks.access import unreadable
 from sotbus.doctor.place import Place
+from sotbus.text import counted
 from sotbus.wire.message import shown
 
 SKEW_S = 5

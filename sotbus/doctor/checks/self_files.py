@@ -8,11 +8,12 @@ import shlex
 from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session import self_file
 from sotbus.comm.session.self_file import NOPANE
-from sotbus.doctor.check import Check, counted, fault, ok, some
+from sotbus.doctor.check import Check, fault, ok, some
 from sotbus.doctor.place import Place
 from sotbus.errors import FolderError
 from sotbus.machine.harnesses import is_shared
 from sotbus.machine.processes import is_alive
+from sotbus.text import counted
 
 PROCESS_FILE = re.compile(r"__sotbus-(?!sid-|ns-)(?:tmux-(\d+)-(\d+)-\d+|[a-z][a-z_-]*-(\d+)-(\d+))-[0-9a-f]{8}\.txt$")
 """Pattern for the names of self files (which store a session's handle) that belong to one process.

@@ -85,6 +85,7 @@ class Expectations:
     ) -> None:
         self._table = table
         self._pipeline = pipeline
+        self._instances = pipeline.router.recipients.instances
         self._receipts = receipts
         self._node = receipts.node
         self._states = states
@@ -214,7 +215,7 @@ class Expectations:
             keys = [(SERVICE, asker.lower())]
         else:
             keys = [(INSTANCE, parent), *([(SUBAGENT, asker)] if child else [])]
-            if (session := self._states.live_session(self._successors.current(parent))) is not None:
+            if (session := self._instances.find_live(self._successors.current(parent))) is not None:
                 keys += self._mail.keys(session, snapshot.agents)
         return [self._mail.clients[kind].folder.inbox(key) for kind, key in dict.fromkeys(keys)]
 

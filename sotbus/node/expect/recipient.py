@@ -71,23 +71,18 @@ class RecipientStates:
             is_up = service is not None and service.up
             return RecipientState(id=filed.mailbox, state=RUNNING) if is_up else _gone(filed.mailbox, ENDED)
         name = filed.mailbox.partition("/")[0]
-        if (session := self.live_session(name)) is not None:
+        if (session := self._instances.find_live(name)) is not None:
             return self._describe_session(session, filed, snapshot)
         successor = self._successors.current(name)
         if self._successors.is_live(successor):
             return RecipientState(**_gone(name, CLEARED), successor=successor)
         return _gone(name, ENDED)
 
-    def live_session(self, name: str) -> RegisteredSession | None:
-        """Return the running session with this ID, or None."""
-        known = self._instances.sessions.get(name.partition("~")[0], ())
-        return next((found for found in known if str(found.instance) == name and self._instances.is_live(found)), None)
-
     def _describe_holder(self, filed: Indexed, snapshot: RegistrySnapshot) -> RecipientState:
         """Describe the session that holds a handle. A new holder gets the handle's unread mail, but no other."""
         if (entry := Entry.find(snapshot.agents, filed.mailbox)) is None:
             return RecipientState() if snapshot.trouble else _gone("", ENDED)
-        if (session := self.live_session(entry.instance)) is not None:
+        if (session := self._instances.find_live(entry.instance)) is not None:
             began = stamp(session.since)
             if filed.ts < began and "" < self._read_at(filed) < began:
                 return _gone(entry.instance, CLEARED)

@@ -10,9 +10,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from sotbus.comm.mailbox import shown_replies
 from sotbus.comm.registry.entry import Entry, age_s
 from sotbus.comm.registry.handles import is_handle
-from sotbus.comm.session.budget import how_to_resume, pause_reason
+from sotbus.comm.session.budget import PAUSE_REASONS, how_to_resume, pause_reason
 from sotbus.comm.session.mail import Mailbox
-from sotbus.comm.session.recipient_note import PAUSES
 from sotbus.comm.session.record import IDLE, WORKING
 from sotbus.errors import SotbusError
 from sotbus.label import clean
@@ -206,7 +205,7 @@ class LocalSessions:
     def _add_pause(self, row: Session, session: RegisteredSession) -> None:
         """Add the reason and the remedy to the row of a paused session, whether or not it has unread mail."""
         if reason := pause_reason(self._mail.last_record(session), self._activity.budget):
-            row.update(paused=reason, why=PAUSES.get(reason, "paused"), hint=how_to_resume(row.handle or row.id))
+            row.update(paused=reason, why=PAUSE_REASONS.get(reason, "paused"), hint=how_to_resume(row.handle or row.id))
 
     def _parked_with_mail(
         self, dead: list[RegisteredSession], agents: Mapping[str, Any], directory: Directory, live: set[str]
@@ -229,8 +228,8 @@ class LocalSessions:
         """Build a row for each of these session IDs that belongs to a closed conversation which can be resumed."""
         found = {}
         for name in sorted(names):
-            for session in self._instances.sessions.get(name.partition("~")[0], ()):
-                if str(session.instance) == name and not session.ended and try_resolve(session.instance, directory):
+            for session in self._instances.with_id(name):
+                if not session.ended and try_resolve(session.instance, directory):
                     found[name] = self._session(session, agents, PARKED)
                     found[name].row["label"] = session.label or session.handle
         return list(found.values())

@@ -91,9 +91,7 @@ class RecipientNotes:
 
     def _session(self, instance: str) -> RegisteredSession | None:
         """Return the session with this ID, preferably one that runs."""
-        known = self._instances.sessions.get(instance.partition("~")[0], ())
-        found = [session for session in known if str(session.instance) == instance]
-        return max(reversed(found), key=self._instances.is_live, default=None)
+        return max(reversed(self._instances.with_id(instance)), key=self._instances.is_live, default=None)
 
     def _describe(self, name: str, session: RegisteredSession, entry: Entry | None, sent: Dispatch) -> RecipientNote:
         if not self._instances.is_live(session):

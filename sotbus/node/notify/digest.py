@@ -6,6 +6,7 @@ from collections import Counter
 from typing import NamedTuple
 
 from sotbus.plugin.protocols import Notification
+from sotbus.text import counted
 from sotbus.wire.message import shown
 
 BLOCKED, PAUSED, MAIL = "blocked", "paused", "mail"
@@ -58,8 +59,8 @@ class Digest:
             lines = self._lines[kind]
             body += [f"({count} times) {line}" if count > 1 else line for line, count in lines.items()]
             if more := self._totals[kind] - lines.total():
-                body.append(f"and {_counted(more, f'more {NOUNS[kind]}')}")
-        summary = ", ".join(_counted(self._totals[kind], NOUNS[kind]) for kind in kinds)
+                body.append(f"and {counted(more, f'more {NOUNS[kind]}')}")
+        summary = ", ".join(counted(self._totals[kind], NOUNS[kind]) for kind in kinds)
         return Notification(f"sotbus on {node}: {summary}", "\n".join(body), kinds)
 
 
@@ -67,7 +68,3 @@ def _one_line(text: str, limit: int) -> str:
     """Shorten a text, and remove its line breaks so that it cannot pose as another event."""
     text = text.strip()
     return shown(" ".join(text[:limit].split())) + "..." * (len(text) > limit)
-
-
-def _counted(number: int, noun: str) -> str:
-    return f"{number} {noun}{'s' * (number != 1)}"

@@ -268,7 +268,7 @@ class _Page:
         A mailbox is left out if its session was resumed meanwhile.
         """
         instances, ids = self._pruner.instances, [mailbox.key for mailbox in going]
-        known = [found for key in ids for found in instances.sessions.get(key[:36], ()) if str(found.instance) == key]
+        known = [found for key in ids for found in instances.with_id(key)]
         self._counts["addresses"] += instances.drop(known) if self._request.apply else len(known)
         still = set(self._ended(INSTANCE, ids))
         return [mailbox for mailbox in going if mailbox.key in still]

@@ -278,8 +278,7 @@ class Remote:
 
         :param with_recipient: also ask what the recipient is doing.
         """
-        recipient = None
-        address = crossing.recipient if crossing.recipient.startswith("@") else f"{crossing.recipient}@{crossing.node}"
+        recipient, address = None, crossing.address
         peer = crossing.node if crossing.peer == ANY_BOX else crossing.peer
         origin = {"kind": "", "id": crossing.sender, "node": crossing.origin}
         try:

@@ -94,6 +94,15 @@ class Instances:
         """Check whether this node has seen a session with this ID, or a fork of it."""
         return instance.partition("~")[0] in self.sessions
 
+    def with_id(self, instance: Instance | str) -> list[RegisteredSession]:
+        """Return the sessions with this ID, one for each harness that has run it, the newest last."""
+        name = str(instance)
+        return [session for session in self.sessions.get(name.partition("~")[0], ()) if str(session.instance) == name]
+
+    def find_live(self, instance: Instance | str) -> RegisteredSession | None:
+        """Return the running session with this ID, or None."""
+        return next(filter(self.is_live, self.with_id(instance)), None)
+
     def is_live(self, session: RegisteredSession) -> bool:
         """Check whether a session is open and its process is running."""
         if session.process is None or session.ended:
@@ -102,7 +111,7 @@ class Instances:
 
     def is_parked(self, instance: Instance) -> bool:
         """Check whether a session is parked: this node knows it, no process runs it, and it has not ended for good."""
-        known = [session for session in self.sessions.get(instance.uuid, ()) if session.instance == instance]
+        known = self.with_id(instance)
         return bool(known) and not any(session.process or session.ended for session in known)
 
     def seen(self, session: RegisteredSession) -> float:
@@ -168,10 +177,7 @@ class Instances:
             displaced = self._displaced_by(new) if runs else []
             if any(session is not None and session.seen > new.seen for session in (before, *displaced)):
                 return
-            holders = (
-                session for session in self.sessions.get(new.instance.uuid, ()) if session.instance == new.instance
-            )
-            if any(session.process != new.process and self.is_live(session) for session in holders):
+            if any(session.process != new.process and self.is_live(session) for session in self.with_id(new.instance)):
                 return
             if before is not None:
                 is_live = self.is_live(before)
@@ -258,10 +264,9 @@ class Instances:
 
         Return True for an unknown ID.
         """
-        several = (session for session in self.sessions.get(instance.uuid, ()) if session.instance == instance)
         return all(
             self.seen(session) < before_s and (not session.process or self._has_exited(session.process))
-            for session in several
+            for session in self.with_id(instance)
         )
 
     def drop(self, several: Iterable[RegisteredSession]) -> int:
@@ -325,8 +330,7 @@ class Instances:
         UUID. It does not matter which agent program the other process is, because a mailbox belongs to the ID alone.
         """
         plain = Instance(conversation)
-        several = (session for session in self.sessions.get(conversation, ()) if session.instance == plain)
-        if not any(session.process != process and self.is_live(session) for session in several):
+        if not any(session.process != process and self.is_live(session) for session in self.with_id(plain)):
             return plain
         last = self._store.read("SELECT last FROM forks WHERE uuid = ?", (conversation,))
         return Instance(conversation, (last[0][0] if last else 1) + 1)

@@ -150,7 +150,7 @@ class Children(Mapping[Instance, tuple[Child, ...]]):
     def forget(self) -> None:
         """Remove the subagents of sessions that the node has forgotten."""
         with self._mutex:
-            gone = [parent for parent in self._bound if not self._sessions(parent)]
+            gone = [parent for parent in self._bound if not self._instances.with_id(parent)]
             keys = [(parent.uuid, parent.fork) for parent in gone]
             sql = "DELETE FROM children WHERE uuid = ? AND fork = ?"
             if keys:
@@ -192,13 +192,12 @@ class Children(Mapping[Instance, tuple[Child, ...]]):
         agent_id = self._tools.get(parent, OrderedDict()).get(tool)
         return self.find(parent, agent_id) if agent_id is not None else None
 
-    def _sessions(self, parent: Instance) -> list[RegisteredSession]:
-        return [session for session in self._instances.sessions.get(parent.uuid, ()) if session.instance == parent]
-
     def _has_turn(self, subagent: StoredSubagent) -> bool:
         if subagent.process == NO_TURN:
             return False
-        running = (session for session in self._sessions(subagent.parent) if session.process == subagent.process)
+        running = (
+            session for session in self._instances.with_id(subagent.parent) if session.process == subagent.process
+        )
         return any(map(self._instances.is_live, running))
 
     def _child(self, subagent: StoredSubagent) -> Child:

@@ -62,7 +62,7 @@ class Successors:
         chain = [instance]
         while (after := self._next.get(chain[-1])) is not None and after[0] not in chain:
             chain.append(after[0])
-        known = [session for name in chain for session in self._sessions(name)]
+        known = [session for name in chain for session in self._instances.with_id(name)]
         live = list(filter(self._instances.is_live, known))
         chosen = next(iter([*filterfalse(self._lingers, live), *reversed(live)]), None)
         chosen = chosen or max(known, key=self._instances.seen, default=None)
@@ -80,11 +80,7 @@ class Successors:
 
     def is_live(self, instance: str) -> bool:
         """Check whether a session with this ID is running."""
-        return any(map(self._instances.is_live, self._sessions(instance)))
-
-    def _sessions(self, instance: str) -> list[RegisteredSession]:
-        several = self._instances.sessions.get(instance.partition("~")[0], ())
-        return [session for session in several if str(session.instance) == instance]
+        return self._instances.find_live(instance) is not None
 
     def expire(self, before_s: float) -> None:
         """Forget the links that were made before ``before_s``, in seconds since the epoch."""

@@ -22,7 +22,7 @@ def test_a_manual_pause_holds_mail_across_a_restart_until_resume(desk):
     desk.node.end()
     desk.serve()
     until(lambda: desk.nodes.state()["not_woken"] == {U: "paused"})
-    assert "is paused with 'sotbus pause'" in command(desk, "doctor")[1]
+    assert "is paused by its user" in command(desk, "doctor")[1]
     assert not lead.take_wake()
     assert name in command(desk, "resume", "--all")[1]
     lead.expect_wake()
