@@ -322,9 +322,10 @@ class WakeLoop:
             self._records.forget(key)
             may_get_handle = session.handle and not holds(session, session.handle, agents)
             return self._retry(session, None, SELDOM_S) if may_get_handle else None
+        if hold is not None and not hold.why:  # it was woken for this mail
+            return Retry(self._clock(), SELDOM_S, hold.until)
         if hold is not None:
-            if hold.why:
-                self._refused(key, hold.why)
+            self._refused(key, hold.why)
             return self._retry(session, waiting, SOON_S if hold.is_polled else SELDOM_S, hold.until, hold.file)
         totals = {**waiting.totals, PID: pid}
         is_again = last is not None and not waiting.is_new
@@ -354,7 +355,7 @@ class WakeLoop:
                 self._settled(key)
                 self.woken[name] += 1
                 self._log.info("woken", address=str(session.instance), plugin=name, count=waiting.count)
-                return self._retry(session, waiting, SELDOM_S, math.inf if is_repeat else self._clock() + AGAIN_S)
+                return Retry(self._clock(), SELDOM_S, math.inf if is_repeat else self._clock() + AGAIN_S)
             if outcome is WakeOutcome.HELD:
                 break
         refused_s = self._refused(key, why)

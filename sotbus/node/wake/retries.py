@@ -1,18 +1,22 @@
 """The schedule of sessions that the wake loop must consider again although they get no new mail.
 
 A session is due when something that the last decision rested on has changed. Where no change can be observed, as with a
-suspended process or a waker that failed, it is polled. The polls of all sessions together have a fixed cost.
+suspended process or a waker that failed, it is polled. One pass checks and polls a fixed number of sessions.
 """
 
 from __future__ import annotations
 
 import heapq
+from itertools import islice
 from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.files import file_version
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
+
+CHECKS_PER_PASS = 100
+"""Maximum number of sessions whose files one pass checks again. They take turns."""
 
 POLLS_PER_PASS = 5
 """Maximum number of sessions that one pass polls. Those that are most overdue for their interval go first."""
@@ -37,8 +41,8 @@ class Retry(NamedTuple):
     since: float
     poll_s: float
     until: float
-    files: Sequence[str]
-    handle: str
+    files: Sequence[str] = ()
+    handle: str = ""
 
 
 class Retries:
@@ -46,20 +50,32 @@ class Retries:
 
     def __init__(self) -> None:
         self.waiting: dict[str, Retry] = {}
-        self._seen: dict[str, object] = {}
+        self._seen: dict[str, object] = {}  # the least recently checked first
 
     def due(self, now: float, agents: Mapping[str, object]) -> set[str]:
         """Return the sessions to consider now. This blocks on file I/O.
 
-        A session is due in the first pass after it was added, since its files may have changed while they were read.
-
         :param agents: the registry's entries.
         """
-        waiting, before = self.waiting.copy(), self._seen
-        self._seen = {key: _fingerprint(retry, agents) for key, retry in waiting.items()}
-        found = {key for key, retry in waiting.items() if retry.until <= now or self._seen[key] != before.get(key)}
+        waiting = self.waiting.copy()
+        found = self._changed({key: retry for key, retry in waiting.items() if retry.files or retry.handle}, agents)
+        found |= {key for key, retry in waiting.items() if retry.until <= now}
         overdue = ((abs(now - retry.since) / retry.poll_s, key) for key, retry in waiting.items() if key not in found)
         return found | {key for ratio, key in heapq.nlargest(POLLS_PER_PASS, overdue) if ratio >= 1}
+
+    def _changed(self, watched: Mapping[str, Retry], agents: Mapping[str, object]) -> set[str]:
+        """Check the next sessions, and return those whose files or registry entry have changed.
+
+        A new session counts as changed, since its files may have changed while they were read.
+        """
+        self._seen = {key: seen for key, seen in self._seen.items() if key in watched}
+        found = set()
+        for key in (*islice(self._seen, CHECKS_PER_PASS), *watched.keys() - self._seen.keys()):
+            before = self._seen.pop(key, None)
+            self._seen[key] = _fingerprint(watched[key], agents)
+            if self._seen[key] != before:
+                found.add(key)
+        return found
 
 
 def _fingerprint(retry: Retry, agents: Mapping[str, object]) -> object:

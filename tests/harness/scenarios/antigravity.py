@@ -171,7 +171,7 @@ def sdk_subagent(box):
     agent.begin_turn()
     child, first, second, third = agent.subagent(), unique("text"), unique("text"), unique("text")
     person = f"person@{box.node_name}"
-    assert "exited with code 0" not in child.run(f"sotbus send {person} {first}")
+    assert "sent anonymously" in child.run(f"sotbus send {person} {first}")  # not as its parent
     (native,) = re.findall(r"\b[0-9a-f]{32}\b", child.run("printenv ANTIGRAVITY_CONVERSATION_ID"))
     child.run(f"sotbus send {person} {second}")
     assert sender_of(box, second) == f"{agent.id}/{native}"

@@ -3,7 +3,7 @@
 import math
 from collections import Counter
 
-from sotbus.node.wake.retries import POLLS_PER_PASS, SELDOM_S, SOON_S, Retries, Retry
+from sotbus.node.wake.retries import CHECKS_PER_PASS, POLLS_PER_PASS, SELDOM_S, SOON_S, Retries, Retry
 
 
 def test_a_session_is_due_when_its_file_or_entry_changes_or_its_time_comes(tmp_path):
@@ -11,7 +11,7 @@ def test_a_session_is_due_when_its_file_or_entry_changes_or_its_time_comes(tmp_p
     retries.waiting["file"] = Retry(0, SELDOM_S, math.inf, [str(tmp_path / "a")], "")
     retries.waiting["entry"] = Retry(0, SELDOM_S, math.inf, [], "b")
     retries.waiting["time"] = Retry(0, SELDOM_S, 100, [], "")
-    assert retries.due(1, agents) == {"file", "entry", "time"}
+    assert retries.due(1, agents) == {"file", "entry"}
     agents["b"]["last_seen"] = "now"
     assert retries.due(2, agents) == set()
     (tmp_path / "a").write_text("idle")
@@ -19,6 +19,16 @@ def test_a_session_is_due_when_its_file_or_entry_changes_or_its_time_comes(tmp_p
     agents["b"]["state"] = "idle"
     assert retries.due(4, agents) == {"entry"}
     assert retries.due(100, agents) == {"time"}
+
+
+def test_a_crowd_is_checked_in_turns():
+    retries, names = Retries(), [str(number) for number in range(3 * CHECKS_PER_PASS)]
+    retries.waiting.update({name: Retry(0, SELDOM_S, math.inf, [], name) for name in names})
+    assert retries.due(1, {}) == set(names)
+    agents = {name: {"state": "idle"} for name in names}
+    passes = [retries.due(now, agents) for now in range(2, 6)]
+    assert list(map(len, passes)) == [CHECKS_PER_PASS] * 3 + [0]
+    assert set().union(*passes) == set(names)
 
 
 def test_polls_have_a_fixed_cost_and_reach_every_session():

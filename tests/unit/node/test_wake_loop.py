@@ -156,6 +156,19 @@ async def test_one_batch_is_one_wake_and_one_more_after_ten_minutes(
         assert (len(second.asked) + len(first.asked)) == 5
 
 
+async def test_a_woken_session_is_not_looked_at_again_before_it_gets_more_mail(state, autojump_clock):
+    session = Session(state, {"only": Waker()})
+    async with session.watched():
+        session.total = 1
+        await trio.sleep(10)
+        session.read, session.entry["state"] = 1, "working"
+        await trio.sleep(60)
+        assert (session.looks, len(session.charged)) == (1, 1)
+        session.total, session.entry["state"] = 2, "idle"
+        await trio.sleep(10)
+        assert len(session.charged) == 2
+
+
 async def test_a_store_that_fails_does_not_repeat_a_wake(state, autojump_clock, monkeypatch):
     def fail(*_):
         raise SotbusError("the disk is full")
