@@ -1,6 +1,7 @@
 """Agents read and send mail with the permissions that setup gave them."""
 
 import json
+import os
 import re
 
 from harness.agents import MESSAGE_ID, WAKE_LINE, Claude, Codex, unique
@@ -108,6 +109,7 @@ def inspector(box):
     listed = inspect("tools/list")["tools"]
     assert {tool["name"] for tool in listed} == set(OPERATIONS)
     values = {"to": "person", "text": "x", "id": box.json("send", "person", "hello")["id"], "wait": "1s"}
+    values["job"] = f"pid:{os.getpid()}"
     for tool in listed:
         names = tool["inputSchema"]["required"] + (["wait"] if tool["name"] == "ask" else [])
         arguments = [word for name in names for word in ("--tool-arg", f"{name}={values[name]}")]
