@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from sotbus.comm.session.budget import MANUAL
+from sotbus.comm.session.budget import MANUAL, pause_reason
 from sotbus.comm.session.record import load_own_record
 from sotbus.machine import harnesses
 
@@ -28,6 +28,8 @@ def for_answer(client: Client, *, is_subagent: bool) -> str:
     """Tell the sender of a message with ``--expect`` how it gets the answer."""
     if is_subagent or client.session.subagent:
         return "the answer, or one notice that none came, goes to your parent session if your turn has ended by then"
+    if pause_reason(load_own_record(client), client.settings.wake_budget):
+        return "this session is paused, so the answer wakes you only once your user has resumed it. End your turn"
     if _is_woken_by_mail(client):
         return "the answer, or one notice that none came, will wake you. Do not wait or poll; you can end your turn"
     return "you will get the answer, or one notice that none came; wait for it with 'sotbus poll --wait'"

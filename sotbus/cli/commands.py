@@ -394,6 +394,8 @@ def _read_human(parser: Parser, words: list[str]) -> Namespace:
     elif not after or after[0].startswith("-"):
         parser.parse(words)  # prints the help, or names an unknown option
         raise _not_sent(parser, f"give {'a target' if rest[0] == 'send' else 'the number of a message'} and a text")
+    elif rest[0] == "send" and "--" in after[2:] and after[1] != "--":
+        raise _not_sent(parser, "give one target", "send to each recipient in turn, or quote a text that contains --")
     else:
         given = parser.parse_with_text([*before, *between, rest[0], LITERAL + after[0]], after[1:])
         if not given.text:

@@ -12,6 +12,7 @@ from sotbus.cli.send import read_text
 from sotbus.cli.watchdog import watchdog
 from sotbus.client.inbox import InboxClient
 from sotbus.comm.session.autostart import make_node_client
+from sotbus.label import ANONYMOUS
 from sotbus.lean_json import dumps
 
 if TYPE_CHECKING:
@@ -51,11 +52,15 @@ def _read_new(inbox: InboxClient, ages: Ages, given: Namespace) -> None:
         output.flush()
         inbox.mark_read(page.messages[-1].number)
         shown += page.messages
-    answerable = [message.number for message in shown if not message.notice]
+    answerable = [message.number for message in shown if not message.notice and not _is_anonymous(message)]
     if not (shown or given.json):
         output.out(output.shown(f"No new messages for {page.address}."))
     elif answerable and not given.json:
         output.err(f"hint: to answer #{answerable[-1]}, run 'sotbus human reply {answerable[-1]} TEXT'")
+
+
+def _is_anonymous(message: InboxMessage) -> bool:
+    return message.from_.rpartition("@")[0].endswith(f" · {ANONYMOUS}")
 
 
 def _show(message: InboxMessage, ages: Ages, given: Namespace, mark: str = "") -> None:

@@ -27,8 +27,9 @@ INBOX = "human.inbox"
 
 def find_missing(node: NodeControl) -> dict[str, object]:
     """Return the value to write for each of the settings that the config does not name, by dotted key."""
-    missing: dict[str, object] = {key: value for key, value in WAKE.items() if key not in node.config.given}
-    if INBOX not in node.config.given:
+    given = {name.replace("_", ".") for name in node.config.given}
+    missing: dict[str, object] = {key: value for key, value in WAKE.items() if key not in given}
+    if INBOX not in given:
         in_use = _session_names(node)
         missing[INBOX] = next(name for name in _inbox_names() if name not in in_use and not _is_service(node, name))
     return missing

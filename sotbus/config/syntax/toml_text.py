@@ -63,7 +63,10 @@ class TomlSyntax:
         for stmt in reversed(statements):  # the table has a header, or consists of dotted keys
             if _is_within(parent, stmt.table) and _is_within(stmt.keys, parent):
                 line = lines.indentation(text, stmt.start) + _pair(keys[len(stmt.table) :], value)
-                return lines.insert(text, stmt.end, [line])
+                end = min((later.start for later in statements if later.start > stmt.start), default=len(text))
+                commented = re.compile(rf"^# {re.escape(line.partition('=')[0])}=[^\r\n]*", re.MULTILINE)
+                default = commented.search(text, stmt.end, end)  # a template explains the key there
+                return lines.insert(text, default.end() if default else stmt.end, [line])
         if parent:
             return _add_table(text, [f"[{_dotted(parent)}]", _pair(keys[-1:], value)])
         return lines.prepend(text, [_pair(keys, value)])

@@ -12,7 +12,7 @@ from sotbus.comm.session.client import Client
 from sotbus.comm.session.record import Record, Records
 from sotbus.comm.session.unprompted import unprompted
 from sotbus.comm.settings import Settings
-from sotbus.doctor.check import Check, NotChecked, fault, ok, some
+from sotbus.doctor.check import Check, NotChecked, fault, ok, some, warning
 from sotbus.machine import HAS_NODE
 from sotbus.machine.installation import install_hint
 from sotbus.machine.processes import environ_at_start
@@ -76,9 +76,11 @@ def agents(place: Place) -> Check:
         f"{terminal.title} in {terminal.root} (pid {terminal.pid}) needs a first prompt before it joins"
         for terminal in unprompted(place.folder, place.box, place.environ)
     ]
+    report = fault if problems else warning
+    problems += [_describe_pause(row) for row in rows.values() if row.paused]
     if problems:
         texts = [*(text for text, _ in problems), *waiting]
-        return fault("; ".join(texts), "; ".join(dict.fromkeys(remedy for _, remedy in problems)))
+        return report("; ".join(texts), "; ".join(dict.fromkeys(remedy for _, remedy in problems)))
     running = [some(list(map(_summary, rows.values()))), *waiting] if rows else waiting
     limits = filter(None, (_limits(place, installer) for installer in installed))
     return ok("; ".join([*(running or ["no agent with hooks is running"]), *limits]))
@@ -127,10 +129,13 @@ def _record_problems(place: Place, record: Record, rows: Mapping[str, object]) -
         yield f"{record.instance} has lost {name} to another session", "run 'sotbus join' in that session"
 
 
+def _describe_pause(row: WakeCheck) -> Problem:
+    text = f"{_name(row.handle, row.id)} is {PAUSE_REASONS.get(row.paused, 'paused')}"
+    return text, how_to_resume(row.handle or row.id)
+
+
 def _wake_problems(place: Place, row: WakeCheck) -> Iterator[Problem]:
     name, harness = _name(row.handle, row.id), row.harness
-    if row.paused:
-        yield f"{name} is {PAUSE_REASONS.get(row.paused, 'paused')}", how_to_resume(row.handle or row.id)
     if row.problem:
         yield f"{name}: {row.problem}", row.hint or "run 'sotbus node' for details"
     elif row.waker or (row.busy and is_configured(harness, place.config)):

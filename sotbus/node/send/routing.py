@@ -19,6 +19,7 @@ from sotbus.comm.registry.handles import is_handle
 from sotbus.config.peers import FORWARD, SEND
 from sotbus.errors import BadHandle, BadRequest, FilingFailed, NoLiveSession, NotHere, NoThread, Refused, SotbusError
 from sotbus.label import ANONYMOUS as ANON
+from sotbus.label import HUMAN
 from sotbus.node.peers import rights
 from sotbus.node.peers.view import View, remote
 from sotbus.node.sessions.registry_view import UNREADABLE
@@ -174,11 +175,13 @@ class Router:
     async def _with_hint(self, found: ResolveResult, target: Target, deadline: float) -> ResolveResult:
         """Add a hint to a "not found" error if the name belongs to an agent that has had no prompt yet.
 
-        The person's inbox also gets one, if its name was written as a handle.
+        The person's inbox also gets one, if its name was written as a handle, or if it is not called ``human``.
         """
         person = self.recipients.person
         if isinstance(target, AtHandle) and isinstance(found.outcome, NotHere) and person.is_called(target.name):
             found.outcome.hint = f"the person's inbox is not a handle; send to {target.name}, without the @"
+        elif isinstance(found.outcome, NotFound) and str(target).lower() == HUMAN and person.address:
+            found.outcome.hint = f"the person's inbox is {person.address}"
         if self._first_prompts and isinstance(found.outcome, NotFound | NotHere):
             name = target.name if isinstance(target, AtHandle) else str(target.recipient)
             found.outcome.hint = await self._first_prompts.hint(name, deadline) or found.outcome.hint

@@ -323,6 +323,7 @@ class WakeLoop:
             may_get_handle = session.handle and not holds(session, session.handle, agents)
             return self._retry(session, None, SELDOM_S) if may_get_handle else None
         if hold is not None and not hold.why:  # it was woken for this mail
+            self._settled(key)
             return Retry(self._clock(), SELDOM_S, hold.until)
         if hold is not None:
             self._refused(key, hold.why)

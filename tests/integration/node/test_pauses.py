@@ -1,5 +1,7 @@
 """Paused sessions keep their mail and are not woken, until the person resumes them."""
 
+import json
+
 from support.agent_world import conversation, desk
 from support.world import until
 
@@ -22,7 +24,10 @@ def test_a_manual_pause_holds_mail_across_a_restart_until_resume(desk):
     desk.node.end()
     desk.serve()
     until(lambda: desk.nodes.state()["not_woken"] == {U: "paused"})
-    assert "is paused by its user" in command(desk, "doctor")[1]
+    (check,) = (one for one in json.loads(command(desk, "doctor", "--json")[1]) if one["name"] == "agents")
+    assert "is paused by its user" in check["text"]
+    assert f"sotbus resume {name}" in check["remedy"]
+    assert "this session is paused" in lead.run("send", "--expect", "1h", "sender", "question")[2]
     assert not lead.take_wake()
     assert name in command(desk, "resume", "--all")[1]
     lead.expect_wake()

@@ -58,6 +58,7 @@ def test_the_person_answers_a_question_and_gets_the_reply_after_a_restart(nodes,
     assert text == ["    may I?", "    #9 from \\x1b[2Jguard"]
     assert "no message 2" in human(nodes, "reply", "2", "yes", status=1)
     assert "not the number" in human(nodes, "reply", "yes", "do", status=1)
+    assert "one target" in human(nodes, "send", "one", "two", "--", "stop", status=1)
     human(nodes, "reply", "1", "yes,", "--json", "is fine")
     until(lambda: ended.exists() and ended.read_text() == "0")
     assert f"[human@{NODE}] yes, --json is fine" in answer.read_text()
@@ -71,6 +72,14 @@ def test_the_person_answers_a_question_and_gets_the_reply_after_a_restart(nodes,
     assert [line[:4] for line in human(nodes, "log").splitlines() if "from one" in line] == ["  #1", "* #2"]
     assert [(mail["number"], mail["text"], mail["re"]) for mail in unread(nodes)] == [(2, "will do", sent["id"])]
     assert "without the @" in agent.run("send", "@human", "text")[2]
+
+
+def test_senders_learn_the_name_of_a_renamed_inbox_and_a_script_is_offered_no_reply(nodes):
+    Place(nodes, '[human]\ninbox = "nina"\n')
+    assert f"inbox is nina@{NODE}" in nodes.command("send", "--from", "cron", "human", "text").stderr
+    nodes.command("send", "--from", "cron", "nina", "text")
+    done = nodes.command("human")
+    assert ("from cron" in done.stdout, done.stderr) == (True, "")
 
 
 def test_only_the_persons_mail_wakes_a_paused_agent_and_it_stays_paused(nodes):

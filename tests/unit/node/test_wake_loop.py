@@ -169,6 +169,17 @@ async def test_a_woken_session_is_not_looked_at_again_before_it_gets_more_mail(s
         assert len(session.charged) == 2
 
 
+async def test_an_old_reason_is_dropped_once_only_mail_that_has_woken_the_session_is_left(state, autojump_clock):
+    session = Session(state, {"only": Waker()})
+    async with session.watched() as loop:
+        session.total = 1
+        await trio.sleep(10)
+        loop.why_not[wake_key(session.known)] = 0, "paused"
+        loop.changed(session.known)
+        await trio.sleep(10)
+        assert loop.not_woken() == {}
+
+
 async def test_a_store_that_fails_does_not_repeat_a_wake(state, autojump_clock, monkeypatch):
     def fail(*_):
         raise SotbusError("the disk is full")

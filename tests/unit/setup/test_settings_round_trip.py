@@ -243,3 +243,10 @@ def test_a_yaml_alias_is_left_to_the_user(tmp_path):
     with pytest.raises(documents.ManualEditError) as raised:
         documents.edit(str(path), lambda settings: settings["enabled"].append("b"))
     assert (raised.value.instructions[1:], path.read_text()) == (["enabled:", "- b"], text)
+
+
+def test_a_new_toml_key_goes_below_its_commented_default():
+    before = "[wake]\n# hook = true\n\n# The limit.\n# budget = 0\n\n[other]\n# budget = 1\n"
+    after, _ = documents.edit_toml(before, lambda document: document["wake"].update(budget=30))
+    assert after == before.replace("# budget = 0\n", "# budget = 0\nbudget = 30\n")
+    assert documents.edit_toml(after, lambda document: document["wake"].clear())[0] == before
