@@ -11,6 +11,7 @@ Each scenario in ``scenarios/`` gets its own sandbox and home folder, and starts
 """
 
 import os
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -23,6 +24,9 @@ from harness.sandbox import sandboxed
 from harness.scenario import load_scenarios
 
 ROOT = Path(__file__).parents[2]
+
+TOOLS = ("tmux", "npm", "unshare", "bwrap", "socat")
+"""Without the last two, Claude Code silently runs commands outside its sandbox."""
 
 
 def select(only):
@@ -56,6 +60,8 @@ def run(scenario, programs):
 
 
 def main():
+    if missing := [tool for tool in TOOLS if not shutil.which(tool)]:
+        sys.exit(f"make harness needs these programs: {', '.join(missing)}")
     scenarios = select(os.environ.get("ONLY", ""))
     started = time.monotonic()
     with tempfile.TemporaryDirectory(prefix="agents-") as download, ThreadPoolExecutor() as pool:
