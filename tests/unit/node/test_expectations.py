@@ -90,7 +90,7 @@ def test_a_dialog_must_last_a_minute():
 def test_a_pause_is_no_obstacle_while_the_recipient_may_be_answering(state, pause, sent_at, is_read, obstacle):
     record, session = Record(), SimpleNamespace(instance=ID, handle="")
     record.paused, record.paused_at = pause, 1000.0
-    instances = SimpleNamespace(sessions={ID: [session]}, is_live=bool)
+    instances = SimpleNamespace(find_live={ID: session}.get)
     filed = SimpleNamespace(message_id="Q", kind="instance", mailbox=ID, ts=stamp(sent_at))
     facts = [Fact(state="shown", at=stamp(1002), by="")] * is_read
     states = RecipientStates(
