@@ -3,7 +3,7 @@
 import json
 import signal
 import sqlite3
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, as_completed
 from contextlib import closing
 
 from support.agent_world import conversation, desk
@@ -80,17 +80,25 @@ def test_a_service_expects_over_http_and_an_anonymous_sender_cannot(nodes):
     assert (message["notice"]["message"], message["notice"]["state"]) == (sent["id"], "running")
 
 
-def test_the_second_of_two_agents_that_ask_each_other_stops_waiting(desk):
-    first, second = (desk.claude(conversation(n), f"project{n}", lost=["wait"]) for n in (1, 2))
+def test_one_of_two_agents_that_ask_each_other_stops_waiting(desk):
+    agents = [desk.claude(conversation(n), f"project{n}", lost=["wait"]) for n in (1, 2)]
     with ThreadPoolExecutor() as threads:
-        waiting = threads.submit(first.run, "ask", "--wait", "1m", second.conversation, "first question")
-        question = json.loads(second.run("poll", "--json", "--wait", "1m")[1])["sotbus"]["id"]
-        status, out, errors = second.run("ask", "--json", "--wait", "1m", first.conversation, "second question")
+        asks = {
+            threads.submit(asker.run, "ask", "--json", "--wait", "1m", other.conversation, "question"): asker
+            for asker, other in (agents, agents[::-1])
+        }
+        stopped = next(as_completed(asks))
+        status, out, errors = stopped.result()
         assert (status, json.loads(out)["error"]) == (75, "mutual_ask")
+        replier = asks.pop(stopped)
+        question = json.loads(replier.run("poll", "--json")[1])["sotbus"]["id"]
         assert question in errors
-        second.run("reply", question, "the answer")
-        assert "the answer" in waiting.result()[1]
-    assert first.poll() == ["second question"]
+        assert replier.run("reply", question, "the answer")[0] == 0
+        ((waiting, asker),) = asks.items()
+        status, out, _ = waiting.result()  # both stop if they check at the same moment
+    mail = asker.poll()
+    assert "question" in mail
+    assert "the answer" in (mail if status == 75 else out)
 
 
 def test_the_reply_stays_unread_if_the_turn_ended_while_ask_waited(desk, tmp_path):
