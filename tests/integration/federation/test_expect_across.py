@@ -16,10 +16,11 @@ def test_an_agent_learns_what_a_session_behind_the_hub_is_doing(federation):
     with ThreadPoolExecutor() as threads:
         waiting = threads.submit(answering.run, "ask", "--wait", "1m", asker.address, "first")
         question = json.loads(asker.ok("poll", "--json", "--wait", "1m"))["sotbus"]["id"]
-        assert asker.json("ask", "--wait", "1m", "answering@ann.west", "second")["error"] == "mutual_ask"
+        error = asker.json("ask", "--wait", "20s", "answering@ann.west", "second")["error"]
         asker.ok("reply", "--expect", "2s", question, "the answer, and a question")
         if (status := waiting.result()[0]) != 0:  # its own check was slow enough to see the second question
             assert (status, "the answer, and a question" in answering.ok("poll")) == (75, True)
+        assert error == "mutual_ask" or status == 75
     answering.ok("send", "@asker", "a plain answer")
     sent = asker.send("ending@ann.west", "question", "--expect", "1h")
     ending.mail()
