@@ -1287,7 +1287,8 @@ def _keys(parser: Parser) -> None:
         elif isinstance(getattr(peers.Peer, name, None), bool):
             trust.add(f"--{name.replace('_', '-')}", key.about, action=BooleanOptionalAction)
         elif name != "public_key":
-            trust.add(f"--{name}", key.about, metavar="NAME" if name == "nickname" else "LIST", type=_peer_value(name))
+            metavar = {"nickname": "NAME", "hold": "TIME"}.get(name, "LIST")
+            trust.add(f"--{name}", key.about, metavar=metavar, type=_peer_value(name))
     trust.flag("--replace", "replace the key of a node that is already trusted")
     trust.flag("--remove", "remove the node from the peers file")
     # A key may begin with a hyphen.

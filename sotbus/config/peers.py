@@ -18,6 +18,7 @@ has its own, even if several share a home folder. docs/federation.md describes t
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from dataclasses import dataclass, field, fields
 
 from sotbus.address import UUID, Instance, is_service
@@ -29,6 +30,7 @@ from sotbus.config.loader import peers_file as peers_file
 from sotbus.config.table import Problem, TableReader, parse, quoted, shown
 from sotbus.errors import BadRequest, ConfigError
 from sotbus.files import open_regular, read_to_end
+from sotbus.times import DAY_S, duration_s
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -70,6 +72,11 @@ MAX_ADDRESS = 1024
 """Maximum length of a peer's network address, in characters."""
 
 OTHERS_WRITE = 0o022
+
+NO_HOLD = "off"
+"""The value of ``hold`` that turns holding off. Unlike a missing key, ``sotbus link`` leaves it as it is."""
+
+MAX_HOLD_DAYS = 365
 
 
 EXPECTED_KEY = "40 Z85 characters, as printed by 'sotbus keys show' on that box"
@@ -125,6 +132,14 @@ def _is_target(name: str) -> bool:
     return isinstance(address.recipient, Instance) and not address.node
 
 
+def _hold(value: Any) -> str:
+    with suppress(ValueError):
+        has_unit = isinstance(value, str) and value[-1:].isalpha()
+        if value == NO_HOLD or (has_unit and duration_s(value) <= MAX_HOLD_DAYS * DAY_S):
+            return str(value)
+    raise ValueError(f'a duration in quotes, such as "7d" or "12h", of at most {MAX_HOLD_DAYS} days, or "{NO_HOLD}"')
+
+
 def _flag(value: Any) -> bool:
     if isinstance(value, bool):
         return value
@@ -168,6 +183,9 @@ class Peer:
     owner: str = ""
     """The user identity in the peer's address, shared by all nodes of one user; ``""`` for a peer trusted by its key.
     """
+    hold: str | None = field(
+        default=None, metadata=_key(_hold, "how long mail waits here while the peer is unreachable, such as 7d, or off")
+    )
 
     @property
     def name(self) -> str:
@@ -187,6 +205,11 @@ class Peer:
         """Whether this node also looks on this peer for the recipient of an address that has no ``@node`` part."""
         return self.is_federated and self.view
 
+    @property
+    def hold_s(self) -> float:
+        """The seconds for which this node holds mail that cannot reach the peer; 0 if such mail fails at once."""
+        return 0.0 if self.hold in (None, NO_HOLD) else duration_s(str(self.hold))
+
     def may(self, right: str) -> bool:
         """Return whether this node grants the peer a right, which is one of ``RIGHTS``."""
         return right in (self.allow or ())
@@ -202,7 +225,7 @@ KEYS = {"user": Key("user", text, "the user part of NAME, if NAME has more than 
 """The keys of a peer's table, in the order in which they are written."""
 
 
-NEED_ALLOW = ("targets", "default_route")
+NEED_ALLOW = ("targets", "default_route", "hold")
 """The keys of a peer's table that have no effect without ``allow``. They are rejected in a table that lacks it."""
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, fields, replace
 from typing import Any
 
 import tomlkit
@@ -30,6 +30,7 @@ class Facts:
     :param can_file: whether the box may append to inboxes directly. It may not if its way of locking them differs from
         the one named in the comm folder's file ``inbox-lock-manager``.
     :param new_settings: the settings that setting up the box's node will add to its config, one on each line.
+    :param can_hold: whether the box's release knows the key ``hold``. Older ones reject a peers file that has it.
 
     *Errors*: ValueError or BadRequest for an invalid value.
     """
@@ -46,6 +47,7 @@ class Facts:
     on_own_disk: bool = False
     can_file: bool = True
     new_settings: str = ""
+    can_hold: bool = True
 
     def __post_init__(self) -> None:
         peers.split_node_name(self.name, self.user)
@@ -76,16 +78,18 @@ class Facts:
         return next((peer for peer in self.peers if peer.is_called(other.name)), None)
 
     def to_json(self) -> dict[str, Any]:
-        return vars(self) | {"peers": write_peers(self.peers)}
+        holds = {peer.name: peer.hold for peer in self.peers if peer.hold}  # apart, for releases that reject the key
+        return vars(self) | {"peers": write_peers(replace(peer, hold=None) for peer in self.peers), "holds": holds}
 
     @classmethod
     def from_json(cls, value: object) -> Facts:
         """Validate and convert the result of :meth:`to_json`. *Errors*: ValueError, KeyError, BadRequest."""
-        given = {"new_settings": ""} | convert(dict, value)  # older releases do not send it
+        given = {"new_settings": "", "can_hold": False, "holds": {}} | convert(dict, value)  # older releases omit these
         values = {
             field.name: convert(bool if field.type == "bool" else str, given[field.name]) for field in fields(cls)
         }
-        values["peers"] = read_peers(values["peers"])
+        holds = {name: peers.KEYS["hold"].read(hold) for name, hold in convert(dict, given["holds"]).items()}
+        values["peers"] = tuple(replace(peer, hold=holds.get(peer.name)) for peer in read_peers(values["peers"]))
         return cls(**values)
 
 

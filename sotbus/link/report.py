@@ -31,6 +31,8 @@ def _rows(box: Facts, change: Change) -> Iterator[tuple[str, str]]:
     yield "grant", f"{', '.join(entry.allow or ()) or 'nothing'}{targets}{handles}"
     route = "; mail for other nodes is routed through it" if entry.default_route else ""
     yield "names", f"bare names are {'' if entry.view else 'not '}looked up there{route}"
+    if entry.hold_s:
+        yield "hold", f"while it is unreachable, mail for it waits here for up to {entry.hold}"
     if entry.address:
         yield "dial", entry.address
     if change.listen:
