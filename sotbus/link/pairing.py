@@ -49,7 +49,7 @@ class Pairing:
     def link(self, destination: str, command: str, options: Options) -> None:
         here = self.here
         here.do("require_control")
-        there = self.stack.enter_context(ssh.connect(destination, command))
+        there = self.stack.enter_context(ssh.connect(destination, command, say=self.say))
         planning.check_distinct(here.facts, there.facts)
         spoke = planning.spoke_of_another(here.facts, there.facts, options)
         if spoke is None:
@@ -99,9 +99,8 @@ class Pairing:
         Return None if no destination has that node.
         """
         for destination, command in ways:
-            self.say(f"Connecting to {destination} ...")
             try:
-                side = self.stack.enter_context(ssh.connect(destination, command, is_guess=True))
+                side = self.stack.enter_context(ssh.connect(destination, command, is_guess=True, say=self.say))
             except SotbusError as error:
                 self.say(f"  {error}")
                 continue

@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import json
 import os
+import select
 import shlex
 import subprocess
 import sys
 import threading
-from collections.abc import Iterator
+import time
+from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from functools import partial
 from typing import IO, Any
@@ -20,7 +22,9 @@ from typing import IO, Any
 from sotbus.errors import EX_USAGE, BadRequest, SotbusError
 from sotbus.link.local import LocalBox
 from sotbus.link.side import Side
+from sotbus.machine import ssh_command
 from sotbus.machine.box import Box
+from sotbus.machine.ssh_command import NOT_FOUND, SSH_FAILED
 from sotbus.text import quoted
 from sotbus.wire.message import shown
 
@@ -33,40 +37,45 @@ MAX_LINE_BYTES = 1 << 20
 
 MAX_OTHER_LINES = 1000
 
-OPTIONS = ("-T", "-oRemoteCommand=none", "-oClearAllForwardings=yes", "-oServerAliveInterval=15")
-"""The ssh options that override a user's settings for interactive logins, as scp(1) does.
-
-Port forwarding is turned off, because it would mislead the tests of which box can reach which.
-"""
-
 CONNECT_S = 10
 """The ssh connection timeout, in seconds, for a destination that sotbus chose instead of the user."""
+
+NOTICE_S, START_S = 5.0, 75.0
+"""How long after the login to tell the user that sotbus has not answered yet, and to give up.
+
+Some sites ask for a second factor only after the login, and allow a minute for it.
+"""
+
+POLL_S = 0.1
 
 EXIT_S = 30.0
 """How long the remote ``sotbus link --stdio`` may take to undo its changes and exit."""
 
-FIND = (
-    'for p in sotbus "$HOME/.local/bin/sotbus"; do command -v "$p" >/dev/null && exec "$p" link --stdio; done; '
-    'exec "${SHELL:-sh}" -l -c "exec sotbus link --stdio"'
-)
-"""A shell script that finds sotbus: on the PATH, in ``~/.local/bin``, or on the PATH of a login shell."""
-
-SSH_FAILED, NOT_FOUND = 255, (126, 127)
-"""Exit statuses of ssh(1) and of a shell."""
-
 
 @contextmanager
-def connect(destination: str, command: str = "", *, is_guess: bool = False) -> Iterator[Side]:
+def connect(
+    destination: str, command: str = "", *, is_guess: bool = False, say: Callable[[str], None] = lambda _: None
+) -> Iterator[Side]:
     """Connect to a box over ssh, and yield a :class:`Side` that runs link operations there. *Errors*: SotbusError.
 
     :param command: the command that starts sotbus on that box. It is split into words as a shell would split it.
     :param is_guess: whether ``destination`` was guessed. If so, ssh gives up connecting after ``CONNECT_S`` seconds.
+    :param say: shows a line that tells the user what this function waits for.
     """
-    if not destination or destination.startswith("-") or " " in destination or not destination.isprintable():
+    if not ssh_command.is_destination(destination):
         raise BadRequest(f"{quoted(destination)} is not an ssh destination", hint="use [USER@]HOST or an ssh alias")
-    ssh = ["ssh", *OPTIONS, *([f"-oConnectTimeout={CONNECT_S}"] if is_guess else []), "--", destination]
-    with closing(_Connection([*ssh, remote_command(command)], destination)) as connection:
-        greeting = connection.read()
+    try:
+        words = ssh_command.sotbus_words(["link", "--stdio"], shlex.split(command))
+        ssh = ssh_command.build(destination, words)
+    except ValueError as error:
+        raise BadRequest(f"invalid --remote-command: {error}", hint="check its shell quoting") from None
+    settings = ssh_command.settings(destination)
+    # With a jump host, the timeout would include the time that the user takes to log in there.
+    if is_guess and not settings.keys() & {"proxyjump", "proxycommand"}:
+        ssh = ssh_command.build(destination, words, [f"-oConnectTimeout={CONNECT_S}"])
+    say(f"Connecting to {destination} with ssh ...")
+    with closing(_Connection(ssh, destination)) as connection:
+        greeting = connection.read_greeting(say)
         if greeting.get("protocol") != PROTOCOL:
             raise SotbusError(
                 f"sotbus on {destination} uses an incompatible link protocol",
@@ -74,42 +83,54 @@ def connect(destination: str, command: str = "", *, is_guess: bool = False) -> I
             )
         connection.is_greeted = True
         client, _, server, *_ = [*str(greeting.get("connection")).split(), "", "", ""]
-        side = Side(connection.call, destination, [_host_name(destination)], [destination, command])
+        side = Side(connection.call, destination, [settings.get("hostname", "")], [destination, command])
         side.hosts += [side.facts.host, server]
         side.client_address, side.server_address = client, server
         yield side
 
 
-def remote_command(command: str) -> str:
-    """Build the remote command line, quoted so that only a leading ``~/`` is expanded. *Errors*: BadRequest."""
-    try:
-        words = [*shlex.split(command), "link", "--stdio"] if command.strip() else ["sh", "-c", FIND]
-    except ValueError as error:
-        raise BadRequest(f"invalid --remote-command: {error}", hint="check its shell quoting") from None
-    return " ".join(f"~/{shlex.quote(word[2:])}" if word.startswith("~/") else shlex.quote(word) for word in words)
-
-
-def _host_name(destination: str) -> str:
-    """Return the host name that the user's ssh config gives a destination."""
-    done = subprocess.run(["ssh", "-G", "--", destination], stdin=subprocess.DEVNULL, capture_output=True, check=False)
-    settings = dict(line.partition(" ")[::2] for line in done.stdout.decode(errors="replace").splitlines())
-    return settings.get("hostname", "")
-
-
 class _Connection:
     def __init__(self, command: list[str], destination: str) -> None:
+        reader, writer = os.pipe()
+        self._unsent, self._input = os.fdopen(reader, "rb"), os.fdopen(writer, "wb")
+        os.write(writer, b" ")  # see _is_logged_in; the far end reads it as part of the first request
         try:  # ssh asks for passwords on the terminal, not on these pipes
-            process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
+            process = subprocess.Popen(command, stdin=reader, stdout=subprocess.PIPE, stderr=subprocess.PIPE, bufsize=0)
         except OSError as error:
+            self._unsent.close()
+            self._input.close()
             hint = "install an OpenSSH client, or use 'sotbus link --invite'"
             raise SotbusError(f"cannot run ssh: {error.strerror}", hint=hint) from error
-        assert process.stdin is not None
         assert process.stdout is not None
-        self._process, self._input, self._output = process, process.stdin, process.stdout
+        assert process.stderr is not None
+        self._process, self._output, self._received = process, process.stdout, b""
         self._destination = destination
         self.is_greeted = False
         self._errors = threading.Thread(target=_show_errors, args=(process.stderr,), daemon=True)
         self._errors.start()
+
+    def read_greeting(self, say: Callable[[str], None]) -> dict[str, Any]:
+        """Wait for the far end's first line. Only the time after the login is limited: the user may be typing."""
+        where = self._destination
+        with self._unsent:
+            while not self._is_logged_in():
+                with suppress(TimeoutError):
+                    return self.read(POLL_S)
+        with suppress(TimeoutError):
+            return self.read(NOTICE_S)
+        say(f"Logged in to {where}; waiting up to {START_S:.0f} s for its shell to start sotbus ...")
+        with suppress(TimeoutError):
+            return self.read(START_S)
+        raise SotbusError(
+            f"logged in to {where}, but its shell did not start sotbus",
+            hint=f"check that 'ssh {shlex.quote(where)} echo ok' prints ok. If a startup file such as ~/.bashrc "
+            "starts another shell (exec zsh) or asks a question, do that only in interactive shells: "
+            "case $- in *i*) exec zsh -l;; esac",
+        )
+
+    def _is_logged_in(self) -> bool:
+        """Return whether ssh has taken the first byte of its input, which it does only once the session is open."""
+        return not select.select([self._unsent], [], [], 0)[0]
 
     def call(self, name: str, *values: object) -> object:
         with suppress(BrokenPipeError):  # the read below reports a closed connection
@@ -120,17 +141,28 @@ class _Connection:
             raise SotbusError(str(answer["error"]), hint=str(answer.get("hint", "")))
         return answer.get("result")
 
-    def read(self) -> dict[str, Any]:
+    def read(self, wait_s: float | None = None) -> dict[str, Any]:
+        """Return the next answer. *Errors*: SotbusError; TimeoutError after ``wait_s`` seconds."""
+        deadline = None if wait_s is None else time.monotonic() + wait_s
         for _ in range(MAX_OTHER_LINES):
-            line = self._output.readline(MAX_LINE_BYTES)
-            if not line:
-                raise self._ended()
+            line = self._read_line(deadline)
             if line.startswith(PREFIX):
                 with suppress(ValueError, RecursionError):
                     if isinstance(answer := json.loads(line.removeprefix(PREFIX)), dict):
                         return answer
                 break
         raise SotbusError(f"{self._destination} sent an invalid response", hint="check what its shell profile prints")
+
+    def _read_line(self, deadline: float | None) -> bytes:
+        while b"\n" not in self._received and len(self._received) < MAX_LINE_BYTES:
+            wait_s = None if deadline is None else max(0.0, deadline - time.monotonic())
+            if not select.select([self._output], [], [], wait_s)[0]:
+                raise TimeoutError
+            if not (more := self._output.read(MAX_LINE_BYTES)):
+                raise self._ended()
+            self._received += more
+        line, _, self._received = self._received.partition(b"\n")
+        return line
 
     def _ended(self) -> SotbusError:
         self.close()
@@ -147,6 +179,7 @@ class _Connection:
     def close(self) -> None:
         with suppress(BrokenPipeError):
             self._input.close()
+        self._unsent.close()
         self._output.close()
         try:
             self._process.wait(EXIT_S if self.is_greeted else 1)

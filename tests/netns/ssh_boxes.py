@@ -164,6 +164,10 @@ class SshBox(Namespace):
         """The listening TCP ports, without that of sshd."""
         return {int(line.split()[3].rpartition(":")[2]) for line in self.run("ss", "-Hltn").splitlines()} - {22}
 
+    def set_shell(self, program):
+        passwd = self.base / "passwd"
+        passwd.write_text(passwd.read_text().replace("/bin/bash", shutil.which(program)))
+
     def logins(self):
         return (self.base / "sshd.log").read_text().count("Accepted ")
 

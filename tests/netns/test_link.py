@@ -3,6 +3,7 @@
 import compileall
 import json
 import re
+import sys
 
 import pytest
 from netns.boxes import wait_until
@@ -80,6 +81,49 @@ def test_a_jump_host_a_password_and_a_login_shell_need_one_login(network):
     desk.run("chmod +x ~/askpass; SSH_ASKPASS=~/askpass SSH_ASKPASS_REQUIRE=force sotbus link big --yes")
     assert gpu.box.logins() == 1
     assert (desk.settings(), gpu.settings()) == (("desk", LISTEN), ("desk", None))
+
+
+def test_a_slow_password_is_awaited_but_a_shell_that_ignores_the_command_is_not(network):
+    desk, gpu = network.shell("desk"), network.shell("gpu")
+    gpu.run("rm ~/.ssh/authorized_keys")
+    gpu.write(".bashrc", "exec bash --norc")
+    desk.write("askpass", f"#!/bin/sh\nsleep 2; touch ~/typed; echo {PASSWORD}")
+    desk.write(
+        "impatient",
+        "from sotbus.link import ssh\nssh.NOTICE_S = ssh.START_S = 0.3\n"
+        "import runpy\nrunpy.run_module('sotbus', run_name='__main__')",
+    )
+    asking = "chmod +x ~/askpass; SSH_ASKPASS=~/askpass SSH_ASKPASS_REQUIRE=force"
+    output = desk.run(f"{asking} {sys.executable} ~/impatient link gpu --yes", 1)
+    assert re.search(r"Connecting to gpu.*Logged in to gpu; waiting.*did not start sotbus.*bashrc", output, re.DOTALL)
+    assert ((desk.home / "typed").exists(), gpu.box.logins()) == (True, 1)
+
+
+def test_sotbus_is_found_on_the_login_path_of_tcsh(network):
+    require_tool("tcsh", "tcsh")
+    desk, gpu = network.shell("desk"), network.shell("gpu")
+    gpu.box.set_shell("tcsh")
+    gpu.run("mv ~/.local/bin ~/tools")
+    gpu.write(".login", "echo welcome\nset path = (~/tools $path)")
+    assert "Linked ann.desk and ann.gpu" in desk.run("sotbus link gpu --yes")
+
+
+def test_link_uses_a_control_master_but_never_becomes_one(network):
+    desk, gpu = network.shell("desk"), network.shell("gpu")
+    settings = "ControlMaster auto\nControlPath ~/master\nPermitLocalCommand yes\nLocalCommand touch ~/local\n"
+    desk.run(f"echo '{settings}' >>~/.ssh/config")
+    gpu.write("held", 'touch ~/started; until [ -e ~/go ]; do sleep 0.05; done; exec ~/.local/bin/sotbus "$@"')
+    desk.start("sotbus link gpu --remote-command 'sh ~/held'")
+    wait_until((gpu.home / "started").exists, "the login")
+    assert not (desk.home / "master").exists()
+    gpu.run("touch ~/go")
+    assert "--yes" in desk.finish(2)
+    assert not (desk.home / "local").exists()
+
+    desk.run("ssh -fN gpu >/dev/null 2>&1")
+    assert "--yes" in desk.run("sotbus link gpu", 2)
+    assert gpu.box.logins() == 2
+    desk.run("ssh -O check gpu")
 
 
 def test_only_the_far_box_is_reachable_and_a_second_run_keeps_edits(network):

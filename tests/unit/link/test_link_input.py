@@ -73,8 +73,10 @@ def test_the_other_box_cannot_name_an_address_that_was_not_offered():
     assert side.reach(["tcp://gpu:7710"], "token") == ""
 
 
-def test_the_remote_shell_expands_only_the_home_folder():
-    assert ssh.remote_command("'~/my venv/sotbus' $(id);") == "~/'my venv/sotbus' '$(id);' link --stdio"
+@pytest.mark.parametrize("command", ["'open", "'a\nb'"])
+def test_a_remote_command_that_cannot_be_quoted_is_refused(command):
+    with pytest.raises(BadRequest, match="--remote-command"), ssh.connect("gpu.invalid", command):
+        pass
 
 
 @pytest.mark.parametrize("destination", ["", "-oProxyCommand=false", "a b", "a\nb"])

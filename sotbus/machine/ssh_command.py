@@ -1,0 +1,99 @@
+"""Command lines that run a program on another box through the user's OpenSSH client, with pipes to that program."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+from collections.abc import Sequence
+
+OPTIONS = (
+    "-T",
+    "-a",
+    "-x",
+    "-oRemoteCommand=none",
+    "-oPermitLocalCommand=no",
+    "-oClearAllForwardings=yes",
+    "-oControlMaster=no",
+    "-oServerAliveInterval=15",
+)
+"""The options that override a user's settings for interactive logins, as scp(1) does.
+
+There is no terminal, and no forwarding of the agent, X11 or ports. An existing control master is used, but this ssh
+never becomes one: the user's other sessions would end with it.
+"""
+
+NEVER_PROMPT = "-oBatchMode=yes"
+"""The option that makes a login fail instead of asking for a password or about a host key.
+
+ssh does not pass options on to the ssh that it starts for a jump host. To keep that one from asking too, start the
+command in a new session, with ``SSH_ASKPASS_REQUIRE=never``.
+"""
+
+SSH_FAILED, NOT_FOUND = 255, (126, 127)
+"""Exit statuses of ssh(1) and of a shell."""
+
+_FIND = (
+    'for p in sotbus "$HOME/.local/bin/sotbus"; do command -v "$p" >/dev/null && exec "$p" "$@"; done; '
+    """eval "$(echo 'exec /bin/sh -c "echo; echo sotbus_begin=; export -p; echo sotbus_end="' | "${SHELL:-sh}" -l | """
+    """sed -n '/^sotbus_begin=$/,$p; /^sotbus_end=$/q')"; """
+    'exec sotbus "$@"'
+)
+"""A script that runs sotbus from the PATH, from ``~/.local/bin``, or with the environment of a login shell.
+
+The login shell gets its command on standard input, because tcsh accepts no ``-c`` beside ``-l``, and a profile may
+replace the shell with another. The two markers separate the environment from whatever the profile prints.
+"""
+
+_PLAIN_WORD = re.compile(r"[\w@+:,./-][\w@%+=:,./-]*", re.ASCII)
+"""A word that needs no quotes. zsh expands a leading ``=``, and fish a leading ``%``."""
+
+
+def is_destination(text: str) -> bool:
+    """Return whether ssh would take ``text`` as one destination, and never as an option."""
+    return bool(text) and not text.startswith("-") and " " not in text and text.isprintable()
+
+
+def build(destination: str, words: Sequence[str], options: Sequence[str] = ()) -> list[str]:
+    """Return the local command that runs ``words`` on ``destination``. *Errors*: ValueError.
+
+    :param options: more options for ssh, such as :data:`NEVER_PROMPT`. They take precedence over :data:`OPTIONS`.
+    """
+    if not is_destination(destination):
+        raise ValueError("not an ssh destination")
+    return ["ssh", *options, *OPTIONS, "--", destination, join(words)]
+
+
+def sotbus_words(arguments: Sequence[str], program: Sequence[str] = ()) -> list[str]:
+    """Return the remote command that runs sotbus with ``arguments``.
+
+    :param program: the words that start sotbus on that box. If there are none, the command looks for it.
+    """
+    return [*(program or ("sh", "-c", _FIND, "sh")), *arguments]
+
+
+def join(words: Sequence[str]) -> str:
+    """Quote a command so that sh, bash, zsh, fish and tcsh all read the same words. Only a leading ``~/`` is expanded.
+
+    *Errors*: ValueError for a line break or a null character, which no quoting gets through all of them.
+    """
+    return " ".join(f"~/{_quote(word[2:])}" if word.startswith("~/") else _quote(word) for word in words)
+
+
+def _quote(word: str) -> str:
+    if "\n" in word or "\0" in word:
+        raise ValueError("a word contains a line break or a null character")
+    if _PLAIN_WORD.fullmatch(word):
+        return word
+    # Even between single quotes, fish interprets a backslash and tcsh an exclamation mark.
+    return "'" + re.sub(r"['\\!]", r"'\\\g<0>'", word) + "'"
+
+
+def settings(destination: str) -> dict[str, str]:
+    """Return the user's ssh settings for a destination, by lower-case name, without connecting; ``{}`` if ssh fails."""
+    try:
+        done = subprocess.run(
+            ["ssh", "-G", "--", destination], stdin=subprocess.DEVNULL, capture_output=True, check=False
+        )
+    except OSError:
+        return {}
+    return dict(line.partition(" ")[::2] for line in done.stdout.decode(errors="replace").splitlines())
