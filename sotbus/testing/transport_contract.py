@@ -139,8 +139,8 @@ class TransportContract:
 
     @pytest.mark.trio
     async def test_a_request_that_was_not_sent_is_never_seen(self, ends: Ends) -> None:
-        sent = True
-        async with _serving(ends.near, FakeInbound()):
+        sent, near = True, FakeInbound()
+        async with _serving(ends.near, near):
             try:
                 await self._ask(ends.near, ends.far_name, b"to nobody", self.quick_s)
             except NotSentError:
@@ -151,6 +151,7 @@ class TransportContract:
                 pytest.fail("an end that is not serving responded")
             far = FakeInbound()
             async with _serving(ends.far, far):
+                await _within(self.link_s, near, lambda: ends.far_name in near.peers)
                 await _within(self.link_s, far, lambda: ends.near_name in far.peers)
                 assert await self._ask(ends.near, ends.far_name, b"to somebody") == b"to somebody"
                 seen = [request for _, request in far.requests]

@@ -6,7 +6,7 @@ import pytest
 import trio
 import trio.testing
 
-from sotbus.api import OutcomeUnknownError
+from sotbus.api import NotSentError, OutcomeUnknownError
 from sotbus.plugin.guards import GuardedTransport
 from sotbus.testing import Ends, FakeInbound, FakeTransport, TransportContract
 
@@ -22,6 +22,38 @@ class TestGuarded(TransportContract):
     def ends(self) -> Ends:
         near, far = (GuardedTransport(f"plugin {end.name!r}", end, print) for end in FakeTransport.pair("a", "b"))
         return Ends(near, far, "a", "b")
+
+
+class LearnsLate(FakeTransport):
+    """An end that finds its link up some time after the other end did, as at the end of a handshake."""
+
+    seen = FakeInbound()
+
+    async def serve(self, inbound):
+        self.seen, early = inbound, FakeInbound(inbound.answer)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(super().serve, early)
+            while True:
+                await early.until(lambda _: early.peers)
+                await trio.sleep(1)
+                inbound.up(self._far.name)
+                await early.until(lambda _: not early.peers)
+                inbound.down(self._far.name)
+
+    async def request(self, node, request, deadline_s):
+        if node not in self.seen.peers:
+            raise NotSentError(f"{node} is not connected")
+        return await super().request(node, request, deadline_s)
+
+
+@pytest.mark.parametrize("late", ["near", "far"])
+class TestOneEndLearnsLate(TransportContract):
+    @pytest.fixture
+    def ends(self, late, autojump_clock) -> Ends:
+        autojump_clock.autojump_threshold = 0.02  # a reload is prepared in a thread
+        near, far = ((LearnsLate if name == late else FakeTransport)(name) for name in ("near", "far"))
+        near._far, far._far = far, near
+        return Ends(near, far, "near", "far")
 
 
 @pytest.fixture
