@@ -57,6 +57,11 @@ def duration(length_s: float) -> str:
     return f"{whole // 86400}d {whole // 3600 % 24}h"
 
 
+def clock_difference(ahead_s: float) -> str:
+    """Format how another clock differs from this one: ``10m 0s ahead of this box``, ``3s behind this box``."""
+    return f"{duration(abs(ahead_s))} {'ahead of' if ahead_s > 0 else 'behind'} this box"
+
+
 def ago(length_s: int) -> str:
     """Format an age in seconds for display, such as ``5m ago``."""
     if length_s < 60:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from sotbus.cli import output
 from sotbus.cli.context import open_client
 from sotbus.comm.session.autostart import make_node_client
+from sotbus.text import clock_difference
 from sotbus.wire.operations import NodeRequest, PeersRequest
 
 if TYPE_CHECKING:
@@ -49,6 +50,8 @@ def _lines(peer: PeerStatus) -> Iterator[str]:
     if peer.blocks_bare_names:
         why = "it is down" if peer.state == "down" else "it does not grant the 'list' right"
         rows["bare names"] = f"BLOCKED, because {why}; add @node to addresses, or set view = false for it"
+    if peer.clock_ahead_s is not None and abs(peer.clock_ahead_s) >= 1:
+        rows["clock"] = clock_difference(peer.clock_ahead_s)
     if peer.detail:
         rows["problem"] = peer.detail
     yield from (f"  {title:<11} {text}" for title, text in rows.items())

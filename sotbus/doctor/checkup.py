@@ -49,6 +49,7 @@ def all_checks() -> Sequence[tuple[str, Callable[[Place], Check]]]:
         ("record", lock_checks.record),
         ("record-manager", lock_checks.record_manager),
         ("node", node_checks.node),
+        ("link-clocks", node_checks.link_clocks),
         ("linger", node_start.linger),
         ("registry", registry_checks.registry),
         ("registry-empty", registry_checks.registry_empty),

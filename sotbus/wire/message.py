@@ -211,13 +211,45 @@ with the message and stored in the mailbox.
 
 NO_FIELDS: Mapping[str, object] = {}
 
+TIME_LEFT = "exp_in_s"
+"""The key that accompanies ``exp`` on a link: the seconds until then, negative if it has passed. It is never stored."""
+
 
 def check_fields(given: object) -> dict[str, Any]:
-    """Validate and return the fields of a request's ``sotbus`` object, ignoring unknown keys. *Errors*: BadRequest."""
+    """Validate and return the fields of a request's ``sotbus`` object, ignoring unknown keys. *Errors*: BadRequest.
+
+    If the request gives the time left (:func:`with_time_left`), the returned ``exp`` is on this machine's clock.
+    """
     if not isinstance(given, dict):
         raise BadRequest(f"'sotbus' must be an object, not {quoted(given)}; nothing was filed")
     is_notice = is_from_node(given)
-    return {key: read(given[key]) for key, read in FIELDS.items() if key in given and (key != "notice" or is_notice)}
+    fields = {key: read(given[key]) for key, read in FIELDS.items() if key in given and (key != "notice" or is_notice)}
+    if "exp" in fields and TIME_LEFT in given:
+        from sotbus.times import LAST_S
+
+        left_s = given[TIME_LEFT]
+        if type(left_s) not in (int, float) or not abs(left_s) <= 2 * LAST_S:
+            raise BadRequest(
+                f"'sotbus.{TIME_LEFT}' must be a number of seconds, not {quoted(left_s)}; nothing was filed"
+            )
+        fields["exp"] = stamp(min(max(round(time.time() + left_s), 0), LAST_S))
+    return fields
+
+
+def with_time_left(fields: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Add the seconds until a message expires to its fields, for another machine, whose clock may differ.
+
+    Call this just before sending. ``exp`` stays, because older nodes read only that.
+    """
+    if "exp" not in fields:
+        return fields
+    from datetime import datetime
+
+    try:
+        expires_s = datetime.fromisoformat(fields["exp"]).timestamp()
+    except ValueError:  # a time stamp need not be a real date
+        return fields
+    return {**fields, TIME_LEFT: round(expires_s - time.time(), 3)}
 
 
 def encode(

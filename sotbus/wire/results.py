@@ -14,7 +14,7 @@ class Hello(Result):
     do there. ``node`` is the responding node's name, and ``caller`` is the name by which it knows the caller.
 
     ``allow`` is missing if the link cannot be used for mail to addresses. A node of release 0.1.0 returns only
-    ``role``.
+    ``role``. ``time`` is the Unix time on the responding node's clock; older nodes omit it.
     """
 
     role: str = ""
@@ -22,6 +22,7 @@ class Hello(Result):
     caller: str = ""
     version: str = ""
     allow: list[str] | None = None
+    time: float | None = None
 
 
 class PeerStatus(Result):
@@ -30,6 +31,8 @@ class PeerStatus(Result):
     ``allow`` lists what the peer may do on this node, and ``granted`` what this node may do on the peer.
 
     ``state`` is ``up`` or ``down``. ``detail`` says why it is down, or what else is wrong with the link.
+
+    ``clock_ahead_s`` is how far the peer's clock is ahead of this node's, negative if it is behind, or None if unknown.
     """
 
     node: str
@@ -47,6 +50,7 @@ class PeerStatus(Result):
     default_route: bool
     in_view: bool
     blocks_bare_names: bool
+    clock_ahead_s: float | None = None
 
 
 class Peers(Result):

@@ -36,11 +36,12 @@ class Site(NodeWorld):
         self.key = KeyPair.new()
         create(str(self.settings / f"{self.host}.key"), lambda: self.key)
         self.more_config = ""
+        self.more_environ: dict[str, str] = {}
         self.agents: list[Agent] = []
         self.process: NodeProcess | None = None
 
     def environ(self, extra=None):
-        return super().environ({"SOT_SELF_HOST": self.host} | dict(extra or {}))
+        return super().environ({"SOT_SELF_HOST": self.host} | self.more_environ | dict(extra or {}))
 
     def start(self) -> None:
         (self.settings / f"{self.host}.toml").write_text(

@@ -2,10 +2,12 @@
 
 ``TEST_MOUNTINFO``, ``TEST_MACHINE_ID``, ``TEST_RUN_USER``, ``TEST_TMP``: so no node of the person who tests is asked. A
 node reads its box again whenever it makes a client, so the reading itself is replaced.
+``TEST_CLOCK_AHEAD_S`` shifts ``time.time()``.
 """
 
 import os
 import sys
+import time
 
 from sotbus.cli.main import main
 from sotbus.machine import runtime_folder
@@ -29,6 +31,8 @@ def use_test_machine() -> None:
 
 if __name__ == "__main__":
     use_test_machine()
+    if ahead_s := float(os.environ.get("TEST_CLOCK_AHEAD_S", 0)):
+        time.time = lambda real=time.time: real() + ahead_s
     if {"TEST_HANGS", "TEST_NO_THREADS", "TEST_LOOK_S"} & os.environ.keys():
         import node_trouble
 

@@ -8,12 +8,14 @@ from sotbus.comm.lock import gate
 from sotbus.comm.session.autostart import start_hint
 from sotbus.comm.settings import ENDPOINT, HUB
 from sotbus.config.loader import setup_record
-from sotbus.doctor.check import FAULT, Check, NotChecked, fault, ok
+from sotbus.doctor.check import FAULT, Check, NotChecked, fault, ok, some, warning
 from sotbus.doctor.checks.hooks import programs_with_hooks
 from sotbus.doctor.checks.node_start import obstacle
 from sotbus.doctor.place import Place
+from sotbus.errors import SotbusError
 from sotbus.machine import HAS_NODE, NO_NODE
-from sotbus.text import counted
+from sotbus.text import clock_difference, counted
+from sotbus.wire.operations import PeersRequest
 
 NONE_NEEDED = "no node is running; none is needed"
 SERVE = "run 'sotbus serve'" if HAS_NODE else NO_NODE
@@ -22,6 +24,9 @@ LINKS = "run 'sotbus node' for details"
 RETRIES = "fix this; the node keeps retrying, and needs a restart only if its config changes"
 FOLDER = "check that the folder exists and that its mount responds; the node then recovers automatically"
 AGAIN = "check the node's log, stop the node, then run 'sotbus serve'"
+
+MAX_CLOCK_DIFFERENCE_S = 30.0
+"""The largest difference from a peer's clock that gets no warning. Delivery does not depend on the clocks."""
 
 
 def node(place: Place) -> Check:
@@ -43,6 +48,27 @@ def node(place: Place) -> Check:
             f"keys trust {down.node} --no-view'",
         )
     return found
+
+
+def link_clocks(place: Place) -> Check:
+    """Warn if a connected peer's clock differs much from this box's. The node asks the peers for their time."""
+    if not any(link.up for link in place.node.links) or place.node.version_problem:
+        raise NotChecked("no link is up")
+    try:
+        peers = place.node_client.call(PeersRequest()).peers
+    except SotbusError as error:
+        raise NotChecked(f"cannot contact the peers: {error}") from error
+    known = {peer.node: peer.clock_ahead_s for peer in peers if peer.clock_ahead_s is not None}
+    if not known:
+        raise NotChecked("no peer reported its time")
+    if wrong := [
+        f"the clock of {node} is {clock_difference(ahead_s)}"
+        for node, ahead_s in known.items()
+        if abs(ahead_s) > MAX_CLOCK_DIFFERENCE_S
+    ]:
+        text = f"{some(wrong)}; times in receipts, and expiry times on older nodes, are off by as much"
+        return warning(text, "on the box whose clock is wrong, run: timedatectl set-ntp true")
+    return ok(f"within {MAX_CLOCK_DIFFERENCE_S:g}s of {counted(len(known), 'peer')}")
 
 
 def _check_running(place: Place) -> Check:

@@ -6,6 +6,7 @@ A new operation is one entry in ``OPERATIONS`` and one method of :class:`NodeSer
 from __future__ import annotations
 
 import math
+import time
 from collections import Counter
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -158,9 +159,10 @@ class NodeService:
         peer = self.links.peers[caller.name]
         self.links.called[caller.name] = request.role
         await trio.lowlevel.checkpoint()
-        if peer.allow is None:
-            return results.Hello(role=peer.role, version=__version__)
-        return results.Hello(role=peer.role, version=__version__, node=self.name, caller=peer.name, allow=[*peer.allow])
+        hello = results.Hello(role=peer.role, version=__version__, time=time.time())
+        if peer.allow is not None:
+            hello.update(node=self.name, caller=peer.name, allow=[*peer.allow])
+        return hello
 
     async def peers(self, request: ops.PeersRequest, _: Caller, __: float) -> results.Peers:
         """Contact the peers and return their status, for ``sotbus peers``."""

@@ -15,6 +15,7 @@ from sotbus.node.log.log import Rate
 from sotbus.node.values import FILE_S, GRACE_S
 from sotbus.plugin.protocols import Destination, Filing, NotSentError, OutcomeUnknownError
 from sotbus.text import seconds
+from sotbus.wire.message import with_time_left
 from sotbus.wire.operations import FileRequest, HelloRequest
 from sotbus.wire.peer_operations import PeerAck, PeerMessage, PeerRecipients, PeerSend
 from sotbus.wire.response import Response, read_response, refusal_payload
@@ -188,7 +189,7 @@ class Links:
             try:
                 if hasattr(delivery, "ask"):
                     if delivery.reaches(destination):
-                        return read_response(await delivery.ask(node, operation.op, operation.payload(), bound_s), node)
+                        return read_response(await delivery.ask(node, operation.op, _payload(operation), bound_s), node)
                 elif mail is not None and delivery.reaches(destination):
                     return await _deliver(delivery, node, mail, bound_s)
             except NotSentError as error:
@@ -196,6 +197,14 @@ class Links:
                 if bound_s <= 0:
                     break
         raise failure or NotSentError(f"no link to {node}; nothing was sent")
+
+
+def _payload(operation: Request[Any]) -> dict[str, Any]:
+    """Return a request's payload for a link, in a form that does not depend on the two clocks agreeing."""
+    payload = operation.payload()
+    if "sotbus" in payload:
+        payload["sotbus"] = with_time_left(payload["sotbus"])
+    return payload
 
 
 def _refusal(node: str, response: Response) -> Refused:

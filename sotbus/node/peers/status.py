@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from typing import TYPE_CHECKING, Any
 
 import trio
@@ -11,6 +12,7 @@ from sotbus.errors import SotbusError
 from sotbus.resolve.errors import UnknownNode
 from sotbus.resolve.nodes import KnownNode, select
 from sotbus.text import bounded
+from sotbus.times import LAST_S
 from sotbus.wire.results import Hello, LinkStatus, PeerStatus
 
 if TYPE_CHECKING:
@@ -110,7 +112,20 @@ async def _contact(links: Links, here: str, peer: Peer) -> PeerStatus:
         default_route=peer.default_route,
         in_view=peer.in_view,
         blocks_bare_names=peer.in_view and LIST not in (granted or ()),
+        clock_ahead_s=None if trip_s is None else _clock_ahead_s(hello, trip_s),
     )
+
+
+def _clock_ahead_s(hello: Hello, trip_s: float) -> float | None:
+    """Return how far a peer's clock is ahead of this one, given the hello that has just arrived; None if unknown.
+
+    The peer read its clock at some point of the round trip. Only the difference that this cannot explain counts, so a
+    slow link does not look like a wrong clock.
+    """
+    if hello.time is None or not 0 <= hello.time <= LAST_S:
+        return None
+    ahead_s = hello.time - time.time()
+    return round(max(ahead_s, min(0.0, ahead_s + trip_s)), 3)
 
 
 def _mismatch(peer: Peer, here: str, hello: Hello) -> str:
