@@ -38,8 +38,8 @@ def peer(name, *, pod=False, **keys):
 
 
 class Authority:
-    def __init__(self):
-        self.ca = trustme.CA()
+    def __init__(self, parent=None):
+        self.ca = parent.ca.create_child_ca() if parent else trustme.CA()
         self._key = serialization.load_pem_private_key(self.ca.private_key_pem.bytes(), None)
 
     def issue(self, stem, *uris, host=None, valid_s=(-DAY_S, 365 * DAY_S)):
@@ -88,6 +88,10 @@ class Server:
             assert time.monotonic() < deadline, self.log.read_text()
             time.sleep(0.01)
 
+    def until_routed(self):
+        """Wait for the routes to all other servers. The config must have ``debug: true``."""
+        self.until_logged("Registering remote route", len(self.cluster.servers) - 1)
+
     def tell(self, number):
         self.process.send_signal(number)
 
@@ -100,11 +104,11 @@ class Server:
 class Cluster(ExitStack):
     """Leaving the context ends the servers. :param program: the words that run nats-server."""
 
-    def __init__(self, folder, program, size=3, host=LOOPBACK):
+    def __init__(self, folder, program, size=3, host=LOOPBACK, authority=None):
         super().__init__()
         folder.mkdir(exist_ok=True)
         self.folder, self.program, self.host = folder, program, host
-        self.authority = Authority()
+        self.authority = authority or Authority()
         self.authority.ca.cert_pem.write_to_path(folder / "ca.crt")
         self.authority.issue(folder / "server", f"spiffe://{DOMAIN}/nats", host=host)
         self.servers = [Server(self, self.reserve_port()) for _ in range(size)]

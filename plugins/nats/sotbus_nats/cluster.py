@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import math
+import os
 import random
 from typing import TYPE_CHECKING, Protocol
 
@@ -12,6 +13,7 @@ import trio
 from sotbus.api import BadRequest, SotbusError, run_in_thread
 from sotbus_nats.connection import ServerConnection, is_no_responder
 from sotbus_nats.credentials import RENEW, Certificate, read_certificate, tls_context
+from sotbus_nats.dialer import Dialer
 from sotbus_nats.subjects import Subjects
 
 if TYPE_CHECKING:
@@ -41,11 +43,23 @@ TWIN_S = 0.5
 """How long a new connection waits for another node with its identity to answer. It waits only if a server still has a
 subscription of that identity, such as a frozen server that this node has left."""
 
+MOVE_S = 3.0
+"""How long a server that has announced its shutdown is still used if no other is found. By default it closes its
+connections after 10 s, and a send that begins now may take 5 s."""
+
+OVERLAP_S = 1.0
+"""How long both servers pass on requests, so that the whole cluster learns of the new subscription before the old one
+ends. A server silently drops a request from another server if its subscriber has just left."""
+
+FINISH_S = 20.0
+"""How long open requests may keep the old connection; longer than any deadline of the node."""
+
 NOT_SERVING = "this node is not connected to NATS yet"
+SHUTTING_DOWN = "it is shutting down"
 
 
 class User(Protocol):
-    """What a :class:`Cluster` reports to. No method blocks."""
+    """What a :class:`Cluster` reports to. Only ``finish`` blocks."""
 
     def foreign(self) -> str:
         """The address of another node, for the check of a server's permissions."""
@@ -57,8 +71,11 @@ class User(Protocol):
     def receive(self, connection: ServerConnection, sender: str, request_id: str | None, message: Msg) -> None:
         """A request, or the response to ``request_id``. :param sender: its token."""
 
+    async def finish(self, connection: ServerConnection) -> None:
+        """Wait until every request that was sent or received through a connection has ended."""
+
     def disconnected(self, connection: ServerConnection) -> None:
-        """The connection is still open if the node is stopping."""
+        """The node has no connection now. This one is still open if the node is stopping."""
 
 
 class Cluster:
@@ -84,6 +101,13 @@ class Cluster:
         self._since = math.inf
         self._logged = ""
         self._thread = trio.CapacityLimiter(1)
+        self._subscribed = 0
+        self._mark = os.urandom(8)  # while the node moves, each of its connections hears the other
+
+    @property
+    def is_moving(self) -> bool:
+        """Whether the node takes requests from two servers, so that each may arrive twice."""
+        return self._subscribed > 1
 
     def read_files(self) -> Callable[[], None]:
         """Read the certificate files, in a thread; returns a function that uses them. *Errors*: BadRequest."""
@@ -119,64 +143,114 @@ class Cluster:
     async def run(self) -> None:
         """Use one server after another until cancelled."""
         servers, wait_s = random.sample(self.settings.servers, len(self.settings.servers)), RETRY_MIN_S
+        dialers = [Dialer(server, self.settings.response_s) for server in servers]
         self._grace_until = trio.current_time() + GRACE_S
         try:
-            while True:
-                for server in servers:
-                    if await self._try(server) > self.settings.dead_after_s:
-                        wait_s = RETRY_MIN_S
-                if self.why != self._logged:
-                    self._logged = self.why
-                    log.warning(self.why, extra={"event": "nats not connected"})
-                await trio.sleep(wait_s * random.uniform(0.5, 1))
-                wait_s = min(2 * wait_s, self.settings.dead_after_s)
+            async with trio.open_nursery() as nursery:
+                while True:
+                    for dialer in dialers:
+                        if await self._try(dialer, nursery):
+                            wait_s = RETRY_MIN_S
+                    if self.why != self._logged:
+                        self._logged = self.why
+                        log.warning(self.why, extra={"event": "nats not connected"})
+                    await trio.sleep(wait_s * random.uniform(0.5, 1))
+                    wait_s = min(2 * wait_s, self.settings.dead_after_s)
         finally:
             self._grace_until, self.why = 0.0, NOT_SERVING
 
-    async def _try(self, server: str) -> float:
-        """Use a server for as long as it works; returns for how many seconds that was."""
+    async def _try(self, dialer: Dialer, nursery: trio.Nursery) -> bool:
+        """Use a server until it fails or announces its shutdown. Return whether the next may be tried without delay.
+
+        After an announcement, the connection goes on in ``nursery`` beside the next one.
+        """
         await self._refresh()
         if invalid := self.certificate.invalid():
             self.why = f"{invalid}; {RENEW}"
-            return 0.0
-        connection = ServerConnection(server, self.settings, self.subjects, self._receive)
-        self._since = math.inf
-        self._failures[connection.server] = await connection.run(self._context, self._user.foreign(), self._serve)
-        reasons: dict[str, list[str]] = {}
-        for name, why in self._failures.items():
-            reasons.setdefault(why, []).append(name)
-        self.why = "; ".join(f"NATS server {', '.join(sorted(names))}: {why}" for why, names in reasons.items())
-        return max(0.0, trio.current_time() - self._since)
+            return False
+        connection, over = ServerConnection(dialer, self.settings, self.subjects, self._receive), trio.Event()
 
-    async def _serve(self, connection: ServerConnection) -> None:
-        """*Errors*: Lost, which is how it ends."""
+        async def run() -> None:
+            why = await connection.run(self._context, self._user.foreign(), lambda _: self._serve(connection, over))
+            if not over.is_set():
+                self._note_failure(connection, why)
+                over.set()
+
+        self._since = math.inf
+        nursery.start_soon(run)
+        await over.wait()
+        return connection.lame_duck.is_set() or trio.current_time() - self._since > self.settings.dead_after_s
+
+    def _note_failure(self, connection: ServerConnection, why: str) -> None:
+        self._failures[connection.server] = why
+        reasons: dict[str, list[str]] = {}
+        for name, reason in self._failures.items():
+            reasons.setdefault(reason, []).append(name)
+        if self.connection is None:
+            self.why = "; ".join(f"NATS server {', '.join(sorted(names))}: {why}" for why, names in reasons.items())
+
+    async def _serve(self, connection: ServerConnection, leaving: trio.Event) -> None:
+        """Serve through a connection until its server shuts down. *Errors*: Lost.
+
+        :param leaving: set when another connection is needed to take over.
+        """
         await connection.subscribe(self.subjects.responses)
         self._alone = trio.Event()
         self._look_for_twin(connection)
         await connection.ping()
         with trio.move_on_after(TWIN_S):
             await self._alone.wait()
-        await connection.subscribe(self.subjects.requests)
+        self._subscribed += 1
+        try:
+            await connection.subscribe(self.subjects.requests)
+            await self._use(connection, leaving)
+        finally:
+            self._subscribed -= 1
+
+    async def _use(self, connection: ServerConnection, leaving: trio.Event) -> None:
         self.connection, self.why, self._logged, self._since = connection, "", "", trio.current_time()
         self.connects += 1
         self._failures.clear()
         self._next.set()
-        self._next = trio.Event()
+        self._next = successor = trio.Event()
         log.info("connected", extra={"event": "nats connected", "address": connection.server})
         try:
             self._user.connected(connection)
             await self._keep(connection)
+            leaving.set()
+            await self._leave(connection, successor)
         finally:
-            self.connection = None
-            self.why = f"NATS server {connection.server}: {connection.why or 'the connection was closed'}"
+            if not self._stop_using(connection, connection.why or "the connection was closed"):
+                self._user.disconnected(connection)
+
+    def _stop_using(self, connection: ServerConnection, why: str) -> bool:
+        """Send no new request through a connection. Return whether another has taken over."""
+        if self.connection is connection:
+            self.connection, self.why = None, f"NATS server {connection.server}: {why}"
             self._grace_until = trio.current_time() + GRACE_S
-            self._user.disconnected(connection)
+        return self.connection is not None
+
+    async def _leave(self, connection: ServerConnection, successor: trio.Event) -> None:
+        """Leave a server that is shutting down, without losing a request or a response. *Errors*: Lost."""
+        log.info("the server is shutting down", extra={"event": "nats lame duck", "address": connection.server})
+        with trio.move_on_after(MOVE_S):
+            await successor.wait()
+        if self._stop_using(connection, SHUTTING_DOWN):
+            await trio.sleep(OVERLAP_S)
+        await connection.unsubscribe(self.subjects.requests)
+        with trio.move_on_after(FINISH_S):
+            await self._user.finish(connection)
+        await connection.ping()
+        connection.close(SHUTTING_DOWN)  # without a farewell, which would make the peers' open requests unknown
 
     async def _keep(self, connection: ServerConnection) -> None:
+        """Check the server and the certificate until the server announces its shutdown. *Errors*: Lost."""
         read_at = trio.current_time()
         while True:
             self._look_for_twin(connection)
-            await trio.sleep(self.settings.heartbeat_s)
+            with trio.move_on_after(self.settings.heartbeat_s):
+                await connection.lame_duck.wait()
+                return
             await connection.ping()
             self._user.beat(connection)
             if trio.current_time() - read_at >= READ_EVERY_S or self.certificate.invalid():
@@ -186,16 +260,18 @@ class Cluster:
                 connection.close(invalid)
 
     def _look_for_twin(self, connection: ServerConnection) -> None:
-        """Two nodes with one identity would both file each message. A connection does not get its own messages."""
+        """Two nodes with one identity would both file each message. Ask whether there is another."""
         own = self.subjects.own
-        connection.publish(self.subjects.request_to(own), reply=self.subjects.response_from(own, "twin"))
+        connection.publish(self.subjects.request_to(own), self._mark, self.subjects.response_from(own, "twin"))
 
     def _receive(self, connection: ServerConnection, message: Msg) -> None:
         sender, request_id = self.subjects.split(message.subject)
         if sender != self.subjects.own:
             self._user.receive(connection, sender, request_id, message)
+        elif message.data == self._mark:
+            return
         elif request_id is None:
-            connection.publish(self.subjects.response_to(sender, "twin"))
+            connection.publish(self.subjects.response_to(sender, "twin"), self._mark)
         elif is_no_responder(message):
             self._alone.set()
         else:

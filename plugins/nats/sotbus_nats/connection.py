@@ -8,25 +8,28 @@ from __future__ import annotations
 
 import logging
 import ssl
-from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from contextlib import ExitStack, suppress
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import nats.errors
 import trio
 from nats.aio.client import Client
 
 from sotbus_nats.guest_loop import GuestLoop
-from sotbus_nats.settings import split_server
 from sotbus_nats.subjects import Subjects
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine
 
     from nats.aio.msg import Msg
+    from nats.aio.subscription import Subscription
 
+    from sotbus_nats.dialer import Dialer
     from sotbus_nats.settings import NatsSettings
 
 log = logging.getLogger("sotbus.nats")
+
+T = TypeVar("T")
 
 FLUSH_S = 0.25
 """How long a connection that is closed in order waits for the server to take its last messages."""
@@ -44,12 +47,21 @@ def is_no_responder(message: Msg) -> bool:
 
 
 class ServerConnection:
-    """:param receive: called with each message, on trio's thread; it must not block."""
+    """A connection to a server. ``lame_duck`` is set once the server has announced its shutdown.
+
+    :param receive: called with each message, on trio's thread; it must not block.
+    """
 
     def __init__(
-        self, server: str, settings: NatsSettings, subjects: Subjects, receive: Callable[[ServerConnection, Msg], None]
+        self,
+        dialer: Dialer,
+        settings: NatsSettings,
+        subjects: Subjects,
+        receive: Callable[[ServerConnection, Msg], None],
     ) -> None:
-        self.server = "tls://{}:{}".format(*split_server(server))
+        self.server = dialer.server
+        self.lame_duck = trio.Event()
+        self._dialer = dialer
         self._settings = settings
         self._subjects = subjects
         self._receive = receive
@@ -60,6 +72,7 @@ class ServerConnection:
         self._error: BaseException | None = None
         self._admitted = False
         self._denied: list[str] = []
+        self._subscriptions: dict[str, Subscription] = {}
 
     @property
     def is_open(self) -> bool:
@@ -76,11 +89,12 @@ class ServerConnection:
 
         :param foreign: the address of another node, under which the server must not let this one act.
         """
-        try:
-            self._loop = GuestLoop()
-        except OSError as error:
-            return self._explain(error)
-        try:
+        with ExitStack() as stack:
+            try:
+                self._loop = GuestLoop(stack.enter_context(await self._dialer.dial()))
+            except OSError as error:
+                return self._explain(error)
+            stack.callback(self._loop.abort)
             async with trio.open_nursery() as nursery:
                 driving = trio.CancelScope(shield=True)  # ``use`` may publish while it is cancelled
                 nursery.start_soon(self._drive, driving)
@@ -97,8 +111,6 @@ class ServerConnection:
                             await self.ping()
                     self.close("the connection was closed")
                     driving.cancel()
-        finally:
-            self._loop.abort()
         return self.why
 
     def close(self, why: str) -> None:
@@ -117,8 +129,12 @@ class ServerConnection:
 
     async def subscribe(self, subject: str) -> None:
         """*Errors*: Lost, also if the server refuses."""
-        await self._call(self._client.subscribe(subject, cb=self._on_message))
+        self._subscriptions[subject] = await self._call(self._client.subscribe(subject, cb=self._on_message))
         await self.ping()
+
+    async def unsubscribe(self, subject: str) -> None:
+        """End a subscription, after receiving every message that the server has given to it. *Errors*: Lost."""
+        await self._call(self._subscriptions.pop(subject).drain())  # type: ignore[no-untyped-call]
 
     async def ping(self) -> None:
         """Wait until the server has handled everything so far. *Errors*: Lost, also if it refused some of it."""
@@ -162,16 +178,17 @@ class ServerConnection:
             connect_timeout=self._timeout_s(),
             error_cb=self._on_error,
             closed_cb=self._on_closed,
+            lame_duck_mode_cb=self._on_lame_duck,
         )
         if not self._client.is_connected:
             raise nats.errors.UnexpectedEOF
         self._admitted = True
 
-    async def _call(self, work: Coroutine[Any, Any, object]) -> None:
+    async def _call(self, work: Coroutine[Any, Any, T]) -> T:
         """*Errors*: Lost."""
         try:
-            with trio.fail_after(self._settings.dead_after_s - self._settings.heartbeat_s):
-                await self._loop.call(work)
+            with trio.fail_after(self._settings.response_s):
+                return await self._loop.call(work)
         except Exception as error:  # nats-py lets anything through when a server does not speak its protocol
             raise self._lost(self._explain(error)) from None
 
@@ -195,6 +212,9 @@ class ServerConnection:
             log.warning("a message was dropped", exc_info=error)
         else:
             self._error = error
+
+    async def _on_lame_duck(self) -> None:
+        self.lame_duck.set()
 
     async def _on_closed(self) -> None:
         self.close(self._explain(self._client.last_error))

@@ -73,6 +73,7 @@ def tls_context(settings: NatsSettings) -> ssl.SSLContext:
         raise BadRequest(f"[plugin.nats] key_file {settings.key_file} is encrypted", hint="use an unencrypted key")
 
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # trust an intermediate CA by itself, as nats-server does
     _read("ca_file", settings.ca_file)
     _read("key_file", settings.key_file)
     try:

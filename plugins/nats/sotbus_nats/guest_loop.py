@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import trio
 
 if TYPE_CHECKING:
+    import socket
     from collections.abc import Callable, Coroutine
 
 T = TypeVar("T")
@@ -41,9 +42,13 @@ class _Selector(selectors.DefaultSelector):
 
 
 class GuestLoop(asyncio.SelectorEventLoop):
-    """A loop for one connection. It makes progress while :meth:`drive` runs, and :meth:`abort` ends it."""
+    """A loop for one connection. It makes progress while :meth:`drive` runs, and :meth:`abort` ends it.
 
-    def __init__(self) -> None:
+    :param connected: the socket that nats-py gets when it asks for a connection.
+    """
+
+    def __init__(self, connected: socket.socket) -> None:
+        self._connected = connected
         self._polling = _Selector(self._pause)
         super().__init__(self._polling)
         self._waiting = trio.CancelScope()
@@ -82,8 +87,8 @@ class GuestLoop(asyncio.SelectorEventLoop):
 
     def abort(self) -> None:
         """Close the sockets without waiting for the other end, cancel every task, and close the loop."""
-        for socket in self._sockets:
-            socket.abort()
+        for transport in self._sockets:
+            transport.abort()
         self.set_exception_handler(lambda *_: None)
         for _ in range(MAX_STEPS):  # nats-py swallows a cancellation in places
             for task in (tasks := asyncio.all_tasks(self)):
@@ -93,9 +98,9 @@ class GuestLoop(asyncio.SelectorEventLoop):
                 break
         self.close()
 
-    async def create_connection(self, *args: Any, **options: Any) -> Any:
-        """Remember the socket: nats-py can only close it gracefully, which a frozen server would block."""
-        transport, protocol = await super().create_connection(*args, **options)
+    async def create_connection(self, protocol_factory: Any, *_args: Any, **_options: Any) -> Any:
+        """Use the connected socket, and remember it: nats-py's graceful close would wait for a frozen server."""
+        transport, protocol = await super().create_connection(protocol_factory, sock=self._connected)
         self._sockets.append(transport)
         return transport, protocol
 

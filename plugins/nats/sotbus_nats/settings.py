@@ -49,6 +49,11 @@ class NatsSettings:
         if self.dead_after_s <= self.heartbeat_s:
             raise ValueError(f"dead_after_s is {self.dead_after_s:g}; expected more than heartbeat_s")
 
+    @property
+    def response_s(self) -> float:
+        """How long a server may take over one step, such as its greeting, the TLS handshake or a ping, in seconds."""
+        return self.dead_after_s - self.heartbeat_s
+
 
 def split_server(server: str) -> tuple[str, int]:
     """A server's host and port. *Errors*: ValueError."""

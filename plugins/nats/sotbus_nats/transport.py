@@ -38,6 +38,9 @@ PING, BYE, UNKNOWN, TOO_LARGE, FAILED = "ping", "bye", "unknown", "too-large", "
 PINGS_PER_BEAT = 4
 """Peers are pinged in turn, so that an idle node costs the same in a cluster of any size."""
 
+COPY_S = 60.0
+"""How long after a move to another server the second copy of a request is still recognised."""
+
 ABSENT = "no node with the identity {} is connected to the NATS cluster"
 NOT_LISTED = "this node is not in its peers file; 'sotbus keys show' prints the command to run there"
 NO_RESPONSE = {
@@ -86,6 +89,9 @@ class NatsTransport:
         run = os.urandom(6).hex()  # a response to the node's previous run matches no request
         self._ids = (f"{run}{number:x}" for number in count())
         self._serving: tuple[Inbound, trio.Nursery] | None = None
+        self._open: dict[trio.Event, ServerConnection] = {}  # the end of each request, sent or received
+        self._taken: set[str] = set()  # the reply subjects of the requests that arrived during a move
+        self._taken_until = 0.0
         self._set_peers(peers)
 
     def reaches(self, node: str) -> bool:
@@ -126,6 +132,7 @@ class NatsTransport:
     async def _ask(self, connection: ServerConnection, peer: NatsPeer, request: bytes, deadline: float) -> bytes:
         request_id, began = next(self._ids), trio.current_time()
         pending = self._pending[request_id] = AwaitedResponse(peer)
+        self._open[pending.done] = connection
         try:
             reply = self._subjects.response_from(peer.token, request_id)
             connection.publish(self._subjects.request_to(peer.token), request, reply)
@@ -133,9 +140,14 @@ class NatsTransport:
                 await pending.done.wait()
         finally:
             del self._pending[request_id]
+            self._end(pending.done)
         if isinstance(pending.outcome, bytes):
             return pending.outcome
         raise pending.outcome or _unknown(peer, f"no response within {round(deadline - began, 1):g}s")
+
+    def _end(self, request: trio.Event) -> None:
+        del self._open[request]
+        request.set()
 
     async def serve(self, inbound: Inbound) -> None:
         """Stay connected, and hand the peers' requests to ``inbound``, until cancelled."""
@@ -172,11 +184,17 @@ class NatsTransport:
             self._ping(connection, peer)
 
     def beat(self, connection: ServerConnection) -> None:
+        if trio.current_time() > self._taken_until:
+            self._taken.clear()
         recently = trio.current_time() - 2 * self._cluster.settings.heartbeat_s
         for _ in range(min(PINGS_PER_BEAT, len(self._turns))):
             self._turns.rotate()
             if not self._turns[0].up or self._turns[0].heard_at < recently:
                 self._ping(connection, self._turns[0])
+
+    async def finish(self, connection: ServerConnection) -> None:
+        for request in [request for request, used in self._open.items() if used is connection]:
+            await request.wait()
 
     def disconnected(self, connection: ServerConnection) -> None:
         for peer in self._by_name.values():
@@ -200,10 +218,14 @@ class NatsTransport:
         elif kind is not None:
             connection.publish(message.reply)
             self._up(peer)
-        else:
+        elif message.reply not in self._taken:
+            if self._cluster.is_moving:
+                self._taken.add(message.reply)
+                self._taken_until = trio.current_time() + COPY_S
             self._up(peer)
-            inbound, nursery = self._serving
-            nursery.start_soon(self._respond, inbound, connection, peer, message)
+            (inbound, nursery), ended = self._serving, trio.Event()
+            self._open[ended] = connection
+            nursery.start_soon(self._handle, inbound, connection, peer, message, ended)
 
     def _take_response(self, peer: NatsPeer, pending: AwaitedResponse | None, kind: str | None, message: Msg) -> None:
         outcome: bytes | Exception = message.data
@@ -218,6 +240,14 @@ class NatsTransport:
             outcome = _unknown(peer, NO_RESPONSE[kind])
         if pending is not None and pending.peer is peer:
             pending.finish(outcome)
+
+    async def _handle(
+        self, inbound: Inbound, connection: ServerConnection, peer: NatsPeer, request: Msg, ended: trio.Event
+    ) -> None:
+        try:
+            await self._respond(inbound, connection, peer, request)
+        finally:
+            self._end(ended)
 
     async def _respond(self, inbound: Inbound, connection: ServerConnection, peer: NatsPeer, request: Msg) -> None:
         """The response may take a newer connection than the request did, since its sender is still waiting."""

@@ -35,7 +35,7 @@ class LearnsLate(FakeTransport):
             nursery.start_soon(super().serve, early)
             while True:
                 await early.until(lambda _: early.peers)
-                await trio.sleep(1)
+                await trio.sleep(0.05)
                 inbound.up(self._far.name)
                 await early.until(lambda _: not early.peers)
                 inbound.down(self._far.name)
@@ -48,9 +48,10 @@ class LearnsLate(FakeTransport):
 
 @pytest.mark.parametrize("late", ["near", "far"])
 class TestOneEndLearnsLate(TransportContract):
+    quick_s = 0.1
+
     @pytest.fixture
-    def ends(self, late, autojump_clock) -> Ends:
-        autojump_clock.autojump_threshold = 0.02  # a reload is prepared in a thread
+    def ends(self, late) -> Ends:
         near, far = ((LearnsLate if name == late else FakeTransport)(name) for name in ("near", "far"))
         near._far, far._far = far, near
         return Ends(near, far, "near", "far")

@@ -1,7 +1,9 @@
 """The NATS transport with real servers: certificates, permissions, and what each failure means for a request."""
 
 import asyncio
+import itertools
 import json
+import math
 import re
 import shutil
 import signal
@@ -18,7 +20,7 @@ from sotbus_nats.credentials import tls_context
 from sotbus_nats.server_config import ROUTE_PORT_OFFSET
 from sotbus_nats.subjects import Subjects
 from sotbus_nats.transport import NatsTransport
-from support.nats_cluster import DAY_S, DOMAIN, Authority, address, peer
+from support.nats_cluster import DAY_S, DOMAIN, Authority, Cluster, address, peer
 from support.zmq_ends import PATIENT_S, eventually
 
 from sotbus.api import BadRequest, BoxFacts, NotSentError, OutcomeUnknownError
@@ -106,6 +108,22 @@ async def test_the_server_refuses_a_certificate_of_another_authority(single):
 async def test_a_server_of_another_authority_is_not_trusted(single, tmp_path):
     Authority().ca.cert_pem.write_to_path(tmp_path / "other.crt")
     await refused(node(single.start(ALL), ANN, BOB, ca_file=str(tmp_path / "other.crt")), "certificate is not trusted")
+
+
+async def test_ca_file_may_hold_only_an_intermediate_authority(tmp_path, nats_server):
+    with Cluster(tmp_path / "nats", nats_server, 1, authority=Authority(Authority())) as cluster:
+        ann = node(cluster.start(ALL), ANN, BOB)
+        async with linked(ann, node(cluster, BOB, ANN)):
+            assert await ann.request(BOB.name, b"hello", PATIENT_S) == b"hello"
+
+
+async def test_an_intermediate_authority_does_not_vouch_for_its_sibling(tmp_path, nats_server):
+    root = Authority()
+    Authority(root).ca.cert_pem.write_to_path(tmp_path / "sibling.crt")
+    with Cluster(tmp_path / "nats", nats_server, 1, authority=Authority(root)) as cluster:
+        with (cluster.folder / "server.crt").open("ab") as chain:
+            chain.write(cluster.authority.ca.cert_pem.bytes() + root.ca.cert_pem.bytes())
+        await refused(node(cluster.start(ALL), ANN, BOB, ca_file=str(tmp_path / "sibling.crt")), "is not trusted")
 
 
 async def test_a_node_cannot_pose_as_the_server(single):
@@ -280,6 +298,154 @@ async def test_a_reload_adds_and_removes_peers(single):
         await eventually(lambda: not at_ann.peers)
         assert (at_bob.requests, at_bob.peers, bob.reaches(ANN.name)) == ([], set(), False)
         assert "removed from the peers file" in at_bob.reasons[ANN.name]
+
+
+# ---- names
+
+
+class Resolver(trio.abc.HostnameResolver):
+    """Gives every name these ports on loopback as its addresses, after a delay."""
+
+    def __init__(self, *ports, delay_s=0):
+        self.ports, self.delay_s = ports, delay_s
+        trio.socket.set_custom_hostname_resolver(self)
+
+    async def getaddrinfo(self, *_):
+        await trio.sleep(self.delay_s)
+        if not self.ports:
+            raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+        return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", ("127.0.0.1", port)) for port in self.ports]
+
+    async def getnameinfo(self, *_):
+        raise NotImplementedError
+
+
+@pytest.fixture
+def named(tmp_path, nats_server):
+    with Cluster(tmp_path / "nats", nats_server, 1, host="localhost") as cluster:
+        yield cluster.start(ALL)
+
+
+async def test_a_lookup_may_take_longer_than_a_server_may_be_silent(named):
+    Resolver(named.servers[0].port, delay_s=1.5)
+    ann = node(named, ANN, BOB, dead_after_s=1.0)
+    async with serving(ann):
+        await eventually(lambda: ann.statistics()["server"])
+
+
+@pytest.mark.parametrize("first", ["refuses", "drops packets", "is frozen", "is not NATS"])
+async def test_a_dead_first_address_does_not_hide_the_next(named, nursery, first):
+    async def greet():
+        while True:
+            with (await trio.socket.from_stdlib_socket(dead).accept())[0] as client:
+                await client.send(b"SSH-2.0\r\n")
+
+    with socket.socket() as dead, socket.socket() as filler:
+        dead.bind(("127.0.0.1", 0))
+        if first != "refuses":
+            dead.listen(0)
+        if first == "drops packets":
+            filler.connect(dead.getsockname())  # a full backlog
+        if first == "is not NATS":
+            nursery.start_soon(greet)
+        Resolver(dead.getsockname()[1], named.servers[0].port)
+        ann = node(named, ANN, BOB, dead_after_s=10 * PATIENT_S)
+        async with serving(ann):
+            await eventually(lambda: ann.statistics()["server"])
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize(("delay_s", "why"), [(0, "Name or service not known"), (math.inf, "no name server answered")])
+async def test_a_failed_lookup_is_reported(single, monkeypatch, delay_s, why):
+    monkeypatch.setattr("sotbus_nats.dialer.LOOKUP_S", 0.1)
+    Resolver(delay_s=delay_s)
+    settings = replace(single.settings(ANN.address), servers=("tls://nats.invalid",))
+    await refused(NatsTransport(settings, [BOB]), f"its name cannot be looked up ({why})")
+
+
+# ---- a server that announces its shutdown
+
+
+def server_of(cluster, transport):
+    return next(server for server in cluster.servers if server.url == transport.statistics()["server"])
+
+
+def has_left(server):
+    log = server.log.read_text()
+    return log.count("Client connection closed") == log.count("Client connection created")
+
+
+@asynccontextmanager
+async def traffic(*ways):
+    """Keep slow requests open from each transport to its peer. Yield each request's outcome, as they come."""
+    outcomes, going = {}, True
+
+    async def send(transport, to, worker):
+        for number in itertools.takewhile(lambda _: going, itertools.count()):
+            request = f"{to.name} {worker} {number}".encode()
+            try:
+                assert await transport.request(to.name, request, PATIENT_S) == request
+                outcomes[request] = "answered"
+            except NotSentError:
+                outcomes[request] = "not sent"
+                await trio.sleep(0.01)
+
+    async with trio.open_nursery() as nursery:
+        for way, worker in itertools.product(ways, range(4)):
+            nursery.start_soon(send, *way, worker)
+        yield outcomes
+        going = False
+
+
+async def slowly(_, request):
+    await trio.sleep(0.1 * int(request.split()[1]) ** 2)
+    return request
+
+
+def logging_clients(text):
+    return text + "debug: true\n"
+
+
+@pytest.mark.parametrize("together", [True, False], ids=["on one server", "on two servers"])
+async def test_nodes_leave_a_lame_duck_without_a_failed_or_repeated_request(three, monkeypatch, together):
+    monkeypatch.setattr("sotbus_nats.cluster.random.sample", lambda servers, _: servers)
+    monkeypatch.setattr("sotbus_nats.cluster.MOVE_S", PATIENT_S)
+    first, second, third = three.start(ALL, logging_clients).servers
+    for server in three.servers:
+        await trio.to_thread.run_sync(server.until_routed)
+    ann = node(three, ANN, BOB, servers=[first, second])
+    bob = node(three, BOB, ANN, servers=[first, third] if together else [third])
+    async with serving(ann, slowly) as at_ann, serving(bob, slowly) as at_bob:
+        await eventually(lambda: at_ann.peers and at_bob.peers)
+        before = list(at_ann.changes), list(at_bob.changes)
+        async with traffic((ann, BOB), (bob, ANN)) as outcomes:
+            await eventually(lambda: outcomes)
+            first.tell(signal.SIGUSR2)
+            await eventually(lambda: has_left(first))
+            assert "Closing existing clients" not in first.log.read_text()
+            first.kill()
+        assert (server_of(three, ann), server_of(three, bob)) == (second, third)
+        assert (at_ann.changes, at_bob.changes) == before
+    assert set(outcomes.values()) == {"answered"}
+    assert sorted(request for _, request in at_ann.requests + at_bob.requests) == sorted(outcomes)
+
+
+async def test_nodes_finish_their_requests_before_the_only_server_shuts_down(single, monkeypatch):
+    monkeypatch.setattr("sotbus_nats.cluster.MOVE_S", 0.2)
+    (server,) = single.start(ALL, logging_clients).servers
+    ann, bob = node(single, ANN, BOB), node(single, BOB, ANN)
+    async with serving(ann, slowly) as at_ann, serving(bob, slowly) as at_bob:
+        await eventually(lambda: at_ann.peers and at_bob.peers)
+        async with traffic((ann, BOB), (bob, ANN)) as outcomes:
+            await eventually(lambda: outcomes)
+            server.tell(signal.SIGUSR2)
+            await eventually(lambda: has_left(server) and not at_ann.peers and not at_bob.peers)
+            assert "Closing existing clients" not in server.log.read_text()
+            server.kill()
+            await trio.to_thread.run_sync(server.start)
+            await eventually(lambda: at_ann.peers and at_bob.peers)
+    answered = [request for request, outcome in outcomes.items() if outcome == "answered"]
+    assert sorted(request for _, request in at_ann.requests + at_bob.requests) == sorted(answered)
 
 
 # ---- outcomes
