@@ -222,6 +222,8 @@ def _trust(given: Namespace, here: NodeKeyContext) -> int:
         output.answer(f"fingerprint {_fingerprint(peer)}")
     if peer.allow:
         output.answer(f"allow       {', '.join(peer.allow)}")
+        if not peer.public_key and (used := here.own.complete(peer, here.plugins())) and not used.view:
+            output.answer(f"view        bare names are not looked up there; send to NAME@{peer.name}, or add --view")
     elif peer.role == PEER:
         output.err(
             f"hint: this entry accepts no mail from {peer.name}; to grant it rights, run: sotbus keys trust "
@@ -260,6 +262,8 @@ def _build_peer(given: Namespace, here: NodeKeyContext, values: dict[str, Any]) 
     user, host = peers.split_node_name(given.name, given.user or (old.user if old else None))
     changed: dict[str, Any] = {name: None if value == "" else value for name, value in values.items()}
     changed |= {"user": user, "host": host, "public_key": key}
+    if "view" in values:
+        changed["states_view"] = True
     peer = Peer(**(asdict(old) if old else {}) | changed)
     if by_identity:
         if problem := here.own.peer_problem(peer, here.plugins()):

@@ -183,6 +183,8 @@ class Peer:
     owner: str = ""
     """The user identity in the peer's address, shared by all nodes of one user; ``""`` for a peer trusted by its key.
     """
+    states_view: bool = field(default=False, compare=False, repr=False)
+    """Whether the entry has the key ``view``. Without it, another user's identity is outside the view."""
     hold: str | None = field(
         default=None, metadata=_key(_hold, "how long mail waits here while the peer is unreachable, such as 7d, or off")
     )
@@ -385,7 +387,7 @@ def _peer(name: str, table: Any, reader: TableReader) -> Peer | None:
     for key in NEED_ALLOW if isinstance(table, dict) and "allow" not in table else ():
         if key in values and values[key] is not False:
             reader.wrong((*at, key), f'{header(name)} {key} has no effect without allow; add allow = ["send", ...]')
-    return Peer(**values) if len(reader.problems) == before else None
+    return Peer(**values, states_view="view" in values) if len(reader.problems) == before else None
 
 
 def _validate_together(peers: list[Peer], reader: TableReader) -> None:

@@ -68,7 +68,7 @@ def peer_table(peer: Peer) -> dict[str, Any]:
     return {
         key: list(value) if isinstance(value, tuple) else value
         for key, value in given.items()
-        if key == "role" or value != getattr(Peer, key, None)
+        if key == "role" or (key == "view" and peer.states_view) or value != getattr(Peer, key, None)
     }
 
 

@@ -74,19 +74,29 @@ class OwnNode:
         is taken from it. An entry with this node's own identity is left out, so that all nodes can use copies of one
         file.
         """
-        from dataclasses import replace
-
         from sotbus.config import peers
 
-        found, own = [], self.identity
-        for peer in peers.read(path, lambda peer: self.peer_problem(peer, plugins)):
-            identity = plugins.identify(self._declared_host, peer.address)
-            if identity is None:
-                found.append(peer)
-            elif identity != own:
-                same_user = peer.same_user or (own is not None and identity.owner == own.owner)
-                found.append(replace(peer, owner=identity.owner, same_user=same_user))
-        return tuple(found)
+        found = (self.complete(peer, plugins) for peer in peers.read(path, lambda p: self.peer_problem(p, plugins)))
+        return tuple(peer for peer in found if peer is not None)
+
+    def complete(self, peer: Peer, plugins: Plugins) -> Peer | None:
+        """Return an entry with what follows from the identity in its address, or None if that is this node's own.
+
+        Another user's node is outside the view by default, since it could take the mail for any bare name by
+        registering a service.
+        """
+        from dataclasses import replace
+
+        from sotbus.comm.settings import PEER
+
+        identity, own = plugins.identify(self._declared_host, peer.address), self.identity
+        if identity is None:
+            return peer
+        if identity == own:
+            return None
+        same_user = peer.same_user or (own is not None and identity.owner == own.owner)
+        view = peer.view and (peer.states_view or same_user or peer.role != PEER)
+        return replace(peer, owner=identity.owner, same_user=same_user, view=view)
 
     def peer_problem(self, peer: Peer, plugins: Plugins) -> str:
         """Validate an entry of the peers file that has an address. Return the problem, or ``""`` if there is none.

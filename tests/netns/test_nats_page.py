@@ -59,5 +59,5 @@ def test_the_documented_commands_build_a_cluster_that_survives_a_server_failure(
         used.run("kill -KILL $(cat ~/nats/pid)")
         wait_until(lambda: server() not in (None, first), "another server")
         until_linked()
-        ann.run("sotbus send review 'through another server'")
+        ann.run("sotbus send review@lab 'through another server'")
         assert "through another server" in bob.run("sotbus poll")

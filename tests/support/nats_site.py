@@ -30,6 +30,7 @@ class NatsSite(Site):
         if not isinstance(other, NatsSite):
             return super().trust(other, **keys)
         keys = {"allow": TALK} | keys | {"address": other.address, "same_user": False}
+        keys["states_view"] = "view" in keys
         peers_edit.put(self.peers_file, Peer(*other.name.split("."), **keys))
         if self.process is not None:
             self.process.tell(signal.SIGHUP)

@@ -12,12 +12,16 @@ from cryptography.hazmat.primitives import serialization
 from support.nats_cluster import DAY_S, Cluster, address
 from support.nats_site import NatsSite
 
+from sotbus.api import Identity
 from sotbus.config import peers
 from sotbus.config.key_file import KeyPair
+from sotbus.config.loader import Config
 from sotbus.errors import ConfigError
 from sotbus.link import invitation
 from sotbus.link.facts import Facts, write_peers
 from sotbus.link.local import LocalBox
+from sotbus.plugin.manager import Plugins
+from sotbus.plugin.own_node import OwnNode
 
 BOB = address("bob.lab")
 
@@ -59,6 +63,27 @@ def issue(cluster, site, *uris, **more):
 def identity_check(site):
     found = json.loads(site.command("doctor", "--json").stdout)
     return next(one for one in (found["checks"] if isinstance(found, dict) else found) if one["name"] == "identity")
+
+
+@pytest.mark.parametrize(
+    ("name", "pod", "options", "in_view"),
+    [
+        ("ann.gpu", False, [], True),
+        ("ann.gpu", False, ["--no-view"], False),
+        ("bob.lab", False, [], False),
+        ("ann.ci", True, [], False),
+        ("bob.lab", False, ["--view"], True),
+        ("ann.ci", True, ["--same-user"], True),
+        ("ann.ci", True, ["--role", "linked"], True),
+    ],
+)
+def test_only_own_certificates_are_in_the_view_by_default(desk, name, pod, options, in_view):
+    ok(desk, "keys", "trust", name, "--address", address(name, pod=pod), "--allow", "send,list", *options)
+    said = ok(desk, "keys", "trust", name, "--nickname", "edited")
+    assert ("bare names are not looked up there" in said) != in_view
+    own = Identity("ann", "desk", "spiffe://lab.example/user/ann", desk.address)
+    (entry,) = OwnNode(Config(), "vm", own).read_peers(desk.peers_file, Plugins.load(["nats"], print))
+    assert entry.in_view == in_view
 
 
 def test_keys_show_names_the_node_by_its_certificate_and_its_command_trusts_it(desk, cluster, tmp_path):

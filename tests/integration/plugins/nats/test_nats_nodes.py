@@ -31,7 +31,7 @@ def start(three, federation):
 
 def test_a_conversation_reaches_a_pod_by_every_form_of_address(federation, sites, start):
     desk, pod = sites("ann.desk"), sites("runner.ci", pod=True, box="runner-7f9c5")
-    federation.link(desk, pod)
+    federation.link(desk, pod, view=True)
     start()
     asker, worker = desk.agent("asker"), pod.agent("worker")
     assert pod.state()["node"] == "runner.ci"
@@ -57,7 +57,7 @@ def test_one_node_has_zeromq_and_nats_peers(federation, sites, start):
     both, by_nats, by_zmq = sites("ann.both"), sites("bob.far"), federation.site("cy.near")
     both.plugins += ', "zmq"'
     both.table += "[plugin.zmq]\nreconnect_min_s = 0.05\nreconnect_max_s = 0.2\n"
-    federation.link(both, by_nats)
+    federation.link(both, by_nats, view=True)
     both.trust(by_zmq, address=by_zmq.address)
     Site.trust(by_zmq, both, address=None)
     start()
@@ -86,7 +86,7 @@ def test_a_nodes_user_is_its_certificates_and_a_pod_is_a_user_of_its_own(federat
     desk, gpu, pod = sites("ann.desk"), sites("ann.gpu"), sites("ann.ci", pod=True)
     tower, attic = sites("bob.tower"), sites("bob.attic")
     for other in (gpu, pod, tower, attic):
-        federation.link(desk, other)
+        federation.link(desk, other, view=True)
     start()
     sender = desk.agent("sender")
 
@@ -117,6 +117,17 @@ def test_all_nodes_can_use_copies_of_one_peers_file(federation, sites, start):
     start()
     for site in nodes:
         assert {link["node"] for link in site.state()["links"]} == {one.name for one in nodes} - {site.name}
+
+
+def test_another_users_service_does_not_take_the_mail_for_a_bare_name(federation, sites, start):
+    desk, gpu, lab = sites("ann.desk"), sites("ann.gpu"), sites("bob.lab")
+    federation.link(desk, gpu)
+    federation.link(desk, lab)
+    start()
+    sender, own, other = desk.agent("sender"), gpu.agent("api"), lab.service("api")
+    converse(sender, "api", own)
+    assert lab.texts() == []
+    assert sender.send("api@lab")["to"]["address"] == other.address
 
 
 def test_a_node_with_an_expired_certificate_serves_its_own_box_and_says_why_it_has_no_links(federation, sites, three):
