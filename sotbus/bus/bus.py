@@ -307,7 +307,7 @@ class Bus(Replier):
         This method needs the node, even for ``@handle``. :meth:`poll` and :meth:`messages` return the reply too, with
         ``unread`` false. The reply no longer wakes the session or counts as unread.
 
-        *Errors*: as :meth:`send`.
+        *Errors*: as :meth:`send`. An error during the wait says that the message was sent, and has ``outcome_unknown``.
         *Cancellation*: a message that was sent stays sent, and its reply arrives in the mailbox.
         """
         self._check_open()

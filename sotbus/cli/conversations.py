@@ -40,10 +40,9 @@ def run_ask(given: Namespace) -> int:
     is_agent = bool(client.session.harness)
     try:
         line = waiting.reply_to(make_node_client(client), sent.id, given.wait or float("inf"), yields=is_agent)
-    except Refused as error:
-        if error.code != MUTUAL_ASK:
-            raise
-        return _report_no_reply(given, sent.id, error)
+    except SotbusError as error:
+        status = _report_no_reply(given, sent.id, error)
+        return status if error.code == MUTUAL_ASK else error.exit_status
     if line is None:
         late = Refused(f"no reply yet; run 'sotbus message {sent.id}' to check its status", "timeout")
         return _report_no_reply(given, sent.id, late)
@@ -56,7 +55,7 @@ def run_ask(given: Namespace) -> int:
     return 0
 
 
-def _report_no_reply(given: Namespace, message_id: str, why: Refused) -> int:
+def _report_no_reply(given: Namespace, message_id: str, why: SotbusError) -> int:
     output.report(why)
     if given.json:
         output.json_error(why, id=message_id)
@@ -80,12 +79,12 @@ def run_message(given: Namespace) -> int:
     if given.body:
         _print_body(_find_text(client, given.id))
         return 0
-    status = 0
+    status, found = 0, None
     if given.wait is not None:
         watchdog.stop()
-        if waiting.wait_for(make_node_client(client), given.id, given.wait, given.within or float("inf")) is None:
-            status = EX_TRY_AGAIN
-    found = make_node_client(client).call(MessageRequest(given.id))
+        found = waiting.wait_for(make_node_client(client), given.id, given.wait, given.within or float("inf"))
+        status = 0 if found else EX_TRY_AGAIN
+    found = found or make_node_client(client).call(MessageRequest(given.id))
     if given.json:
         output.out(dumps(found))
         return status

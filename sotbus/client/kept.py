@@ -19,7 +19,7 @@ from sotbus.client.connection import (
     encode,
     wait_for,
 )
-from sotbus.client.waiting import LONG_POLL_S, first_reply, until_state
+from sotbus.client.waiting import LONG_POLL_S, AfterSend, first_reply, until_state
 from sotbus.errors import SotbusError
 from sotbus.wire.operations import MUTUAL_ASK, FirstReplyRequest, MessageRequest
 
@@ -125,6 +125,10 @@ class ReplyWaits:
 
         Return None after ``wait_s`` seconds. This is the trio version of :func:`sotbus.client.waiting.reply_to`.
         """
+        with AfterSend(message_id):
+            return await self._first(message_id, wait_s, yields)
+
+    async def _first(self, message_id: str, wait_s: float, yields: bool) -> str | None:
         receipt, hold_s = None, min(LONG_POLL_S, wait_s)
         with trio.move_on_after(wait_s):
             try:

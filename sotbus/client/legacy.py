@@ -24,7 +24,7 @@ def filter_locally(listing: Recipients, wanted: Filter) -> Recipients:
     return listing
 
 
-def check_no_older_node(call: Callable[[Request[Status], float], Status], timeout_s: float) -> None:
+def check_no_older_node(call: Callable[[Request[Status], float], Status], timeout_s: float, outcome: str = "") -> None:
     """Raise NeedsNode if a node of another version is running.
 
     A client starts a node if the socket ``agent.sock`` is missing. But a node of release 0.1.0 never creates that
@@ -37,4 +37,4 @@ def check_no_older_node(call: Callable[[Request[Status], float], Status], timeou
     except SotbusError:
         return
     if problem:
-        raise NeedsNode(f"{problem}; nothing was sent", hint=RESTART_HINT)
+        raise NeedsNode(f"{problem}{outcome}", hint=RESTART_HINT)

@@ -139,7 +139,8 @@ class NodeClient:
         except NoDaemonError:
             if not request.for_agents:
                 raise
-            connection, deadline = self._start_node(min(timeout_s, RESPONSE_WAIT_S)), time.monotonic() + timeout_s
+            connection = self._start_node(min(timeout_s, RESPONSE_WAIT_S), "; nothing was sent" * request.is_mail)
+            deadline = time.monotonic() + timeout_s
         try:
             return connection.exchange(request, frame, deadline)
         except ProtocolMismatch:
@@ -287,19 +288,19 @@ class NodeClient:
                     continue
             raise
 
-    def _start_node(self, timeout_s: float) -> NodeConnection:
-        """Start the node and connect to ``agent.sock``. *Errors*: NeedsNode, with the remedy."""
+    def _start_node(self, timeout_s: float, outcome: str) -> NodeConnection:
+        """Start the node and connect to ``agent.sock``. *Errors*: NeedsNode, whose text ends with ``outcome``."""
         # Without a lock file no node has served here, and the socket may belong to another product's daemon.
         if any(os.path.exists(lock_path(path)) for path in self.candidates()):
             from sotbus.client import legacy
 
-            legacy.check_no_older_node(self.call, timeout_s)
+            legacy.check_no_older_node(self.call, timeout_s, outcome)
         try:
             if self._start(timeout_s):
                 return self._open(True, time.monotonic() + timeout_s)
         except NoDaemonError:
             pass
-        raise NeedsNode("this request needs the node, which is not running; nothing was sent", hint=self._start_hint())
+        raise NeedsNode(f"this request needs the node, which is not running{outcome}", hint=self._start_hint())
 
 
 def agent_socket_beside(path: str) -> str:

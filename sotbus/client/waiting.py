@@ -7,7 +7,7 @@ import time
 from sotbus.client.connection import RESPONSE_WAIT_S, NoResponse
 from sotbus.errors import Busy, NeedsNode, SotbusError
 from sotbus.wire import message
-from sotbus.wire.operations import MUTUAL_ASK, FirstReplyRequest, MessageRequest, RepliesRequest
+from sotbus.wire.operations import EXPIRED, MUTUAL_ASK, FirstReplyRequest, MessageRequest, RepliesRequest
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -30,6 +30,36 @@ POLL_S = 0.5
 Replies are normally awaited with a long poll instead. They are polled for only while the node is down, busy or of
 release 0.1.0.
 """
+
+FETCH_ATTEMPTS = 5
+"""Number of attempts to fetch a reply that is known to exist, if the node is briefly unavailable."""
+
+
+def is_temporary(error: SotbusError) -> bool:
+    """Return whether a query failed only because the node was down, stopped or slow, so that a wait should go on."""
+    is_expired = str(error).startswith(EXPIRED)  # older nodes give it the code of a failed send
+    return is_expired or error.code in (NeedsNode.code, Busy.code) or error.outcome_unknown or type(error) is NoResponse
+
+
+class AfterSend:
+    """A context manager for the wait that follows a send. It keeps an error from reading as a failure of the send.
+
+    A SotbusError keeps its class and code, but its text says that the message was sent. It also gets
+    ``outcome_unknown``, which tells programs not to send again. The error ``mutual_ask`` is left as it is.
+    """
+
+    def __init__(self, message_id: str) -> None:
+        self._id = message_id
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
+        if isinstance(error, SotbusError) and error.code != MUTUAL_ASK:
+            why = str(error).partition("; nothing was ")[0]
+            error.args = (f"the message {self._id} was sent, but waiting for its reply failed: {why}",)
+            error.hint = "; ".join(filter(None, ("do not send it again: a reply will arrive as mail", error.hint)))
+            error.outcome_unknown = True
 
 
 async def until_state(
@@ -62,7 +92,7 @@ async def until_state(
             if any(fact.state in wanted for fact in receipt.facts):
                 return receipt
         except SotbusError as error:
-            if not (error.code in (NeedsNode.code, Busy.code) or error.outcome_unknown or type(error) is NoResponse):
+            if not is_temporary(error):
                 raise
         if time.monotonic() >= end:
             return None
@@ -92,7 +122,7 @@ def reply_to(node: NodeClient, message_id: str, wait_s: float, yields: bool = Fa
 
     :param yields: see :class:`FirstReplyRequest`.
 
-    *Errors*: NeedsNode, Refused.
+    *Errors*: NeedsNode, Refused; see :class:`AfterSend`.
     """
     end, hold_s = time.monotonic() + wait_s, min(LONG_POLL_S, wait_s)
     try:
@@ -101,8 +131,9 @@ def reply_to(node: NodeClient, message_id: str, wait_s: float, yields: bool = Fa
     except SotbusError as error:  # an older or restarting node: poll the receipt instead
         if error.code == MUTUAL_ASK:
             raise
-    receipt = wait_for(node, message_id, "replied", end - time.monotonic(), yields)
-    return None if receipt is None else first_reply(node, receipt)
+    with AfterSend(message_id):
+        receipt = wait_for(node, message_id, "replied", end - time.monotonic(), yields)
+        return None if receipt is None else first_reply(node, receipt)
 
 
 def first_reply(node: NodeClient, receipt: Receipt) -> str:
@@ -111,7 +142,18 @@ def first_reply(node: NodeClient, receipt: Receipt) -> str:
     Return the reply as a stored line of JSON, or ``""`` if it has been pruned. *Errors*: NeedsNode, Refused.
     """
     by = next(fact.by for fact in receipt.facts if fact.state == "replied")
-    for line in node.thread(receipt.id):
+    for line in _thread(node, receipt.id):
         if (message.parse(line.encode()) or {}).get("sotbus", {}).get("id") == by.partition(", kept here")[0]:
             return line
     return ""
+
+
+def _thread(node: NodeClient, message_id: str) -> list[str]:
+    for _ in range(FETCH_ATTEMPTS - 1):
+        try:
+            return node.thread(message_id)
+        except SotbusError as error:
+            if not is_temporary(error):
+                raise
+        time.sleep(POLL_S)
+    return node.thread(message_id)

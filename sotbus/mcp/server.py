@@ -29,7 +29,6 @@ from sotbus.mcp.tools import TOOLS, Call, Tool, answered
 from sotbus.package import __version__
 from sotbus.text import quoted
 from sotbus.wire.message import parse, shown
-from sotbus.wire.operations import MUTUAL_ASK
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -141,9 +140,7 @@ class McpServer:
         try:
             with closing(ReplyWaits(call.node, self._run)) as replies:
                 line = await replies.first(sent["id"], call.wait_s, yields=True)
-        except SotbusError as error:
-            if error.code != MUTUAL_ASK:
-                raise
+        except SotbusError as error:  # not an error result, because the message was sent
             return {**sent, "reply": None, "note": f"{error}; {error.hint}"}
         return await self._run(partial(answered, call, sent, line, foreground))
 

@@ -98,16 +98,20 @@ class Request(Generic[R]):
 
     A node has two sockets. The request goes to ``agent.sock`` by default, and to the main socket, which speaks the
     sot-comm protocol, if the subclass passes ``for_agents=False``.
+
+    ``is_mail=True`` marks a request that sends a message. Only its errors may say that nothing was sent or filed: any
+    other request may be about a message that was.
     """
 
     op: ClassVar[str]
     for_agents: ClassVar[bool]
+    is_mail: ClassVar[bool]
     fields: ClassVar[dict[str, Any]]
     required: ClassVar[frozenset[str]]
     result: type[R]
 
-    def __init_subclass__(cls, op: str, for_agents: bool = True) -> None:
-        cls.op, cls.for_agents, cls.fields = op, for_agents, cls.__annotations__
+    def __init_subclass__(cls, op: str, for_agents: bool = True, is_mail: bool = False) -> None:
+        cls.op, cls.for_agents, cls.is_mail, cls.fields = op, for_agents, is_mail, cls.__annotations__
         cls.required = frozenset(cls.fields.keys() - vars(cls).keys())
         (cls.result,) = vars(cls)["__orig_bases__"][0].__args__
 

@@ -20,6 +20,9 @@ NOTICE = "agent.send"
 PROBE = "sotbus:probe"
 """The label of the temporary test sessions that ``sotbus doctor --probe`` creates. Their handles begin with it too."""
 
+EXPIRED = "request expired"
+"""The start of the error text for a request that waited too long while the node's process was stopped."""
+
 MUTUAL_ASK = "mutual_ask"
 """The error code that ends a wait for a reply from a session that is itself waiting for the caller's reply."""
 
@@ -34,7 +37,7 @@ class HelloRequest(Request[results.Hello], op="hello", for_agents=False):
     role: str = ""
 
 
-class FileRequest(Request[Result], op="comm.file", for_agents=False):
+class FileRequest(Request[Result], op="comm.file", for_agents=False, is_mail=True):
     """A request to append one message to a handle's inbox.
 
     :param broadcast: the message is a broadcast copy, stored with an empty ``to``.
@@ -280,7 +283,7 @@ class ToolRequest(Request[Result], op="tool"):
     agent_id: str = ""
 
 
-class SendRequest(Request[results.SendResult], op="send"):
+class SendRequest(Request[results.SendResult], op="send", is_mail=True):
     """A request to send a message to an address. Retries with the same ``id`` or ``key`` deliver it only once.
 
     :param child: send as this subagent of the caller's session.
@@ -395,7 +398,7 @@ class InboxRequest(Request[results.InboxPage], op="inbox"):
     read_to: int = 0
 
 
-class InboxSendRequest(Request[results.SendResult], op="inbox_send"):
+class InboxSendRequest(Request[results.SendResult], op="inbox_send", is_mail=True):
     """A request to send as the person: to the target ``to``, or in reply to the message with this ID or number."""
 
     text: str

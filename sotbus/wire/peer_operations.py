@@ -16,7 +16,7 @@ That happens for a closed conversation that can be resumed. Only the sending nod
 """
 
 
-class PeerSend(Request[results.SendResult], op="send", for_agents=False):
+class PeerSend(Request[results.SendResult], op="send", for_agents=False, is_mail=True):
     """A request that another node deliver a message.
 
     For a reply, ``to`` is empty and ``sotbus["re"]`` is the ID of the original message.

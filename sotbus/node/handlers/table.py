@@ -122,13 +122,10 @@ class NodeService:
             operation = operation_for(name, caller.kind)
             if self.draining:
                 raise Busy("the node is stopping; nothing was done")
-            if age_s >= caller.waits_s and operation.bound_s < math.inf and name != ops.StatusRequest.op:
-                raise FilingFailed(
-                    f"request expired: it may be {age_s:.0f}s old and the sender's timeout is "
-                    f"{seconds(caller.waits_s)} (the node was suspended or overloaded); nothing was filed"
-                )
-            bound_s = max(0.0, min(operation.bound_s, caller.bound_s) - age_s)
             request = operation.read(payload)
+            if age_s >= caller.waits_s and operation.bound_s < math.inf and name != ops.StatusRequest.op:
+                raise _expired(request, age_s, caller.waits_s)
+            bound_s = max(0.0, min(operation.bound_s, caller.bound_s) - age_s)
             if self.links.federated and isinstance(request, Request) and request.may_cross():
                 bound_s += FEDERATED_S - ANSWER_S
             result = await operation.handler(self, request, caller, bound_s)
@@ -353,6 +350,17 @@ PEER_OPERATIONS: dict[str, Operation[NodeService, Any]] = {
     )
 }
 """The handlers for other nodes' requests, for operations that local agents call by the same name with other fields."""
+
+
+def _expired(request: object, age_s: float, waits_s: float) -> SotbusError:
+    """Build the refusal of a request whose caller may have given up on it."""
+    text = (
+        f"{ops.EXPIRED}: it may be {age_s:.0f}s old and the sender's timeout is {seconds(waits_s)} "
+        "(the node was suspended or overloaded)"
+    )
+    if isinstance(request, Request) and request.is_mail:
+        return FilingFailed(f"{text}; nothing was filed")
+    return Busy(text, hint="try again")
 
 
 def operation_for(name: str, kind: str) -> Operation[NodeService, Any]:

@@ -72,6 +72,8 @@ async def test_a_client_that_stays_is_told_that_its_request_came_too_late() -> N
         refused = await asked.ask(mail)
         assert (refused["code"], "request expired" in refused["error"]) == ("file_failed", True)
         assert len(asked.bounds) == 1
+        query = await asked.ask(request(2, "sotbus.peers", {}))
+        assert (query["code"], "nothing was filed" in query["error"]) == ("busy", False)
         clock.now += DRAIN_S + 0.1
         assert await asked.ask(mail) == {"ok": True}
         nursery.cancel_scope.cancel()
