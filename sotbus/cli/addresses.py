@@ -120,6 +120,8 @@ def run_recipients(given: Namespace) -> int:
     for node in listing.nodes:
         if node.status != "ok":
             output.err(output.shown(f"{node.node} is not listed: {node.detail or node.status}"))
+        elif node.detail:
+            output.err(output.shown(f"{node.node}: {node.detail}"))
         elif given.node and not given.json:
             output.flush()
             output.err(f"{node.node}: ok")

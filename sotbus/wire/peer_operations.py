@@ -67,6 +67,8 @@ class PeerRecipients(Request[results.Recipients], op="recipients", for_agents=Fa
     ``status`` and ``name`` filter the list, as described in :class:`sotbus.wire.listing.Filter`. If ``states`` is true,
     each entry includes its ``harness`` and ``state``, and ``to`` if its label resolves to it. Another node of the same
     user also gets ``project`` and ``summary``. Older nodes ignore ``status``, ``name`` and ``states``.
+
+    With ``node``, a hub lists that spoke's recipients instead of its own. It is a name from :class:`PeerSpokes`.
     """
 
     skip: int = 0
@@ -74,3 +76,8 @@ class PeerRecipients(Request[results.Recipients], op="recipients", for_agents=Fa
     status: str = ""
     name: str = ""
     states: bool = False
+    node: str = ""
+
+
+class PeerSpokes(Request[results.Spokes], op="spokes", for_agents=False):
+    """A spoke's request that its hub name the user's other spokes. Older nodes do not know it."""

@@ -251,11 +251,25 @@ class Listed(Addressed):
 
 
 class NodeAnswer(Result):
-    """The outcome of querying one node. ``status`` is ``ok``, or ``unreachable`` or ``timeout`` with a ``detail``."""
+    """The outcome of querying one node. ``status`` is ``ok``, or ``unreachable`` or ``timeout`` with a ``detail``.
+
+    A hub that is ``ok`` has a ``detail`` if its other spokes are missing.
+    """
 
     node: str
     status: str
     detail: str = ""
+
+
+class Spoke(Result):
+    """A spoke of a hub. ``selector`` is the shortest text after the ``@`` by which the hub forwards mail to it."""
+
+    node: str
+    selector: str
+
+
+class Spokes(Result):
+    spokes: list[Spoke]
 
 
 class Recipients(Result):

@@ -167,3 +167,12 @@ def test_a_message_in_the_old_databases_can_be_replied_to(release, machine, prun
     facts = {fact["state"]: fact["by"] for fact in web.json("message", question)[0]["facts"]}
     assert (facts["acked"], "replied" in facts) == ("looking", True)
     assert index_of(machine) == (index.VERSION, {question, later, reply["id"]})
+
+
+@pytest.mark.since("882dd3d")
+@pytest.mark.parametrize("link", ["laptop"], ids=["new linked box"], indirect=True)
+def test_a_spoke_says_that_an_old_hub_cannot_list_the_other_spokes(link):
+    pair = link(*RIGHTS, "--same-user", "--default-route", old_options=(*RIGHTS, "--same-user"))
+    pair.new.begin("sotbus recipients")
+    status, out, errors = pair.new.result()
+    assert (status, "old" in out, "other spokes are not listed: its sotbus is too old" in errors) == (0, True, True)

@@ -18,7 +18,8 @@ from sotbus.errors import BadRequest, NotHere
 from sotbus.node.handlers.feed import past_message, read_feed
 from sotbus.node.handlers.overview_rows import with_remote
 from sotbus.node.messages.messages import PAGE_BYTES
-from sotbus.node.peers.listing import OK, list_nodes
+from sotbus.node.peers.listing import OK
+from sotbus.node.peers.spokes import ALSO_MISSING
 from sotbus.node.values import GRACE_S, in_thread
 from sotbus.resolve.errors import NotFound
 from sotbus.resolve.local import HANDLE, HERE, SERVICE
@@ -219,11 +220,11 @@ class OverviewService:
         for row, _, session in local:
             if session is not None and row.unread and not row.why:
                 row["why"], row["hint"] = await self._wakes.explain(session, row.state, explain_until)
-        nodes = sorted(links.federated)
-        listed = await list_nodes(links, nodes, deadline - GRACE_S, wanted=Filter(LIVE), states=True)
-        remote = (row for node in nodes for row in listed[node].rows)
+        spokes = self._router.nodes.spokes
+        listed = await spokes.with_peers(sorted(links.federated), deadline - GRACE_S, Filter(LIVE))
+        remote = (row for listing in listed.values() for row in listing.rows)
         rows = list(with_remote((entry.row for entry in local), remote, self._box_of))
-        page, events = _page(rows[skip:]), [*_problems(status, listed), *self.events.recent()]
+        page, events = _page(rows[skip:]), [*_problems(status, listed, spokes.hub), *self.events.recent()]
         _escape_surrogates(*page, *events)
         return Overview(
             node=status.node,
@@ -269,6 +270,8 @@ class OverviewService:
         other node by its full name, such as ``alice.vm``.
         """
         peer = self._router.links.peers.get(node)
+        if through_hub := self._router.nodes.spokes.selector(node):
+            return through_hub
         return node if peer is None else peer.nickname or (peer.host if peer.same_user else node)
 
 
@@ -289,7 +292,7 @@ def _escape_surrogates(*results: Result) -> None:
                 result[key] = value.encode("utf-8", "backslashreplace").decode()
 
 
-def _problems(status: NodeStatus, listed: Mapping[str, Listing]) -> Iterator[Event]:
+def _problems(status: NodeStatus, listed: Mapping[str, Listing], hub: str) -> Iterator[Event]:
     """Yield an event, without a timestamp, for each current problem with the shared mail folder or a link to a node."""
     if status.folder_trouble:
         yield Event(code="folder", subject="comm folder", detail=status.folder_trouble, hint=DOCTOR_HINT)
@@ -297,7 +300,14 @@ def _problems(status: NodeStatus, listed: Mapping[str, Listing]) -> Iterator[Eve
         problem, hint = link.clash or link.fault, DOCTOR_HINT
         if not link.up:
             problem, hint = f"link down: {link.why or 'not connected'}", f"start its node, or {DOCTOR_HINT} there"
+            problem += f"; {ALSO_MISSING}" if link.node == hub else ""
         elif not problem and link.node in listed and (answer := listed[link.node].answer).status != OK:
             problem, hint = f"sessions not listed: {answer.detail}", "run 'sotbus peers' to see its state and rights"
+        elif not problem and link.node in listed:
+            problem, hint = answer.detail, "run 'sotbus top' there to see every box"
         if problem:
             yield Event(code="link", subject=link.node, detail=problem, hint=hint)
+    for node in sorted(listed.keys() - {link.node for link in status.links}):
+        if (answer := listed[node].answer).status != OK:
+            hint = "run 'sotbus peers' on the hub to see its state and rights"
+            yield Event(code="link", subject=node, detail=f"sessions not listed: {answer.detail}", hint=hint)

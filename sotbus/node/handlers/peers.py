@@ -13,10 +13,12 @@ from sotbus.comm.settings import GUEST, HUB
 from sotbus.config.peers import LIST, RELAYED, REPLY, SEND
 from sotbus.errors import BadRequest, Conflict, Refused, SotbusError
 from sotbus.node.expect.asks import CHECK_S
+from sotbus.node.handlers.recipients import fitted_page
 from sotbus.node.messages.lines import is_made_by
 from sotbus.node.messages.messages import unknown
 from sotbus.node.messages.receipts import ACKED, EXPIRED, MUTED
 from sotbus.node.peers import rights
+from sotbus.node.peers.spokes import SpokeRelay
 from sotbus.node.values import GRACE_S, Hop, Outgoing, Sender, hung, in_thread
 from sotbus.text import bounded
 from sotbus.wire import results
@@ -32,7 +34,7 @@ if TYPE_CHECKING:
     from sotbus.node.messages.messages import MessageQueries
     from sotbus.node.send.pipeline import Pipeline
     from sotbus.node.values import Caller, Indexed
-    from sotbus.wire.peer_operations import PeerAck, PeerMessage, PeerRecipients, PeerSend
+    from sotbus.wire.peer_operations import PeerAck, PeerMessage, PeerRecipients, PeerSend, PeerSpokes
 
 THREADS = 4
 """Maximum number of threads that look up messages for peers. Local agents have a separate limit."""
@@ -64,19 +66,28 @@ class PeerService:
         self._receipts = messages.receipts
         self._roster = roster
         self._notes = notes
+        self._relay = SpokeRelay(self._links, lambda selector: self._router.nodes.select(selector, nicknames=False))
         self._threads = trio.CapacityLimiter(THREADS)
 
     async def recipients(self, request: PeerRecipients, caller: Caller, bound_s: float) -> results.Recipients:
-        """List the local recipients that the peer is allowed to see."""
+        """List the recipients that the peer is allowed to see: this node's, or those of one of its spokes."""
         peer, deadline = self._links.peers[caller.name], trio.current_time() + bound_s
         rights.require(peer, LIST)
         if not request.to:
             selected = Filter(request.status, request.name)
+            if request.node:
+                far = await self._relay.recipients(peer, request.node, deadline, selected, states=request.states)
+                return fitted_page(far.rows, request.skip, far.omitted)
             return await self._roster.for_peer(peer, request.skip, deadline, selected, states=request.states)
         wanted = parse(request.to).recipient
         if isinstance(wanted, Subagent):
             raise BadRequest("recipients: 'to' must be a name or an ID")
         return await self._roster.matches(peer, wanted, deadline)
+
+    async def spokes(self, _: PeerSpokes, caller: Caller, __: float) -> results.Spokes:
+        """Name the user's other spokes, for one of them."""
+        await trio.lowlevel.checkpoint()
+        return self._relay.names(self._links.peers[caller.name])
 
     async def send(self, request: PeerSend, caller: Caller, bound_s: float) -> results.SendResult:
         """Deliver a peer's message or reply to a local mailbox, or forward it; see :meth:`Pipeline.send`."""

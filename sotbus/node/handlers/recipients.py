@@ -61,12 +61,18 @@ class Roster:
         *Errors*: UnknownNode.
         """
         here, links = self._recipients.node, self._router.links
-        nodes = self._router.nodes.select(selector) if selector else [here, *sorted(links.federated)]
-        if not nodes:
-            raise self._router.nodes.unknown(selector)
+        view = self._router.nodes
+        direct = view.select(selector) if selector else [here, *sorted(links.federated)]
         snapshot = await self._router.snapshot(deadline, since=trio.current_time())  # the caller may have just joined
-        rows, omitted = await self._own(snapshot, deadline, wanted) if here in nodes else ([], 0)
-        found = await list_nodes(links, [node for node in nodes if node != here], deadline, wanted=wanted, states=True)
+        rows, omitted = await self._own(snapshot, deadline, wanted) if here in direct else ([], 0)
+        peers = [node for node in direct if node != here]
+        if not selector:
+            found = await view.spokes.with_peers(peers, deadline, wanted)
+        elif direct:
+            found = await list_nodes(links, peers, deadline, wanted=wanted, states=True)
+        elif not (found := await view.spokes.selected(selector, deadline, wanted)):
+            raise view.unknown(selector)
+        nodes = list(dict.fromkeys([*direct, *found]))
         if snapshot.guest and links.hub in found and found[links.hub].answer.status == OK:
             rows = [listed for listed in rows if listed.kind != HANDLE]  # the folder's hub lists them
         own_rows = list(rows)
@@ -74,7 +80,7 @@ class Roster:
         page = _page(live_first(rows), skip, omitted + sum(listed.omitted for listed in found.values()))
         is_whole = here in nodes and not wanted.name and wanted.status in ("", LIVE)
         is_whole &= all(node in found and found[node].answer.status == OK for node in links.in_view)
-        selectors = {node: self._router.nodes.selector(node) for node in nodes}
+        selectors = {node: view.selector(node) for node in nodes}
         folder_nodes = (here, links.hub) if snapshot.guest and links.hub else (here,)
 
         def add_details() -> None:
@@ -164,6 +170,13 @@ class Roster:
                 if count := reader.unread(seen, key):
                     first = parse(next((line for line in seen.each_line() if counts(line, key)), b"")) or {}
                     row.update(unread=count, unread_since=str(first.get("ts", "")))
+
+
+def fitted_page(rows: list[Listed], skip: int, omitted: int) -> Recipients:
+    """Return the page of complete rows that begins at ``skip`` and fits into a response."""
+    page = _page(rows, skip, omitted)
+    _fit(page)
+    return page
 
 
 def _fit(page: Recipients) -> None:

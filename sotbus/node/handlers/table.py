@@ -345,6 +345,7 @@ PEER_OPERATIONS: dict[str, Operation[NodeService, Any]] = {
     for operation in (
         _of_peers(peer_ops.PeerSend, PeerService.send),
         _of_peers(peer_ops.PeerRecipients, PeerService.recipients),
+        _of_peers(peer_ops.PeerSpokes, PeerService.spokes),
         _of_peers(peer_ops.PeerAck, PeerService.ack),
         _of_peers(peer_ops.PeerMessage, PeerService.message),
     )

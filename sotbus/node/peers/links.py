@@ -17,7 +17,7 @@ from sotbus.plugin.protocols import Destination, Filing, NotSentError, OutcomeUn
 from sotbus.text import seconds
 from sotbus.wire.message import with_time_left
 from sotbus.wire.operations import FileRequest, HelloRequest
-from sotbus.wire.peer_operations import PeerAck, PeerMessage, PeerRecipients, PeerSend
+from sotbus.wire.peer_operations import PeerAck, PeerMessage, PeerRecipients, PeerSend, PeerSpokes
 from sotbus.wire.response import Response, read_response, refusal_payload
 
 if TYPE_CHECKING:
@@ -37,6 +37,7 @@ DEADLINES_S = {
     FileRequest.op: FILE_S,
     PeerSend.op: 5.0,
     PeerRecipients.op: LIST_S,
+    PeerSpokes.op: LIST_S,
     PeerAck.op: FOLLOW_UP_S,
     PeerMessage.op: FOLLOW_UP_S,
 }

@@ -76,7 +76,7 @@ async def list_nodes(
     deadline = min(deadline, trio.current_time() + LIST_S)
 
     async def ask(node: str) -> None:
-        found[node] = await _list(links, node, deadline, to, wanted, states)
+        found[node] = await list_node(links, node, deadline, to, wanted, states)
         if is_enough(found):
             nursery.cancel_scope.cancel()
 
@@ -86,13 +86,22 @@ async def list_nodes(
     return found
 
 
-async def _list(links: Links, node: str, deadline: float, to: str, wanted: Filter, states: bool) -> Listing:
+async def list_node(
+    links: Links,
+    node: str,
+    deadline: float,
+    to: str = "",
+    wanted: Filter = EVERYBODY,
+    states: bool = False,
+    via: str = "",
+) -> Listing:
+    """List one node's recipients, as :func:`list_nodes` does. With ``via``, ask that hub for them."""
     rows: list[Listed] = []
     most, taken = MAX_MATCHES if to else MAX_ROWS, 0
     try:
         while True:
-            request = PeerRecipients(taken, to, wanted.status, wanted.name, states)
-            page = await links.call(node, request, deadline - trio.current_time())
+            request = PeerRecipients(taken, to, wanted.status, wanted.name, states, node if via else "")
+            page = await links.call(via or node, request, deadline - trio.current_time())
             taken += len(page.recipients)
             if taken > most or (page.more and (to or not page.recipients)):
                 raise Refused(f"it lists more than {most} recipients", "too_large")
@@ -103,9 +112,14 @@ async def _list(links: Links, node: str, deadline: float, to: str, wanted: Filte
     except SotbusError as error:
         if trio.current_time() >= deadline:
             return Listing(NodeAnswer(node=node, status=TIMEOUT, detail=f"no answer within {seconds(LIST_S)}"), [])
-        detail = str(error).removeprefix(f"{node}: ").removeprefix(f"{node} is ").removesuffix("; nothing was sent")
-        detail = detail.removesuffix("; the outcome is unknown") or "no reason given"
-        return Listing(NodeAnswer(node=node, status=UNREACHABLE, detail=detail[:MAX_DETAIL]), [])
+        return failed(node, error, via)
+
+
+def failed(node: str, error: SotbusError, via: str = "") -> Listing:
+    """Build the listing of a node that could not be queried, directly or through the hub ``via``."""
+    detail = str(error).removeprefix(f"{via or node}: ").removeprefix(f"{node} is ").removesuffix("; nothing was sent")
+    detail = detail.removesuffix("; the outcome is unknown") or "no reason given"
+    return Listing(NodeAnswer(node=node, status=UNREACHABLE, detail=detail[:MAX_DETAIL]), [])
 
 
 def _checked(listed: Listed, node: str, states: bool) -> Listed | None:

@@ -9,6 +9,7 @@ import trio
 from sotbus.address import Address, Instance, Name
 from sotbus.errors import SotbusError
 from sotbus.node.peers.listing import OK, Listing, list_nodes
+from sotbus.node.peers.spokes import OtherSpokes
 from sotbus.resolve.directory import Claim
 from sotbus.resolve.errors import Ambiguous, NotFound, Unavailable, UnknownNode
 from sotbus.resolve.local import HANDLE, LIST_HINT, REMOTE, ResolvedTarget, ResolveResult, rank
@@ -51,6 +52,7 @@ class View:
         self._cached_for = links.peers
         self._named: dict[tuple[str, bool], list[str]] = {}
         self._named_for = links.federated
+        self.spokes = OtherSpokes(links, self.select)
 
     def select(self, selector: str, *, nicknames: bool = True) -> list[str]:
         """Return the names of the nodes that match ``selector``, the part of an address after the ``@``.
@@ -69,6 +71,8 @@ class View:
 
     def selector(self, node: str) -> str:
         """Return the shortest text that selects a node after the ``@``: its nickname, its host or its name."""
+        if through_hub := self.spokes.selector(node):
+            return through_hub
         peer = self._links.federated.get(node)
         shorter = (peer.nickname, peer.host) if peer else (self._own.host,)
         return min((*(text for text in shorter if text and self.select(text) == [node]), node), key=len)
@@ -78,6 +82,8 @@ class View:
         links, hint = self._links, f"this node is {self._own.name}"
         if named := select(selector, [KnownNode(peer.user, peer.host) for peer in links.peers.values()]):
             hint += f"; run 'sotbus link' to enable addresses on the link to {named[0]}; {HANDLE_HINT}"
+        elif self.spokes.hub:
+            hint += f"; its hub {self.spokes.hub} has no such spoke of yours"
         elif links.default_route:
             hint += f"; {links.default_route} forwards mail for NAME@{selector}, but cannot list its recipients"
         elif links.federated:

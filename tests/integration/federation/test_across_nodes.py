@@ -93,8 +93,12 @@ def test_boxes_on_one_comm_folder_converse_with_each_other_and_with_a_linked_box
         converse(asker, to, responder)
     rows = [json.loads(line) for line in first.ok("recipients", "--json").splitlines()]
     assert sorted(row["address"] for row in rows if row["kind"] == "handle") == [
-        f"{name}@ann.hub" for name in ("boss", "first", "second")
+        *(f"{name}@ann.hub" for name in ("boss", "first", "second")),
+        "third@ann.far",
     ]
+    for member in (first, third):
+        for to in {json.loads(line)["to"] for line in member.ok("recipients", "--json").splitlines()}:
+            assert member.send(to)["outcome"] == "delivered"
     hub.process.end()
     one.until_links(up=False)
     assert first.send("second")["hint"] == "add the node: second@ann.one"

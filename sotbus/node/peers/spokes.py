@@ -1,0 +1,223 @@
+"""Listing the user's other spokes through their hub (docs/federation.md, Forwarding).
+
+A spoke asks its hub for their names, and then for the recipients of each. The lists are only shown: bare names are
+never looked up on these nodes.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import trio
+
+from sotbus.address import NODE
+from sotbus.comm.settings import GUEST, LINKED
+from sotbus.config.peers import FORWARD, LIST, MAX_NAME, RELAYED, SEND
+from sotbus.errors import Refused, SotbusError
+from sotbus.node.peers import rights
+from sotbus.node.peers.links import LIST_S
+from sotbus.node.peers.listing import OK, UNREACHABLE, Listing, failed, list_node, list_nodes
+from sotbus.resolve.errors import Unavailable, UnknownNode
+from sotbus.resolve.local import HANDLE
+from sotbus.resolve.nodes import may_select
+from sotbus.text import bounded, seconds
+from sotbus.wire.peer_operations import PeerSpokes
+from sotbus.wire.results import NodeAnswer, Spoke, Spokes
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from sotbus.config.peers import Peer
+    from sotbus.node.peers.links import Links
+    from sotbus.wire.listing import Filter
+    from sotbus.wire.results import Listed
+
+ROAMING_S = 1.0
+"""Seconds in which a spoke outside the hub's view must answer a hello to be listed.
+
+Such a spoke is usually a laptop, whose link still looks up for a while after it falls asleep.
+"""
+
+MAX_SPOKES = 1000
+"""Maximum number of spokes accepted from a hub."""
+
+ALSO_MISSING = "any other spokes of it are missing too"
+"""The remark on a hub that does not answer."""
+
+AT_ONCE = 32
+"""Maximum number of spokes that are listed at once. A hub serves at most 64 such requests of one peer."""
+
+
+class SpokeRelay:
+    """The hub's side. *Errors* of every method: Refused with ``op_denied`` unless the caller may see the spokes.
+
+    :param select: returns the names of the nodes that a selector in forwarded mail matches.
+    """
+
+    def __init__(self, links: Links, select: Callable[[str], list[str]]) -> None:
+        self._links = links
+        self._select = select
+
+    def names(self, caller: Peer) -> Spokes:
+        """Return the spokes that ``caller`` may list."""
+        return Spokes(
+            spokes=[
+                Spoke(node=name, selector=peer.host if self._select(peer.host) == [name] else name)
+                for name, peer in self._others(caller).items()
+            ]
+        )
+
+    async def recipients(self, caller: Peer, node: str, deadline: float, wanted: Filter, *, states: bool) -> Listing:
+        """Return the recipients of one spoke that ``caller`` may see and send to.
+
+        *Errors*: UnknownNode; Unavailable if the spoke does not answer, or would refuse forwarded mail.
+        """
+        if (spoke := self._others(caller).get(node)) is None:
+            raise UnknownNode(f"unknown node {bounded(node)}")
+        await self._check_takes_mail(spoke, deadline)
+        found = await list_node(self._links, node, deadline, wanted=wanted, states=states)
+        if found.answer.status != OK:
+            raise Unavailable(found.answer.detail)
+        return found if caller.targets is None else Listing(found.answer, _within_targets(caller, found.rows))
+
+    def _others(self, caller: Peer) -> dict[str, Peer]:
+        rights.require(caller, LIST)
+        rights.require(caller, FORWARD)
+        if not _is_own_spoke(caller):
+            raise Refused(f"it does not count {caller.name} as a spoke of the same user", "op_denied")
+        peers = sorted(self._links.federated.items())
+        return {name: peer for name, peer in peers if _is_own_spoke(peer) and name != caller.name}
+
+    async def _check_takes_mail(self, spoke: Peer, deadline: float) -> None:
+        """Check that a spoke is up and accepts forwarded mail. Its hello says so in every release with addresses."""
+        bound_s = max(0.0, min(deadline - trio.current_time(), LIST_S if spoke.in_view else ROAMING_S))
+        try:
+            with trio.fail_after(bound_s):
+                hello = await self._links.greet(spoke.name)
+            hello.check()
+        except trio.TooSlowError:
+            raise Unavailable(f"no answer within {seconds(bound_s)}") from None
+        except SotbusError as error:
+            raise Unavailable(failed(spoke.name, error).answer.detail) from error
+        granted = hello.payload.get("allow")
+        for right in (LIST, SEND, RELAYED):
+            if not isinstance(granted, list) or right not in granted:
+                raise Unavailable(f"it does not grant its hub the right '{right}'")
+
+
+def _is_own_spoke(peer: Peer) -> bool:
+    return peer.same_user and peer.role in (LINKED, GUEST)
+
+
+def _within_targets(caller: Peer, rows: list[Listed]) -> list[Listed]:
+    """Return the rows that the caller's ``targets`` name. A session and its handles match together."""
+    aliases: dict[str, list[str]] = {}
+    for row in rows:
+        if row.kind == HANDLE:
+            aliases.setdefault(row.instance, []).append(f"@{row.address.partition('@')[0]}")
+
+    def is_target(row: Listed) -> bool:
+        name = row.address.partition("@")[0]
+        others = [row.instance] if row.kind == HANDLE else aliases.get(name.partition("/")[0], [])
+        return rights.may_reach(caller, row.kind, name, *others)
+
+    return [row for row in rows if is_target(row)]
+
+
+class OtherSpokes:
+    """A spoke's side. It remembers the hub's last answer, so that it can name the spokes while the hub is down.
+
+    :param select: returns the names of the nodes that a selector matches on this node, which includes itself.
+    """
+
+    def __init__(self, links: Links, select: Callable[[str], list[str]]) -> None:
+        self._links = links
+        self._select = select
+        self._known: dict[str, str] = {}
+        self._known_from = ""
+
+    @property
+    def hub(self) -> str:
+        """The user's own hub, if mail for unknown nodes goes there; otherwise ``""``."""
+        links = self._links
+        return links.hub if links.hub and links.hub == links.default_route and links.peers[links.hub].same_user else ""
+
+    def selector(self, node: str) -> str:
+        """Return the shortest text that selects another spoke after the ``@``, or ``""`` if it is not one."""
+        short = self._known.get(node, "") if node not in self._links.federated else ""
+        return node if short and self._select(short) else short
+
+    async def with_peers(self, peers: Sequence[str], deadline: float, wanted: Filter) -> dict[str, Listing]:
+        """List these peers and the other spokes concurrently, with each row's details. The peers come first.
+
+        If the other spokes cannot all be named, the ``detail`` of the hub's answer says so.
+        """
+        found: dict[str, Listing] = {}
+
+        async def list_peers() -> None:
+            found.update(await list_nodes(self._links, peers, deadline, wanted=wanted, states=True))
+
+        hub = self.hub
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(list_peers)
+            spokes, problem = await self._list(hub, "", deadline, wanted) if hub in peers else ({}, "")
+        if problem:
+            answer = found[hub].answer
+            answer["detail"] = (
+                f"{answer.detail}; {ALSO_MISSING}"
+                if answer.status != OK
+                else f"its other spokes are not listed: {problem}"
+            )
+        return {node: found[node] for node in peers} | spokes
+
+    async def selected(self, selector: str, deadline: float, wanted: Filter) -> dict[str, Listing]:
+        """List the other spokes that match a selector. *Errors*: UnknownNode if the hub cannot name its spokes."""
+        if not (hub := self.hub):
+            return {}
+        found, problem = await self._list(hub, selector, deadline, wanted)
+        if problem and not found:
+            hint = f"the spokes of {hub} cannot be listed: {problem}"
+            raise UnknownNode(f"unknown node {bounded(selector)}", hint=hint)
+        return found
+
+    async def _list(self, hub: str, selector: str, deadline: float, wanted: Filter) -> tuple[dict[str, Listing], str]:
+        """Return the listing of each spoke, and why the hub did not name its spokes, or ``""``."""
+        deadline = min(deadline, trio.current_time() + LIST_S)
+        problem = await self._learn_names(hub, deadline)
+        nodes = [node for node in sorted(self._known) if not self._select(node)]
+        nodes = [node for node in nodes if not selector or may_select(selector, node)]
+        missing = f"its hub {hub} cannot list it: {problem}"
+        found = {node: Listing(NodeAnswer(node=node, status=UNREACHABLE, detail=missing), []) for node in nodes}
+        room = trio.CapacityLimiter(AT_ONCE)
+
+        async def ask(node: str) -> None:
+            async with room:
+                found[node] = await list_node(self._links, node, deadline, wanted=wanted, states=True, via=hub)
+
+        async with trio.open_nursery() as nursery:
+            for node in () if problem else nodes:
+                nursery.start_soon(ask, node)
+        return found, problem
+
+    async def _learn_names(self, hub: str, deadline: float) -> str:
+        """Ask the hub for its other spokes, and remember them. Return why that failed, or ``""``."""
+        if hub != self._known_from:
+            self._known, self._known_from = {}, hub
+        try:
+            response = await self._links.ask(hub, PeerSpokes(), deadline - trio.current_time())
+            if response.code == "unknown_op":
+                return "its sotbus is too old; upgrade it"
+            if response.code == "op_denied":
+                self._known = {}
+            response.check()
+            spokes = Spokes.read(response.payload).spokes
+        except SotbusError as error:
+            return failed(hub, error).answer.detail
+        except ValueError:
+            return "it sent an invalid response"
+        self._known = {
+            spoke.node: spoke.selector if may_select(spoke.selector, spoke.node) and spoke.selector else spoke.node
+            for spoke in spokes[:MAX_SPOKES]
+            if len(spoke.node) <= MAX_NAME and "." in spoke.node and NODE.fullmatch(spoke.node)
+        }
+        return f"it has more than {MAX_SPOKES} spokes" if len(spokes) > MAX_SPOKES else ""
