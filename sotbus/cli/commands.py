@@ -1173,9 +1173,10 @@ def _port(text: str) -> int:
 def _host(text: str) -> str:
     from sotbus.link import endpoints
 
-    if not endpoints.can_dial(endpoints.join(text, 1)):
+    host = text[1:-1] if text.startswith("[") and text.endswith("]") else text
+    if not endpoints.can_dial(endpoints.join(host, 1)) or (":" in host and not endpoints.is_ip(host)):
         raise ValueError(f"{text!r} is not a host name or an IP address; give the port with --port")
-    return text
+    return host
 
 
 def _add_remote(parser: Parser) -> None:
@@ -1202,7 +1203,9 @@ def _link(parser: Parser) -> None:
     form = parser.add_mutually_exclusive_group(required=True)
     parser.add("destination", "the other box's ssh destination", metavar="[USER@]HOST", nargs="?", group=form)
     parser.flag("--invite", "print a command for the other person to run; it contains no secret", group=form)
-    parser.add("--accept", "link with the node that printed this invitation", metavar="INVITATION", group=form)
+    parser.add(
+        "--accept", "link with the node that printed this invitation", metavar="INVITATION", nargs="+", group=form
+    )
     parser.flag("--stdio", SUPPRESS, group=form)
     _add_remote(parser)
     parser.flag("--peer", "the other node belongs to another person", default=None)
@@ -1230,7 +1233,7 @@ def _unlink(parser: Parser) -> None:
         "  sotbus unlink bob.lab --local --yes\n\n"
         "exit status: 0 success on this box, 1 declined or failed, 2 usage error",
     )
-    parser.add("node", "the node's name, nickname or host", metavar="NODE")
+    parser.add("node", "the node's name, nickname or host, or the destination that 'link' took", metavar="NODE")
     _add_remote(parser)
     where = parser.add_mutually_exclusive_group()
     parser.add("--ssh", "the other box's ssh destination", metavar="[USER@]HOST", group=where)

@@ -98,9 +98,20 @@ def _rename(old: str) -> None:
             f"found no record that this machine was named {quoted(old)}; nothing was moved",
             hint=f"former host names: {', '.join(known)}" if known else "",
         )
+    if default:  # first, so that an interrupted run can be repeated
+        _rename_hub(old_config, old, client.box.declared_host)
     wait_s = client.settings.lock_wait_s
     for path in former_hosts.move(folder, client.registry, client.box, config_folder, old, wait_s):
         output.answer(f"renamed  {output.shown(path)}")
+
+
+def _rename_hub(path: str, old: str, new: str) -> None:
+    """Change ``topology.hub`` in this machine's own config file, if this machine is the hub. *Errors*: ConfigError."""
+    from sotbus.config import documents
+
+    if (configuration.load(path).hub or "").lower() == old.lower():
+        documents.edit(path, lambda config: config["topology"].update(hub=new))
+        output.answer(f"hub      {new} (was {output.shown(old)}); now run 'sotbus link' for each linked box")
 
 
 def _write_record(client: Client) -> int:

@@ -41,7 +41,7 @@ def run_link(given: Namespace) -> int:
         if given.invite:
             pairing.invite(options)
         elif given.accept is not None:
-            pairing.accept(given.accept, options)
+            pairing.accept(" ".join(given.accept), options)
         else:
             pairing.link(given.destination, given.remote_command or "", options)
     return 0

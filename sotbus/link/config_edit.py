@@ -14,26 +14,28 @@ DEFAULT = "zmq"
 It also validates the peer addresses that no other plugin handles.
 """
 
-PLUGIN, HUB_HOST, LISTEN = "plugin", "hub", "listen"
+PLUGIN, HUB_HOST, LISTEN, FOLDER = "plugin", "hub", "listen", "folder"
 """The names of the config settings that ``sotbus link`` can add."""
 
-_KEYS = {HUB_HOST: ("topology", "hub"), LISTEN: ("plugin", DEFAULT, "listen")}
+_KEYS = {HUB_HOST: ("topology", "hub"), LISTEN: ("plugin", DEFAULT, "listen"), FOLDER: ("topology", "folder")}
 
 
-def add(hub: str, listen: str, document: Any) -> list[str]:
+def add(hub: str, listen: str, document: Any, *, own_folder: bool = False) -> list[str]:
     """Add the settings of a link to the parsed config file ``document``, and return the names of the new settings.
 
-    This enables the default transport plugin, sets ``topology.hub`` to ``hub`` unless it is already set, and sets the
-    listen address to ``listen``. An argument that is ``""`` is skipped.
+    This enables the default transport plugin, sets ``topology.hub`` to ``hub`` and the listen address to ``listen``,
+    and declares the comm folder this box's own if ``own_folder`` is true. An argument that is ``""`` is skipped.
     """
     added = []
     if DEFAULT not in document.get("plugins", ()):
         documents.put(document, ("plugins",), list(DEFAULT_PLUGINS))
         document["plugins"].append(DEFAULT)
         added.append(PLUGIN)
-    for setting, value in ((HUB_HOST, hub), (LISTEN, listen)):
+    for setting, value in ((HUB_HOST, hub), (LISTEN, listen), (FOLDER, "own" if own_folder else "")):
         if value and documents.put(document, _KEYS[setting], value):
             added.append(setting)
+    if hub and document["topology"]["hub"].lower() != hub.lower():
+        document["topology"]["hub"] = hub
     if listen:
         document["plugin"][DEFAULT]["listen"] = listen
     return added

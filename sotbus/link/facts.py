@@ -16,6 +16,16 @@ from sotbus.config.peers_edit import peer_table
 from sotbus.link import endpoints
 from sotbus.wire.fields import convert
 
+OLDER = {
+    "new_settings": "",
+    "can_hold": False,
+    "holds": {},
+    "can_rename": False,
+    "needs_own_folder": False,
+    "folder_obstacle": "",
+}
+"""The values of the facts that older releases do not send."""
+
 
 @dataclass(frozen=True)
 class Facts:
@@ -31,6 +41,9 @@ class Facts:
         the one named in the comm folder's file ``inbox-lock-manager``.
     :param new_settings: the settings that setting up the box's node will add to its config, one on each line.
     :param can_hold: whether the box's release knows the key ``hold``. Older ones reject a peers file that has it.
+    :param can_rename: whether the box's release can rename a peer and its hub.
+    :param needs_own_folder: whether a spoke would take its comm folder for another box's, as it is on no local disk.
+    :param folder_obstacle: why the box must not declare that folder its own; ``""`` if it may.
 
     *Errors*: ValueError or BadRequest for an invalid value.
     """
@@ -48,6 +61,9 @@ class Facts:
     can_file: bool = True
     new_settings: str = ""
     can_hold: bool = True
+    can_rename: bool = True
+    needs_own_folder: bool = False
+    folder_obstacle: str = ""
 
     def __post_init__(self) -> None:
         peers.split_node_name(self.name, self.user)
@@ -72,10 +88,15 @@ class Facts:
         if self.hub_entry:
             return self.hub_entry.host.lower()
         has_spokes = any(peer.role in (LINKED, GUEST) for peer in self.peers)
-        return (self.hub or (self.host if has_spokes else "")).lower()
+        return (self.host if has_spokes else self.hub).lower()  # a renamed hub's config may have its former name
 
     def entry_for(self, other: Facts) -> Peer | None:
-        return next((peer for peer in self.peers if peer.is_called(other.name)), None)
+        """Return this box's entry for another node: the one with its key, under any name, or else with its name."""
+        by_key = (peer for peer in self.peers if peer.public_key and peer.public_key == other.public_key)
+        return next(by_key, None) or self.entry_called(other.name)
+
+    def entry_called(self, name: str) -> Peer | None:
+        return next((peer for peer in self.peers if peer.is_called(name)), None)
 
     def to_json(self) -> dict[str, Any]:
         holds = {peer.name: peer.hold for peer in self.peers if peer.hold}  # apart, for releases that reject the key
@@ -84,7 +105,7 @@ class Facts:
     @classmethod
     def from_json(cls, value: object) -> Facts:
         """Validate and convert the result of :meth:`to_json`. *Errors*: ValueError, KeyError, BadRequest."""
-        given = {"new_settings": "", "can_hold": False, "holds": {}} | convert(dict, value)  # older releases omit these
+        given = OLDER | convert(dict, value)
         values = {
             field.name: convert(bool if field.type == "bool" else str, given[field.name]) for field in fields(cls)
         }
@@ -100,11 +121,19 @@ class Change:
     :param entry: the entry to add to this box's peers file, which describes the other node.
     :param hub: the host name of the box that forwards mail (``topology.hub``); ``""`` if the two boxes are equals.
     :param listen: the address that this box listens on; ``""`` if it connects to the other box instead.
+    :param former_name: the name under which this box has known the other node, if that differs from the entry's.
+    :param former_hub: the value of ``topology.hub`` that ``hub`` replaces, if any.
+    :param own_folder: whether to set ``topology.folder = "own"``.
+    :param folder_obstacle: why that is not set although the box needs it.
     """
 
     entry: Peer
     hub: str = ""
     listen: str = ""
+    former_name: str = ""
+    former_hub: str = ""
+    own_folder: bool = False
+    folder_obstacle: str = ""
 
 
 def write_peers(entries: Iterable[Peer]) -> str:

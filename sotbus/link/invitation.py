@@ -6,12 +6,24 @@ Having an invitation gives no access to that node.
 from __future__ import annotations
 
 import base64
+import re
+import unicodedata
+from contextlib import suppress
 
 from sotbus.errors import BadRequest
 from sotbus.link import endpoints
 from sotbus.link.facts import Facts
 
 VERSION = "v1"
+
+_LINK_LABEL = re.compile(r"(<[^<>|]*)\|[^<>]*>")
+"""A chat program's ``<ADDRESS|LABEL>``."""
+
+_DECORATION = re.compile(r"[\s<>'\"`\\\u2018-\u201f\u00ab\u00bb\u2039\u203a]")
+"""What wrapping and quoting add: white space, mail's ``>``, a shell's backslash, and all kinds of quotes."""
+
+_FIELDS = re.compile(rf"(?i:{VERSION}),([^,]*),([^,]*),([^,]*),([A-Za-z2-7-]*)\W*\Z")
+"""An invitation at the end of a text, with any punctuation after it. The key has hyphens if it was hyphenated."""
 
 
 def write(box: Facts, address: str) -> str:
@@ -27,14 +39,16 @@ def write(box: Facts, address: str) -> str:
 def read(text: str) -> tuple[Facts, str]:
     """Parse an invitation, and return the inviting node's description and the address at which to connect to it.
 
-    The address is ``""`` if that node does not listen. *Errors*: BadRequest.
+    The address is ``""`` if that node does not listen. The text may be the whole command, as a mail or chat program
+    has wrapped and decorated it. *Errors*: BadRequest.
     """
-    try:
-        version, user, host, address, key = text.split(",")
-        if version == VERSION and (not address or endpoints.can_dial(address)):
-            return Facts(user, host, base64.b32decode(key, casefold=True).decode()), address
-    except (ValueError, BadRequest):
-        pass
+    visible = "".join(character for character in text if unicodedata.category(character) != "Cf")
+    plain = _DECORATION.sub("", _LINK_LABEL.sub(r"\1", re.sub("[\u2010\u2011]", "-", visible)))
+    if found := _FIELDS.search(plain):
+        user, host, address, key = found.groups()
+        with suppress(ValueError, BadRequest):
+            if not address or endpoints.can_dial(address):
+                return Facts(user, host, base64.b32decode(key.replace("-", ""), casefold=True).decode()), address
     raise BadRequest(
         "invalid invitation; nothing was changed", hint="paste the whole line that 'sotbus link --invite' printed"
     )

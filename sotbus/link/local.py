@@ -17,11 +17,11 @@ from sotbus.comm.lock import gate
 from sotbus.comm.lock.flock import LockTimeoutError
 from sotbus.comm.lock.managers import acquire
 from sotbus.comm.session import autostart
-from sotbus.comm.settings import PEER
+from sotbus.comm.settings import HUB, PEER
 from sotbus.config import documents, key_file, loader, peers, peers_edit
 from sotbus.errors import ConfigError, SotbusError
 from sotbus.files import read_whole
-from sotbus.link import config_edit, endpoints, probes
+from sotbus.link import config_edit, endpoints, folder_owner, probes
 from sotbus.link.facts import Facts, read_peers
 from sotbus.link.memo import Memo
 from sotbus.machine import HAS_NODE, NO_NODE, installation, mounts
@@ -33,6 +33,7 @@ from sotbus.setup import defaults, node_steps, systemd
 from sotbus.setup.control import NodeControl
 from sotbus.setup.plan import SetupPlan
 from sotbus.wire.operations import PeersRequest, StatusRequest
+from sotbus.wire.results import LinkStatus
 
 LOCK_WAIT_S = 60.0
 """How long to wait for another ``sotbus link`` that is changing this box."""
@@ -93,6 +94,12 @@ class LocalBox:
         config, box, folder = self.node.config, self.node.box, self.node.client.folder
         identity, record = gate.own_identity(folder, box), gate.read(folder)
         own = OwnNode.of(config, box.declared_host)
+        on_own_disk = config.own_folder or mounts.of_lock(identity).own_disk
+        can_file = record is None or gate.allows(record, identity)
+        # A folder that does not exist yet has no lock identity.
+        needs_own = not (on_own_disk or mounts.of_mount(box.mount_of(folder.root)).own_disk)
+        configs = loader.config_folder(os.environ)
+        obstacle = folder_owner.obstacle(box, self._config, configs, record, can_file) if needs_own else ""
         try:
             return Facts(
                 own.user,
@@ -104,8 +111,10 @@ class LocalBox:
                 config=self._config,
                 copy_of=self._common if config.path == self._common else "",
                 is_set_up=self._was_set_up,
-                on_own_disk=config.own_folder or mounts.of_lock(identity).own_disk,
-                can_file=record is None or gate.allows(record, identity),
+                on_own_disk=on_own_disk,
+                can_file=can_file,
+                needs_own_folder=needs_own,
+                folder_obstacle=obstacle,
                 new_settings="" if self._was_set_up else "\n".join(defaults.describe(defaults.find_missing(self.node))),
             ).to_json()
         except ValueError as error:
@@ -200,13 +209,14 @@ class LocalBox:
         memo.save(self._memo)
         self._save_key()
 
-    def add(self, entry: str, hub: str, listen: str, ssh: list[str]) -> None:
+    def add(self, entry: str, hub: str, listen: str, ssh: list[str], own_folder: bool = False) -> None:
         """Write this box's settings for a new link: its key file, its peers file and its config.
 
         The config is written last: it may tell the node to listen, which fails until the key and a peer are saved.
 
-        :param entry: the other node's entry for the peers file, as TOML text.
-        :param hub, listen: the values for the config (see :class:`sotbus.link.facts.Change`).
+        :param entry: the other node's entry for the peers file, as TOML text. It replaces an entry that has the same
+            key under another name.
+        :param hub, listen, own_folder: the values for the config (see :class:`sotbus.link.facts.Change`).
         :param ssh: the ssh destination and the remote command that reach the other box, or an empty list.
         """
         [peer] = read_peers(entry)
@@ -222,12 +232,17 @@ class LocalBox:
             subprocess.run(init, stdin=subprocess.DEVNULL, capture_output=True, check=False)
         self._begin()
         self._save_key()
-        peers_edit.put(self._peers, peer)
         memo = self.memo
+        for old in peers.read(self._peers):
+            if old.public_key and old.public_key == peer.public_key and not old.is_called(peer.name):
+                peers_edit.remove(self._peers, old.name)
+                memo.rename(old.name, peer.name)
+        peers_edit.put(self._peers, peer)
         if not os.path.lexists(self._config):
             documents.write(self._config, documents.read(self._common))
             memo.added.append(COPIED)
-        memo.added = sorted({*memo.added, *documents.edit(self._config, partial(config_edit.add, hub, listen))})
+        added = documents.edit(self._config, partial(config_edit.add, hub, listen, own_folder=own_folder))
+        memo.added = sorted({*memo.added, *added})
         memo.callers = sorted({*memo.callers, peer.name}) if listen else memo.callers
         memo.ssh |= {peer.name: ssh} if ssh else {}
         memo.save(self._memo)
@@ -244,6 +259,7 @@ class LocalBox:
             config_edit.PLUGIN: bool(rest),
             config_edit.HUB_HOST: any(peer.role != PEER for peer in rest),
             config_edit.LISTEN: any(not peer.address or peer.name in memo.callers for peer in rest),
+            config_edit.FOLDER: any(peer.role == HUB for peer in rest),
             COPIED: bool(rest),
         }
         unused = {setting for setting in memo.added if not needed.get(setting)}
@@ -310,11 +326,18 @@ class LocalBox:
         """Wait at most ``wait_s`` seconds for the links that were up before :meth:`restart` to reconnect."""
         wait_until(lambda: self._were_up <= self._links_up(), wait_s)
 
+    def new_names(self) -> dict[str, str]:
+        """Return the names under which renamed peers answer this box's node, by their names in the peers file."""
+        return {link.node: link.answers_as for link in self._links() if link.answers_as}
+
     def _links_up(self) -> set[str]:
+        return {link.node for link in self._links() if link.up}
+
+    def _links(self) -> list[LinkStatus]:
         with suppress(SotbusError):
             if status := autostart.make_node_client(self.node.client).call(StatusRequest()).status:
-                return {link.node for link in status.links if link.up}
-        return set()
+                return status.links
+        return []
 
     def commit(self) -> None:
         self._undo.pop_all()

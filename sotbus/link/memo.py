@@ -43,6 +43,11 @@ class Memo:
             raise ConfigError(f"cannot use {path}: {error}", hint="delete it; your links keep working") from error
         return memo
 
+    def rename(self, old: str, new: str) -> None:
+        """Move the notes about a node to its new name."""
+        self.callers = [new if node == old else node for node in self.callers]
+        self.ssh = {new if node == old else node: way for node, way in self.ssh.items()}
+
     def save(self, path: str) -> None:
         """Write the file. *Errors*: OSError."""
         documents.write(path, json.dumps(asdict(self), indent=2) + "\n")

@@ -12,11 +12,12 @@ from sotbus.comm.settings import HUB
 from sotbus.config.key_file import fingerprint
 from sotbus.config.peers import Peer
 from sotbus.errors import BadRequest, SotbusError
-from sotbus.link import endpoints, invitation, planning, probes, report, ssh, survey
+from sotbus.link import endpoints, invitation, planning, probes, report, selection, ssh, survey
 from sotbus.link.facts import Facts
 from sotbus.link.local import LocalBox
 from sotbus.link.planning import Options
 from sotbus.link.side import Side
+from sotbus.resolve.nodes import may_select
 from sotbus.text import quoted
 
 UP_S = 15.0
@@ -104,9 +105,10 @@ class Pairing:
             except SotbusError as error:
                 self.say(f"  {error}")
                 continue
-            if entry.is_called(side.facts.name) and entry.public_key in ("", side.facts.public_key):
+            if entry.public_key == side.facts.public_key if entry.public_key else entry.is_called(side.facts.name):
                 return side
-            self.say(f"  the node there, {side.facts.name}, does not match the name and key of {entry.name}")
+            differs = "key" if entry.public_key else "name"
+            self.say(f"  the node there, {side.facts.name}, does not have the {differs} of {entry.name}")
         return None
 
     def _pair(self, first: Side, second: Side, options: Options) -> None:
@@ -206,6 +208,8 @@ class Pairing:
             listen = here.facts.listen
         elif listen:
             here.choose_listen(endpoints.split(listen)[1])  # another program may have taken the port
+        if listen and endpoints.split(listen)[0] == "*" and not _is_ipv4(endpoints.split(address)[0]):
+            listen = endpoints.join(probes.wildcard(), endpoints.split(listen)[1])
         change = planning.plan_invited(here.facts, other, other_address, listen, options)
         self._show(report.describe(here.facts, change, here.title))
         self.confirm()
@@ -231,17 +235,20 @@ class Pairing:
         :param destination: the ssh destination of the other box. If None, the one that ``sotbus link`` saved is used,
             or else one is guessed if both nodes belong to the same user. If ``""``, only this box is changed.
         """
-        here, entry = self.here, _select(self.here.facts, node)
+        here, new_names = self.here, self.local.new_names()
+        entry = selection.select(here.facts.peers, node, self.local.memo.ssh, new_names)
         if destination is not None:
             ways = [[destination, command]] if destination else []
         elif entry.same_user or entry.name in self.local.memo.ssh:
             ways = [[way[0], command or way[1]] for way in self._ways_to(entry, command)]
+            if entry.name in new_names and may_select(node, new_names[entry.name]):  # the user gave the new name
+                ways.append([f"{entry.user}@{node.removeprefix(f'{entry.user}.')}", ways[0][1]])
         else:
             ways = []
         there = self._reach(entry, ways)
         halves = [(here, entry.name)]
-        if there and there.facts.entry_for(here.facts):
-            halves.append((there, here.facts.name))
+        if there and (own_entry := there.facts.entry_for(here.facts)):
+            halves.append((there, own_entry.name))
         for side, name in halves:
             self.say(f"On {side.facts.name} ({side.title}): remove {name} and any settings that no other link needs.")
         self.confirm()
@@ -262,15 +269,5 @@ class Pairing:
             self.say("To revoke it, reload them with the output of 'sotbus config server'.")
 
 
-def _select(box: Facts, node: str) -> Peer:
-    """Find the one peer that ``node`` means: by name, else by nickname, else by host. *Errors*: BadRequest."""
-    found = (
-        [peer for peer in box.peers if peer.is_called(node)]
-        or [peer for peer in box.peers if peer.nickname and peer.nickname.lower() == node.lower()]
-        or [peer for peer in box.peers if node.lower() in (peer.host.lower(), f"{peer.user}@{peer.host}".lower())]
-    )
-    if len(found) == 1:
-        return found[0]
-    names = ", ".join(peer.name for peer in found or box.peers)
-    problem = "matches several nodes" if found else "is not linked with this box"
-    raise BadRequest(f"{quoted(node)} {problem}", hint=f"choose one of: {names}" if names else "")
+def _is_ipv4(host: str) -> bool:
+    return endpoints.is_ip(host) and ":" not in host

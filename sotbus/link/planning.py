@@ -75,7 +75,9 @@ def why_peers(first: Facts, second: Facts, options: Options) -> str:
         return "they were linked as peers before"
     if first.host.lower() == second.host.lower():
         return "a hub and its spoke need different host names"
-    if first.hub_host and second.hub_host and first.hub_host != second.hub_host:
+    hosts = {_hub_host(first, second), _hub_host(second, first)} - {""}
+    keys = [box.hub_entry.public_key if box.hub_entry else "" for box in (first, second)]
+    if len(hosts) > 1 and not (keys[0] and keys[0] == keys[1]):  # only one may know the hub's new name
         return "they have different hubs"
     return ""
 
@@ -89,10 +91,10 @@ def spoke_of_another(first: Facts, second: Facts, options: Options) -> Facts | N
     if why_peers(first, second, options):
         return None
     for box, other in ((first, second), (second, first)):
-        if box.hub_entry and not box.hub_entry.is_called(other.name):
+        if box.hub_entry and box.hub_entry != box.entry_for(other):
             return box
     hosts = ("", first.host.lower(), second.host.lower())
-    return next((box for box in (first, second) if box.hub_host not in hosts), None)
+    return next((box for box in (first, second) if not box.hub_entry and box.hub_host not in hosts), None)
 
 
 def plan(
@@ -126,7 +128,11 @@ def plan(
             entry = _customized(entry, options)
         if options.roaming and box is (hub or second):
             entry = replace(entry, view=False)
-        return Change(entry, hub.host if hub else "", routes[box.name].listen if box is listener else "")
+        listen = routes[box.name].listen if box is listener else ""
+        planned = Change(entry, hub.host if hub else "", listen)
+        if role == HUB and not same_folder and box.needs_own_folder:
+            planned = replace(planned, own_folder=not box.folder_obstacle, folder_obstacle=box.folder_obstacle)
+        return _with_renames(box, other, planned)
 
     return change(first, second), change(second, first)
 
@@ -149,7 +155,33 @@ def plan_invited(own: Facts, other: Facts, address: str, listen: str, options: O
             f"neither {own.name} nor {other.name} offers to listen; nothing was changed",
             hint="on a box that the other can reach, run 'sotbus link --invite' without --no-listen",
         )
-    return Change(entry, listen=listen)
+    return _with_renames(own, other, Change(entry, listen=listen))
+
+
+def _hub_host(box: Facts, other: Facts) -> str:
+    """Return :attr:`Facts.hub_host` of ``box``, with the current name of ``other`` if that is its hub."""
+    return other.host.lower() if box.hub_entry and box.hub_entry == box.entry_for(other) else box.hub_host
+
+
+def _with_renames(box: Facts, other: Facts, change: Change) -> Change:
+    """Add to a change the former names that it replaces on ``box``. *Errors*: BadRequest."""
+    old = box.entry_for(other)
+    if old and not old.is_called(other.name):
+        if box.entry_called(other.name):
+            raise BadRequest(
+                f"{box.name} knows the key of {other.name} as {old.name}, and another node as {other.name}; nothing "
+                "was changed",
+                hint=f"first run 'sotbus unlink --local {other.name}' on {box.host}",
+            )
+        change = replace(change, former_name=old.name)
+    if change.hub and box.hub.lower() not in ("", change.hub.lower()):
+        change = replace(change, former_hub=box.hub)
+    if (change.former_name or change.former_hub) and not box.can_rename:
+        raise BadRequest(
+            f"sotbus on {box.host} is too old to rename {change.former_name or change.former_hub}; nothing was changed",
+            hint="upgrade it, or run 'sotbus unlink' and link again",
+        )
+    return change
 
 
 def _peer_entries(first: Facts, second: Facts) -> list[Peer]:
@@ -160,7 +192,7 @@ def _peer_entries(first: Facts, second: Facts) -> list[Peer]:
 def _choose_hub(
     first: Facts, second: Facts, routes: Mapping[str, DialRoute], options: Options, same_folder: bool
 ) -> Facts:
-    if existing := first.hub_host or second.hub_host:
+    if existing := _hub_host(first, second) or _hub_host(second, first):
         return first if first.host.lower() == existing else second
 
     def merit(box: Facts) -> tuple[bool, ...]:
@@ -205,6 +237,8 @@ def _entry(box: Facts, other: Facts, role: str, options: Options, *, same_user: 
             hint="if that node really has a new key, add --replace",
         )
     entry = replace(old or Peer(other.user, other.host, other.public_key), public_key=other.public_key, role=role)
+    if not entry.is_called(other.name):
+        entry = replace(entry, user=other.user, host=other.host)
     if old and (old.is_federated or old.role != PEER) and GRANTS[old.role] != GRANTS[role]:
         raise BadRequest(
             f"{old.name} has the role {old.role} on {box.name}, and would become {role}; nothing was changed",

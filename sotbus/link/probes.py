@@ -25,6 +25,9 @@ nodes are stopped.
 CONNECT_S = 3.0
 """How long to wait for a name lookup and a connection; a firewall may drop packets without an answer."""
 
+IPV6_ADDRESSES, GLOBAL_SCOPE = "/proc/net/if_inet6", "00"
+"""The kernel's list of IPv6 addresses, and the scope of those that are neither loopback nor link-local."""
+
 MARK = ".link-probe."
 
 
@@ -39,12 +42,24 @@ def bind(listen: str) -> socket.socket:
     return socket.create_server((host.strip("*"), port), family=_family(host))
 
 
+def wildcard() -> str:
+    """Return the host with which a node listens on all addresses of this box. To a node, ``*`` means only IPv4.
+
+    The box's own name does not decide this, because other boxes may resolve it differently.
+    """
+    with suppress(OSError):
+        scopes = [line.split()[3] for line in Path(IPV6_ADDRESSES).read_text().splitlines()]
+        if GLOBAL_SCOPE in scopes and socket.has_dualstack_ipv6():
+            return "::"
+    return "*"
+
+
 def free_listen(port: int = 0) -> str:
     """Return a wildcard listen address with ``port``, or with a free default port if it is 0. *Errors*: SotbusError."""
-    reason = ""
+    reason, host = "", wildcard()
     for candidate in [port] if port else (FIRST_PORT + (os.geteuid() + step) % PORTS for step in range(PORTS)):
         try:
-            bind(listen := endpoints.join("*", candidate)).close()
+            bind(listen := endpoints.join(host, candidate)).close()
         except OSError as error:
             reason = f"cannot listen on port {candidate}: {os.strerror(error.errno or errno.EINVAL)}"
         else:
@@ -86,12 +101,14 @@ def first_reachable(addresses: Sequence[str], token: str) -> str:
 
     def connect(address: str) -> None:
         host, port = endpoints.split(address)
-        with suppress(OSError, ValueError), socket.socket(_family(host)) as connection:
-            connection.settimeout(CONNECT_S)
-            connection.connect((host, port))
-            with connection.makefile("rb") as stream:
-                if stream.read(len(token)) == token.encode():
-                    reached.add(address)
+        for family in (socket.AF_INET, socket.AF_INET6):
+            with suppress(OSError, ValueError), socket.socket(family) as connection:
+                connection.settimeout(CONNECT_S)
+                connection.connect((host, port))
+                with connection.makefile("rb") as stream:
+                    if stream.read(len(token)) == token.encode():
+                        reached.add(address)
+                        return
 
     # Daemon threads, because a name lookup has no timeout.
     threads = {address: threading.Thread(target=connect, args=(address,), daemon=True) for address in addresses}
@@ -114,7 +131,7 @@ def source_address(destination: str) -> str:
 
 
 def _family(host: str) -> socket.AddressFamily:
-    """Return the address family for a host. Names get IPv4, because the transport resolves them to IPv4 only."""
+    """Return the address family of an IP address or a wildcard."""
     return socket.AF_INET6 if ":" in host else socket.AF_INET
 
 

@@ -25,6 +25,11 @@ def _rows(box: Facts, change: Change) -> Iterator[tuple[str, str]]:
         "trust",
         f"{entry.name} as {ROLES[entry.role]} ({'same' if entry.same_user else 'another'} user){nickname}",
     )
+    if change.former_name:
+        yield "rename", f"{change.former_name}, which has the same key, to {entry.name}"
+        yield "", f"(if {entry.host} is a copy of that box, stop and run 'sotbus keys new --replace' on the copy)"
+    if change.former_hub:
+        yield "rename", f"the hub in the config from {change.former_hub} to {change.hub}"
     yield "key", fingerprint(entry.public_key)
     targets = f"; only for {', '.join(entry.targets) or 'no recipient'}" if entry.targets is not None else ""
     handles = "; also mail to any @handle" if entry.role != PEER else ""
@@ -38,9 +43,14 @@ def _rows(box: Facts, change: Change) -> Iterator[tuple[str, str]]:
     if change.listen:
         host, port = endpoints.split(change.listen)
         where = "all interfaces" if host in endpoints.ALL_INTERFACES else host
+        where += " (IPv4 and IPv6)" if host == "::" else ""
         yield "port", f"{'keep' if box.listen else 'open'} TCP port {port} on {where}, for trusted keys only"
     else:
         yield "port", "no new port opened" if box.listen else "no port opened"
+    if change.own_folder:
+        yield "folder", 'set [topology] folder = "own", because the hub does not share the comm folder'
+    elif change.folder_obstacle:
+        yield "folder", f"stay a guest of the comm folder, which the hub does not share: {change.folder_obstacle}"
     copy = f" (a new copy of {box.copy_of}, which this host will stop reading)" if box.copy_of else ""
     yield "config", f"{box.config}{copy}"
     yield from (("", line) for line in box.new_settings.splitlines())

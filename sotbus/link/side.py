@@ -54,7 +54,8 @@ class Side:
         return bool(self._ask(lambda value: value == token, "read_mark", name))
 
     def add(self, change: Change, ssh: Sequence[str] = ()) -> None:
-        self.do("add", write_peers([change.entry]), change.hub, change.listen, list(ssh))
+        own_folder = [True] if change.own_folder else []  # older releases take no such argument
+        self.do("add", write_peers([change.entry]), change.hub, change.listen, list(ssh), *own_folder)
 
     def restart(self) -> list[str]:
         return list(self._ask(lambda value: convert(list[str], value), "restart"))

@@ -89,7 +89,7 @@ class Node:
         self._ending = trio.Event()
         self._store_limiter = trio.CapacityLimiter(1)
         self.restarts: dict[str, int] = {}
-        self.links = Links({}, setup.peers)
+        self.links = Links({}, setup.peers, setup.name)
         self.reloading = Reloading(setup, self.links, log, notifier, self._links_changed)
         self.record = ""
         self.service: NodeService
@@ -363,6 +363,8 @@ class Node:
         clash = self.links.clash(peer)
         if clash:
             self.log.warning("link roles", peer=peer, role=self.links.role(peer), error=clash)
+        if problem := self.links.names.problems.get(peer):
+            self.log.warning("link names", peer=peer, error=problem)
 
     async def _take_signals(self, signals: AsyncIterator[int]) -> None:
         """Handle signals until cancelled: SIGHUP reloads the peers file, and the others stop the node."""

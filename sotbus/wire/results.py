@@ -75,7 +75,8 @@ class LinkStatus(Result):
 
     ``why`` is the reason that the link is down. ``clash`` is set if the roles that the two nodes have configured for
     each other do not fit together, and describes the conflict. ``fault`` is any other problem that the link's transport
-    reports.
+    reports. ``misnamed`` says that the link is down because the nodes disagree on their names, and ``answers_as`` is
+    the name that the other node gives itself, if that is not ``node``.
     """
 
     node: str
@@ -90,6 +91,8 @@ class LinkStatus(Result):
     round_trip_s: float | None = None
     asked_per_s: float = 0.0
     taken_per_s: float = 0.0
+    misnamed: bool = False
+    answers_as: str = ""
 
 
 class NodeStatus(Result):

@@ -164,6 +164,18 @@ class SshBox(Namespace):
         """The listening TCP ports, without that of sshd."""
         return {int(line.split()[3].rpartition(":")[2]) for line in self.run("ss", "-Hltn").splitlines()} - {22}
 
+    def rename(self, name):
+        """Change the host name. The other boxes go on resolving the old one."""
+        command = f"echo {name} >/proc/sys/kernel/hostname"
+        subprocess.run(["nsenter", "--target", str(self.pid), "--uts", "sh", "-c", command], check=True)
+        self.name = name
+
+    def use_ipv6_names(self):
+        """Add an IPv6 address, and resolve the boxes' names only to those."""
+        self.run("ip", "address", "add", f"{self.address.replace('10.78.0.', 'fd00::')}/64", "dev", "eth0", "nodad")
+        hosts = self.base / "hosts"
+        hosts.write_text(hosts.read_text().replace("10.78.0.", "fd00::"))
+
     def set_shell(self, program):
         passwd = self.base / "passwd"
         passwd.write_text(passwd.read_text().replace("/bin/bash", shutil.which(program)))

@@ -11,6 +11,8 @@ from netns.ssh_boxes import PASSWORD, Network
 from support.paths import ROOT
 from support.tools import require_tool
 
+from sotbus.config import loader
+
 pytestmark = pytest.mark.lab
 
 LISTEN = "tcp://*:7710"
@@ -234,3 +236,61 @@ def test_a_node_that_was_started_by_hand_is_left_running(network):
     assert "sotbus setup" in desk.run("sotbus link gpu --yes", 1)
     assert desk.files() == gpu.files() == {}
     gpu.run("sotbus node")
+
+
+def test_a_renamed_hub_is_refused_until_link_renames_it(network):
+    desk, gpu = network.shell("desk"), network.shell("gpu")
+    desk.run("sotbus link gpu --yes --nickname big")
+    gpu.box.rename("tpu")
+    gpu.config = gpu.config.with_name("tpu.toml")
+    assert "init --rename gpu" in gpu.run("sotbus doctor", 1)
+    gpu.run("sotbus init --rename gpu && sotbus setup --yes && sotbus join --name tpu")
+    assert gpu.settings() == ("tpu", LISTEN)
+    assert [path.name for path in gpu.folder.glob("gpu.*") if path.suffix != ".lock"] == []
+    wait_until(lambda: "its name is now ann.tpu" in desk.run("sotbus peers"), "the reason")
+    assert "knows this node as ann.gpu" in gpu.run("sotbus peers")
+    for shell in (desk, gpu):
+        assert "offers the rename" in shell.run("sotbus doctor", 1)
+    desk.run("sotbus join --name desk")
+    assert "ann.tpu" in desk.run("sotbus send tpu@big early", 1)
+    assert "early" not in gpu.run("sotbus poll", None)
+
+    assert "ann.gpu, which has the same key, to ann.tpu" in desk.run("sotbus link gpu --yes")
+    assert {name: peer.nickname for name, peer in desk.peers().items()} == {"ann.tpu": "big"}
+    assert (desk.settings(), gpu.settings()) == (("tpu", None), ("tpu", LISTEN))
+    assert list(json.loads((desk.folder / "desk.links.json").read_text())["ssh"]) == ["ann.tpu"]
+    exchange_mail(desk, gpu, "{host}@{user}.{host}")
+
+
+def test_unlink_knows_a_renamed_node_by_its_key(network):
+    desk, gpu = network.shell("desk"), network.shell("gpu")
+    desk.run("sotbus link gpu --yes")
+    desk.box.rename("lab")
+    desk.run("sotbus init --rename desk && sotbus setup --yes")
+    wait_until(lambda: "its name is now ann.lab" in gpu.run("sotbus peers"), "the reason")
+    gpu.run("printf 'Host lab\\n HostName desk\\nHost desk\\n Port 1\\n' >>~/.ssh/config")
+    assert "Removed ann.gpu from ann.lab" in gpu.run("sotbus unlink lab --yes")
+    assert desk.peers() == gpu.peers() == {}
+
+
+def test_names_that_have_only_ipv6_addresses_are_linked(network):
+    desk, lab, gpu = network.shell("desk"), network.shell("lab", "bob"), network.shell("gpu")
+    for shell in (desk, lab, gpu):
+        shell.box.use_ipv6_names()
+    lines = [re.search("sotbus link --accept .*", shell.run("sotbus link --invite"))[0] for shell in (desk, lab)]
+    desk.run(f"{lines[1][:-20]} {lines[1][-20:]}. --yes")
+    assert "Linked bob.lab and ann.desk" in lab.run(f"{lines[0]} --yes")
+    desk.run("sotbus link gpu --yes --address gpu")
+    assert desk.peers()["ann.gpu"].address == "tcp://gpu:7710"
+    assert "tcp://[fd00::1]:7710" in desk.run("sotbus link --invite --address '[fd00::1]'")
+
+
+def test_one_spoke_on_a_home_that_the_hub_does_not_share_owns_the_folder(network):
+    desk = network.shell("desk")
+    gpu, lab = (network.shell(name, nfs_home=True) for name in ("gpu", "lab"))
+    assert 'folder = "own"' in gpu.run("sotbus link desk --yes")
+    assert "gpu owns it" in lab.run("sotbus link desk --yes")
+    assert [loader.load(str(shell.config)).own_folder for shell in (desk, gpu, lab)] == [False, True, False]
+    exchange_mail(desk, gpu, "{host}")
+    gpu.run("sotbus unlink desk --yes")
+    assert not loader.load(str(gpu.config)).own_folder

@@ -35,6 +35,9 @@ def node(place: Place) -> Check:
     Also check the links to the peers on which a name without ``@node`` is looked up. While one of those peers is down,
     every send to such a name fails.
     """
+    if misnamed := next((link for link in place.node.links if link.misnamed), None):
+        problem, _, remedy = misnamed.why.rpartition("; ")
+        return fault(f"running (pid {place.node.pid}), but the link to {misnamed.node} is not used: {problem}", remedy)
     found = _check_running(place)
     if place.node.absent:
         found = obstacle(place, is_needed=found.status == FAULT) or found

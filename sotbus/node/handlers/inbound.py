@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from contextlib import suppress
 from copy import copy
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -10,11 +11,13 @@ import trio
 
 from sotbus.comm.settings import PEER
 from sotbus.errors import BadRequest, Busy, Refused, SotbusError
+from sotbus.node.peers.names import REMEDY
 from sotbus.node.peers.status import why_down
 from sotbus.node.standstill import Standstill
 from sotbus.node.values import FILE_S, LINK_S, Caller
 from sotbus.text import bounded
 from sotbus.wire import link_frames
+from sotbus.wire.operations import HelloRequest
 from sotbus.wire.response import refusal_payload
 
 if TYPE_CHECKING:
@@ -116,6 +119,12 @@ class NodeInbound:
         if role == PEER and self._rates is not None:
             self._rates.take(peer)
         caller = self._caller(peer, role, left_s)
+        if op != HelloRequest.op and peer in self._links.names.problems:  # older releases send without this check
+            with suppress(SotbusError):
+                await self._links.greet(peer, RETURN_S)  # it may have corrected its peers file
+            if peer in self._links.names.problems:
+                self.counts["refused"] += 1
+                raise Refused(f"the two nodes disagree on their names; {REMEDY}", "peer_rejected")
         mailbox = (peer, str(payload.get("to", "")))
         waiting = self._filing[mailbox]
         if waiting > MAX_IN_FLIGHT - self._in_flight[peer]:
@@ -145,6 +154,7 @@ class NodeInbound:
 
     def down(self, peer: str, why: str = "") -> None:
         """Record and log that the link to a peer went down."""
+        self._links.names.forget(peer)
         up = self._links.up.pop(peer, {})
         since = up.pop(self._plugin, None)
         if up:

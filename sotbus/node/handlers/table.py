@@ -163,7 +163,7 @@ class NodeService:
 
     async def peers(self, request: ops.PeersRequest, _: Caller, __: float) -> results.Peers:
         """Contact the peers and return their status, for ``sotbus peers``."""
-        return results.Peers(peers=await contact_peers(self.links, self.name, request.node))
+        return results.Peers(peers=await contact_peers(self.links, request.node))
 
     async def join(self, request: ops.JoinRequest, _: Caller, bound_s: float) -> None:
         """Record that a session holds a handle, for an ``agent.join`` request.

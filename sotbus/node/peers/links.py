@@ -12,6 +12,7 @@ from sotbus.comm.settings import HUB, LINKED, Settings
 from sotbus.config.peers import clash
 from sotbus.errors import BadRequest, Refused, SotbusError
 from sotbus.node.log.log import Rate
+from sotbus.node.peers.names import NameCheck
 from sotbus.node.values import FILE_S, GRACE_S
 from sotbus.plugin.protocols import Destination, Filing, NotSentError, OutcomeUnknownError
 from sotbus.text import seconds
@@ -77,13 +78,15 @@ class Links:
     - ``asked``: the rate of requests sent to each peer.
     - ``taken``: the rate of requests received from each peer.
     - ``called``: the role that each peer has configured for this node.
+    - ``names``: whether each peer and this node, named ``here``, agree on their names.
     - ``offer_s``: the seconds that a linked box has to answer when it is asked to file mail for a handle.
     - ``federated``: the peers that can be reached by ``NAME@NODE`` addresses.
     - ``in_view``: the peers on which names without ``@node`` are looked up.
     """
 
-    def __init__(self, deliveries: Mapping[str, Delivery], peers: Iterable[Peer]) -> None:
+    def __init__(self, deliveries: Mapping[str, Delivery], peers: Iterable[Peer], here: str = "") -> None:
         self.deliveries = deliveries
+        self.names = NameCheck(here)
         self.offer_s = Settings().inbox_lock_wait_s + OFFER_MORE_S
         self.clients: dict[str, SocketLink] = {}
         self.peers: dict[str, Peer] = {}
@@ -96,7 +99,10 @@ class Links:
 
     def replace(self, peers: Iterable[Peer]) -> None:
         """Replace the set of peers, keeping the statistics of those that remain."""
-        self.peers = {peer.name: peer for peer in peers}
+        before, self.peers = self.peers, {peer.name: peer for peer in peers}
+        for name in before:
+            if before[name] != self.peers.get(name):
+                self.names.forget(name)
         self.hub = next((name for name, peer in self.peers.items() if peer.role == HUB), None)
         self.federated = {name: peer for name, peer in self.peers.items() if peer.is_federated}
         self.in_view = {name: peer for name, peer in self.peers.items() if peer.in_view}
@@ -129,17 +135,28 @@ class Links:
         """
         return clash(self.role(node), self.called.get(node, ""))
 
-    async def greet(self, node: str) -> Response:
+    async def greet(self, node: str, bound_s: float = math.inf) -> Response:
         """Send a peer a hello request, in which each end states the role that it has configured for the other.
 
         A peer that runs another release may refuse.
 
         *Errors*: see :meth:`ask`.
         """
-        response = await self.ask(node, HelloRequest(self.role(node)))
+        response = await self.ask(node, HelloRequest(self.role(node)), bound_s)
         if response.ok and isinstance(role := response.payload.get("role"), str):
             self.called[node] = role
+        if node in self.peers and (response.ok or response.code == "unknown_op"):
+            self.names.note(self.peers[node], response.payload)
         return response
+
+    async def check_names(self, node: str, bound_s: float) -> None:
+        """Greet a peer, and check that both nodes know each other by their current names. *Errors*: NotSentError."""
+        try:
+            await self.greet(node, bound_s)
+        except OutcomeUnknownError:
+            raise NotSentError(f"{node} did not answer; nothing was sent") from None
+        if problem := self.names.problems.get(node):
+            raise NotSentError(f"the link to {node} is not used: {problem}; nothing was sent")
 
     def linked(self, without: str = "") -> list[str]:
         """Return the names of the boxes to ask when mail is for an unknown handle, except the name ``without``.
@@ -171,7 +188,7 @@ class Links:
 
         Several delivery plugins may each have a link to the peer. Those that report their link as up are tried first.
         The others are tried too, because a plugin need not report its state. The next plugin is tried only if the
-        request was certainly not sent.
+        request was certainly not sent. Nothing but ``hello`` is sent while the two nodes disagree on their names.
 
         *Errors*: SotbusError: nothing was sent, unless the error's ``outcome_unknown`` is true.
         *Cancellation*: the peer may still carry out the operation.
@@ -183,7 +200,11 @@ class Links:
             self.asked[node].note()
         if mail is not None and node in self.clients:
             return read_response(await self.clients[node].ask(mail.op, mail.payload(), bound_s), node)
-        destination, up = Destination(node, mail.to if mail is not None else ""), self.up.get(node, ())
+        destination = Destination(node, mail.to if mail is not None else "")
+        if operation.op != HelloRequest.op and self._needs_greeting(destination):
+            await self.check_names(node, bound_s)
+            bound_s = max(0.0, deadline - trio.current_time())
+        up = self.up.get(node, ())
         failure: NotSentError | None = None
         for plugin in sorted(self.deliveries, key=lambda name: name not in up):
             delivery = self.deliveries[plugin]
@@ -198,6 +219,14 @@ class Links:
                 if bound_s <= 0:
                     break
         raise failure or NotSentError(f"no link to {node}; nothing was sent")
+
+    def _needs_greeting(self, destination: Destination) -> bool:
+        """Return whether a request must wait for a ``hello``, as on a connection that is new or not made yet."""
+        peer = self.peers.get(destination.node)
+        if peer is None or not self.names.is_due(peer):
+            return False
+        reaching = [delivery for delivery in self.deliveries.values() if delivery.reaches(destination)]
+        return bool(reaching) and all(hasattr(delivery, "ask") for delivery in reaching)
 
 
 def _payload(operation: Request[Any]) -> dict[str, Any]:

@@ -43,6 +43,8 @@ def link_statuses(links: Links) -> list[LinkStatus]:
     def row(name: str, role: str, way: str, address: str | None, since: float | None) -> LinkStatus:
         reported = reports.get(name, {}) if role != LINK else {}
         trip_s = reported.get("round_trip_s")
+        misnamed = links.names.problems.get(name, "") if role != LINK else ""
+        since = None if misnamed else since
         return LinkStatus(
             node=name,
             role=role,
@@ -50,12 +52,14 @@ def link_statuses(links: Links) -> list[LinkStatus]:
             address=address,
             up=since is not None,
             up_s=round(now - since, 1) if since is not None else None,
-            why=str(reported.get("why", "")) if since is None else "",
+            why=misnamed or str(reported.get("why", "")) if since is None else "",
             clash=links.clash(name) if role != LINK else "",
             fault=str(reported.get("fault", "")),
             round_trip_s=round(trip_s, 6) if isinstance(trip_s, float) else None,
             asked_per_s=_per_s(links.asked, name),
             taken_per_s=_per_s(links.taken, name),
+            misnamed=bool(misnamed),
+            answers_as=links.names.new_names.get(name, "") if misnamed else "",
         )
 
     reports, found = _reports(links), []
@@ -65,7 +69,7 @@ def link_statuses(links: Links) -> list[LinkStatus]:
     return found + [row(name, LINK, DIALS_SOCKET, "", peer.opened_at) for name, peer in sorted(links.clients.items())]
 
 
-async def contact_peers(links: Links, here: str, selector: str) -> list[PeerStatus]:
+async def contact_peers(links: Links, selector: str) -> list[PeerStatus]:
     """Contact all peers, or those that match a selector, and return their status. *Errors*: UnknownNode."""
     peers = links.peers
     known = [KnownNode(peer.user, peer.host, peer.nickname or "") for peer in peers.values()]
@@ -75,7 +79,7 @@ async def contact_peers(links: Links, here: str, selector: str) -> list[PeerStat
     found: dict[str, PeerStatus] = {}
 
     async def contact(name: str) -> None:
-        found[name] = await _contact(links, here, peers[name])
+        found[name] = await _contact(links, peers[name])
 
     async with trio.open_nursery() as nursery:
         for name in names:
@@ -83,14 +87,16 @@ async def contact_peers(links: Links, here: str, selector: str) -> list[PeerStat
     return [found[name] for name in names]
 
 
-async def _contact(links: Links, here: str, peer: Peer) -> PeerStatus:
+async def _contact(links: Links, peer: Peer) -> PeerStatus:
     begun, trip_s, hello = trio.current_time(), None, Hello()
     try:
         response = await links.greet(peer.name)
         trip_s = round(trio.current_time() - begun, 6)
         hello = Hello.read(response.payload) if response.ok else hello
-        detail = links.clash(peer.name) or _mismatch(peer, here, hello)
+        detail = links.clash(peer.name) or _mismatch(peer, hello)
         detail = detail if response.ok or response.code == "unknown_op" else str(response.error)
+        if misnamed := links.names.problems.get(peer.name):
+            detail, trip_s, hello = misnamed, None, Hello(version=hello.version)
     except SotbusError as error:
         detail = why_down(links, peer.name) or str(error)
     except ValueError as error:
@@ -128,7 +134,7 @@ def _clock_ahead_s(hello: Hello, trip_s: float) -> float | None:
     return round(max(ahead_s, min(0.0, ahead_s + trip_s)), 3)
 
 
-def _mismatch(peer: Peer, here: str, hello: Hello) -> str:
+def _mismatch(peer: Peer, hello: Hello) -> str:
     """Explain why mail to ``NAME@NODE`` addresses cannot use the link to a peer, although the link is up.
 
     Return ``""`` if nothing is wrong: either addresses work, or this node's peers file does not enable them for the
@@ -140,10 +146,6 @@ def _mismatch(peer: Peer, here: str, hello: Hello) -> str:
         return "its sotbus is too old for addresses over links; upgrade it"
     if hello.allow is None:
         return "addresses are disabled: its entry for this node has no 'allow'; run 'sotbus link'"
-    if not peer.is_called(hello.node):
-        return f"its name is {bounded(hello.node)}; rename its entry in this box's peers file"
-    if hello.caller.lower() != here.lower():
-        return f"it knows this node as {bounded(hello.caller)}; rename that entry in its peers file to {here}"
     return ""
 
 

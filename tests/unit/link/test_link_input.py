@@ -11,7 +11,7 @@ from support.paths import ROOT
 from sotbus.config import documents
 from sotbus.config.peers import Peer
 from sotbus.errors import BadRequest, SotbusError
-from sotbus.link import config_edit, invitation, ssh
+from sotbus.link import config_edit, invitation, selection, ssh
 from sotbus.link.facts import Facts
 from sotbus.link.side import Side
 
@@ -29,6 +29,7 @@ def test_an_invitation_needs_no_quotes_and_has_only_name_key_and_address():
     [
         *(LINE[:length] for length in (0, 10, -8, -1)),
         f"{LINE},forward",
+        f"{LINE} and more",
         LINE.replace("v1", "v2", 1),
         LINE.replace("a.b", "a\x1b[2J"),
         LINE.replace(",desk,", ",../desk,"),
@@ -38,6 +39,39 @@ def test_an_invitation_needs_no_quotes_and_has_only_name_key_and_address():
 def test_an_invalid_invitation_is_refused(text):
     with pytest.raises(BadRequest):
         invitation.read(text)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        *(
+            f"{LINE[:at]}{gap}{LINE[at:]}"
+            for at in (1, 18, 50)
+            for gap in ("\n", "\r\n  ", "\n> ", " \\\n", "\u200b", "\xa0")
+        ),
+        *(
+            f"{before}{LINE}{after}"
+            for before, after in ("<>", "''", '""', "``", "()", "**", "\u201c\u201d", "\u2018\u2019")
+        ),
+        *(LINE + end for end in (".", ",", "!", ".\u201d\n")),
+        f"$ sotbus link \u2014accept {LINE}",
+        f"{LINE[:50]}-\n{LINE[50:]}",
+        LINE.replace("v1", "V1", 1),
+        LINE.replace("tcp://desk:7710", "<tcp://desk:7710>"),
+        LINE.replace("tcp://desk:7710", "<tcp://desk:7710|desk:7710>"),
+    ],
+)
+def test_a_pasted_invitation_is_read_without_its_decoration(text):
+    assert invitation.read(text) == invitation.read(LINE)
+
+
+@pytest.mark.parametrize("node", ["GPU.example.org", "a@gpu.example.org", "me@big", "big", "ann.tpu", "tpu"])
+def test_unlink_takes_the_names_by_which_a_peer_is_reached(node):
+    peers = [Peer("a", "gpu", ONE, address="tcp://gpu.example.org:7710"), Peer("a", "lab", "1" * 40)]
+    known = {"a.gpu": ["me@big", ""]}, {"a.gpu": "ann.tpu"}
+    assert selection.select(peers, node, *known) == peers[0]
+    with pytest.raises(BadRequest, match="not linked"):
+        selection.select(peers, "gpu.elsewhere.org", *known)
 
 
 def test_facts_survive_the_connection():

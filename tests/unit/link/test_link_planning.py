@@ -182,3 +182,49 @@ def test_an_invitation_makes_a_peer_and_cannot_redirect_the_hub():
     for other, address in ((GPU, "tcp://lab:1"), (replace(GPU, public_key="3" * 40), "tcp://lab:1"), (LAB, "")):
         with pytest.raises(BadRequest):
             planning.plan_invited(desk, other, address, "", Options(replace=True))
+
+
+def renamed_hub():
+    """A spoke, and its hub after a change of host name that no config knows of."""
+    desk, gpu = linked(DESK, GPU, nickname="big", allow=("reply",))
+    return desk, replace(gpu, host="tpu")
+
+
+@pytest.mark.parametrize("order", [1, -1])
+def test_a_renamed_hub_keeps_its_role_and_entry(order):
+    desk, tpu = renamed_hub()
+    assert planning.spoke_of_another(*(desk, tpu)[::order], Options()) is None
+    spoke, hub = plan(*(desk, tpu)[::order])[::order]
+    assert spoke.entry == replace(desk.peers[0], host="tpu", address="tcp://tpu:7710")
+    assert [(change.former_name, change.former_hub, change.hub) for change in (spoke, hub)] == [
+        ("ann.gpu", "gpu", "tpu"),
+        ("", "gpu", "tpu"),
+    ]
+
+
+def test_spokes_that_know_one_hub_by_two_names_do_not_become_peers():
+    desk, tpu = renamed_hub()
+    assert planning.why_peers(desk, linked(LAB, tpu)[0], Options()) == ""
+
+
+def test_a_rename_takes_no_other_nodes_name_and_needs_a_release_that_can():
+    desk, tpu = renamed_hub()
+    with pytest.raises(BadRequest, match="another node as"):
+        plan(replace(desk, peers=(*desk.peers, Peer("ann", "tpu", LAB.public_key))), tpu, replace=True)
+    with pytest.raises(BadRequest, match="too old"):
+        plan(replace(desk, can_rename=False), tpu)
+
+
+def test_an_invitation_offers_the_rename_of_a_peer():
+    desk, lab = linked(DESK, LAB, peer=True)
+    change = planning.plan_invited(desk, replace(lab, host="bench"), "tcp://bench:1", "", Options())
+    assert (change.former_name, change.entry.name) == ("ann.lab", "ann.bench")
+
+
+@pytest.mark.parametrize(
+    ("obstacle", "options", "owns"),
+    [("", {}, True), ("lab owns it", {}, False), ("", {"same_folder": True}, False), ("", {"peer": True}, False)],
+)
+def test_only_a_spoke_with_a_folder_that_nobody_else_owns_claims_it(obstacle, options, owns):
+    boxes = (replace(box, needs_own_folder=True, folder_obstacle=obstacle) for box in (DESK, GPU))
+    assert [change.own_folder for change in plan(*boxes, **options)] == [owns, False]
