@@ -35,7 +35,10 @@ def run(base: Path, messages: int, seed: int, survivor: str) -> list[str]:
     (base / "counts.json").write_text(json.dumps(counts, indent=0, sort_keys=True))
     (base / "samples.json").write_text(json.dumps(samples))
     problems = [f"not exercised: {one}" for one in missing]
-    print("routes:", ", ".join(f"{counts[f'{way}: accepted']:,} {way}" for way in traffic.ROUTES))
+    routes, share = (f"{counts[f'{way}: accepted']:,} {way}" for way in traffic.ROUTES), traffic.crossing_share(counts)
+    print(f"routes: {', '.join(routes)}; {share:.1%} crossed a link")
+    if share < traffic.MIN_CROSSING:
+        problems.append(f"fewer than {traffic.MIN_CROSSING:.0%} of the messages crossed a link")
     print("errors:", ", ".join(f"{n:,} {name[5:]}" for name, n in counts.most_common() if name.startswith("code ")))
     print("faults:", ", ".join(f"{n} x {name}" for name, n in sorted(faults.done.items())))
     if errors := _errors_logged(folder):

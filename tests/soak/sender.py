@@ -36,6 +36,9 @@ RETRIES = 8
 PAUSE_S, BUS_PAUSE_S = 0.05, 0.2
 """After a failure; between the sends through the Python API, which cost the most."""
 
+SLOW_S = 0.2
+"""The longest gap between a sender's local messages while too few cross a link. Local mail is faster on any machine."""
+
 REFUSALS = ("gone", "not_found", "not_here")
 FILLER = 'Grüße, "世界" \\ 🙂\n\t{"to":"x"}\u2028 and some ordinary words. ' * 2000
 
@@ -65,6 +68,7 @@ class Sender:
 
     async def run(self, in_flight: dict[str, int], bus: Bus | None) -> None:
         """Until ``is_paused``, and every message has its outcome."""
+        self._in_flight = in_flight
         async with asyncio.TaskGroup() as tasks:
             for way, count in in_flight.items():
                 if targets := list(traffic.targets(self._node, way, self._ids)):
@@ -97,6 +101,8 @@ class Sender:
             return await addresses.ask("send", payload)
 
         while not self.is_paused:
+            if way == LOCAL and traffic.crossing_share(self._counts) < traffic.AIMED_CROSSING:
+                await asyncio.sleep(SLOW_S * self._in_flight[LOCAL] * chance.random())
             if self._to_answer[way] and chance.random() < REPLY_SHARE:
                 is_old = self._old[way] and chance.random() < OLD_SHARE
                 target = chance.choice(self._old[way]) if is_old else self._to_answer[way].pop()

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from soak.checker import turn_key
+from soak.checker import ACCEPTED, turn_key
 
 HUB = "ann.hub"
 NODES = (HUB, "ann.east", "ann.west")
@@ -26,6 +27,9 @@ WORKER, SCOUT = "worker", "scout"
 """The subagents of ``review``. The worker is always in a turn. The scout's turns begin and end, and it never reads."""
 
 LOCAL, LINKED, FORWARDED = ROUTES = ("local", "linked", "forwarded")
+
+MIN_CROSSING, AIMED_CROSSING = 0.30, 0.36
+"""The share of messages that must cross a link; and the share below which a sender slows its local mail."""
 
 BARE_SHARE = 0.02
 """Of the addresses that need no node, those that have none. Each costs a request to every node in the view."""
@@ -51,9 +55,14 @@ class Target(NamedTuple):
 def in_flight(messages: int) -> dict[str, int]:
     """A sender's messages under way, by route, so that a stalled link does not stop local mail.
 
-    Local messages are the cheapest. A long run needs many of them, and a short one must get to the others.
+    A long run needs many, which share their syncs. A short one must get to the rare targets of each route.
     """
-    return {LOCAL: 32 if messages >= 20_000 else 1, LINKED: 2, FORWARDED: 2}
+    return {LOCAL: 16, LINKED: 8, FORWARDED: 4} if messages >= 20_000 else {LOCAL: 1, LINKED: 2, FORWARDED: 2}
+
+
+def crossing_share(counts: Counter[str]) -> float:
+    """The share of the accepted messages that crossed a link."""
+    return 1 - counts[f"{LOCAL}: {ACCEPTED}"] / max(1, counts[ACCEPTED])
 
 
 def name_of(role: str, node: str) -> str:
