@@ -3,7 +3,7 @@
 A notification (READY, STATUS, RELOADING, STOPPING or WATCHDOG) is one datagram to the socket that ``$NOTIFY_SOCKET``
 names; without that variable nothing is sent. Notifying never raises, since mail does not depend on the manager.
 
-The memory functions tune glibc's allocator, and do nothing with other C libraries.
+The functions for the heap tune glibc's allocator, and do nothing with other C libraries.
 """
 
 from __future__ import annotations
@@ -60,6 +60,17 @@ async def release_free_pages() -> None:
         await trio.sleep(TRIM_EVERY_S)
         if malloc_trim:
             malloc_trim(ctypes.c_size_t(0))
+
+
+def drop_tracebacks(error: BaseException | None) -> None:
+    """Free the frames that an error and its causes have passed through, and with them the request and its text.
+
+    A frame that holds the error forms a cycle with its traceback. The garbage collector counts objects, not bytes, and
+    would leave some hundred refused messages in memory.
+    """
+    while error is not None:
+        error.__traceback__ = None
+        error = error.__context__
 
 
 def _c_function(name: str) -> Callable[..., int] | None:

@@ -177,7 +177,7 @@ def resolve(recipient: Recipient, directory: Directory, *, exact: bool = False) 
     try:
         outcome: ResolvedTarget | SotbusError = search.find(recipient)
     except SotbusError as error:
-        outcome = error
+        outcome = error.with_traceback(None)  # it would hold this frame, which holds the error
     return ResolveResult(outcome, search.steps)
 
 

@@ -24,6 +24,7 @@ from sotbus.node.handlers.peers import PeerService
 from sotbus.node.messages.mutes import Muted
 from sotbus.node.peers import rights
 from sotbus.node.peers.status import contact_peers
+from sotbus.node.process import drop_tracebacks
 from sotbus.node.values import (
     AGENT,
     ANSWER_S,
@@ -131,6 +132,7 @@ class NodeService:
             result = await operation.handler(self, request, caller, bound_s)
         except SotbusError as error:
             self.outcomes[known, error.code] += 1
+            drop_tracebacks(error)
             raise
         self.outcomes[known, "ok"] += 1
         return result or {}
