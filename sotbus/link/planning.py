@@ -126,7 +126,8 @@ def plan(
             entry = replace(entry, address=routes[other.name].address)
         if box is first:
             entry = _customized(entry, options)
-        if options.roaming and box is (hub or second):
+        # Neither box's bare names depend on a roaming link, unless the roaming box asks for it with --view.
+        if options.roaming and (box is (hub or second) or not (box is first and options.view)):
             entry = replace(entry, view=False)
         listen = routes[box.name].listen if box is listener else ""
         planned = Change(entry, hub.host if hub else "", listen)

@@ -35,7 +35,8 @@ def _rows(box: Facts, change: Change) -> Iterator[tuple[str, str]]:
     handles = "; also mail to any @handle" if entry.role != PEER else ""
     yield "grant", f"{', '.join(entry.allow or ()) or 'nothing'}{targets}{handles}"
     route = "; mail for other nodes is routed through it" if entry.default_route else ""
-    yield "names", f"bare names are {'' if entry.view else 'not '}looked up there{route}"
+    apart = f"not looked up there, so they work while it is unreachable; use NAME@{entry.nickname or entry.host}"
+    yield "names", f"bare names are {'looked up there' if entry.view else apart}{route}"
     if entry.hold_s:
         yield "hold", f"while it is unreachable, mail for it waits here for up to {entry.hold}"
     if entry.address:

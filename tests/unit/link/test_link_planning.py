@@ -87,9 +87,10 @@ def test_a_box_on_the_folder_of_the_hub_is_a_guest():
     assert [change.entry.role for change in plan(DESK, GPU, same_folder=True)] == ["hub", "guest"]
 
 
-def test_roaming_marks_the_spoke_whichever_box_runs_the_command():
-    assert [change.entry.view for change in plan(DESK, GPU, roaming=True)] == [True, False]
-    assert [change.entry.view for change in plan(replace(GPU, hub="gpu"), DESK, roaming=True)] == [False, True]
+def test_roaming_keeps_each_box_out_of_the_view_of_the_other():
+    assert [change.entry.view for change in plan(DESK, GPU, roaming=True)] == [False, False]
+    assert [change.entry.view for change in plan(DESK, GPU, roaming=True, view=True)] == [True, False]
+    assert [change.entry.view for change in plan(replace(GPU, hub="gpu"), DESK, roaming=True)] == [False, False]
 
 
 @pytest.mark.parametrize(
