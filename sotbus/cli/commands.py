@@ -918,8 +918,8 @@ def _status(parser: Parser) -> None:
 @command(SESSIONS, "spawn", "start a session with a name and a task")
 def _spawn(parser: Parser) -> None:
     parser.describe(
-        "Start a session in a project folder, in a new tmux window or in the configured terminal program. Its handle "
-        "is reserved first, so it can receive mail before it has joined.",
+        "Start a session in a project folder, in a new tmux window, in the configured terminal program, or else in a "
+        "detached tmux session. Its handle is reserved first, so it can receive mail before it has joined.",
         "  sotbus spawn ~/src/api -- claude\n"
         "  sotbus spawn ~/src/api --name reviewer --task 'review the last commit' -- claude\n\n"
         "exit status: 0 started, 1 not started, 2 usage error, 3 another session holds the handle",

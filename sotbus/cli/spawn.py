@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 from argparse import Namespace
 
 from sotbus.cli import output
@@ -36,10 +37,11 @@ def run_spawn(given: Namespace) -> int:
     if not os.path.isdir(folder):
         raise UsageError(f"sotbus spawn: no such folder: {given.folder}")
     client = open_client()
-    if not client.environ.get("TMUX") and client.settings.terminal is None:
+    has_tmux = client.environ.get("TMUX") or shutil.which("tmux", path=client.environ.get("PATH"))
+    if not has_tmux and client.settings.terminal is None:
         raise SotbusError(
-            "FAILED: no terminal is available for the new session; nothing was started",
-            hint="run this inside tmux, or set [spawn] terminal in the config",
+            "FAILED: no terminal is available for the new session, and tmux is not on PATH; nothing was started",
+            hint="install tmux, or set [spawn] terminal in the config",
         )
     program = terminals.find_program(given.command[0], folder, client.environ)
     spawn = Spawn(client, find_project(folder))
@@ -56,7 +58,7 @@ def run_spawn(given: Namespace) -> int:
 
 
 def _start(client: Client, spawn: Spawn, program: str, command: list[str], folder: str, *, has_task: bool) -> None:
-    """Start the program of a spawned session in a new tmux window or terminal.
+    """Start the program of a spawned session in a new tmux window, terminal program or detached tmux session.
 
     *Errors*: SotbusError, OSError. After an error, the program is not running.
     """
@@ -67,8 +69,10 @@ def _start(client: Client, spawn: Spawn, program: str, command: list[str], folde
     terminal: terminals.NewTerminal
     if environ.get("TMUX"):
         terminal = terminals.TmuxWindow(spawn.handle)
+    elif client.settings.terminal is not None:
+        terminal = terminals.TerminalProgram(client.settings.terminal, folder, environ)
     else:
-        terminal = terminals.TerminalProgram(client.settings.terminal or "", folder, environ)
+        terminal = terminals.TmuxSession(spawn.handle, folder, without_identity(client.environ))
     with terminal:
         try:
             terminal.open()
@@ -86,6 +90,8 @@ def _start(client: Client, spawn: Spawn, program: str, command: list[str], folde
         except BaseException:
             terminals.end(terminal.pid, terminal.start)
             raise
+        if isinstance(terminal, terminals.TmuxSession) and not terminal.has_exited():
+            client.notify(f"note: to attach, run this on {client.box.declared_host}: {terminal.attach}")
 
 
 def _check_exit(terminal: terminals.NewTerminal, spawn: Spawn, name: str) -> None:

@@ -1,4 +1,4 @@
-"""Starting and stopping a program in a new tmux window or terminal emulator."""
+"""Starting and stopping a program in a new tmux window, tmux session or terminal emulator."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import marshal
 import math
 import os
 import select
+import shlex
 import shutil
 import signal
 import socket
@@ -16,6 +17,7 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, suppress
+from itertools import chain, count
 from pathlib import Path
 
 from sotbus.errors import SotbusError
@@ -122,14 +124,20 @@ class NewTerminal(ExitStack, ABC):
 class TmuxWindow(NewTerminal):
     """A window of the tmux server that this process runs in."""
 
-    def __init__(self, title: str) -> None:
+    hint = "check that $TMUX is current"
+
+    def __init__(self, title: str, environ: Mapping[str, str] | None = None) -> None:
         super().__init__()
-        self._title = title
+        self._title, self._environ = title, environ
 
     def _open(self, command: list[str]) -> None:
-        self._pane = _tmux("new-window", "-d", "-P", "-F", "#{pane_id}", "-n", self._title, "--", *command)
+        self._pane = self._create(["-n", self._title, "--", *command])
         self._control("set-option", "-w", "remain-on-exit", "on")
         self.callback(self._release)
+
+    def _create(self, window: list[str]) -> str:
+        """Create the window with these arguments, and return its pane's ID."""
+        return self._tmux("new-window", "-d", "-P", "-F", "#{pane_id}", *window)
 
     def _release(self) -> None:
         self._control("set-option", "-wu", "remain-on-exit")
@@ -149,20 +157,57 @@ class TmuxWindow(NewTerminal):
 
     def _control(self, command: str, *words: str) -> str:
         with suppress(SotbusError):  # the user may have closed the window
-            return _tmux(command, "-t", self._pane, *words)
+            return self._tmux(command, "-t", self._pane, *words)
         return ""
 
+    def _tmux(self, *words: str, folder: str | None = None) -> str:
+        try:
+            done = subprocess.run(
+                ["tmux", *words],
+                stdin=subprocess.DEVNULL,
+                capture_output=True,
+                errors="replace",
+                cwd=folder,
+                env=self._environ,
+                timeout=OPEN_S,
+                check=False,
+            )
+        except (OSError, subprocess.TimeoutExpired) as error:
+            raise SotbusError(f"tmux cannot be run: {error}; nothing was started") from error
+        if done.returncode != 0:
+            raise SotbusError(f"tmux could not start the session: {done.stderr.strip()}", hint=self.hint)
+        return done.stdout.strip()
 
-def _tmux(*words: str) -> str:
-    try:
-        done = subprocess.run(["tmux", *words], capture_output=True, errors="replace", timeout=OPEN_S, check=False)
-    except (OSError, subprocess.TimeoutExpired) as error:
-        raise SotbusError(f"tmux cannot be run: {error}; nothing was started") from error
-    if done.returncode != 0:
-        raise SotbusError(
-            f"tmux could not start the session: {done.stderr.strip()}", hint="check that $TMUX is current"
-        )
-    return done.stdout.strip()
+
+class TmuxSession(TmuxWindow):
+    """A detached session of the user's default tmux server, which is started if necessary. It needs no terminal.
+
+    ``attach`` is the shell command that attaches to it, once it is open.
+
+    :param environ: the environment of a new server, which all its later windows inherit.
+    """
+
+    hint = "check that 'tmux new-session -d' works, or set [spawn] terminal in the config"
+    attach = ""
+
+    def __init__(self, title: str, folder: str, environ: Mapping[str, str]) -> None:
+        super().__init__(title, environ)
+        self._folder = folder
+
+    def _create(self, window: list[str]) -> str:
+        taken: list[str] = []
+        with suppress(SotbusError):  # no server runs yet
+            taken = self._tmux("list-sessions", "-F", "#{session_name}").splitlines()
+        base = f"sotbus-{self._title}".replace(".", "_")  # as tmux would
+        name = next(name for name in chain([base], (f"{base}-{number}" for number in count(2))) if name not in taken)
+        session = ("new-session", "-d", "-s", name, "-P", "-F", "#{pane_id} #{socket_path}")
+        keep = (";", "set-option", "destroy-unattached", "off")  # whatever the user's tmux.conf says
+        pane, _, path = self._tmux(*session, *window, *keep, folder=self._folder).partition(" ")
+        if not pane.startswith("%"):  # tmux exits with status 0 if it cannot create its socket
+            raise SotbusError("tmux could not start its server; nothing was started", hint=self.hint)
+        # The socket is named, because an interactive shell may have another $TMUX_TMPDIR than an ssh command.
+        self.attach = shlex.join(["tmux", "-S", path, "attach", "-t", name])
+        return pane
 
 
 class TerminalProgram(NewTerminal):

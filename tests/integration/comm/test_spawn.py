@@ -124,7 +124,7 @@ def test_only_one_of_two_concurrent_spawns_gets_a_name(boss: Spawner) -> None:
     [
         (["--", "no-such-program"], {}, "program no-such-program not found"),
         (["--", "sleep", "1"], {"TMUX": "/nowhere/tmux,1,0"}, "tmux could not start the session"),
-        (["--", "sleep", "1"], {"TMUX": ""}, "no terminal is available"),
+        (["--", "sleep", "1"], {"TMUX": "", "PATH": "/nowhere"}, "no terminal is available"),
         (
             ["--task", "x", "--", "sh", "-c", "echo bad flag >&2; exit 7"],
             {},
@@ -145,6 +145,34 @@ def test_a_failed_spawn_leaves_nothing_behind(
     assert not list((boss.world.home / "self").glob("spawn-*"))
     assert len(boss.tmux("list-windows").splitlines()) == 1
     assert unread(boss.world, "api-vm") == []
+
+
+def test_outside_tmux_a_session_starts_detached_and_can_be_stopped(world):
+    require_tool("tmux", "tmux")
+    api, socket = world.project("api"), world.base / f"tmux-{os.getuid()}" / "default"
+    (world.base / ".tmux.conf").write_text("set -g destroy-unattached on\n")
+
+    def outside(*words):
+        return world.sotbus("boss", *words, env={"TMUX_TMPDIR": str(world.base)})
+
+    def tmux(*words):
+        return subprocess.run(["tmux", "-S", socket, *words], capture_output=True, text=True, check=False).stdout
+
+    try:
+        done = outside("spawn", str(api), "--name", "a.b", "--task", "review it", "--", *CHILD)
+        assert (done.returncode, done.stdout) == (0, f"Started @a.b in {api}.\n"), done.stderr
+        assert done.stderr.endswith(f"tmux -S {socket} attach -t sotbus-a_b\n")
+        until((api / "ready").exists)
+        assert "review it" in (api / "polled").read_text()
+        assert "SOT_COMM_SELF_FILE" not in tmux("show-environment", "-g")
+
+        assert outside("spawn", str(api), "--name", "a_b", "--", "sleep", "600").stderr.endswith("sotbus-a_b-2\n")
+        failed = outside("spawn", str(api), "--", "sh", "-c", "echo bad flag; exit 7")
+        assert (failed.returncode, "| bad flag" in failed.stderr, "attach" in failed.stderr) == (1, True, False)
+        assert outside("despawn", "a.b").returncode == 0
+        until(lambda: tmux("list-sessions", "-F", "#{session_name}") == "sotbus-a_b-2\n")
+    finally:
+        end_server(socket)
 
 
 def unread(world, handle):
