@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from sotbus.machine.processes import ancestry as ancestry
     from sotbus.machine.processes import arguments_of as arguments_of
     from sotbus.machine.processes import is_alive as is_alive
+    from sotbus.machine.ssh_command import sotbus_over_ssh as sotbus_over_ssh
     from sotbus.plugin.base_harness import BaseHarness as BaseHarness
     from sotbus.plugin.base_harness import claude_hook_output as claude_hook_output
     from sotbus.plugin.folder_delivery import FolderDelivery as FolderDelivery
@@ -52,6 +53,7 @@ if TYPE_CHECKING:
     from sotbus.plugin.protocols import BoxFacts as BoxFacts
     from sotbus.plugin.protocols import Delivery as Delivery
     from sotbus.plugin.protocols import Destination as Destination
+    from sotbus.plugin.protocols import DialError as DialError
     from sotbus.plugin.protocols import Filing as Filing
     from sotbus.plugin.protocols import Harness as Harness
     from sotbus.plugin.protocols import HarnessSession as HarnessSession
@@ -59,6 +61,7 @@ if TYPE_CHECKING:
     from sotbus.plugin.protocols import Inbound as Inbound
     from sotbus.plugin.protocols import JobOutcome as JobOutcome
     from sotbus.plugin.protocols import JobStatus as JobStatus
+    from sotbus.plugin.protocols import LinkMethod as LinkMethod
     from sotbus.plugin.protocols import LockManager as LockManager
     from sotbus.plugin.protocols import Notification as Notification
     from sotbus.plugin.protocols import NotSentError as NotSentError
@@ -70,6 +73,8 @@ if TYPE_CHECKING:
     from sotbus.plugin.protocols import Transport as Transport
     from sotbus.plugin.protocols import WakeOutcome as WakeOutcome
     from sotbus.plugin.protocols import Waker as Waker
+    from sotbus.plugin.stream_settings import StreamSettings as StreamSettings
+    from sotbus.plugin.stream_transport import StreamTransport as StreamTransport
     from sotbus.plugin.wording import WAKE as WAKE
     from sotbus.runtime.threads import run_in_thread as run_in_thread
 
@@ -99,7 +104,10 @@ __all__, __getattr__, __dir__ = public_names(
         "sotbus.plugin.marketplace": "MarketplaceInstaller",
         "sotbus.plugin.protocols": "Addresses BoxFacts Delivery Destination Filing Harness HarnessSession Identity "
         "Inbound JobOutcome JobStatus LockManager Notification NotSentError OutcomeUnknownError Prompt Receipt "
-        "Scheduler Screen Transport WakeOutcome Waker",
+        "Scheduler Screen Transport WakeOutcome Waker DialError LinkMethod",
+        "sotbus.plugin.stream_settings": "StreamSettings",
+        "sotbus.plugin.stream_transport": "StreamTransport",
+        "sotbus.machine.ssh_command": "sotbus_over_ssh",
         "sotbus.comm.folder": "Folder",
         "sotbus.comm.registry.handles": "is_handle",
         "sotbus.errors": "BadHandle BadRequest FilingFailed NoLiveSession NoThread NotHere SotbusError TooLarge",

@@ -20,6 +20,7 @@ BUNDLED_PLUGINS = {
     "nfs": "delivery file_systems lock_manager",
     "zmq": "addresses delivery settings",
     "nats": "addresses delivery identity server_config settings",
+    "ssh": "addresses delivery environment pairing settings",
     "claude": "harness settings wake",
     "codex": "harness wake",
     "pi": "harness",

@@ -6,16 +6,22 @@ import os
 from argparse import Namespace
 
 from sotbus.cli import output
-from sotbus.cli.context import this_box
-from sotbus.client.connection import NoDaemonError
+from sotbus.cli.context import open_client, this_box
+from sotbus.client.connection import NoDaemonError, NodeConnection
 from sotbus.client.node import RELAY_ENDPOINT, NodeClient
 from sotbus.comm.folder import Folder
+from sotbus.comm.session import autostart
 from sotbus.config import loader as configuration
-from sotbus.errors import EX_FAILED
+from sotbus.errors import EX_FAILED, Refused, UsageError
 from sotbus.machine.box import Box
+from sotbus.machine.ssh_command import OTHER_HOST
+from sotbus.machine.terminals import wait_until
 
 LOOK_S = 1.0
 """Timeout in seconds of the test connection with which ``--print`` finds the node's socket."""
+
+START_S = 10.0
+"""Seconds that ``--transport`` waits for the node to start, and then for its answer."""
 
 
 def run_bridge(given: Namespace) -> int:
@@ -25,9 +31,12 @@ def run_bridge(given: Namespace) -> int:
 
     *Errors*: ConfigError, FolderError.
     """
+    if given.transport and (given.print or given.endpoint is not None):
+        raise UsageError("sotbus bridge: --transport cannot be combined with --print or --endpoint")
     here = this_box()
     if given.host is not None and given.host.lower() != here.declared_host.lower():
-        return _failed(f"this box is {here.declared_host}, not {given.host}")
+        status = _failed(f"this box is {here.declared_host}, not {given.host}")
+        return OTHER_HOST if given.transport else status
     if given.print == "relay" and os.environ.get(RELAY_ENDPOINT):
         output.out(os.environ[RELAY_ENDPOINT])
         return 0
@@ -38,8 +47,8 @@ def run_bridge(given: Namespace) -> int:
         if given.print:
             output.out(_path(daemon) if given.print == "socket" else f"unix:{_path(daemon)}")
             return 0
-        connection = daemon.connect()
-    except NoDaemonError as error:
+        connection = _reach_transport(given.transport) if given.transport else daemon.connect()
+    except (NoDaemonError, Refused) as error:
         return _failed(str(error))
     from sotbus.wire.bridge import join
 
@@ -48,6 +57,21 @@ def run_bridge(given: Namespace) -> int:
     finally:
         connection.close()
     return 0
+
+
+def _reach_transport(plugin: str) -> NodeConnection:
+    """Start the node if ``sotbus setup`` allows it, and connect to a plugin's transport. *Errors*: Refused."""
+    client = open_client()
+    node, record = autostart.make_node_client(client), client.settings.setup_record or ""
+
+    def is_settled() -> bool:  # a systemd unit starts with the login, and needs a moment
+        return autostart.ensure_node(client, START_S) or autostart.is_up(client) or autostart.is_stopped(record)
+
+    wait_until(is_settled, START_S)
+    try:
+        return node.connect_to_transport(plugin, START_S)
+    except NoDaemonError:
+        raise Refused(f"no node is running; {autostart.start_hint(record)} there", "unavailable") from None
 
 
 def own_node(box: Box) -> NodeClient:

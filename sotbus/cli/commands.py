@@ -1290,7 +1290,7 @@ def _keys(parser: Parser) -> None:
         elif isinstance(getattr(peers.Peer, name, None), bool):
             trust.add(f"--{name.replace('_', '-')}", key.about, action=BooleanOptionalAction)
         elif name != "public_key":
-            metavar = {"nickname": "NAME", "hold": "TIME"}.get(name, "LIST")
+            metavar = {"nickname": "NAME", "hold": "TIME", "via": "PLUGIN"}.get(name, "LIST")
             trust.add(f"--{name}", key.about, metavar=metavar, type=_peer_value(name))
     trust.flag("--replace", "replace the key of a node that is already trusted")
     trust.flag("--remove", "remove the node from the peers file")
@@ -1405,10 +1405,12 @@ def _bridge(parser: Parser) -> None:
         "  sotbus bridge                                  connect to this box's node\n"
         "  sotbus bridge --endpoint unix:/run/x/n.sock    connect to another socket that you own\n"
         "  sotbus bridge --print socket                   print the node's socket\n\n"
-        "exit status: 0 the connection or input was closed, 1 cannot connect, 2 usage error",
+        "exit status: 0 the connection or input was closed, 1 cannot connect, 2 usage error,\n"
+        "68 with --transport: this box is not --host",
     )
     parser.add("--endpoint", "the socket to connect to (default: that of this box's node)", metavar="unix:PATH")
     parser.add("--host", "fail unless this box has this host name")
+    parser.add("--transport", "start the node if needed, and connect to this plugin's transport", metavar="PLUGIN")
     parser.add("--print", "print the node's socket or the hub's endpoint, then exit", choices=("socket", "relay"))
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 import os
 import shlex
-from dataclasses import asdict
+from dataclasses import asdict, replace
 
 from sotbus.cli import output
 from sotbus.cli.context import this_box
@@ -31,6 +31,8 @@ if TYPE_CHECKING:
 
     from sotbus.machine.box import Box
     from sotbus.plugin.manager import Plugins
+
+EXPECTED = "expected a PUBLIC_KEY, an --address or --via of a transport that needs no key, or --remove"
 
 
 class NodeKeyContext:
@@ -211,7 +213,7 @@ def _trust(given: Namespace, here: NodeKeyContext) -> int:
         if old is None:
             raise BadRequest(f"{given.name} is not in {here.peers_file}; nothing was changed")
         output.answer(f"removed     {old.name}")
-        return _done(here, servers=not old.public_key)
+        return _done(here, servers=bool(not old.public_key and here.is_identity(old.address)))
     old, peer = _build_peer(given, here, values)
     peers_edit.put(here.peers_file, peer)
     way = f"at {peer.address}" if peer.address else "it connects to this box"
@@ -233,7 +235,8 @@ def _trust(given: Namespace, here: NodeKeyContext) -> int:
         output.answer(f"allow       only mail to @handles; for addresses add --allow {','.join(GRANTS[peer.role])}")
     if peer.role == LINKED and here.role() != HUB:
         output.err(f"hint: {peers.BOTH_LINKED}")
-    return _done(here, servers=not peer.public_key and (old is None or old.address != peer.address))
+    is_new = old is None or old.address != peer.address
+    return _done(here, servers=is_new and not peer.public_key and here.is_identity(peer.address))
 
 
 def _build_peer(given: Namespace, here: NodeKeyContext, values: dict[str, Any]) -> tuple[Peer | None, Peer]:
@@ -255,27 +258,29 @@ def _build_peer(given: Namespace, here: NodeKeyContext, values: dict[str, Any]) 
         if problem:
             raise BadRequest(f"invalid address {address!r}: {problem}")
     by_identity = bool(address) and here.is_identity(address)
-    if key is None:
-        key = old.public_key if old and not by_identity else ""
-        if not values or not (key or by_identity):
-            raise UsageError("sotbus keys trust: expected a PUBLIC_KEY, an --address with an identity, or --remove")
     user, host = peers.split_node_name(given.name, given.user or (old.user if old else None))
     changed: dict[str, Any] = {name: None if value == "" else value for name, value in values.items()}
-    changed |= {"user": user, "host": host, "public_key": key}
     if "view" in values:
         changed["states_view"] = True
+    changed |= {"user": user, "host": host}
     peer = Peer(**(asdict(old) if old else {}) | changed)
-    if by_identity:
-        if problem := here.own.peer_problem(peer, here.plugins()):
-            raise BadRequest(f"{given.name} {problem}; nothing was changed")
-    elif peer.is_called(here.name):
+    if key is None:
+        is_keyless = bool(address or peer.via) and not here.plugins().needs_key(here.host, peer)
+        key = old.public_key if old and not is_keyless else ""
+        if not values or not (key or is_keyless or peer.via):
+            raise UsageError(f"sotbus keys trust: {EXPECTED}")
+    peer = replace(peer, public_key=key)
+    if (by_identity or peer.via) and (problem := here.own.peer_problem(peer, here.plugins())):
+        raise BadRequest(f"{given.name} {problem}; nothing was changed")
+    if not by_identity and peer.is_called(here.name):
         raise BadRequest(f"{given.name} is this node itself; nothing was changed")
     if key == _own_public(here):
         raise BadRequest(f"that is this node's own public key, not {given.name}'s; nothing was changed")
     holder = next((other for other in trusted if key and other.public_key == key and other is not old), None)
     if holder is not None:
         raise BadRequest(f"{holder.name} already has that public key; nothing was changed")
-    if old is not None and (old.public_key or old.address) != (key or peer.address) and not given.replace:
+    is_pinned = old is not None and bool(old.public_key or here.is_identity(old.address))
+    if old is not None and is_pinned and (old.public_key or old.address) != (key or peer.address) and not given.replace:
         was = f"key (fingerprint {_fingerprint(old)})" if old.public_key else f"identity ({old.address})"
         raise BadRequest(
             f"{old.name} is already trusted with a different {was}; nothing was changed",

@@ -52,6 +52,7 @@ def run_node(given: Namespace) -> int:
 
 def _control(action: str, box: Box) -> int:
     from sotbus.cli.watchdog import watchdog
+    from sotbus.setup import node_steps
     from sotbus.setup.control import NodeControl
 
     if action == "restart" and not HAS_NODE:
@@ -70,6 +71,8 @@ def _control(action: str, box: Box) -> int:
     pid = node.stop()
     output.out(f"Stopped the node (pid {pid})." if pid else "No node was running.")
     if action == "restart":
+        if node_steps.plugin_variables(node):
+            node_steps.record_config(node)
         node.start()
         output.out(f"Started the node (pid {node.pid()}).")
     elif node.is_recorded:

@@ -54,4 +54,6 @@ def _lines(peer: PeerStatus) -> Iterator[str]:
         rows["clock"] = clock_difference(peer.clock_ahead_s)
     if peer.detail:
         rows["problem"] = peer.detail
+    if peer.hint:
+        rows["remedy"] = peer.hint
     yield from (f"  {title:<11} {text}" for title, text in rows.items())

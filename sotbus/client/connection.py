@@ -169,6 +169,10 @@ class NodeConnection:
             self.receive()
         return self._is_accepted
 
+    def why_not_greeted(self) -> str:
+        """Return the reason why :meth:`greet` failed."""
+        return str(self._refusal.error) if self._refusal else f"the node did not answer: {self.ended or 'timed out'}"
+
     def receive(self) -> list[tuple[int, object, object]]:
         """Return the ID, operation and payload of each response that has arrived, without blocking."""
         found: list[tuple[int, object, object]] = []

@@ -270,7 +270,19 @@ class NodeClient:
             raise NoDaemonError(f"the node at unix:{connection.path} is not accepting connections")
         return connection
 
-    def _open(self, for_agents: bool, deadline: float, **changes: int) -> NodeConnection:
+    def connect_to_transport(self, plugin: str, timeout_s: float) -> NodeConnection:
+        """Connect to a plugin's transport in a running node. The connection's socket then carries that plugin's bytes.
+
+        *Errors*: NoDaemonError if no node runs; Refused if it refuses, or does not answer within ``timeout_s`` seconds.
+        """
+        deadline = time.monotonic() + timeout_s
+        connection = self._open(False, deadline, transport=plugin)
+        if not connection.greet(deadline):
+            connection.close()
+            raise Refused(connection.why_not_greeted(), "unavailable")
+        return connection
+
+    def _open(self, for_agents: bool, deadline: float, **changes: object) -> NodeConnection:
         hello = encode(HELLO_ID, "hello", {**self._hello, **(self._conversation if for_agents else {}), **changes})
         *others, own = self.candidates(for_agents)
         for path in others:

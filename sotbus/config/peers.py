@@ -102,6 +102,12 @@ def _address(value: Any) -> str:
     raise ValueError(EXPECTED_ADDRESS)
 
 
+def _via(value: Any) -> str:
+    if isinstance(value, str) and is_dotted(value):
+        return value
+    raise ValueError('the name of a transport plugin in quotes, such as "ssh"')
+
+
 def _nickname(value: Any) -> str:
     if isinstance(value, str) and is_dotted(value) and "." not in value and len(value) <= MAX_NICKNAME:
         return value
@@ -187,6 +193,9 @@ class Peer:
     """Whether the entry has the key ``view``. Without it, another user's identity is outside the view."""
     hold: str | None = field(
         default=None, metadata=_key(_hold, "how long mail waits here while the peer is unreachable, such as 7d, or off")
+    )
+    via: str | None = field(
+        default=None, metadata=_key(_via, "the transport plugin of this link, such as ssh, if it uses no public key")
     )
 
     @property
@@ -301,8 +310,8 @@ def is_address(text: str) -> bool:
 def read(path: str, problem: Callable[[Peer], str] = lambda _: "") -> tuple[Peer, ...]:
     """Return the peers in a peers file, in file order. A missing file has none.
 
-    :param problem: an extra check for each peer that has an ``address``. It returns the reason that the loaded plugins
-        cannot use that peer, or ``""`` if they can.
+    :param problem: an extra check for each peer that has ``address`` or ``via``. It returns the reason that the
+        loaded plugins cannot use that peer, or ``""`` if they can.
 
     *Errors*: :class:`ConfigError` for the first problem, with its file and line. One problem invalidates the whole
     file.
@@ -358,8 +367,8 @@ def validate(
     peers = [peer for name, table in tables.items() if (peer := _peer(name, table, reader)) is not None]
     _validate_together(peers, reader)
     for peer in () if reader.problems else peers:
-        if peer.address is not None and (why := problem(peer)):
-            reader.wrong((TABLE, peer.name, "address"), f"{header(peer.name)} {why}")
+        if (peer.address or peer.via) and (why := problem(peer)):
+            reader.wrong((TABLE, peer.name, "address" if peer.address else "via"), f"{header(peer.name)} {why}")
     return () if reader.problems else tuple(peers), reader.by_line()
 
 
@@ -376,7 +385,7 @@ def _peer(name: str, table: Any, reader: TableReader) -> Peer | None:
         return None
     before = len(reader.problems)
     values = reader.table(at, header(name), table, KEYS)
-    if isinstance(table, dict) and table.keys() <= KEYS.keys() - {"public_key", "address"}:
+    if isinstance(table, dict) and table.keys() <= KEYS.keys() - {"public_key", "address", "via"}:
         reader.wrong(at, f"{header(name)} {LACKS_KEY}")
     if isinstance(table, dict) and ("user" in values or "user" not in table):
         try:

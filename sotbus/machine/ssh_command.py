@@ -22,12 +22,8 @@ There is no terminal, and no forwarding of the agent, X11 or ports. An existing 
 never becomes one: the user's other sessions would end with it.
 """
 
-NEVER_PROMPT = "-oBatchMode=yes"
-"""The option that makes a login fail instead of asking for a password or about a host key.
-
-ssh does not pass options on to the ssh that it starts for a jump host. To keep that one from asking too, start the
-command in a new session, with ``SSH_ASKPASS_REQUIRE=never``.
-"""
+HOP_OPTIONS = ("-oBatchMode=yes", "-oConnectTimeout=20")
+"""The options of a login from one host of a pool to another, where nobody could answer a prompt."""
 
 SSH_FAILED, NOT_FOUND = 255, (126, 127)
 """Exit statuses of ssh(1) and of a shell."""
@@ -44,6 +40,12 @@ The login shell gets its command on standard input, because tcsh accepts no ``-c
 replace the shell with another. The two markers separate the environment from whatever the profile prints.
 """
 
+OTHER_HOST = 68
+"""The exit status of sotbus if ``--host`` names another box (EX_NOHOST in sysexits.h)."""
+
+_HOP = f'sh -c "$1"; s=$?; test $s = {OTHER_HOST} || exit $s; shift; exec "$@"'
+"""A script that runs a command line, and then another command if the first found itself on the wrong host."""
+
 _PLAIN_WORD = re.compile(r"[\w@+:,./-][\w@%+=:,./-]*", re.ASCII)
 """A word that needs no quotes. zsh expands a leading ``=``, and fish a leading ``%``."""
 
@@ -56,7 +58,7 @@ def is_destination(text: str) -> bool:
 def build(destination: str, words: Sequence[str], options: Sequence[str] = ()) -> list[str]:
     """Return the local command that runs ``words`` on ``destination``. *Errors*: ValueError.
 
-    :param options: more options for ssh, such as :data:`NEVER_PROMPT`. They take precedence over :data:`OPTIONS`.
+    :param options: more options for ssh. They take precedence over :data:`OPTIONS`.
     """
     if not is_destination(destination):
         raise ValueError("not an ssh destination")
@@ -69,6 +71,21 @@ def sotbus_words(arguments: Sequence[str], program: Sequence[str] = ()) -> list[
     :param program: the words that start sotbus on that box. If there are none, the command looks for it.
     """
     return [*(program or ("sh", "-c", _FIND, "sh")), *arguments]
+
+
+def sotbus_over_ssh(
+    destination: str, host: str, arguments: Sequence[str], program: Sequence[str] = (), options: Sequence[str] = ()
+) -> list[str]:
+    """Return the local command that runs ``sotbus ARGUMENTS --host HOST`` on the box ``host``. *Errors*: ValueError.
+
+    If ``destination`` is a login pool and leads to another box, that box logs in to ``host``, without a prompt and with
+    its own credentials.
+
+    :param program: the words that start sotbus there. If there are none, the command looks for it.
+    :param options: more options for the local ssh.
+    """
+    words = sotbus_words([*arguments, "--host", host], program)
+    return build(destination, ["sh", "-c", _HOP, "sh", join(words), *build(host, words, HOP_OPTIONS)], options)
 
 
 def join(words: Sequence[str]) -> str:

@@ -41,6 +41,8 @@ from sotbus.text import bounded
 from sotbus.wire.message import to_valid_unicode
 
 if TYPE_CHECKING:
+    import trio
+
     from sotbus.plugin.installer import Installer
 
 Inner = TypeVar("Inner")
@@ -202,6 +204,11 @@ class GuardedTransport(_Guard[Transport]):
     async def serve(self, inbound: Inbound) -> None:
         with self._naming("serve"):
             await self.inner.serve(inbound)
+
+    async def accept(self, stream: trio.abc.Stream) -> None:
+        with self._naming("accept"):
+            if (accept := getattr(self.inner, "accept", None)) is not None:
+                await accept(stream)
 
 
 class GuardedWaker(_Guard[Waker]):

@@ -10,7 +10,17 @@ from collections.abc import Sequence
 import pluggy
 
 from sotbus.machine.mounts import FileSystem, Mount
-from sotbus.plugin.protocols import Addresses, BoxFacts, Delivery, Harness, Identity, LockManager, Scheduler, Waker
+from sotbus.plugin.protocols import (
+    Addresses,
+    BoxFacts,
+    Delivery,
+    Harness,
+    Identity,
+    LinkMethod,
+    LockManager,
+    Scheduler,
+    Waker,
+)
 
 PROJECT = "sotbus"
 
@@ -54,6 +64,24 @@ def sotbus_addresses(host: str, settings: object) -> Addresses | None:
 
     :param host: this machine's host name.
     :param settings: the plugin's own settings.
+    """
+
+
+@hookspec
+def sotbus_pairing(settings: object) -> LinkMethod | None:
+    """Return the :class:`LinkMethod` with which two nodes are paired for the plugin's transport, or None.
+
+    Called by the node, by ``sotbus keys trust`` and by ``sotbus link --via``.
+
+    :param settings: the plugin's own settings.
+    """
+
+
+@hookspec
+def sotbus_environment() -> Sequence[str] | None:
+    """Return the names of the environment variables that the plugin needs in the node, or None.
+
+    Called by ``sotbus setup``, ``sotbus link`` and ``sotbus node restart``, which save their current values.
     """
 
 

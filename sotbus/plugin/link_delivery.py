@@ -126,6 +126,11 @@ class LinkDelivery:
         """Pass the requests of other nodes to ``inbound``, until cancelled."""
         await self.transport.serve(inbound)
 
+    async def accept(self, stream: trio.abc.Stream) -> None:
+        """Pass a byte stream from a peer to the transport, if the transport accepts streams."""
+        if (accept := getattr(self.transport, "accept", None)) is not None:
+            await accept(stream)
+
 
 def file_request(filing: Filing) -> FileRequest:
     """Build the request that asks another node to store a message in one of its mailboxes."""

@@ -29,7 +29,7 @@ from sotbus.plugin.guards import (
     GuardedTransport,
     GuardedWaker,
 )
-from sotbus.plugin.protocols import Addresses, BoxFacts, Delivery, Identity, LockManager
+from sotbus.plugin.protocols import Addresses, BoxFacts, Delivery, Identity, LinkMethod, LockManager
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -251,6 +251,38 @@ class Plugins:
             return ""
         return f"expected {' or '.join(addresses.form for addresses in known)} (supported by the loaded plugins)"
 
+    def link_methods(self) -> dict[str, LinkMethod]:
+        """Return the way in which each plugin's transport pairs nodes, by plugin name."""
+        found = {}
+        for plugin, method in self._call_each("sotbus_pairing", lambda name: {"settings": self.settings.get(name)}):
+            if isinstance(method, LinkMethod):
+                found[plugin.name] = method
+            else:
+                self._report(PluginError(f"{plugin.described}: sotbus_pairing returned {method!r}, not a LinkMethod"))
+        return found
+
+    def carrier(self, host: str, peer: Peer) -> str:
+        """Return the name of the plugin that a peer's entry selects by ``via`` or by its address; ``""`` if none."""
+        known = self.addresses(host).items()
+        return peer.via or next((name for name, own in known if peer.address and own.has(peer.address)), "")
+
+    def needs_key(self, host: str, peer: Peer) -> bool:
+        """Return whether a peer's entry must have a public key. Its address must be valid."""
+        method = self.link_methods().get(self.carrier(host, peer))
+        return self.identify(host, peer.address) is None and (method is None or method.needs_key)
+
+    def variables(self) -> list[str]:
+        """Return the names of the environment variables that the plugins need in the node."""
+        found: list[str] = []
+        for plugin, names in self._call_each("sotbus_environment", lambda _: {}):
+            if isinstance(names, (list, tuple)) and all(
+                isinstance(name, str) and name.isidentifier() for name in names
+            ):
+                found += names
+            else:
+                self._report(PluginError(f"{plugin.described}: sotbus_environment returned {names!r}, not names"))
+        return found
+
     def identify(self, host: str, address: str | None) -> Identity | None:
         """Return the :class:`Identity` that a peer's address contains. The address must be valid.
 
@@ -323,10 +355,15 @@ class Plugins:
 
         The copy has that plugin's settings, and omits the peers that other plugins connect to.
         """
-        own = self.addresses(box.host).get(name)
+        own, method = self.addresses(box.host).get(name), self.link_methods().get(name)
 
         def is_for_it(peer: Peer) -> bool:
-            return bool(peer.public_key) if own is None else peer.address is None or own.has(peer.address)
+            if peer.via:
+                return peer.via == name
+            if own is not None and peer.address is not None:
+                return own.has(peer.address)
+            is_keyless = method is not None and not method.needs_key  # it could not tell this peer from an impostor
+            return not is_keyless and (own is not None or bool(peer.public_key))
 
         return dataclasses.replace(box, settings=self.settings.get(name), peers=tuple(filter(is_for_it, box.peers)))
 

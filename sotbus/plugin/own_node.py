@@ -99,19 +99,24 @@ class OwnNode:
         return replace(peer, owner=identity.owner, same_user=same_user, view=view)
 
     def peer_problem(self, peer: Peer, plugins: Plugins) -> str:
-        """Validate an entry of the peers file that has an address. Return the problem, or ``""`` if there is none.
+        """Validate an entry of the peers file against the plugins. Return the problem, or ``""`` if there is none.
 
         The problem is worded to follow the entry's name in an error message, as in "has this node's name ...".
         """
         from sotbus.config.peers import LACKS_KEY
         from sotbus.config.table import quoted
 
-        address = peer.address or ""
-        if why := plugins.address_problem(self._declared_host, address):
+        host, address = self._declared_host, peer.address or ""
+        if peer.via and all(plugin.name != peer.via for plugin in plugins.loaded):
+            return f"via is {quoted(peer.via)}; add that plugin to 'plugins' in the config"
+        if address and (why := plugins.address_problem(host, address)):
             return f"address is {quoted(address)}; {why}"
-        identity = plugins.identify(self._declared_host, address)
+        own = plugins.addresses(host).get(peer.via or "")
+        if address and own and not own.has(address):
+            return f"address is {quoted(address)}; expected {own.form}, because of via"
+        identity = plugins.identify(host, address)
         if identity is None:
-            return "" if peer.public_key else LACKS_KEY
+            return LACKS_KEY if not peer.public_key and plugins.needs_key(host, peer) else ""
         if not peer.is_called(identity.name):
             return f"has the address of the node {identity.name}; an entry must have the name of its identity"
         if peer.is_called(self.name) and identity != self.identity:

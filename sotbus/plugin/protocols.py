@@ -113,6 +113,25 @@ class Addresses:
 
 
 @dataclass(frozen=True)
+class LinkMethod:
+    """The way in which ``sotbus link --via PLUGIN`` and ``sotbus keys trust`` pair two nodes for a plugin's transport.
+
+    :param dial: takes the ssh destination and the ``--remote-command`` that the user gave to ``link``, and returns the
+        address at which this box dials the other. It may raise ValueError. If it is None, each box dials the other's
+        ``Addresses.own``, if there is one.
+    :param needs_key: whether the transport authenticates a peer by the public key in its entry.
+    :param between_users: whether it can link with another person's node. That needs a transport that authenticates
+        each peer separately.
+    :param starts_node: whether dialling starts the other node, as ``sotbus bridge --transport`` does.
+    """
+
+    dial: Callable[[str, str], str] | None = None
+    needs_key: bool = False
+    between_users: bool = False
+    starts_node: bool = False
+
+
+@dataclass(frozen=True)
 class Destination:
     """A message's destination: the node that owns the mailbox, the mailbox's key, and whether its session is live."""
 
@@ -281,6 +300,19 @@ class OutcomeUnknownError(SotbusError):
         super().__init__(text, hint=hint, outcome_unknown=outcome_unknown)
 
 
+class DialError(SotbusError):
+    """A transport cannot connect to a peer, and must not try again for ``retry_s`` seconds.
+
+    Give a ``hint`` only if the link stays down until the user acts.
+    """
+
+    code = "unavailable"
+
+    def __init__(self, text: str, *, hint: str = "", retry_s: float = 0.0) -> None:
+        super().__init__(text, hint=hint)
+        self.retry_s = retry_s
+
+
 def member(plugin: object, protocol: type, name: str) -> Any:
     """Return an optional attribute or bound method of a plugin's object.
 
@@ -334,7 +366,11 @@ class Inbound(Protocol):
 
 @runtime_checkable
 class Transport(Protocol):
-    """A channel for requests to a node and their responses. It authenticates the peer; payloads are opaque."""
+    """A channel for requests to a node and their responses. It authenticates the peer; payloads are opaque.
+
+    Optional: ``async accept(stream)`` serves a trio stream that a process of this user has opened with ``sotbus bridge
+    --transport``, until it ends.
+    """
 
     @classmethod
     def __subclasshook__(cls, other: type) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import json
 import os
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
@@ -28,19 +28,25 @@ FINGERPRINT = "SOTBUS_FINGERPRINT"
 """The variable that holds a hash of the code, config and environment. Setup restarts a node whose hash differs."""
 
 
-def describe(environ: Mapping[str, str], config: str, comm_home: str, state: str) -> dict[str, Any]:
+def describe(
+    environ: Mapping[str, str], config: str, comm_home: str, state: str, renewed: Sequence[str] = ()
+) -> dict[str, Any]:
     """Return how to start the node: a dict of its ``command``, its ``environ`` and its ``state`` folder.
+
+    :param renewed: the variables that plugins need. They may change with each login, so whoever starts the node passes
+        on its own values, and the saved ones are only a fallback.
 
     *Errors*: OSError.
     """
     folders = f"{environ.get('PATH', '')}:{os.defpath}".split(":")
-    names = (*INHERITED, *(name for kind in harnesses.known() for name in kind.harness.settings_variables))
+    names = (*INHERITED, *renewed, *(name for kind in harnesses.known() for name in kind.harness.settings_variables))
     own = {name: environ[name] for name in names if environ.get(name)} | {
         "PATH": ":".join(dict.fromkeys(filter(os.path.isabs, folders))),
         "SOTBUS_CONFIG": os.path.abspath(config),
         "SOT_COMM_HOME": comm_home,
     }
     launch = {"command": installation.command(), "environ": own, "state": state}
+    launch |= {"renewed": list(renewed)} if renewed else {}
     digest = hashlib.sha256(json.dumps(launch).encode())
     for path in (Path(config), *_source_files()):
         digest.update(read_whole(path))

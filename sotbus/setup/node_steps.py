@@ -14,13 +14,14 @@ from sotbus.comm.mailbox.state_folder import state_path
 from sotbus.comm.session.autostart import stop_marker
 from sotbus.config import documents, loader
 from sotbus.config.node_name import own_user
-from sotbus.errors import ConfigError
+from sotbus.errors import ConfigError, PluginError
 from sotbus.machine import HAS_NODE, NO_NODE
 from sotbus.machine.mounts import find_mount, of_mount
 from sotbus.machine.processes import environ_at_start
 from sotbus.node.config import DATABASE
 from sotbus.node.store.database import check_folder, make_folder, network_mount
 from sotbus.plugin.harnesses import is_configured
+from sotbus.plugin.manager import Plugins
 from sotbus.setup import batch_systems, defaults, launch, systemd
 from sotbus.setup.control import NodeControl
 from sotbus.setup.plan import SetupPlan
@@ -130,15 +131,25 @@ def restart(node: NodeControl) -> None:
 def record_config(node: NodeControl) -> None:
     """Update setup's saved start command, and any systemd unit, to use the config file that is in effect now.
 
-    The node's other saved environment variables are kept. They are not taken from this process, which may run over ssh
-    and lack the user's usual variables.
+    The node's other saved environment variables are kept, since this process may run over ssh and lack the user's usual
+    ones. Only the variables that plugins need are taken from this process, if it has them.
     """
     node.reload()
-    record, environ = node.record, node.record.node["environ"]
-    record.node = launch.describe(environ, node.config.path or "", environ["SOT_COMM_HOME"], record.node["state"])
+    record, renewed = node.record, plugin_variables(node)
+    environ = record.node["environ"] | {name: os.environ[name] for name in renewed if os.environ.get(name)}
+    home, state = environ["SOT_COMM_HOME"], record.node["state"]
+    record.node = launch.describe(environ, node.config.path or "", home, state, renewed)
     record.save()
     if record.unit:
         systemd.install(record.unit, record.node)
+
+
+def plugin_variables(node: NodeControl) -> list[str]:
+    """Return the names of the environment variables that the configured plugins need in the node."""
+    try:
+        return Plugins.load(node.config.plugins, lambda _: None).variables()
+    except PluginError:  # the node reports it when it starts
+        return []
 
 
 def forget(node: NodeControl) -> None:
@@ -237,7 +248,7 @@ def _run(node: NodeControl, environ: Mapping[str, str], unit: str) -> str:
         os.makedirs(loader.cache_folder(os.environ), 0o700, exist_ok=True)
     node.reload()
     record, state = node.record, state_path(environ, node.config.node_state)
-    wanted = launch.describe(environ, node.config.path or "", node.client.folder.root, state)
+    wanted = launch.describe(environ, node.config.path or "", node.client.folder.root, state, plugin_variables(node))
     pid = node.pid(recorded=True)
     running = environ_at_start(pid, "/proc").get(launch.FINGERPRINT) if pid else None
     is_current = running == wanted["environ"][launch.FINGERPRINT] and unit == record.unit

@@ -31,6 +31,7 @@ class PeerStatus(Result):
     ``allow`` lists what the peer may do on this node, and ``granted`` what this node may do on the peer.
 
     ``state`` is ``up`` or ``down``. ``detail`` says why it is down, or what else is wrong with the link.
+    ``hint`` is as in :class:`LinkStatus`.
 
     ``clock_ahead_s`` is how far the peer's clock is ahead of this node's, negative if it is behind, or None if unknown.
     """
@@ -51,6 +52,7 @@ class PeerStatus(Result):
     in_view: bool
     blocks_bare_names: bool
     clock_ahead_s: float | None = None
+    hint: str = ""
 
 
 class Peers(Result):
@@ -77,6 +79,8 @@ class LinkStatus(Result):
     each other do not fit together, and describes the conflict. ``fault`` is any other problem that the link's transport
     reports. ``misnamed`` says that the link is down because the nodes disagree on their names, and ``answers_as`` is
     the name that the other node gives itself, if that is not ``node``.
+
+    ``hint`` says what the user must do, if the transport knows that the link will not return by itself.
     """
 
     node: str
@@ -93,6 +97,7 @@ class LinkStatus(Result):
     taken_per_s: float = 0.0
     misnamed: bool = False
     answers_as: str = ""
+    hint: str = ""
 
 
 class NodeStatus(Result):

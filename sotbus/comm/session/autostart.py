@@ -215,7 +215,7 @@ def start(launch: Mapping[str, Any], client: Client, wait_s: float, *, force: bo
                     return is_up(client)
                 os.ftruncate(lock, failures + 1)
                 os.utime(lock)
-                _spawn(launch, lock)
+                _spawn(launch, lock, client.environ)
                 started = True
             elif age_s > START_S and not force:
                 wait_s = min(wait_s, GRACE_S)
@@ -236,7 +236,7 @@ def _try_lock(fd: int) -> bool:
     return True
 
 
-def _spawn(launch: Mapping[str, Any], lock: int) -> None:
+def _spawn(launch: Mapping[str, Any], lock: int, caller: Mapping[str, str]) -> None:
     import subprocess
 
     path = log_path(launch)
@@ -247,7 +247,7 @@ def _spawn(launch: Mapping[str, Any], lock: int) -> None:
             stdin=lock,
             stdout=subprocess.DEVNULL,
             stderr=log,
-            env=launch["environ"],
+            env=launch["environ"] | {name: caller[name] for name in launch.get("renewed", ()) if caller.get(name)},
             cwd="/",
             start_new_session=True,
             check=False,

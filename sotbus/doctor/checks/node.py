@@ -95,6 +95,8 @@ def _check_running(place: Place) -> Check:
     clash = next((link for link in view.links if link.clash), None)
     if clash is not None:
         return fault(f"running (pid {view.pid}), link to {clash.node}: {clash.clash}", ROLES)
+    if stuck := next((link for link in view.links if link.hint), None):
+        return fault(f"running (pid {view.pid}), link to {stuck.node} down: {stuck.why}", stuck.hint)
     wrong = next((link for link in view.links if link.fault), None)
     if wrong is not None:
         return fault(f"running (pid {view.pid}), link to {wrong.node}: {wrong.fault}", LINKS)

@@ -149,7 +149,8 @@ class View:
         """
         here, links = self._own.name, self._links
         users = {
-            name: OWN_USER if one.same_user else one.owner or one.public_key for name, one in links.in_view.items()
+            name: OWN_USER if one.same_user else one.owner or one.public_key or name
+            for name, one in links.in_view.items()
         }
         own = {name for name, user in users.items() if user == OWN_USER}
 

@@ -20,7 +20,7 @@ from sotbus.node.values import AGENT, ANSWER_S, DAEMON, LINK_S, SESSION, Caller
 from sotbus.package import __version__
 from sotbus.plugin.protocols import NotSentError, OutcomeUnknownError
 from sotbus.runtime.ticks import tick
-from sotbus.text import seconds
+from sotbus.text import quoted, seconds
 from sotbus.wire.frame_lines import PROTOCOLS
 from sotbus.wire.frames import Decoder, Frame, FrameError, encode
 from sotbus.wire.operations import FileRequest, SendRequest, WaitRequest
@@ -68,6 +68,7 @@ class Connection:
 
     - ``hello``: the payload of the client's first request. ``name`` and ``is_link`` are taken from it.
     - ``is_link``: whether the client is another box's daemon. The node offers it mail over this connection.
+    - ``carrier``: set if the client is ``sotbus bridge --transport``; the plugin's method that takes over the stream.
     - ``is_watcher``: whether the client holds the connection open to wait for a reply or for new mail.
     - ``opened_at``, ``active_at``: the times of the accept and of the last frame, on trio's clock.
 
@@ -85,6 +86,7 @@ class Connection:
         self.hello: Mapping[str, Any] = {}
         self.name = "a client"
         self.is_link = False
+        self.carrier: Callable[[trio.abc.Stream], Awaitable[None]] | None = None
         self._now = trio.lowlevel.current_clock().current_time
         self.opened_at = self.active_at = self._now()
         self.scope = trio.CancelScope()
@@ -155,12 +157,19 @@ class Connection:
             self._waits_since = math.inf
 
     async def _greet(self, frame: Frame) -> bool:
-        """Answer the client's first frame, which must be a ``hello`` request. Return whether it was accepted."""
+        """Answer the client's first frame, which must be a ``hello`` request. Return whether to read more."""
+        plugin = frame.payload.get("transport") if self.process is None else None
         if frame.kind != "req" or frame.op != "hello":
             refusal = ("the first request on a connection must be a hello", "hello_required")
         elif (protocol := frame.payload.get("protocol")) not in PROTOCOLS:
             known = " and ".join(map(str, PROTOCOLS))
             refusal = (f"unsupported protocol version; this node accepts {known}", "protocol_mismatch")
+        elif plugin is not None:
+            self.carrier = getattr(self._wire.service.links.deliveries.get(str(plugin)), "accept", None)
+            if self.carrier is not None:
+                await self._send(frame.response(self._wire.hello_response(int(protocol))))
+                return False
+            refusal = (f"the node has no transport plugin {quoted(plugin)}", "unknown_op")
         else:
             self.hello = frame.payload
             name = frame.payload.get("name")
@@ -446,6 +455,9 @@ class Clients:
             async with stream:
                 if self.connections.add(connection):
                     await connection.run()
+                if connection.carrier is not None:
+                    self.connections.discard(connection)
+                    await connection.carrier(stream)
         except Exception as error:
             self._log.exception("client failed", error, client=connection.name)
         finally:

@@ -34,6 +34,7 @@ WAKERS = ("sotbus_claude", "sotbus_codex", "sotbus_tmux")
 LIBRARIES = {
     "sotbus_apprise": ("apprise", "trio"),
     "sotbus_zmq": ("trio", "zmq"),
+    "sotbus_ssh": ("trio",),
     "sotbus_nats": ("trio", "nats", "cryptography"),
     **dict.fromkeys(WAKERS, ("trio",)),
     "sotbus_codex": ("trio", "wsproto", "tomli", "tomlkit"),
