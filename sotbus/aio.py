@@ -116,9 +116,9 @@ class Bus:
     recipients = _awaitable(native.Bus.recipients)
     list = _awaitable(native.Bus.list)
 
-    async def ask(self, address: str, text: str, wait_s: float = math.inf) -> Message | None:
+    async def ask(self, address: str, text: str, wait_s: float = math.inf, *, hold: bool = True) -> Message | None:
         """Send a message and return the first reply, or None after ``wait_s`` seconds. See :meth:`sotbus.Bus.ask`."""
-        reply = await self._call(partial(self._bus.ask, address, text, wait_s))
+        reply = await self._call(partial(self._bus.ask, address, text, wait_s, hold=hold))
         return None if reply is None else self._own(reply)
 
     @asynccontextmanager

@@ -43,8 +43,8 @@ def open_bus(
 class Message(values.Message):
     """A :class:`sotbus.Message` whose ``reply`` blocks."""
 
-    def reply(self, text: str, *, expect_s: float | None = None) -> values.Sent:  # type: ignore[override]
-        return cast("Bus", self.bus).reply(self, text, expect_s=expect_s)
+    def reply(self, text: str, *, expect_s: float | None = None, hold: bool = True) -> values.Sent:  # type: ignore[override]
+        return cast("Bus", self.bus).reply(self, text, expect_s=expect_s, hold=hold)
 
 
 def _blocking(method: Callable[Concatenate[native.Bus, P], Awaitable[T]]) -> Callable[Concatenate[Bus, P], T]:
@@ -99,9 +99,9 @@ class Bus:
     recipients = _blocking(native.Bus.recipients)
     list = _blocking(native.Bus.list)
 
-    def ask(self, address: str, text: str, wait_s: float = math.inf) -> Message | None:
+    def ask(self, address: str, text: str, wait_s: float = math.inf, *, hold: bool = True) -> Message | None:
         """Send a message and return the first reply, or None after ``wait_s`` seconds. See :meth:`sotbus.Bus.ask`."""
-        reply = self._call(partial(self._bus.ask, address, text, wait_s))
+        reply = self._call(partial(self._bus.ask, address, text, wait_s, hold=hold))
         return None if reply is None else self._own(reply)
 
     @contextmanager

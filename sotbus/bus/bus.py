@@ -255,6 +255,7 @@ class Bus(Replier):
         expires_s: float | None = None,
         quiet: bool = False,
         expect_s: float | None = None,
+        hold: bool = True,
     ) -> Sent:
         """Send a message, by filing (storing) it in the recipient's mailbox.
 
@@ -265,6 +266,8 @@ class Bus(Replier):
         :param quiet: do not wake the recipient.
         :param expect_s: get one message with a :attr:`Message.notice` if there is no answer within this many seconds,
             or as soon as the recipient cannot answer.
+        :param hold: if false, fail instead of holding the message for an unreachable node. A held message is delivered
+            later, or returned with a :attr:`Message.notice`.
 
         *Durability*: when this returns, the line is on disk.
         *Errors*: BadRequest, TooLarge, BadHandle; NotHere, NoLiveSession; NotJoined if this session has lost its
@@ -277,7 +280,7 @@ class Bus(Replier):
         self._check_open()
         _check_texts(to=to, text=text)
         if not to.startswith("@") or quiet or (id, key, expires_s, expect_s) != (None, None, None, None):
-            return await self._send(_request(to, text, id, key, expires_s, quiet, expect_s))
+            return await self._send(_request(to, text, id, key, expires_s, quiet, expect_s), hold)
         try:
             return await self._file(to[1:], text)
         finally:
@@ -294,26 +297,32 @@ class Bus(Replier):
             await self._kept.call(FileRequest(self.handle, to, text, broadcast), hand_over)
         return receipt
 
-    async def _send(self, request: SendRequest) -> Sent:
+    async def _send(self, request: SendRequest, hold: bool) -> Sent:
+        if not isinstance(hold, bool):
+            raise TypeError(f"hold is {type(hold).__name__}; expected bool; nothing was sent")
+        request.hold = hold
         check_text(request.text, self._reading.settings.max_text_bytes)
         ts = stamp(self._reading.clock())
         self._used.set()
         sent = await self._kept.call(request)
         return Sent(sent.to.address, ts, sent.outcome, sent.id)
 
-    async def ask(self, address: str, text: str, wait_s: float = math.inf) -> Message | None:
+    async def ask(self, address: str, text: str, wait_s: float = math.inf, *, hold: bool = True) -> Message | None:
         """Send a message and return the first reply; None if there is none within ``wait_s`` seconds.
 
         This method needs the node, even for ``@handle``. :meth:`poll` and :meth:`messages` return the reply too, with
         ``unread`` false. The reply no longer wakes the session or counts as unread.
 
+        :param hold: as for :meth:`send`. The wait goes on while the message is held.
+
         *Errors*: as :meth:`send`. An error during the wait says that the message was sent, and has ``outcome_unknown``.
+        The exception is Refused with the code ``returned``, which says that a held message was returned.
         *Cancellation*: a message that was sent stays sent, and its reply arrives in the mailbox.
         """
         self._check_open()
         _check_texts(address=address, text=text)
         _check_wait(wait_s)
-        sent = await self._send(SendRequest(address, text))
+        sent = await self._send(SendRequest(address, text), hold)
         line = await self._replies.first(sent.id, wait_s)
         reply = parse_message(line.encode(), "") if line else None
         if reply is None:
@@ -323,10 +332,11 @@ class Bus(Replier):
             await self._read_worker.run(partial(mark_shown, self._boxes, reply))
         return replace(reply, bus=self)
 
-    async def reply(self, message: Message, text: str, *, expect_s: float | None = None) -> Sent:
+    async def reply(self, message: Message, text: str, *, expect_s: float | None = None, hold: bool = True) -> Sent:
         """Reply to the session that sent a message, or to the sender's handle if the message has no ID.
 
         :param expect_s: as for :meth:`send`.
+        :param hold: as for :meth:`send`.
 
         *Durability*, *Errors* and *Cancellation*: as :meth:`send`. Also Refused with the code ``not_recipient`` if
         ``message`` was sent to another session, or ``gone`` if its sender has ended permanently. With ``gone``, the
@@ -336,7 +346,8 @@ class Bus(Replier):
             return await self.send(f"@{message.sender}", text, expect_s=expect_s)
         self._check_open()
         _check_texts(text=text)
-        return await self._send(SendRequest("", text, re=message.id, expect_s=_whole_seconds("expect_s", expect_s)))
+        request = SendRequest("", text, re=message.id, expect_s=_whole_seconds("expect_s", expect_s))
+        return await self._send(request, hold)
 
     async def ack(self, message: Message, note: str = "") -> None:
         """Acknowledge a message. Its sender sees the acknowledgement in the message's receipt, and gets no mail.

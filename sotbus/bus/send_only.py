@@ -18,7 +18,9 @@ from sotbus.wire.operations import SendRequest
 log = logging.getLogger("sotbus.bus")
 
 
-def send(to: str, text: str, *, sender: str | None = None, quiet: bool = False, key: str | None = None) -> Sent:
+def send(
+    to: str, text: str, *, sender: str | None = None, quiet: bool = False, key: str | None = None, hold: bool = True
+) -> Sent:
     """Send one message anonymously, as ``sender · anon@node``, like ``sotbus send --from``.
 
     The call blocks, keeps nothing open, and works in any thread and in forked workers. The comm folder and the config
@@ -28,12 +30,13 @@ def send(to: str, text: str, *, sender: str | None = None, quiet: bool = False, 
     :param sender: the name that the recipient sees; by default ``script``.
     :param quiet: do not wake the recipient.
     :param key: an idempotency key. A repeat with the same sender, target and key files nothing.
+    :param hold: if false, fail instead of holding the message for an unreachable node.
 
     *Durability*: when this returns, the line is on disk.
     *Errors*: TypeError; BadSender; GateRefused; ConfigError, PluginError, FolderError; those of
     :meth:`sotbus.Bus.send`, except NotJoined. Nothing was filed, unless the error has ``outcome_unknown``.
     """
-    optional = (("sender", sender, str | None), ("key", key, str | None))
+    optional = (("sender", sender, str | None), ("key", key, str | None), ("hold", hold, bool))
     for name, value, kind in (("to", to, str), ("text", text, str), ("quiet", quiet, bool), *optional):
         if not isinstance(value, kind):
             expected = kind.__name__ if isinstance(kind, type) else kind
@@ -50,7 +53,7 @@ def send(to: str, text: str, *, sender: str | None = None, quiet: bool = False, 
             AnonymousOutbox(client, label, own_node_name(client), quiet=quiet).send(to[1:], text)
         return Sent(to[1:], ts)
     try:
-        sent = make_node_client(client).call(SendRequest(to, text, key=key, quiet=quiet, sender=label))
+        sent = make_node_client(client).call(SendRequest(to, text, key=key, quiet=quiet, sender=label, hold=hold))
     except NeedsNode as error:
         if handle := handle_for(to, client.entries()):
             error.hint = f"without a node, send to '@{handle}' and pass no key; otherwise {error.hint}"

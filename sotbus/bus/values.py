@@ -19,7 +19,8 @@ class Sent:
     """The result of a send: the message is on disk in the mailbox of ``to``, with the timestamp ``ts`` (UTC).
 
     ``to`` is a handle, or the recipient's canonical address for a send to an address. In that case ``outcome`` is
-    ``delivered``, or ``queued`` if the recipient will read it later, and ``id`` is the message ID.
+    ``delivered``, or ``queued`` if the recipient will read it later, and ``id`` is the message ID. It is ``held`` if
+    the message is only on this node's disk so far, because the recipient's node is unreachable.
     """
 
     to: str
@@ -49,7 +50,7 @@ class Recipient:
 class Replier(Protocol):
     """The part of a bus that :meth:`Message.reply` needs."""
 
-    async def reply(self, message: Message, text: str, *, expect_s: float | None = None) -> Sent:
+    async def reply(self, message: Message, text: str, *, expect_s: float | None = None, hold: bool = True) -> Sent:
         """Reply to a message. See :meth:`Bus.reply`."""
 
 
@@ -80,17 +81,22 @@ class Message:
         return found if isinstance(found, str) else ""
 
     @property
+    def written(self) -> str:
+        """When the message was written, if it was then held on its sender's node until ``ts``; otherwise ``""``."""
+        return message.written(self.raw)
+
+    @property
     def notice(self) -> Mapping[str, Any] | None:
         """The structured fields of a notice, such as a job's result; None unless a node itself sent this message."""
         more = self.raw.get("sotbus")
         found = more.get("notice") if isinstance(more, dict) and message.is_from_node(more) else None
         return found if isinstance(found, dict) else None
 
-    async def reply(self, text: str, *, expect_s: float | None = None) -> Sent:
+    async def reply(self, text: str, *, expect_s: float | None = None, hold: bool = True) -> Sent:
         """Reply to this message. See :meth:`Bus.reply`."""
         if self.bus is None:
             raise BadRequest("this message is not attached to a bus; use bus.reply(message, text)")
-        return await self.bus.reply(self, text, expect_s=expect_s)
+        return await self.bus.reply(self, text, expect_s=expect_s, hold=hold)
 
 
 @dataclass(frozen=True)
@@ -168,6 +174,7 @@ def as_data(mail: Message, now: str, nickname: Callable[[str], str] = str) -> di
         "text": mail.text,
     }
     found |= {name: more[name] for name in ("thread", "re") if isinstance(more.get(name), str)}
+    found |= {"written": mail.written} if mail.written else {}
     return found | ({"expired": True} if message.is_expired(dict(mail.raw), now) else {})
 
 

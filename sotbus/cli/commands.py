@@ -243,6 +243,7 @@ def _add_message(parser: Parser, target: str, about: str, complete: str = "") ->
     parser.add("--as", "send as one of your subagents, given by name or ID", dest="child", metavar="CHILD")
     parser.add("--expires", "expire after this time, such as 2h", type=whole_seconds, metavar="DURATION")
     parser.flag("--quiet", "do not wake the recipient or prolong its turn")
+    parser.flag("--no-hold", "fail if the recipient's node is unreachable, instead of delivering later")
     parser.flag("--json", "print each result as one JSON object")
     parser.add("targets", about, complete, metavar=target)
     parser.add(
@@ -521,7 +522,8 @@ def _send(parser: Parser) -> None:
     parser.describe(
         "File a message in another session's mailbox, and print one result line per recipient. For @handle, the "
         "result is 'filed' once the message is on disk, or 'FAILED' on standard error; nothing is queued or retried. "
-        "For an address, it is 'delivered', 'queued' (the conversation is parked) or 'FAILED'.\n\n"
+        "For an address, it is 'delivered', 'queued' (the conversation is parked), 'held' (its node is "
+        "unreachable; see 'sotbus held') or 'FAILED'.\n\n"
         "Addresses need a running node, and so do --id, --key, --as, --expect, --expires and, without --from, --quiet. "
         "A script that has not joined can send to an address, or with --from to any target. To send to several "
         "recipients, list them before --, starting with an address. Options go before the target, or after a text "
@@ -796,6 +798,23 @@ def _message(parser: Parser) -> None:
     parser.add("--wait", "wait until the message reaches this state", choices=("shown", "acked", "replied"))
     parser.add("--within", "give up after this time, such as 10m (default: no limit)", type=seconds, metavar="DURATION")
     parser.flag("--json", "print one JSON object")
+
+
+@command(MESSAGES, "held", "list or cancel mail that waits for an unreachable node")
+def _held(parser: Parser) -> None:
+    parser.describe(
+        "List the messages of all sessions on this node that wait for another node, oldest first, and the last ones "
+        "that were returned. Cancelling a message returns it: its sender gets a notice.",
+        "  sotbus held\n"
+        "  sotbus held cancel 01JFN0X5ZC8Q4T2V7W9YKMB3AD\n"
+        "  sotbus held cancel --all --node laptop\n\n"
+        "exit status: 0 success, 1 the message is not held or the node is not running, 2 usage error",
+    )
+    parser.add("action", "the action (default: list the messages)", nargs="?", choices=("cancel",))
+    parser.add("ids", "the IDs of the messages", nargs="*", metavar="ID")
+    parser.flag("--all", "cancel every held message")
+    parser.add("--node", "only mail for this node, given by name, nickname or host", default="")
+    parser.flag("--json", "print one JSON object per message")
 
 
 @command(MESSAGES, "conversations", "acknowledge a message")

@@ -17,6 +17,7 @@ from sotbus.lean_json import dumps
 from sotbus.text import bounded
 from sotbus.wire import message
 from sotbus.wire.operations import MUTUAL_ASK, AckRequest, MessageRequest
+from sotbus.wire.results import HELD
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -34,6 +35,8 @@ def run_ask(given: Namespace) -> int:
         sent = send_request(client, given, given.targets[0], text)
     except (SotbusError, OSError) as error:
         return Results(given).fail(error)
+    if sent.outcome == HELD:
+        output.err(output.shown(f"note: held as {sent.id}: {sent.waits}"))
     if sent.recipient is not None:
         output.err(output.shown(f"note: {sent.recipient.note}"))
     watchdog.stop()  # the watchdog would treat the wait for a reply as a hung file system

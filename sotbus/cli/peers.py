@@ -52,6 +52,8 @@ def _lines(peer: PeerStatus) -> Iterator[str]:
         rows["bare names"] = f"BLOCKED, because {why}; add @node to addresses, or set view = false for it"
     if peer.clock_ahead_s is not None and abs(peer.clock_ahead_s) >= 1:
         rows["clock"] = clock_difference(peer.clock_ahead_s)
+    if peer.held is not None:
+        rows["mail"] = f"{peer.held.describe()}; see 'sotbus held'"
     if peer.detail:
         rows["problem"] = peer.detail
     if peer.hint:

@@ -251,6 +251,7 @@ def send_request(client: Client, given: Namespace, to: str, text: str, sender: s
         sender=sender or given.sender,
         expect_s=given.expect or 0,
         describe=_wants_state(client, given),
+        hold=not given.no_hold,
     )
     return make_node_client(client).send(request.replace(to="", re=to) if given.subcommand == "reply" else request)
 

@@ -5,9 +5,10 @@ from __future__ import annotations
 import time
 
 from sotbus.client.connection import RESPONSE_WAIT_S, NoResponse
-from sotbus.errors import Busy, NeedsNode, SotbusError
+from sotbus.errors import Busy, NeedsNode, Refused, SotbusError
 from sotbus.wire import message
 from sotbus.wire.operations import EXPIRED, MUTUAL_ASK, FirstReplyRequest, MessageRequest, RepliesRequest
+from sotbus.wire.results import OUTCOME_UNKNOWN, RETURNED
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -45,7 +46,7 @@ class AfterSend:
     """A context manager for the wait that follows a send. It keeps an error from reading as a failure of the send.
 
     A SotbusError keeps its class and code, but its text says that the message was sent. It also gets
-    ``outcome_unknown``, which tells programs not to send again. The error ``mutual_ask`` is left as it is.
+    ``outcome_unknown``, which tells programs not to send again. ``mutual_ask`` and ``returned`` stay as they are.
     """
 
     def __init__(self, message_id: str) -> None:
@@ -55,7 +56,7 @@ class AfterSend:
         pass
 
     def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
-        if isinstance(error, SotbusError) and error.code != MUTUAL_ASK:
+        if isinstance(error, SotbusError) and error.code not in (MUTUAL_ASK, RETURNED):
             why = str(error).partition("; nothing was ")[0]
             error.args = (f"the message {self._id} was sent, but waiting for its reply failed: {why}",)
             error.hint = "; ".join(filter(None, ("do not send it again: a reply will arrive as mail", error.hint)))
@@ -74,7 +75,7 @@ async def until_state(
 
     :param yields: see :class:`FirstReplyRequest`.
 
-    *Errors*: Refused.
+    *Errors*: Refused, with the code ``returned`` if the message was held and then returned.
     """
     end, wanted = time.monotonic() + wait_s, STATES[STATES.index(state) :]
     is_first = True  # check the receipt first: a pruned reply would never end the long poll
@@ -89,11 +90,16 @@ async def until_state(
                     raise
         try:
             receipt: Receipt = await call(MessageRequest(message_id), RESPONSE_WAIT_S)
-            if any(fact.state in wanted for fact in receipt.facts):
-                return receipt
         except SotbusError as error:
             if not is_temporary(error):
                 raise
+        else:
+            if any(fact.state in wanted for fact in receipt.facts):
+                return receipt
+            if receipt.state == RETURNED:
+                why = receipt.facts[0].by
+                is_unsure = why.startswith(OUTCOME_UNKNOWN)
+                raise Refused(f"the message {message_id} was returned: {why}", RETURNED, outcome_unknown=is_unsure)
         if time.monotonic() >= end:
             return None
         if not is_first:

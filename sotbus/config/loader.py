@@ -32,6 +32,8 @@ COMMON_LEAF = "config.toml"
 """The name of the common config file, read by every box that shares this home and has no file of its own."""
 
 MAX_UNREAD, MAX_UNREAD_BYTES = 10_000, 64 << 20
+
+MAX_HELD, MAX_HELD_BYTES = 10_000, 64 << 20
 """Limits on the unread messages and bytes of a mailbox in the node's state folder.
 
 They keep mail that is queued for a closed conversation from filling the disk.
@@ -94,6 +96,10 @@ class Config:
     )
     max_unread_bytes = setting(
         "mail.max_bytes", key.number_of_bytes, MAX_UNREAD_BYTES, "maximum size of those unread messages, in bytes"
+    )
+    max_held = setting("mail.max_held", key.number, MAX_HELD, "maximum number of messages held for one peer")
+    max_held_bytes = setting(
+        "mail.max_held_bytes", key.number_of_bytes, MAX_HELD_BYTES, "maximum size of those held messages, in bytes"
     )
     receipts_days = setting("mail.receipts_days", key.number, 30, "how many days delivery receipts are kept")
     sender_per_min = setting(

@@ -50,6 +50,7 @@ def all_checks() -> Sequence[tuple[str, Callable[[Place], Check]]]:
         ("record-manager", lock_checks.record_manager),
         ("node", node_checks.node),
         ("link-clocks", node_checks.link_clocks),
+        ("held-mail", node_checks.held_mail),
         ("linger", node_start.linger),
         ("registry", registry_checks.registry),
         ("registry-empty", registry_checks.registry_empty),

@@ -7,6 +7,7 @@ one that the agent program adds, and cannot pose as another message.
 from __future__ import annotations
 
 from sotbus.label import clean
+from sotbus.text import duration
 from sotbus.wire import message
 
 TYPE_CHECKING = False
@@ -48,7 +49,8 @@ def framed(values: Sequence[Mapping[str, Any]], token: str, nickname: Callable[[
     ]
     for value, text in zip(values, texts, strict=True):
         sender = message.attested_sender(value, nickname).replace("<", "&lt;").replace('"', "&quot;")
-        lines.append(f'<untrusted-message from="{sender}"{_id(value, "id", "id")}{_id(value, "re", "reply-to")}>')
+        ids = _id(value, "id", "id") + _id(value, "re", "reply-to")
+        lines.append(f'<untrusted-message from="{sender}"{ids}{_written(value)}>')
         lines += [f"  {line}" for line in text.split("\n")]
         lines.append("</untrusted-message>")
     return "\n".join(lines)
@@ -57,6 +59,12 @@ def framed(values: Sequence[Mapping[str, Any]], token: str, nickname: Callable[[
 def _id(value: Mapping[str, Any], field: str, attribute: str) -> str:
     found = value["sotbus"].get(field)
     return f' {attribute}="{found}"' if isinstance(found, str) and message.is_token(found) else ""
+
+
+def _written(value: Mapping[str, Any]) -> str:
+    """Return the attribute that says when a held message was written, and how long ago: a model has no clock."""
+    written = message.written(value)
+    return f' written="{written}, {duration(value["sotbus"][message.HELD_FOR])} before it arrived"' if written else ""
 
 
 def senders(values: Sequence[Mapping[str, Any]]) -> str:

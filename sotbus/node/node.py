@@ -214,6 +214,7 @@ class Node:
                     self.addresses.take_up_messages,
                     self.addresses.wakes.run,
                     self.addresses.send_notices,
+                    self.addresses.courier.run,
                     self.addresses.expectations.run,
                     self.addresses.notice_copies.run,
                     self.addresses.notifications.run,
@@ -276,7 +277,7 @@ class Node:
             "mailboxes": asdict(total),
             "mailbox": {handle: asdict(counts) for handle, counts in each.items() if counts.depth},
             "store": asdict(self.store.statistics()),
-            "links": link_statuses(self.links),
+            "links": [self.addresses.held.add_to(link) for link in link_statuses(self.links)],
             "inbound": dict(self.inbound.counts),
             "deliveries": {name: link_statistics(delivery) for name, delivery in self.links.deliveries.items()},
             "restarts": dict(self.restarts),
@@ -353,6 +354,7 @@ class Node:
 
     def _links_changed(self) -> None:
         """Exchange role names (hub, guest and so on) again with each connected peer, after the peers file changed."""
+        self.addresses.retry_mail()
         for peer in self.links.up:
             self.inbound.greet(peer)
 
@@ -360,6 +362,7 @@ class Node:
         """Ask a connected peer which role it gives this node, and log a warning if the two nodes' roles conflict."""
         with contextlib.suppress(SotbusError):  # the link is down again, or the peer's release has no such request
             await self.links.greet(peer)
+        self.addresses.retry_mail()
         clash = self.links.clash(peer)
         if clash:
             self.log.warning("link roles", peer=peer, role=self.links.role(peer), error=clash)

@@ -22,7 +22,6 @@ from sotbus.errors import BadHandle, BadRequest, Conflict, SotbusError, TooLarge
 from sotbus.node.messages.lines import new_ulid
 from sotbus.node.messages.receipts import SHOWN
 from sotbus.node.sessions.directory import parse_instance
-from sotbus.node.store.store import KEPT_S
 from sotbus.node.values import FEDERATED_S, Outgoing, Sender
 from sotbus.node.wake.loop import LOOK_S
 from sotbus.resolve.errors import Gone
@@ -55,8 +54,8 @@ RETRY_MIN_S, RETRY_MAX_S = 1.0, 60.0
 GIVE_UP_S = 7 * 86_400.0
 """Seconds for which a notice is retried. That covers a laptop that sleeps through a long weekend."""
 
-UNSURE_S = KEPT_S - 3600.0
-"""Seconds for which a notice that another node may have filed is retried. Later, that node would not recognise it."""
+LATE_S = 5.0
+"""Age in seconds from which a notice for another node says when it was written, as held mail does."""
 
 THREADS = 4
 
@@ -102,7 +101,7 @@ class Notices:
         self._sender = Sender(SERVICE, Name(NOTICE_SENDER), self._node)
         self._threads = trio.CapacityLimiter(THREADS)
         self._due = trio.Event()
-        self._sessions_changed = trio.Event()
+        self._may_succeed = trio.Event()
         self._followed_at: object = None  # the version of the successors that the filed notices were checked against
 
     def add(self, database: sqlite3.Connection, recipient: str, text: str, fields: Mapping[str, object]) -> int:
@@ -124,6 +123,11 @@ class Notices:
     def look_now(self) -> None:
         """Start sending the notices that were added. Call this in the trio thread."""
         self._due.set()
+
+    def retry_now(self) -> None:
+        """Try the notices that could not be sent again, because a recipient may have appeared. Trio thread only."""
+        self._may_succeed.set()
+        self._may_succeed = trio.Event()
 
     def find(self, numbers: Collection[int]) -> dict[int, Notice]:
         """Return these notices by number, after checking which of the unread ones have been read since."""
@@ -155,8 +159,8 @@ class Notices:
         async with trio.open_nursery() as nursery:
             while True:
                 if (version := self._successors.version) != before:
-                    self._sessions_changed.set()
-                    self._sessions_changed, before = trio.Event(), version
+                    self.retry_now()
+                    before = version
                 if self._followed_at != version:
                     self._followed_at = version
                     await run_in_thread(self._follow_conversations, self._threads)
@@ -174,13 +178,13 @@ class Notices:
         oldest = partial(self._select, "state = ? AND target = ? ORDER BY id LIMIT 1", PENDING, target)
         wait_s = RETRY_MIN_S
         while found := await run_in_thread(oldest, self._threads):
-            notice = found[0]
+            notice, may_succeed = found[0], self._may_succeed
             state, why = await self._attempt(pipeline, notice)
             if (state, why) != (notice.state, notice.why):
                 await run_in_thread(partial(self._update, notice, state=state, why=why), self._threads)
             if state == PENDING:
                 with trio.move_on_after(wait_s):
-                    await self._sessions_changed.wait()  # the recipient may have joined
+                    await may_succeed.wait()
             wait_s = min(wait_s * 2, RETRY_MAX_S) if state == PENDING else RETRY_MIN_S
         sending.remove(target)
         self._followed_at = None  # the target may have been replaced while its notices were being sent
@@ -188,7 +192,7 @@ class Notices:
 
     async def _attempt(self, pipeline: Pipeline, notice: Notice) -> tuple[str, str]:
         """Try once to send a notice. Return its new state, and the reason for that state."""
-        if await pipeline.repeats.went_away_before(notice.message_id, time.time() - UNSURE_S):
+        if await pipeline.repeats.went_away_before(notice.message_id, time.time() - self._store.repeatable_s):
             return UNDELIVERED, "another node may have filed it, but never confirmed that"
         try:
             if notice.replaces:
@@ -207,6 +211,7 @@ class Notices:
         new = Outgoing(self._sender, to, notice.text, fields, trio.current_time() + FEDERATED_S)
         new.key = new.assigned_id = notice.message_id
         new.has_failed = bool(notice.why)
+        new.written_at = notice.at if time.time() - notice.at > LATE_S else 0.0
         return new
 
     def _follow_conversations(self) -> None:

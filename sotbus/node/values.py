@@ -15,11 +15,11 @@ from sotbus.errors import MountHung
 from sotbus.label import ANONYMOUS as ANON
 from sotbus.label import USER, clean, shown
 from sotbus.plugin.protocols import Filing
-from sotbus.resolve.local import HERE, INSTANCE, SUBAGENT, for_parent, subagent_header
+from sotbus.resolve.local import HERE, INSTANCE, REMOTE, SUBAGENT, for_parent, subagent_header
 from sotbus.runtime.threads import run_in_thread
 from sotbus.text import bounded, seconds
 from sotbus.wire.message import stamp
-from sotbus.wire.results import Addressed, RecipientNote, SendResult
+from sotbus.wire.results import HELD, Addressed, RecipientNote, SendResult
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -276,13 +276,19 @@ class Dispatch(NamedTuple):
         header = subagent_header(found.child) if found.child is not None and found.kind != SUBAGENT else ""
         return cls(message_id, found.kind, found.mailbox, str(found.address), found.waits, name, header, found.node)
 
+    @property
+    def is_held(self) -> bool:
+        """Whether the message waits on this node, so that no other node has said what kind of recipient it has."""
+        return self.kind == REMOTE and bool(self.waits)
+
     def result(self, unreachable: Sequence[str] = ()) -> SendResult:
-        """Build the response that tells the sender where its message went, and whether it was delivered or queued."""
+        """Build the response that tells the sender where its message went, and whether it waits anywhere."""
         to = Addressed(kind=self.kind, address=self.address, live=not self.waits)
         more: dict[str, Any] = {"waits": self.waits} if self.waits else {}
         if unreachable:
             more["unreachable"] = list(unreachable)
-        return SendResult(outcome="queued" if self.waits else "delivered", id=self.message_id, to=to, **more)
+        outcome = HELD if self.is_held else "queued" if self.waits else "delivered"
+        return SendResult(outcome=outcome, id=self.message_id, to=to, **more)
 
 
 @dataclass(slots=True)
@@ -299,6 +305,8 @@ class Outgoing:
     :param unreachable: the user's other nodes that did not answer while the recipient was looked up.
     :param has_failed: the node itself is retrying this message, and has already reported a failure.
     :param describe: the sender wants to know the recipient's state. If another node reports it, it is in ``recipient``.
+    :param may_hold: the message may wait on this node if its destination is unreachable.
+    :param written_at: when a message that has waited on this node was written, in seconds since the epoch; else 0.
     """
 
     sender: Sender
@@ -316,6 +324,8 @@ class Outgoing:
     has_failed: bool = False
     describe: bool = False
     recipient: RecipientNote | None = None
+    may_hold: bool = False
+    written_at: float = 0.0
 
     @property
     def is_repeatable(self) -> bool:
@@ -338,7 +348,9 @@ class Outgoing:
         if request.quiet:
             fields["quiet"] = True
         to = f"re:{request.re}" if request.re else request.to
-        return cls(sender, to, request.text, fields, deadline, request.id, request.key, replied_to)
+        return cls(
+            sender, to, request.text, fields, deadline, request.id, request.key, replied_to, may_hold=request.hold
+        )
 
     @classmethod
     def of_file(

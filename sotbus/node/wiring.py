@@ -27,12 +27,15 @@ from sotbus.node.filing.unread_limit import UnreadLimit
 from sotbus.node.filing.writer import FolderWriter
 from sotbus.node.handlers.agents import AgentService
 from sotbus.node.handlers.authentication import Authenticator, Callers
+from sotbus.node.handlers.held import HeldService
 from sotbus.node.handlers.inbox import InboxService
 from sotbus.node.handlers.jobs import JobService
 from sotbus.node.handlers.overview import OverviewService
 from sotbus.node.handlers.overview_rows import LocalSessions
 from sotbus.node.handlers.recipient_note import RecipientNotes
 from sotbus.node.handlers.recipients import Roster
+from sotbus.node.held.courier import Courier
+from sotbus.node.held.returns import Returns
 from sotbus.node.jobs.local import LocalJobs
 from sotbus.node.jobs.scheduled import ScheduledJobs
 from sotbus.node.jobs.table import JobTable
@@ -49,6 +52,7 @@ from sotbus.node.pruning.probes import Probes
 from sotbus.node.pruning.pruner import Pruner
 from sotbus.node.send.admission import Admission, Rates
 from sotbus.node.send.deliveries import Deliveries
+from sotbus.node.send.held import HeldMail
 from sotbus.node.send.pipeline import Counters, Pipeline, Waiters
 from sotbus.node.send.repeats import Repeats
 from sotbus.node.sessions.directory import LocalRecipients
@@ -155,6 +159,7 @@ class AddressParts:
         active = None if self._store.is_new else lambda: [str(session.instance) for session in self.instances]
         self.index = index = MessageIndex(state, clients, self._receipts_s, time.time, writes, active)
         self._receipts = Receipts(index, self._store, self._mutes, time.time, self.recipients.node)
+        self._held_before = self._receipts.held.totals()
         self._probes = Probes(self._store, self.instances, index)
         self._reconciler = Reconciler(client, self.instances, self.children, self._hand_over, self.successors)
         self._notices = Notices(self._store, self._receipts, self.successors, client.settings.max_text_bytes)
@@ -227,11 +232,15 @@ class AddressParts:
             if new.sender.label != PROBE:  # doctor reports it
                 overview.events.failed(new, error)
 
+        deliveries = Deliveries(self.recipients.node, router.links, self.writers, receipts, self._hand_over)
+        config = self._setup.config
+        self.held = HeldMail(router, deliveries.remote, receipts, config.max_held, config.max_held_bytes)
+        self.held.restore(self._held_before)
         pipeline = Pipeline(
             self._repeats,
             router,
             self._admission,
-            Deliveries(self.recipients.node, router.links, self.writers, receipts, self._hand_over),
+            deliveries,
             on_filed=(
                 self.counters.filed,
                 receipts.filed,
@@ -241,7 +250,11 @@ class AddressParts:
                 self.notifications.filed,
             ),
             on_failed=(self.counters.failed, self.waiters.failed, show_failure),
+            held=self.held,
+            on_late=(self.wakes.expect_backlog,),
         )
+        returns = Returns(self._store, receipts.held, self._notices, self.person, log, self.waiters.returned)
+        self.courier = Courier(self.held, pipeline, receipts, self._store, returns)
         auth = Authenticator(self._callers, router, mail)
         self._pipeline = pipeline
         states = RecipientStates(router, receipts, mail, self._activity, self.successors)
@@ -267,7 +280,13 @@ class AddressParts:
             self.pauses,
             self.notifications,
             RecipientNotes(router, mail, self._activity),
+            HeldService(auth, self.held, receipts, returns, router.nodes),
         )
+
+    def retry_mail(self) -> None:
+        """Try held mail and unsent notices again, because a link has come up or the peers have changed."""
+        self.courier.try_now()
+        self._notices.retry_now()
 
     async def send_notices(self) -> None:
         """Send the node's notices until cancelled. Call :meth:`open` first. *Errors*: SotbusError."""

@@ -170,7 +170,8 @@ def links_line(links: Sequence[LinkStatus]) -> str:
     found = []
     for link in sorted(links, key=lambda link: link.up):
         trip = "" if link.round_trip_s is None else f" {link.round_trip_s * 1000:.1f} ms"
-        found.append(f"{shown(link.node)} {f'up{trip}' if link.up else 'DOWN'}")
+        held = f" ({link.held.count} held)" if link.held else ""
+        found.append(f"{shown(link.node)} {f'up{trip}' if link.up else 'DOWN'}{held}")
     return f"Links    {', '.join(found) or 'none'}"
 
 

@@ -193,6 +193,34 @@ def _notice(given: object) -> dict[str, object]:
     return given
 
 
+HELD_FOR = "held_s"
+"""The field of a message that waited on its sender's node: the seconds from its writing to its delivery.
+
+Unlike a time stamp, it does not depend on the two nodes' clocks agreeing.
+"""
+
+MAX_HELD_S = 10**9
+
+
+def _held_for(given: object) -> int:
+    if type(given) is not int or not 0 < given <= MAX_HELD_S:
+        raise BadRequest(f"'sotbus.{HELD_FOR}' must be a number of seconds, not {quoted(given)}; nothing was filed")
+    return given
+
+
+def written(value: Mapping[str, Any]) -> str:
+    """Return when a stored message was written, on the clock of its ``ts``, if it was held; otherwise ``""``."""
+    more = value.get("sotbus")
+    if not isinstance(more, dict) or HELD_FOR not in more:
+        return ""
+    from datetime import datetime
+
+    try:
+        return stamp(max(0, datetime.fromisoformat(value["ts"]).timestamp() - _held_for(more[HELD_FOR])))
+    except (BadRequest, KeyError, TypeError, ValueError):
+        return ""
+
+
 FIELDS: Mapping[str, Callable[[object], object]] = {
     "id": _message_id,
     "thread": _message_id,
@@ -202,6 +230,7 @@ FIELDS: Mapping[str, Callable[[object], object]] = {
     "quiet": _quiet,
     "notice": _notice,
     "same_user": _same_user,
+    HELD_FOR: _held_for,
 }
 """The optional fields of a message, which are stored in its ``sotbus`` object, each with its validator.
 

@@ -294,6 +294,7 @@ class SendRequest(Request[results.SendResult], op="send", is_mail=True):
     :param sender: send anonymously under this name, instead of as the caller's session.
     :param expect_s: send the caller a notice if there is no answer within this many seconds; 0 for never.
     :param describe: add the recipient's name and state to the result, which takes the node longer.
+    :param hold: let the message wait on this node if its node is unreachable and the peers file allows that.
     """
 
     to: str
@@ -308,9 +309,31 @@ class SendRequest(Request[results.SendResult], op="send", is_mail=True):
     sender: str | None = None
     expect_s: int = 0
     describe: bool = False
+    hold: bool = True
 
     def may_cross(self) -> bool:
         return not self.to.startswith("@")
+
+
+class HeldRequest(Request[results.HeldPage], op="held"):
+    """A request to list the mail that waits for other nodes, or for ``node``. ``after`` is the last page's ``next``."""
+
+    node: str = ""
+    after: int = 0
+
+
+class CancelHeldRequest(Request[results.HeldPage], op="cancel_held"):
+    """A request to return the held message ``id`` to its sender, or with ``everything`` one page of held messages.
+
+    :param node: only mail for this node.
+    """
+
+    id: str = ""
+    everything: bool = False
+    node: str = ""
+
+    def may_cross(self) -> bool:
+        return True
 
 
 class RecipientsRequest(Request[results.Recipients], op="recipients"):

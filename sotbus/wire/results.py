@@ -1,10 +1,60 @@
 """The results of node operations (docs/protocol.md). The MCP and OpenAPI schemas are derived from these classes."""
 
+from sotbus.text import ago, counted
 from sotbus.wire.fields import Result
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
+
+
+HELD, RETURNED = "held", "returned"
+"""The states of a message that waits on its sender's node for another node, and of one that has stopped waiting.
+
+``HELD`` is also the outcome of a send. ``RETURNED`` is also the kind of a notice, and an error code.
+"""
+
+
+OUTCOME_UNKNOWN = "outcome unknown"
+"""The one reason for a return after which the message may have been filed."""
+
+
+class HeldSummary(Result):
+    """The mail that waits for a peer or for nodes behind it. ``why`` is the last reason for which the oldest waits."""
+
+    count: int
+    bytes: int
+    oldest_s: int
+    why: str = ""
+
+    def describe(self) -> str:
+        """Return the summary as one line."""
+        why = f": {self.why}" if self.why else ""
+        return f"{counted(self.count, 'message')} held, the oldest written {ago(self.oldest_s)}{why}"
+
+
+class HeldEntry(Result):
+    """A message whose ``state`` is ``held`` or ``returned``, since ``at``. ``detail`` says why.
+
+    A held one has the start of its ``text``, and is returned at ``until``. A returned one has a ``reason``.
+    """
+
+    id: str
+    state: str
+    to: str
+    at: str
+    detail: str
+    from_: str = ""
+    text: str = ""
+    until: str = ""
+    reason: str = ""
+
+
+class HeldPage(Result):
+    """Some held or returned messages. Unless ``next`` is 0, it is the value that requests the next page."""
+
+    messages: list[HeldEntry]
+    next: int = 0
 
 
 class Hello(Result):
@@ -53,6 +103,7 @@ class PeerStatus(Result):
     blocks_bare_names: bool
     clock_ahead_s: float | None = None
     hint: str = ""
+    held: HeldSummary | None = None
 
 
 class Peers(Result):
@@ -98,6 +149,7 @@ class LinkStatus(Result):
     misnamed: bool = False
     answers_as: str = ""
     hint: str = ""
+    held: HeldSummary | None = None
 
 
 class NodeStatus(Result):
@@ -400,6 +452,7 @@ class Message(Result):
     id: str = ""
     thread: str = ""
     re: str = ""
+    written: str = ""
     expired: bool = False
     cut: str = ""
 

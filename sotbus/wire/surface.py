@@ -113,12 +113,13 @@ _TYPES = {str: "string", bool: "boolean", int: "integer", float: "number"}
 
 _DETAILS: dict[str, Schema] = {
     "kind": {"enum": ["instance", "service", "handle", "subagent", "anonymous", "remote"]},
-    "outcome": {"enum": ["delivered", "queued"]},
-    "waits": {"description": "why the message was queued"},
+    "outcome": {"enum": ["delivered", "queued", "held"]},
+    "waits": {"description": "why the message was queued or held"},
+    "written": {"description": "when a message was written, if it was then held on its sender's node"},
     "omitted": {"description": "number of recipients that the status filter excluded"},
     "unreachable": {"description": "your own nodes that could not be queried for this ID"},
     "status": {"enum": ["ok", "unreachable", "timeout"]},
-    "state": {"description": "delivery state, such as filed, shown, acked or replied"},
+    "state": {"description": "delivery state, such as held, returned, filed, shown, acked or replied"},
     "from": {"description": "the sender, as attested by the node"},
     "re": {"description": "ID of the message that this one replies to"},
     "exit_status": {"type": ["integer", "null"]},
@@ -174,6 +175,7 @@ MORE = {
     ),
     "expires": Argument("expire after this time, such as 90s, 10m, 2h or 3d", DURATION, field="expires_s"),
     "quiet": Argument("deliver without waking or interrupting the recipient", FLAG),
+    "hold": Argument("false: fail if the recipient's node is unreachable, instead of delivering later", FLAG),
     "as": AS,
 }
 EXPECT = Argument(
@@ -182,7 +184,16 @@ EXPECT = Argument(
     DURATION,
     field="expect_s",
 )
-SENDS = ("bad_request", "too_large", "op_denied", "conflict", "rate_limited", "mailbox_full", "file_failed")
+SENDS = (
+    "bad_request",
+    "too_large",
+    "op_denied",
+    "conflict",
+    "rate_limited",
+    "mailbox_full",
+    "hold_full",
+    "file_failed",
+)
 NAMES = ("not_found", "unknown_node", "ambiguous", "gone", "unavailable", "bad_handle", "not_here", "no_live_session")
 
 OPERATIONS: dict[str, PublishedOperation] = {
@@ -221,7 +232,8 @@ OPERATIONS: dict[str, PublishedOperation] = {
         PublishedOperation(
             "send",
             "Send a message to another session or a service. The outcome is 'delivered', or 'queued' if the "
-            "recipient will read it later; both mean that the message is on disk.",
+            "recipient will read it later; both mean that the message is on disk. 'held' means that its node is "
+            "unreachable: it will be delivered later or returned with a notice, so do not send it again.",
             operations.SendRequest.op,
             {"to": TO, "text": WORDS, "expect": EXPECT, **MORE},
             ("to", "text"),
@@ -265,7 +277,8 @@ OPERATIONS: dict[str, PublishedOperation] = {
         ),
         PublishedOperation(
             "message",
-            "Get the delivery state of a message that you sent or received: filed, shown, acked or replied.",
+            "Get the delivery state of a message that you sent or received: held, returned, filed, shown, acked or "
+            "replied.",
             operations.MessageRequest.op,
             {"id": ID},
             ("id",),

@@ -15,11 +15,16 @@ from sotbus.doctor.place import Place
 from sotbus.errors import SotbusError
 from sotbus.machine import HAS_NODE, NO_NODE
 from sotbus.text import clock_difference, counted
+from sotbus.times import DAY_S
+from sotbus.wire.message import shown
 from sotbus.wire.operations import PeersRequest
 
 NONE_NEEDED = "no node is running; none is needed"
 SERVE = "run 'sotbus serve'" if HAS_NODE else NO_NODE
 ROLES = "run 'sotbus keys trust NAME KEY --role ROLE' on one of the two boxes, then reload its node with kill -HUP"
+STUCK_UP_S = 3600.0
+"""Seconds after which held mail counts as stuck if the link to its peer is up. If the link is down, it takes a day."""
+
 LINKS = "run 'sotbus node' for details"
 RETRIES = "fix this; the node keeps retrying, and needs a restart only if its config changes"
 FOLDER = "check that the folder exists and that its mount responds; the node then recovers automatically"
@@ -72,6 +77,20 @@ def link_clocks(place: Place) -> Check:
         text = f"{some(wrong)}; times in receipts, and expiry times on older nodes, are off by as much"
         return warning(text, "on the box whose clock is wrong, run: timedatectl set-ntp true")
     return ok(f"within {MAX_CLOCK_DIFFERENCE_S:g}s of {counted(len(known), 'peer')}")
+
+
+def held_mail(place: Place) -> Check:
+    """Warn if mail has waited unusually long for another node."""
+    if not place.node.links:
+        raise NotChecked("no links")
+    held = [(link, link.held) for link in place.node.links if link.held is not None]
+    if stuck := [
+        f"{link.node}: {mail.describe()}" for link, mail in held if mail.oldest_s > (STUCK_UP_S if link.up else DAY_S)
+    ]:
+        return warning(
+            shown(some(stuck)), "run 'sotbus peers' to check the link, and 'sotbus held' to list or cancel it"
+        )
+    return ok(f"{counted(sum(mail.count for _, mail in held), 'message')} held for other nodes")
 
 
 def _check_running(place: Place) -> Check:

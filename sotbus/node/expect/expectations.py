@@ -28,7 +28,7 @@ from sotbus.resolve.local import INSTANCE, SERVICE, SUBAGENT
 from sotbus.runtime.threads import run_in_thread
 from sotbus.runtime.ticks import tick
 from sotbus.times import MAX_WHOLE_S
-from sotbus.wire.results import Receipt, RecipientState
+from sotbus.wire.results import RETURNED, Receipt, RecipientState
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -175,7 +175,8 @@ class Expectations:
         def conclude() -> bool:
             paths = self._mailbox_paths(expected.asker, snapshot)
             last = receipt or (self._build_receipt(filed, found) if reason and filed is not None else None)
-            if (last and last.state == REPLIED) or has_answer(expected, paths, self._node, self._table.has):
+            has_ended = last is not None and last.state in (REPLIED, RETURNED)  # a return has its own notice
+            if has_ended or has_answer(expected, paths, self._node, self._table.has):
                 self._table.end_answered(expected.message_id)
             elif reason:
                 is_session = _is_session(expected.asker)

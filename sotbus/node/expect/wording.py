@@ -13,7 +13,7 @@ from sotbus.node.wake.activity import PAUSED, SUSPENDED
 from sotbus.resolve.local import HANDLE
 from sotbus.text import duration
 from sotbus.wire.message import shown
-from sotbus.wire.results import RecipientState
+from sotbus.wire.results import HELD, RecipientState
 
 if TYPE_CHECKING:
     from sotbus.node.expect.table import Expectation
@@ -38,6 +38,8 @@ STATES = {
 }
 
 NO_RECEIPT = "this node cannot get its receipt"
+
+STILL_HELD = "Do not send it again: it will be delivered or returned, and a later reply still reaches you."
 
 LATER = "There will be no further notice, but a later reply still reaches you."
 
@@ -73,11 +75,16 @@ def describe(
     else:
         reading = f"It has not read the message{', which has expired' if EXPIRED in facts else ''}."
     question = f'your message {shown(expected.message_id)}: "{expected.excerpt}"'
-    lines = (
+    lines = [
         f"No reply from {name} after {duration(waited_s)} to {question}",
         f"{reading} {STATES[state]}",
         f"{_advice(state, is_read, address if state == CLEARED else name)} {LATER}",
-    )
+    ]
+    if HELD in facts and not is_read:
+        state, lines[1:] = (
+            HELD,
+            [f"It is still held on this node, because {shown(node)} has not taken it yet.", STILL_HELD],
+        )
     fields = {"kind": "unanswered", "message": expected.message_id, "to": expected.address, "reason": reason}
     return "\n".join(lines), {**fields, "read": is_read, "state": state, "waited_s": waited_s, "detail": detail}
 

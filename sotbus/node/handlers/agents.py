@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from sotbus.node.expect.asks import OpenAsks
     from sotbus.node.expect.expectations import Expectations
     from sotbus.node.handlers.authentication import Authenticator
+    from sotbus.node.handlers.held import HeldService
     from sotbus.node.handlers.inbox import InboxService
     from sotbus.node.handlers.jobs import JobService
     from sotbus.node.handlers.overview import OverviewService
@@ -90,6 +91,7 @@ class AgentService:
         pauses: Pauses,
         notifications: Notifications,
         notes: RecipientNotes,
+        held: HeldService,
     ) -> None:
         self.pipeline = pipeline
         self._auth = auth
@@ -105,6 +107,7 @@ class AgentService:
         self._pauses = pauses
         self.notifications = notifications
         self.notes = notes
+        self.held = held
         self._waiters = waiters
         self.expectations = expectations
         self.asks = asks
@@ -308,7 +311,9 @@ class AgentService:
         deadline, nodes = trio.current_time() + bound_s, self._router.nodes
         found = await self._router.resolve(request.to, deadline)
         if isinstance(found.outcome, ResolvedTarget) and found.outcome.kind == REMOTE and found.claim is None:
-            found = await nodes.inspect(found.outcome, deadline)
+            far, found = found.outcome, await nodes.inspect(found.outcome, deadline)
+            if isinstance(found.outcome, Unavailable) and self.held.mail.hold_s(far.node):
+                found.outcome = replace(far, waits=f"{far.node} is unreachable, so a message would be held")
         if (cached := nodes.cached(request.to)) is not None:
             found.steps.insert(0, ("cache", f"a send tries {cached.node} first, where the ID was recently live"))
         return results.Resolved(resolution=_resolution(found))

@@ -308,6 +308,8 @@ def _problems(status: NodeStatus, listed: Mapping[str, Listing], hub: str) -> It
             problem, hint = answer.detail, "run 'sotbus top' there to see every box"
         if problem:
             yield Event(code="link", subject=link.node, detail=problem, hint=hint)
+        if link.held is not None:
+            yield Event(code="link", subject=link.node, detail=link.held.describe(), hint="run 'sotbus held'")
     for node in sorted(listed.keys() - {link.node for link in status.links}):
         if (answer := listed[node].answer).status != OK:
             hint = "run 'sotbus peers' on the hub to see its state and rights"

@@ -23,7 +23,7 @@ from sotbus.node.values import GRACE_S, Hop, Outgoing, Sender, hung, in_thread
 from sotbus.text import bounded
 from sotbus.wire import results
 from sotbus.wire.listing import Filter
-from sotbus.wire.message import check_fields
+from sotbus.wire.message import HELD_FOR, check_fields
 
 if TYPE_CHECKING:
     from sotbus.config.peers import Peer
@@ -107,7 +107,7 @@ class PeerService:
                 )
             if not request.once and message_id in self._receipts.recent:
                 raise Conflict.of(message_id)
-            options = {key: given[key] for key in ("exp", "quiet", "notice", "same_user") if key in given}
+            options = {key: given[key] for key in ("exp", "quiet", "notice", "same_user", HELD_FOR) if key in given}
             fields = Outgoing.fields_of(sender, replied_to) | options
             hop = Hop(peer.name, forwarded=sender.node != peer.name, live_only=request.live_only)
             new = Outgoing(sender, to, request.text, fields, deadline, replied_to=replied_to, hop=hop)

@@ -165,7 +165,8 @@ class NodeService:
 
     async def peers(self, request: ops.PeersRequest, _: Caller, __: float) -> results.Peers:
         """Contact the peers and return their status, for ``sotbus peers``."""
-        return results.Peers(peers=await contact_peers(self.links, request.node))
+        peers = await contact_peers(self.links, request.node)
+        return results.Peers(peers=[self.agents.held.mail.add_to(peer) for peer in peers])
 
     async def join(self, request: ops.JoinRequest, _: Caller, bound_s: float) -> None:
         """Record that a session holds a handle, for an ``agent.join`` request.
@@ -332,6 +333,8 @@ OPERATIONS: dict[str, Operation[NodeService, Any]] = {
         _of_agents(ops.RepliesRequest, AGENTS | {HTTP}, AgentService.replies),
         _of_agents(ops.FirstReplyRequest, AGENTS, AgentService.first_reply),
         _of_agents(ops.MailRequest, AGENTS | {HTTP}, AgentService.mail),
+        _own(ops.HeldRequest, AGENTS, lambda service, *arguments: service.agents.held.list_mail(*arguments)),
+        _own(ops.CancelHeldRequest, AGENTS, lambda service, *arguments: service.agents.held.cancel(*arguments)),
         _of_jobs(ops.SuperviseRequest, JobService.supervise),
         _of_jobs(ops.CheckJobRequest, JobService.check),
         _of_jobs(ops.TrackRequest, JobService.track),

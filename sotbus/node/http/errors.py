@@ -17,6 +17,7 @@ STATUSES = {
     "conflict": 409,
     "gone": 410,
     "no_live_session": 410,
+    "returned": 410,
     "too_large": 413,
     "unsupported_media_type": 415,
     "busy": 429,
@@ -27,5 +28,6 @@ STATUSES = {
     "unavailable": 503,
     "timeout": 504,
     "mailbox_full": 507,
+    "hold_full": 507,
 }
 """The HTTP status for each error code. A code that is not listed is reported as 500."""

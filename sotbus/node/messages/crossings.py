@@ -87,6 +87,11 @@ _RECORD = (
 )
 
 
+def record_statement(crossing: Crossing, line: bytes) -> tuple[str, tuple[object, ...]]:
+    """Return the SQL statement of :meth:`Crossings.record`, for a caller that commits it together with another."""
+    return _RECORD, (*crossing, line)
+
+
 class Crossings:
     """The store's table of messages sent to other nodes. Call the methods that do I/O in a worker thread.
 
@@ -106,7 +111,7 @@ class Crossings:
 
         *Durability*: synced when this returns.
         """
-        self._store.commit(_RECORD, (*crossing, line))
+        self._store.commit(*record_statement(crossing, line))
 
     def confirm(self, crossing: Crossing) -> None:
         """Record that another node has filed a message, and for which recipient. This does not wait for the disk.

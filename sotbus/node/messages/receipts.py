@@ -12,10 +12,11 @@ from sotbus.comm.mailbox.state_folder import FOLDERS
 from sotbus.errors import BadRequest
 from sotbus.label import ANONYMOUS
 from sotbus.node.messages.crossings import Crossings
+from sotbus.node.messages.held_table import HeldTable
 from sotbus.node.values import CLAIMED, Indexed
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE
 from sotbus.wire import message
-from sotbus.wire.results import Fact
+from sotbus.wire.results import HELD, RETURNED, Fact
 
 if TYPE_CHECKING:
     import sqlite3
@@ -65,6 +66,7 @@ class Receipts:
         self.index = index
         self.node = node
         self.crossings = Crossings(store, node)
+        self.held = HeldTable(store)
         self.recent: OrderedDict[str, Indexed] = OrderedDict()
         self._store = store
         self._mutes = mutes
@@ -154,12 +156,14 @@ class Receipts:
     def expire(self, before_s: float) -> None:
         """Delete old acknowledgements, stored replies and records of messages sent to other nodes.
 
-        Those from before ``before_s``, in seconds since the epoch, are deleted.
+        Those from before ``before_s``, in seconds since the epoch, are deleted, unless the message is still held.
         """
 
         def work(database: sqlite3.Connection) -> None:
-            for table in ("acks", "kept_replies", "crossings"):
+            for table in ("acks", "kept_replies", "returned"):
                 database.execute(f"DELETE FROM {table} WHERE at < ?", (before_s,))
+            sql = "DELETE FROM crossings WHERE at < ? AND link_id NOT IN (SELECT link_id FROM held)"
+            database.execute(sql, (before_s,))
 
         self._store.change(work)
 
@@ -247,7 +251,7 @@ def message_state(facts: list[Fact]) -> str:
     The recipient's actions (replied, acknowledged, shown) rank above other events, such as expiry.
     """
     states = [fact.state for fact in facts]
-    for state in (REPLIED, ACKED, SHOWN, EXPIRED, UNKNOWN):
+    for state in (REPLIED, ACKED, SHOWN, RETURNED, HELD, EXPIRED, UNKNOWN):
         if state in states:
             return state
     return HANDED_OVER if HANDED_OVER in states else FILED

@@ -277,12 +277,13 @@ class _Page:
         """Delete the database rows about these mailboxes' messages.
 
         These are their index entries, their acknowledgements, and the copies of mail that their sessions sent to other
-        nodes.
+        nodes. Held mail outlives its sender.
         """
         index, store = self._pruner.index, self._pruner.store
         ids, senders = index.ids_in(kind, keys), keys if kind == INSTANCE else []
         marks = ", ".join("?" * len(senders))
         sent = f"FROM crossings WHERE via = '' AND substr(sender, 1, instr(sender || '/', '/') - 1) IN ({marks})"
+        sent += " AND link_id NOT IN (SELECT link_id FROM held)"
         copies = store.read(f"SELECT count(*) {sent}", senders)[0][0] if senders else 0
         acked = [
             (message_id,) for message_id in ids if store.read("SELECT 1 FROM acks WHERE message_id = ?", (message_id,))

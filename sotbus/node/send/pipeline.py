@@ -12,7 +12,7 @@ from collections import Counter
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, TypeVar
-from weakref import WeakValueDictionary
+from weakref import WeakSet, WeakValueDictionary
 
 import trio
 
@@ -26,13 +26,15 @@ from sotbus.node.values import CLAIMED, Dispatch
 from sotbus.resolve.errors import Gone, NotFound
 from sotbus.resolve.local import HERE, REMOTE
 from sotbus.text import bounded
-from sotbus.wire.message import check_text
+from sotbus.wire.message import HELD_FOR, check_text
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
 
+    from sotbus.node.messages.crossings import Crossing
     from sotbus.node.send.admission import Admission
     from sotbus.node.send.deliveries import Deliveries
+    from sotbus.node.send.held import HeldMail
     from sotbus.node.send.repeats import Repeats
     from sotbus.node.send.routing import Router
     from sotbus.node.values import Indexed, Outgoing
@@ -90,6 +92,7 @@ class Waiters:
 
     def __init__(self) -> None:
         self._events: WeakValueDictionary[tuple[str, str], trio.Event] = WeakValueDictionary()
+        self._final: WeakSet[trio.Event] = WeakSet()
         self._closed = self.may_miss = False
 
     def next(self, kind: str, name: str) -> trio.Event:
@@ -108,6 +111,12 @@ class Waiters:
 
     def failed(self, _: Outgoing, error: SotbusError) -> None:
         self.may_miss |= error.outcome_unknown
+
+    def returned(self, message_id: str) -> None:
+        """End the waits for replies to a message, because it was returned."""
+        if (event := self._events.pop((REPLY, message_id.lower()), None)) is not None:
+            self._final.add(event)
+            event.set()
 
     def close(self) -> None:
         """Wake all requests that are waiting for mail, so that they return. Call this when the node is stopping."""
@@ -145,14 +154,18 @@ class Waiters:
                 nursery.start_soon(watch_caller)
                 await event.wait()
                 nursery.cancel_scope.cancel()
+            if event in self._final:
+                return found
 
 
 @dataclass
 class Pipeline:
     """The stages that every sent message passes through.
 
-    :param on_filed: the subscribers of the "filed" event, which follows every successful send. They and ``on_failed``
-        run on the trio thread, and must neither block nor raise.
+    :param on_filed: the subscribers of the "filed" event, which follows every delivery. They, ``on_failed`` and
+        ``on_late`` run on the trio thread, and must neither block nor raise.
+    :param held: holds mail for unreachable nodes. Without it, such mail fails.
+    :param on_late: called before a message that another node had held is filed here.
     """
 
     repeats: Repeats
@@ -161,9 +174,11 @@ class Pipeline:
     deliveries: Deliveries
     on_filed: Sequence[Callable[[Outgoing, Dispatch], object]]
     on_failed: Sequence[Callable[[Outgoing, SotbusError], object]]
+    held: HeldMail | None = None
+    on_late: Sequence[Callable[[Dispatch], object]] = ()
 
     async def send(self, new: Outgoing) -> Dispatch:
-        """Send a message: file it on this node, or pass it to another node.
+        """Send a message: file it on this node, pass it to another node, or hold it until that node is reachable.
 
         A retry of an earlier send gets the first result, even if the recipient has since left.
 
@@ -186,6 +201,16 @@ class Pipeline:
             for listener in self.on_failed:
                 listener(new, failure)
             raise
+        return sent if sent.is_held else self._filed(new, sent)
+
+    async def send_held(self, new: Outgoing, sent: Dispatch, crossing: Crossing) -> Dispatch:
+        """Deliver a held message, which passed the earlier stages when it was written. Its node admits it now.
+
+        *Errors*: those of :meth:`Remote.send`. ``on_failed`` is not called, since the message is still held.
+        """
+        return self._filed(new, await self.deliveries.remote.send(new, sent, once=True, recorded=crossing))
+
+    def _filed(self, new: Outgoing, sent: Dispatch) -> Dispatch:
         for subscriber in self.on_filed:
             subscriber(new, sent)
         return sent
@@ -248,9 +273,15 @@ class Pipeline:
                     await self.repeats.forget(once, sent)
             raise
 
-    async def _deliver(self, new: Outgoing, sent: Dispatch, live_only: bool = False) -> Dispatch:
+    async def _deliver(
+        self, new: Outgoing, sent: Dispatch, live_only: bool = False, *, is_repeat: bool = False
+    ) -> Dispatch:
+        if sent.kind == REMOTE and self.held is not None and not live_only:
+            return await self.held.send(new, sent, is_repeat=is_repeat)
         if sent.kind == REMOTE:
             return await self.deliveries.remote.send(new, sent, live_only=live_only)
+        for listener in self.on_late if HELD_FOR in new.fields else ():
+            listener(sent)
         await self.deliveries.deliver(new, sent)
         return sent
 
@@ -260,7 +291,7 @@ class Pipeline:
         That destination recognises the message ID, whereas any other could file a second copy.
         """
         try:
-            return await self._deliver(new, sent)
+            return await self._deliver(new, sent, is_repeat=True)
         except SotbusError as error:
             if sent.node != HERE and not error.outcome_unknown:
                 why = f"{error}; an earlier attempt may have been filed, so the outcome is unknown"

@@ -13,6 +13,7 @@ from sotbus.address import Address, parse
 from sotbus.config.peers import REPLY
 from sotbus.errors import BadRequest, Busy, FilingFailed, NotHere, Refused, SotbusError
 from sotbus.node.messages.crossings import Crossing
+from sotbus.node.messages.held_table import HeldRecord, ReturnRecord
 from sotbus.node.messages.lines import id_on_links
 from sotbus.node.messages.receipts import ACKED, FILED, MAX_NOTE, REPLIED, STATES, UNKNOWN, message_state
 from sotbus.node.peers.links import WRITE_WAIT_S
@@ -28,7 +29,7 @@ from sotbus.wire import message
 from sotbus.wire.operations import FileRequest
 from sotbus.wire.peer_operations import NOT_LIVE, PeerAck, PeerMessage, PeerSend
 from sotbus.wire.response import NOT_HERE
-from sotbus.wire.results import Fact, Receipt
+from sotbus.wire.results import HELD, RETURNED, Fact, Receipt
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -157,6 +158,20 @@ def _refusal(to: str, results: Sequence[Offered]) -> SotbusError:
     return NotHere(unknown)
 
 
+def describe(new: Outgoing, sent: Dispatch, link_id: str, node: str) -> tuple[Crossing, bytes]:
+    """Build the record of a message for ``node``, and the sender's copy of it, which is empty for forwarded mail."""
+    origin: Any = new.fields["origin"]
+    thread, re = str(new.fields.get("thread", sent.message_id)), str(new.fields.get("re", ""))
+    route = (new.hop.peer, sent.node, sent.kind, sent.mailbox, node)
+    crossing = Crossing(
+        link_id, sent.message_id, thread, re, origin["id"], origin["node"], *route, "", False, time.time()
+    )
+    if new.hop.peer:
+        return crossing, b""
+    head = (sent.name, sent.address, new.sender.repo, new.text, message.stamp(crossing.at), sent.message_id)
+    return crossing, message.encode(*head, more=new.fields)[:-1]
+
+
 class Remote:
     """The sender of messages, acknowledgements and receipt queries to other nodes. Deadlines use trio's clock.
 
@@ -171,17 +186,30 @@ class Remote:
         self._crossings = receipts.crossings
         self._threads = trio.CapacityLimiter(RECORD_THREADS)
 
-    async def send(self, new: Outgoing, sent: Dispatch, *, live_only: bool = False) -> Dispatch:
+    async def send(
+        self,
+        new: Outgoing,
+        sent: Dispatch,
+        *,
+        live_only: bool = False,
+        once: bool = False,
+        recorded: Crossing | None = None,
+    ) -> Dispatch:
         """Send a message for another node to resolve and file. Return the destination that the node reports.
 
         The result's ``mailbox`` is empty, since the message is in no local mailbox.
+
+        :param once: have that node remember the message's ID even if the sender will not retry, because this node may.
+        :param recorded: the record of a held message, which is in the store already.
         """
         recipient, _, node = sent.address.rpartition("@")
         link_id = id_on_links(sent.message_id, new.sender.node)
         fields = {key: value for key, value in new.fields.items() if key != "thread"} | {"id": link_id}
+        if new.written_at:
+            fields[message.HELD_FOR] = min(max(1, round(time.time() - new.written_at)), message.MAX_HELD_S)
         to = "" if new.replied_to else recipient if node == sent.node else sent.address
         got = new.replied_to.mailbox if new.replied_to else ""
-        request = PeerSend(to, new.text, fields, got, new.is_repeatable, live_only, new.describe)
+        request = PeerSend(to, new.text, fields, got, once or new.is_repeatable, live_only, new.describe)
 
         async def ask(crossing: Crossing) -> Crossing:
             try:
@@ -198,7 +226,10 @@ class Remote:
             filed_on = node if node == sent.node else address.node
             return crossing._replace(kind=kind, recipient=str(address.recipient), node=filed_on, waits=waits)
 
-        done = await self._recorded(new, sent, link_id, node, ask)
+        if recorded is None:
+            done = await self._recorded(new, sent, link_id, node, ask)
+        else:
+            self._crossings.confirm(done := await ask(recorded))
         return sent._replace(kind=done.kind, mailbox="", address=f"{done.recipient}@{done.node}", waits=done.waits)
 
     async def file(self, new: Outgoing, sent: Dispatch) -> None:
@@ -235,16 +266,7 @@ class Remote:
         Return the updated record. If the other node has already confirmed a message to an address, return the earlier
         record and send nothing. A message to an ``@handle`` is sent again even then.
         """
-        origin: Any = new.fields["origin"]
-        thread, re = str(new.fields.get("thread", sent.message_id)), str(new.fields.get("re", ""))
-        route = (new.hop.peer, sent.node, sent.kind, sent.mailbox, node)
-        crossing = Crossing(
-            link_id, sent.message_id, thread, re, origin["id"], origin["node"], *route, "", False, time.time()
-        )
-        line = b""
-        if not new.hop.peer:
-            head = (sent.name, sent.address, new.sender.repo, new.text, message.stamp(crossing.at), sent.message_id)
-            line = message.encode(*head, more=new.fields)[:-1]
+        crossing, line = describe(new, sent, link_id, node)
 
         def record() -> Crossing | None:
             earlier = self._crossings.on_link(link_id) if new.is_repeatable else None
@@ -271,6 +293,14 @@ class Remote:
         request = PeerAck({"origin": origin, "re": entry.message_id}, entry.mailbox, note)
         await self._links.call(peer, request, deadline - trio.current_time())
 
+    async def ask_receipt(self, crossing: Crossing, deadline: float, *, with_recipient: bool = False) -> Receipt:
+        """Ask the node that a message went to for its receipt, and return that unchecked."""
+        if (peer := _peer_of(crossing)) == ANY_BOX:
+            raise Unavailable("no box confirmed delivery")
+        origin = {"kind": "", "id": crossing.sender, "node": crossing.origin}
+        request = PeerMessage({"origin": origin, "id": crossing.link_id}, with_recipient)
+        return await self._links.call(peer, request, deadline - trio.current_time())
+
     async def receipt(self, crossing: Crossing, deadline: float, *, with_recipient: bool = False) -> Receipt:
         """Build the delivery receipt of a message that was sent to another node.
 
@@ -278,14 +308,11 @@ class Remote:
 
         :param with_recipient: also ask what the recipient is doing.
         """
-        recipient, address = None, crossing.address
-        peer = crossing.node if crossing.peer == ANY_BOX else crossing.peer
-        origin = {"kind": "", "id": crossing.sender, "node": crossing.origin}
+        recipient, address, peer = None, crossing.address, _peer_of(crossing)
+        if not crossing.filed and (held := await run_in_thread(partial(self._held_receipt, crossing), self._threads)):
+            return held
         try:
-            if peer == ANY_BOX:
-                raise Unavailable("no box confirmed delivery")
-            request = PeerMessage({"origin": origin, "id": crossing.link_id}, with_recipient)
-            far = await self._links.call(peer, request, deadline - trio.current_time())
+            far = await self.ask_receipt(crossing, deadline, with_recipient=with_recipient)
             facts = [_checked(fact) for fact in far.facts[:MAX_FACTS] if fact.state in STATES]
             recipient = far.recipient if with_recipient else None
             with suppress(BadRequest):
@@ -302,6 +329,24 @@ class Remote:
         if recipient is not None:
             receipt["recipient"] = recipient
         return receipt
+
+    def _held_receipt(self, crossing: Crossing) -> Receipt | None:
+        """Build the receipt of a message that is held or was returned, or return None for any other. This blocks."""
+        state = self._receipts.held.state(crossing.link_id)
+        if isinstance(state, HeldRecord):
+            by = f"on this node, until {state.node} takes it or {message.stamp(state.until)}"
+            fact = Fact(state=HELD, at=message.stamp(state.at), by=by)
+        elif isinstance(state, ReturnRecord):
+            fact = Fact(state=RETURNED, at=message.stamp(state.at), by=f"{state.reason}: {state.detail}")
+        else:
+            return None
+        facts = [fact, *self._receipts.responses(crossing.indexed(), fresh=True)]  # an unanswered attempt may be filed
+        return Receipt(id=crossing.message_id, state=message_state(facts), address=crossing.address, facts=facts)
+
+
+def _peer_of(crossing: Crossing) -> str:
+    """Return the peer that has a message or passed it on, or ``ANY_BOX`` if that is unknown."""
+    return crossing.node if crossing.peer == ANY_BOX else crossing.peer
 
 
 def _address_on(selector: str, text: str) -> Address | None:

@@ -20,7 +20,7 @@ from weakref import WeakValueDictionary
 import trio
 
 from sotbus.errors import BadRequest, Conflict, FilingFailed
-from sotbus.node.store.store import KEPT_S, NOT_FILED, OPEN
+from sotbus.node.store.store import NOT_FILED, OPEN
 from sotbus.node.values import CLAIMED, Dispatch
 from sotbus.resolve.local import HANDLE, HERE
 from sotbus.runtime.threads import run_in_thread
@@ -187,11 +187,12 @@ class Repeats:
         await run_in_thread(partial(self._store.change, work), self._threads)
 
     def expire(self) -> None:
-        """Delete the records older than 24 hours. Call this in a worker thread."""
-        before = self._store.clock() - KEPT_S
+        """Delete the records older than 24 hours, except those of held mail. Call this in a worker thread."""
+        before = self._store.clock() - self._store.kept_s
 
         def work(database: sqlite3.Connection) -> None:
-            database.execute("DELETE FROM sends WHERE at < ?", (before,))
+            held = "SELECT message_id FROM held JOIN crossings USING (link_id)"
+            database.execute(f"DELETE FROM sends WHERE at < ? AND message_id NOT IN ({held})", (before,))
             database.execute("DELETE FROM send_keys WHERE message_id NOT IN (SELECT message_id FROM sends)")
 
         self._store.change(work)

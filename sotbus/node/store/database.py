@@ -38,9 +38,9 @@ BRIEF, BRIEF_WAIT_S = ", for a prune", 30.0
 """The text in the store's lock file that marks a short-lived holder (a prune), and the seconds to wait for it."""
 
 LOST = (
-    "tracked jobs, mutes, acknowledgements, releases, replies stored for absent senders, records of mail sent to other "
-    "nodes and the message IDs of the last 24 h are lost, so replies to that mail are refused, and a retried message "
-    "may be filed twice"
+    "held mail, tracked jobs, mutes, acknowledgements, releases, replies stored for absent senders, records of mail "
+    "sent to other nodes and the message IDs of the last 24 h are lost, so replies to that mail are refused, and a "
+    "retried message may be filed twice"
 )
 """The part of an error message that lists the data that cannot be rebuilt if the store is lost."""
 
@@ -149,6 +149,17 @@ MIGRATIONS: tuple[tuple[str, ...], ...] = (
         " message_id TEXT PRIMARY KEY, asker TEXT NOT NULL, name TEXT NOT NULL, kind TEXT NOT NULL,"
         " address TEXT NOT NULL, excerpt TEXT NOT NULL, at REAL NOT NULL, due REAL NOT NULL, ends TEXT NOT NULL,"
         " ended REAL NOT NULL)",
+    ),
+    (
+        "CREATE TABLE held ("
+        " number INTEGER PRIMARY KEY AUTOINCREMENT, link_id TEXT NOT NULL UNIQUE, peer TEXT NOT NULL,"
+        " node TEXT NOT NULL, address TEXT NOT NULL, got TEXT NOT NULL, size INTEGER NOT NULL, at REAL NOT NULL,"
+        " until REAL NOT NULL, tried_at REAL NOT NULL, tried_elapsed REAL NOT NULL)",
+        "CREATE INDEX held_order ON held (peer, node, number)",
+        "CREATE INDEX held_until ON held (peer, node, until)",
+        "CREATE TABLE returned ("
+        " link_id TEXT NOT NULL UNIQUE, message_id TEXT NOT NULL, sender TEXT NOT NULL, address TEXT NOT NULL,"
+        " reason TEXT NOT NULL, detail TEXT NOT NULL, at REAL NOT NULL)",
     ),
 )
 """The SQL statements that upgrade the schema, one tuple per version. Append only; never edit a released one."""

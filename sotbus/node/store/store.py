@@ -139,6 +139,9 @@ class Store:
     and a folder that other users can access. It never repairs or renames a file.
     """
 
+    kept_s = KEPT_S
+    """Seconds for which this node remembers message IDs, and expects other nodes to. Only tests change it."""
+
     def __init__(
         self,
         path: str,
@@ -166,6 +169,11 @@ class Store:
         except BaseException:
             os.close(self._lock_fd)
             raise
+
+    @property
+    def repeatable_s(self) -> float:
+        """The seconds after a first attempt in which another node certainly recognises a repeat, with a margin."""
+        return self.kept_s * 23 / 24
 
     def statistics(self) -> StoreStatistics:
         """Return the store's counters, for status reports. No I/O."""
@@ -241,7 +249,7 @@ class Store:
 
     def expire(self) -> int:
         """Remove the message IDs that are older than 24 h; returns how many. *Errors*: StoreError."""
-        before = self.clock() - KEPT_S
+        before = self.clock() - self.kept_s
         removed = 0
         while True:
             with self._writing, self._transaction():
@@ -295,7 +303,11 @@ class Store:
 
         *Errors*: StoreError.
         """
-        self._wait_for(_Ticket((), [(sql, values)]))
+        self.commit_all([(sql, values)])
+
+    def commit_all(self, statements: Sequence[Statement]) -> None:
+        """Like :meth:`commit`, for several statements that take effect together."""
+        self._wait_for(_Ticket((), statements))
 
     def defer(self, sql: str, values: Sequence[object]) -> None:
         """Queue one SQL statement for the next shared transaction. No I/O; a crash before that commit loses it."""

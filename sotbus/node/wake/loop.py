@@ -74,6 +74,12 @@ AGAIN_S = 600.0
 It is also how long a waker that has typed a prompt into a terminal may take to press Enter.
 """
 
+BACKLOG_GAP_S, BACKLOG_S = 2.0, 60.0
+"""Seconds for which a wake waits for more mail that another node had held: after the last message, and in all.
+
+The first exceeds the pause of a sender that has reached its rate limit.
+"""
+
 WAKE_S = 30.0
 """Timeout for one call of a waker, in seconds."""
 
@@ -83,6 +89,7 @@ REFUSED_S = 60.0
 OBSTACLE_S = 30.0
 """Seconds for which the reason why a session cannot be woken is cached. Asking a waker for it may start a process."""
 
+BACKLOG = "mail that was held is still arriving"
 NO_WAKER = "no waker can reach it"
 UNREACHABLE = "nothing can wake it now", "type a prompt into it, or run 'sotbus doctor'"
 
@@ -214,6 +221,7 @@ class WakeLoop:
         self._retries = Retries()
         self._under_way: set[str] = set()
         self._unreported: set[str] = set()  # the sessions in why_not whose reason has not been logged
+        self._backlogs: dict[str, tuple[float, float]] = {}  # by path, when held mail began to arrive and the wait ends
         self._obstacles: dict[str, tuple[float, str, str]] = {}
 
     def filed(self, _: Outgoing, sent: Dispatch) -> None:
@@ -223,6 +231,14 @@ class WakeLoop:
             self._filed.add(path)
             self._pause_s = PAUSE_S
             self._due.cancel()
+
+    def expect_backlog(self, sent: Dispatch) -> None:
+        """Put off wakes for a mailbox in which held mail is about to be filed, so that a backlog wakes only once."""
+        if sent.node == HERE and (client := self._mail.clients.get(sent.kind)) is not None:
+            path, now = client.folder.inbox(sent.mailbox), self._clock()
+            current = {key: span for key, span in self._backlogs.items() if span[0] <= now < span[1]}
+            began = current.get(path, (now, now))[0]
+            self._backlogs = current | {path: (began, min(now + BACKLOG_GAP_S, began + BACKLOG_S))}
 
     def changed(self, *sessions: RegisteredSession) -> None:
         """Start a pass that finds new sessions and mailboxes, and considers these sessions if they have unread mail.
@@ -401,6 +417,9 @@ class WakeLoop:
             return Verdict(unread, Hold(PAUSED))
         if last is not None and not self._is_due(last, waiting):
             return Verdict(waiting, Hold("", math.inf if last.is_repeat else last.at + AGAIN_S))
+        for began, until in filter(None, map(self._backlogs.get, self._mail.paths(session) if self._backlogs else ())):
+            if began <= self._clock() < until:
+                return Verdict(waiting, Hold(BACKLOG, until))
         if (hold := self._activity.hold(session, record, Entry.find(agents, session.handle))) is None:
             return Verdict(waiting, environ=self._environ(session))
         if record is not None:

@@ -139,7 +139,7 @@ def test_a_healthy_folder_passes_every_check_in_order(seeded: World) -> None:
     assert {name: check.text for name, check in checks.items() if check.status == FAULT} == {}
     skipped = {name for name, check in checks.items() if check.status == SKIPPED}
     lock_checks = {"registry-lock-holder", "registry-lock-age"}
-    assert skipped == {"hooks", "identity", "link-clocks", "linger", "nfs-recovery", *lock_checks}
+    assert skipped == {"held-mail", "hooks", "identity", "link-clocks", "linger", "nfs-recovery", *lock_checks}
     assert all((check.remedy != "") == (check.status == FAULT) for check in checks.values())
 
 

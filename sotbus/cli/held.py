@@ -1,0 +1,82 @@
+"""``sotbus held``: the mail that waits on this node for an unreachable one (docs/federation.md)."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING
+
+from sotbus.cli import output
+from sotbus.cli.context import open_client
+from sotbus.cli.watchdog import watchdog
+from sotbus.comm.registry.entry import age_s
+from sotbus.comm.session.autostart import make_node_client
+from sotbus.errors import SotbusError, UsageError
+from sotbus.lean_json import dumps
+from sotbus.text import ago
+from sotbus.wire.operations import CancelHeldRequest, HeldRequest
+from sotbus.wire.results import HELD
+
+if TYPE_CHECKING:
+    from argparse import Namespace
+    from collections.abc import Iterator
+
+    from sotbus.client.node import NodeClient
+    from sotbus.wire.results import HeldEntry
+
+
+def run_held(given: Namespace) -> int:
+    if given.action is None and given.all:
+        raise UsageError("sotbus held: --all needs the action cancel")
+    if given.action is not None and bool(given.ids) == given.all:
+        raise UsageError("sotbus held cancel: give either message IDs or --all")
+    node = make_node_client(open_client())
+    watchdog.stop()  # each request has its own timeout
+    if given.ids:
+        return max(_cancel(node, message_id, given) for message_id in given.ids)
+    heading = None
+    for entry in _cancel_all(node, given.node) if given.all else _listed(node, given.node):
+        if entry.state == HELD and not given.json and heading != (heading := (entry.to, entry.detail)):
+            output.out(output.shown(f"held for {entry.to}" + (f": {entry.detail}" if entry.detail else "")))
+        heading = heading or ("", "")
+        _show(entry, given)
+    if heading is None and not given.json:
+        output.out(output.shown(f"no mail is held{f' for {given.node}' if given.node else ''}"))
+    return 0
+
+
+def _listed(node: NodeClient, selector: str) -> Iterator[HeldEntry]:
+    after = 0
+    while True:
+        page = node.call(HeldRequest(selector, after))
+        yield from page.messages
+        if not (after := page.next):
+            return
+
+
+def _cancel_all(node: NodeClient, selector: str) -> Iterator[HeldEntry]:
+    while cancelled := node.call(CancelHeldRequest(everything=True, node=selector)).messages:
+        yield from cancelled
+
+
+def _cancel(node: NodeClient, message_id: str, given: Namespace) -> int:
+    """Cancel one message, and return the exit status. A failure does not keep the other IDs from being tried."""
+    try:
+        [entry] = node.call(CancelHeldRequest(message_id, node=given.node)).messages
+    except SotbusError as error:
+        if given.json:
+            output.json_error(error, id=message_id)
+        else:
+            output.report(error)
+        return error.exit_status
+    _show(entry, given)
+    return 0
+
+
+def _show(entry: HeldEntry, given: Namespace) -> None:
+    age = ago(max(0, age_s(entry.at, time.time()) or 0))
+    if given.json:
+        output.out(dumps(entry))
+    elif entry.state == HELD:
+        output.out(output.shown(f"  {entry.id}  {age:<8}  [{entry.from_}] {entry.text}"))
+    else:
+        output.out(output.shown(f"returned {entry.id} to {entry.to}, {age}: {entry.reason}: {entry.detail}"))

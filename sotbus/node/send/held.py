@@ -1,0 +1,252 @@
+"""The pipeline's decision to hold a message for an unreachable node (docs/adr/0019-held-mail.md).
+
+:mod:`sotbus.node.held.courier` sends or returns the message later.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from dataclasses import dataclass, field
+from datetime import datetime
+from functools import partial
+from typing import TYPE_CHECKING, TypeVar
+
+import trio
+
+from sotbus.address import Address, parse_target
+from sotbus.errors import Busy, FilingFailed, Refused, SotbusError
+from sotbus.node.messages.held_table import NO_ATTEMPT, Attempt, HeldRecord, ReturnRecord
+from sotbus.node.messages.lines import id_on_links
+from sotbus.node.send.remote import describe
+from sotbus.plugin.protocols import NotSentError, OutcomeUnknownError
+from sotbus.resolve.nodes import may_select
+from sotbus.runtime.threads import run_in_thread
+from sotbus.text import counted
+from sotbus.wire.operations import EXPIRED
+from sotbus.wire.results import RETURNED, HeldSummary, LinkStatus, PeerStatus
+
+if TYPE_CHECKING:
+    from sotbus.node.messages.crossings import Crossing
+    from sotbus.node.messages.receipts import Receipts
+    from sotbus.node.send.remote import Remote
+    from sotbus.node.send.routing import Router
+    from sotbus.node.values import Dispatch, Outgoing
+
+Status = TypeVar("Status", LinkStatus, PeerStatus)
+
+THREADS = 32
+"""Maximum number of threads that store held messages. Concurrent threads share one commit."""
+
+NO_VERDICT = frozenset({OutcomeUnknownError.code, FilingFailed.code, SotbusError.code})
+"""The error codes with which a node reports its own or a link's failure, and does not judge the message."""
+
+PROMISE = "it will be delivered later, or you will get a notice. Do not send it again"
+
+
+class HoldFull(SotbusError):
+    """This node already holds as much mail for a peer as it may; nothing was sent."""
+
+    code = "hold_full"
+
+
+@dataclass(eq=False)
+class HeldQueue:
+    """The summary of the mail that waits for one node. The messages themselves are only in the store.
+
+    :param peer: the peer that the mail goes to. ``node`` is that peer, or a node behind it.
+    :param addresses: the number of messages for each address.
+    :param blocked: the addresses that cannot take mail for now, although their node answers. Other mail passes theirs.
+    :param since: when the first message was written, in seconds since the epoch.
+    :param why: the last reason for which a message could not be delivered.
+    :param changed: set when it is worth trying again.
+    :param lock: held while a message is being sent or returned, so that it has only one end.
+    :param returns: the number of messages that were returned. Messages that were read before it rose may be gone.
+    """
+
+    peer: str
+    node: str
+    addresses: Counter[str] = field(default_factory=Counter)
+    blocked: set[str] = field(default_factory=set)
+    size: int = 0
+    since: float = 0.0
+    why: str = ""
+    changed: trio.Event = field(default_factory=trio.Event)
+    lock: trio.Lock = field(default_factory=trio.Lock)
+    returns: int = 0
+
+    def add(self, address: str, count: int, size: int, at: float) -> None:
+        self.since = min(self.since, at) if self.addresses else at
+        self.addresses[address] += count
+        self.size += size
+
+    def remove(self, record: HeldRecord) -> None:
+        self.size -= record.size
+        self.addresses[record.address] -= 1
+        if not self.addresses[record.address]:
+            del self.addresses[record.address]
+            self.blocked.discard(record.address)
+
+    def is_ahead_of(self, address: str) -> bool:
+        """Check whether a new message to an address must wait for this queue."""
+        return address in self.addresses or len(self.addresses) > len(self.blocked)
+
+
+def is_unreachable(error: SotbusError, peer: str, node: str) -> bool:
+    """Check whether an error means that a request for ``node`` did not get there through ``peer``, or got no answer."""
+    if error.code == NotSentError.code:  # also the code for a service that is down
+        return not (isinstance(error, Refused) and is_said_by(node, str(error), peer))
+    if error.code == Busy.code or f": {EXPIRED}: " in str(error):  # the node has just woken up
+        return True
+    return error.outcome_unknown and (error.code in NO_VERDICT or not isinstance(error, Refused))
+
+
+def is_said_by(node: str, text: str, peer: str) -> bool:
+    """Check whether the text of an error from ``peer`` is the word of ``node``, and not a report of failing to ask it.
+
+    Every release puts the name of the refusing node before a refusal that it passes on.
+    """
+    speaker, colon, _ = text.removeprefix(f"{peer}: ").partition(": ")
+    return node == peer or (bool(colon) and " " not in speaker and may_select(node, speaker))
+
+
+class HeldMail:
+    """The sender of messages that may be held, and the summary of those that are. Trio thread only.
+
+    :param max_count: the most messages that may wait for one peer, including those for nodes behind it.
+    :param max_bytes: their maximum size together.
+
+    ``added`` is set when a queue is added to ``queues``.
+    """
+
+    def __init__(self, router: Router, remote: Remote, receipts: Receipts, max_count: int, max_bytes: int) -> None:
+        self.queues: list[HeldQueue] = []
+        self.added = trio.Event()
+        self._router = router
+        self._remote = remote
+        self._table = receipts.held
+        self._crossings = receipts.crossings
+        self._max_count = max_count
+        self._max_bytes = max_bytes
+        self._threads = trio.CapacityLimiter(THREADS)
+
+    def restore(self, totals: list[tuple[str, str, str, int, int, float]]) -> None:
+        """Take up the mail that an earlier run held, given the result of :meth:`HeldTable.totals`."""
+        queues: dict[tuple[str, str], HeldQueue] = {}
+        for peer, node, *total in totals:
+            queues.setdefault((peer, node), HeldQueue(peer, node)).add(*total)  # type: ignore[arg-type]
+        self.queues += queues.values()
+
+    def summary(self, peer: str) -> HeldSummary | None:
+        """Describe the mail that waits for a peer and for the nodes behind it, or return None if there is none."""
+        if not (queues := [queue for queue in self.queues if queue.peer == peer and queue.addresses]):
+            return None
+        oldest = min(queues, key=lambda queue: queue.since)
+        return HeldSummary(
+            count=sum(queue.addresses.total() for queue in queues),
+            bytes=sum(queue.size for queue in queues),
+            oldest_s=max(0, round(time.time() - oldest.since)),
+            why=oldest.why,
+        )
+
+    def add_to(self, status: Status) -> Status:
+        """Add the field ``held`` to a peer's status if mail waits for it, and return the status."""
+        if (held := self.summary(status.node)) is not None:
+            status["held"] = held
+        return status
+
+    def hold_s(self, peer: str) -> float:
+        """Return for how many seconds mail that cannot reach a peer is held; 0 if it is not."""
+        entry = self._router.links.federated.get(peer)
+        return entry.hold_s if entry is not None else 0.0
+
+    async def send(self, new: Outgoing, sent: Dispatch, *, is_repeat: bool) -> Dispatch:
+        """Send a message to another node, or hold it if it may be held and must wait.
+
+        :param is_repeat: the sender has sent this message before.
+
+        *Durability*: a held message is synced when this returns.
+        *Errors*: those of :meth:`Remote.send`; :class:`HoldFull`; StoreError; Refused for a returned message.
+        """
+        attempt, earlier = None, None
+        if is_repeat and not new.hop.peer:
+            link_id = id_on_links(sent.message_id, new.sender.node)
+            state, earlier = await run_in_thread(partial(self._look_up, link_id), self._threads)
+            if isinstance(state, HeldRecord):
+                return sent._replace(mailbox="", waits=f"it is already held; {PROMISE}")
+            if isinstance(state, ReturnRecord):
+                raise Refused(f"this message was returned ({state.reason}): {state.detail}", RETURNED)
+            if earlier is not None:  # the elapsed time of that attempt is not known
+                attempt = Attempt(earlier.at, float("inf"))
+        if not self._may_hold(new, sent) or (earlier is not None and earlier.filed):
+            return await self._remote.send(new, sent)
+        node = sent.address.rpartition("@")[2]
+        if (queue := self._queue(sent.node, node)) is not None and queue.is_ahead_of(sent.address):
+            why = f"it follows {counted(queue.addresses.total(), 'message')} held for {node}"
+            return await self._hold(new, sent, attempt, why)
+        began = Attempt.now()
+        try:
+            return await self._remote.send(new, sent, once=True)
+        except SotbusError as error:
+            if not is_unreachable(error, sent.node, node):
+                raise
+            failure = error
+        why = f"{node} did not answer" if failure.outcome_unknown else f"{node} is unreachable"
+        try:
+            return await self._hold(new, sent, attempt or (began if failure.outcome_unknown else None), why)
+        except SotbusError as error:
+            if failure.outcome_unknown:
+                raise failure from error
+            raise
+
+    def _look_up(self, link_id: str) -> tuple[HeldRecord | ReturnRecord | None, Crossing | None]:
+        return self._table.state(link_id), self._crossings.on_link(link_id)
+
+    def _may_hold(self, new: Outgoing, sent: Dispatch) -> bool:
+        """Check whether a message may be held. It must name its node, as a reply and the person's inbox do."""
+        if not (new.may_hold and self.hold_s(sent.node)):
+            return False
+        if new.replied_to is not None:
+            return True
+        target = self._router.recipients.person.expand(parse_target(new.to))
+        return isinstance(target, Address) and bool(target.node)
+
+    def _queue(self, peer: str, node: str) -> HeldQueue | None:
+        """Return the queue for a node. Behind a peer, a node's host and its full name share one."""
+        for queue in self.queues:
+            is_behind = peer not in (node, queue.node) and (
+                may_select(node, queue.node) or may_select(queue.node, node)
+            )
+            if queue.peer == peer and (queue.node == node or is_behind):
+                return queue
+        return None
+
+    async def _hold(self, new: Outgoing, sent: Dispatch, attempt: Attempt | None, why: str) -> Dispatch:
+        peer, node = sent.node, sent.address.rpartition("@")[2]
+        crossing, line = describe(new, sent, id_on_links(sent.message_id, new.sender.node), node)
+        held = self.summary(peer) or HeldSummary(count=0, bytes=0, oldest_s=0)
+        if held.count >= self._max_count or held.bytes + len(line) > self._max_bytes:
+            raise HoldFull(
+                f"{why}, and no more mail can be held for {peer} (limit: {self._max_count} messages or "
+                f"{self._max_bytes} bytes); nothing was sent",
+                hint="run 'sotbus held' to list or cancel what waits",
+            )
+        if (queue := self._queue(peer, node)) is None:
+            self.queues.append(queue := HeldQueue(peer, node, why=why))
+            self.added.set()
+        until = crossing.at + self.hold_s(peer)
+        if isinstance(expires := new.fields.get("exp"), str):
+            until = min(until, datetime.fromisoformat(expires).timestamp())
+        got = new.replied_to.mailbox if new.replied_to else ""
+        place = (crossing.link_id, peer, queue.node, sent.address, got)
+        record = HeldRecord(0, *place, len(line), crossing.at, until, *(attempt or NO_ATTEMPT))
+        queue.add(sent.address, 1, record.size, record.at)  # first, so that no later message overtakes it
+        try:
+            with trio.CancelScope(shield=True):  # the summary must agree with the store
+                await run_in_thread(partial(self._table.add, record, crossing, line), self._threads)
+        except SotbusError:
+            queue.remove(record)
+            raise
+        finally:
+            queue.changed.set()
+        return sent._replace(mailbox="", waits=f"{why}; {PROMISE}")

@@ -1,0 +1,263 @@
+"""Mail for an unreachable node waits on the sender's node, and is then delivered once or returned once."""
+
+import json
+import os
+import signal
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+
+import pytest
+from support.federation import federation
+from support.held import behind_a_hub, held, linked, next_notice, sql, start, stop, until_drained
+from support.paths import TESTS
+from support.world import until
+
+from sotbus.config import peers_edit
+
+__all__ = ["federation"]
+
+
+def texts(agent):
+    return [line["msg"] for line in agent.mail()]
+
+
+def test_sends_and_replies_wait_through_a_restart_and_arrive_in_order(federation):
+    desk, laptop = linked(federation)
+    writer, reader = desk.agent("writer"), laptop.agent("reader")
+    question = reader.send("writer@desk", "question")["id"]
+    stop(laptop, desk)
+
+    line = writer.ok("send", "reader@laptop", "one")
+    assert line.startswith("held -> reader@ann.laptop: ann.laptop is unreachable")
+    assert line.endswith("Do not send it again")
+    reply, keyed = writer.json("reply", question, "two"), writer.send(reader.address, "three", "--key", "k")
+    assert (reply["outcome"], reply["to"]["live"]) == ("held", False)
+    assert writer.send("reader@laptop", "never", "--no-hold")["error"] == "unavailable"
+    assert writer.send("reader", "never")["error"] == "not_found"
+    assert writer.ok("send", "writer", "reader@laptop", "--", "four").splitlines()[1].startswith("held")
+    desk.process.end(signal.SIGKILL)
+    start(desk)
+
+    assert writer.send(reader.address, "three", "--key", "k")["id"] == keyed["id"]
+    assert [entry["text"] for entry in held(desk)] == ["one", "two", "three", "four"]
+    assert writer.json("message", keyed["id"])["state"] == "held"
+    for command in (("peers",), ("top", "--once")):
+        assert "4 messages held, the oldest written" in desk.command(*command).stdout
+    start(laptop)
+    writer.send("reader@laptop", "five")
+    until_drained(desk)
+
+    assert ", written 20" in reader.ok("thread", keyed["id"])
+    lines = reader.mail()
+    assert [line["msg"] for line in lines] == ["one", "two", "three", "four", "five"]
+    assert (lines[1]["sotbus"]["re"], lines[2]["sotbus"]["id"]) == (question, keyed["id"])
+    assert writer.json("message", keyed["id"])["state"] == "shown"
+    assert writer.send(reader.address, "three", "--key", "k")["outcome"] == "delivered"
+    reader.ok("reply", keyed["id"], "thanks")
+    assert (texts(writer), texts(reader), held(desk)) == (["question", "four", "thanks"], [], [])
+
+
+@pytest.mark.parametrize("hold", [None, "off"])
+def test_an_entry_without_hold_fails_at_once(federation, hold):
+    desk, laptop = linked(federation, hold=hold)
+    stop(laptop, desk)
+    assert desk.agent("writer").send("reader@laptop")["error"] == "unavailable"
+
+
+def test_a_hub_holds_only_its_own_mail_and_a_spoke_retries_through_it(federation):
+    desk, hub, laptop = behind_a_hub(federation)
+    writer, reader, service = desk.agent("writer"), laptop.agent("reader"), laptop.agent()
+    service.ok("service", "register", "guard")
+    hub.agent("other")
+    service.end()
+    refusal = writer.send("guard@laptop")
+    assert (refusal["error"], "guard is down" in refusal["detail"]) == ("unavailable", True)  # the laptop's own word
+    assert writer.send("reader@nowhere")["error"] == "unknown_node"
+    stop(laptop, hub)
+    assert writer.send("reader@laptop", "one")["outcome"] == "held"
+    assert "follows 1 message" in writer.send("reader@ann.laptop", "two")["waits"]
+    assert writer.send("other@hub")["outcome"] == "delivered"
+    assert held(hub) == []
+    until(lambda: sql(desk, "SELECT max(tried_at) FROM held") == [(0,)])  # the hub is sure that it sent nothing
+    start(laptop)
+    until_drained(desk)
+    assert [(line["msg"], "held_s" in line["sotbus"]) for line in reader.mail()] == [("one", True), ("two", True)]
+
+
+def test_each_message_that_cannot_be_delivered_gets_one_notice_with_the_reason(federation):
+    desk, laptop = linked(federation)
+    writer, reader, muting = desk.agent("writer"), laptop.agent("reader"), laptop.agent("muting")
+    muting.ok("mute", writer.address)
+    stop(laptop, desk)
+    reasons = {writer.send("reader@laptop", "late", "--expires", "1s")["id"]: "expired"}
+    notices = [next_notice(writer)]
+    reasons[writer.send("nobody@laptop", "lost", "--expect", "1h", "--key", "k")["id"]] = "unknown recipient"
+    reasons[writer.send("muting@laptop")["id"]] = "refused"
+    reasons[cancelled := writer.send("reader@laptop", "regretted")["id"]] = "cancelled"
+    writer.send("reader@laptop", "kept")
+    assert desk.command("held", "cancel", cancelled.lower()).stdout.startswith(f"returned {cancelled}")
+    assert desk.command("held", "cancel", cancelled).returncode == 1
+    start(laptop)
+    until_drained(desk)
+    assert writer.send("nobody@laptop", "lost", "--key", "k")["error"] == "not_found"  # the key is free again
+    stop(laptop, desk)
+    reasons[writer.send("reader@laptop")["id"]] = "unlinked"
+    peers_edit.remove(desk.peers_file, laptop.name)
+    desk.process.tell(signal.SIGHUP)
+
+    until(lambda: notices.extend(writer.mail()) or len(notices) >= len(reasons))
+    found = [(line["sotbus"]["notice"]["message"], line["sotbus"]["notice"]["reason"]) for line in notices]
+    assert sorted(found) == sorted(reasons.items())
+    assert {entry["id"]: entry["reason"] for entry in held(desk, "returned")} == reasons
+    assert writer.json("message", cancelled)["state"] == "returned"
+    assert writer.ok("message", cancelled, "--body") == "regretted"
+    until(lambda: not held(desk) and sql(desk, "SELECT ended > 0 FROM expectations") == [(1,)])  # listing commits it
+    assert (texts(reader), texts(writer)) == (["kept"], [])
+
+
+def test_ask_waits_while_its_question_is_held_and_stops_when_it_is_returned(federation):
+    desk, laptop = linked(federation)
+    asker, mistaken, reader = desk.agent("asker"), desk.agent("mistaken"), laptop.agent("reader")
+    stop(laptop, desk)
+    with ThreadPoolExecutor() as threads:
+        answered = threads.submit(asker.run, "ask", "--wait", "1m", "reader@laptop", "which port?")
+        returned = threads.submit(mistaken.json, "ask", "--wait", "1m", "nobody@laptop", "which port?")
+        until(lambda: len(held(desk)) == 2)
+        start(laptop)
+        reader.ok("reply", json.loads(reader.ok("poll", "--json", "--wait", "30s"))["sotbus"]["id"], "8080")
+        status, out, errors = answered.result(20)
+        assert (status, out.split()[-1], errors.startswith("note: held as")) == (0, "8080", True)
+        assert returned.result(20)["error"] == "returned"
+
+
+def test_an_expectation_that_runs_out_says_that_the_message_is_still_held(federation):
+    desk, laptop = linked(federation)
+    writer = desk.agent("writer")
+    stop(laptop, desk)
+    writer.send("reader@laptop", "question", "--expect", "1s")
+    notice = next_notice(writer)
+    assert (notice["sotbus"]["notice"]["state"], "Do not send it again" in notice["msg"]) == ("held", True)
+    assert len(held(desk)) == 1
+
+
+def test_the_limits_refuse_new_mail_and_cancelling_makes_room(federation):
+    desk, laptop = linked(federation, '[mail]\nmax_held = 2\nmax_held_bytes = 2000\n[human]\ninbox = "human"\n')
+    stop(laptop, desk)
+
+    def send(text):
+        return json.loads(desk.command("send", "--json", "--from", "cron", "reader@laptop", text).stdout)
+
+    assert send("x" * 2000)["error"] == "hold_full"
+    assert [send("x").get("error") for _ in range(3)] == [None, None, "hold_full"]
+    assert desk.command("held", "cancel", "--all", "--node", "other").stdout == "no mail is held for other\n"
+    assert len(desk.command("held", "cancel", "--all", "--node", "laptop").stdout.splitlines()) == 2
+    assert send("x")["outcome"] == "held"
+    until(lambda: sum(text.startswith("Returned") for text in desk.texts()) == 2)  # for the person: cron has no mailbox
+
+
+def test_a_full_mailbox_delays_only_its_own_mail(federation):
+    desk, laptop = linked(federation, far_config="[mail]\nmax_unread = 2\n")
+    writer, slow, other = desk.agent("writer"), laptop.agent(), laptop.agent()
+    stop(laptop, desk)
+    for text in "abc":
+        writer.send(slow.address, text)
+    writer.send(other.address, "passes")
+    start(laptop)
+    until(lambda: "passes" in laptop.texts())
+    [entry] = until(lambda: (entries := held(desk))[1:] == [] and entries)
+    assert (entry["text"], "is full" in entry["detail"]) == ("c", True)
+    assert writer.send(other.address)["outcome"] == "delivered"
+    assert texts(slow) == ["a", "b"]
+    writer.send(slow.address, "d")
+    until_drained(desk)
+    assert (texts(slow), texts(writer)) == (["c", "d"], [])
+
+
+def test_a_rate_limit_slows_a_backlog_which_still_wakes_once(federation, tmp_path):
+    wakes, command = tmp_path / "wakes", tmp_path / "wake"
+    command.write_text(f"#!/bin/sh\necho >> {wakes}\n")
+    command.chmod(0o700)
+    desk, laptop = linked(federation, far_config=f'[limits]\nsender_per_min = 60\n[wake]\ncommand = "{command}"\n')
+    writer, reader = desk.agent("writer"), laptop.agent("reader")
+    stop(laptop, desk)
+    program = "import sotbus\nfor n in range(62): assert sotbus.send('reader@laptop', str(n)).outcome == 'held'"
+    assert writer.command(sys.executable, "-c", program)[::2] == (0, "")
+    start(laptop)
+    until(wakes.exists)
+    assert laptop.state()["filings"]["rate_limited"] > 0
+    assert (texts(reader), wakes.read_text()) == ([str(number) for number in range(62)], "\n")
+
+
+def test_a_send_that_gets_no_answer_is_held_and_filed_once(federation):
+    desk, laptop = linked(federation)
+    writer, reader = desk.agent("writer"), laptop.agent("reader")
+    laptop.process.tell(signal.SIGSTOP)
+    try:
+        sent = writer.send("reader@laptop", "as it fell asleep")
+    finally:
+        laptop.process.tell(signal.SIGCONT)
+    assert (sent["outcome"], sent["waits"].startswith("ann.laptop did not answer")) == ("held", True)
+    until_drained(desk)
+    assert (texts(reader), texts(writer)) == (["as it fell asleep"], [])
+
+
+@pytest.mark.parametrize("route", [linked, behind_a_hub])
+def test_an_attempt_that_a_node_may_have_forgotten_is_asked_about_and_never_repeated(federation, route):
+    desk, *_, laptop = sites = route(federation)
+    writer, reader = desk.agent("writer"), laptop.agent("reader")
+    arrived = writer.send("reader@laptop", "arrived")["id"]
+    stop(laptop, sites[-2])
+    lost, clock_set_back, _ = (writer.send("reader@laptop", text)["id"] for text in ("lost", "set back", "untried"))
+    desk.process.end()
+    # As if the answers to three attempts had been lost, two of them two days ago.
+    columns = "peer, node, address, got, size, at, until"
+    sql(desk, "UPDATE held SET number = number + 10")
+    sql(desk, f"INSERT INTO held SELECT 1, '{arrived}', {columns}, 0, 0 FROM held LIMIT 1")
+    sql(desk, "UPDATE crossings SET filed = 0")
+    sql(desk, f"UPDATE held SET tried_at = {time.time() - 2 * 86400} WHERE link_id IN ('{arrived}', '{lost}')")
+    sql(desk, f"UPDATE held SET (tried_at, tried_elapsed) = (at + 3600, 1e12) WHERE link_id = '{clock_set_back}'")
+    start(laptop)
+    start(desk)
+    until_drained(desk)
+    assert texts(reader) == ["arrived", "untried"]
+    returned = {entry["id"]: entry["reason"] for entry in held(desk, "returned")}
+    assert returned == dict.fromkeys((lost, clock_set_back), "outcome unknown")
+    assert writer.json("message", arrived)["state"] == "shown"
+
+
+def test_held_mail_and_its_key_outlive_the_memory_of_ids_and_the_pruning_of_its_sender(federation):
+    desk, laptop = linked(federation)
+    writer, reader = desk.agent(), laptop.agent("reader")
+    stop(laptop, desk)
+    desk.process.end()
+    desk.node_program = (sys.executable, str(TESTS / "support" / "forgetful_node.py"))
+    desk.begin = partial(desk.begin, env={"TEST_ID_MEMORY_S": "0.2"})
+    start(desk)
+    sent = writer.send("reader@laptop", "last words", "--key", "k")
+    writer.send(desk.agent().address, "forgotten", "--key", "k")
+    until(lambda: sql(desk, "SELECT message_id FROM sends") == [(sent["id"],)])
+    assert writer.send("reader@laptop", "last words", "--key", "k")["id"] == sent["id"]
+    writer.ok("send", writer.address, "makes a mailbox")
+    writer.mail()
+    writer.ok("release")
+    writer.end()
+    for path in desk.base.rglob(f"*{writer.id}*"):
+        os.utime(path, (0, 0))
+    assert "index rows" in desk.command("prune", "--ended", "--older", "1ms", "--yes").stdout
+    start(laptop)
+    until_drained(desk)
+    assert texts(reader) == ["last words"]
+
+
+def test_a_job_notice_follows_when_the_link_returns(federation):
+    desk, laptop = linked(federation)
+    owner, reader = desk.agent("owner"), laptop.agent("reader")
+    stop(laptop, desk)
+    owner.ok("run", "--to", "reader@laptop", "--", "true")
+    until(lambda: owner.json("jobs").get("notice_detail"))
+    start(laptop)
+    assert next_notice(reader)["sotbus"]["notice"]["kind"] == "job"
+    until(lambda: owner.json("jobs")["notice"] == "sent")
+    assert (reader.mail(), owner.mail()) == ([], [])
