@@ -1212,9 +1212,11 @@ def _link(parser: Parser) -> None:
     parser.describe(
         "Link this box with another of yours over ssh, or with another person's by invitation. Shows the rights that "
         "each side grants and the port that will be opened, asks for confirmation, restarts the nodes and checks the "
-        "link. Only one box needs to be reachable. Running it again keeps your edits.",
+        "link. If neither box can connect to a port of the other, the link itself runs over ssh. Running it again "
+        "keeps your edits.",
         "  sotbus link gpu                   link your own box; both then use the same hub\n"
         "  sotbus link gpu --roaming         link from a laptop that is often offline\n"
+        "  sotbus link gpu --via ssh         open no port; the node keeps an ssh login open\n"
         "  sotbus link --invite              print a command for another person to run, then run theirs\n"
         "  sotbus link bob@lab --peer --allow reply\n\n"
         "exit status: 0 success, 1 declined or failed, 2 usage error",
@@ -1237,6 +1239,7 @@ def _link(parser: Parser) -> None:
     )
     parser.add("--view", "look up bare names on the other node", action=BooleanOptionalAction)
     parser.flag("--roaming", "the joining box is often offline; without a hub, that is this box", default=None)
+    parser.add("--via", "the transport: zmq, ssh, or another installed plugin", metavar="PLUGIN")
     parser.add("--address", "the name or IP address of the box that listens", metavar="HOST", type=_host)
     parser.add("--port", "the TCP port to open (default: a free one from 7710 to 7809)", type=_port)
     parser.add("--no-listen", "do not open a port on this box", action="store_false", dest="listen")
@@ -1287,6 +1290,7 @@ def _keys(parser: Parser) -> None:
         "  sotbus keys trust bob.box2 --nickname bob  change an entry; '' removes a value\n"
         "  sotbus keys trust ann.labhost 'KEY' --role hub --address tcp://labhost:7710\n"
         "  sotbus keys trust bob.lab --address nats:spiffe://DOMAIN/host/lab/user/bob --allow send,reply,list\n"
+        "  sotbus keys trust ann.gpu --via ssh --address ssh:gpu --role hub    no key is needed\n"
         "  sotbus keys trust a.b.box3 'KEY' --user a.b    specify the user part of an ambiguous name\n"
         "  sotbus keys trust bob.box2 --remove        stop trusting a node\n\n"
         "A running node applies the changes when it receives SIGHUP.\n\n"

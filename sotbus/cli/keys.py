@@ -267,6 +267,8 @@ def _build_peer(given: Namespace, here: NodeKeyContext, values: dict[str, Any]) 
     if key is None:
         is_keyless = bool(address or peer.via) and not here.plugins().needs_key(here.host, peer)
         key = old.public_key if old and not is_keyless else ""
+        if is_keyless and not by_identity:
+            peer = replace(peer, via=here.plugins().carrier(here.host, peer))
         if not values or not (key or is_keyless or peer.via):
             raise UsageError(f"sotbus keys trust: {EXPECTED}")
     peer = replace(peer, public_key=key)

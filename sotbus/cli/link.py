@@ -14,13 +14,14 @@ from sotbus.cli.context import this_box
 from sotbus.cli.watchdog import watchdog
 from sotbus.errors import SotbusError, UsageError
 from sotbus.link import ssh
+from sotbus.link.config_edit import DEFAULT
 from sotbus.link.local import LocalBox
 from sotbus.link.pairing import Pairing
 from sotbus.link.planning import Options
 
 NOT_FOR = {
-    "invite": ("peer", "roaming", "remote_command", "replace", "nickname", "allow", "view"),
-    "accept": ("roaming", "remote_command"),
+    "invite": ("peer", "roaming", "remote_command", "replace", "nickname", "allow", "view", "via"),
+    "accept": ("roaming", "remote_command", "via"),
 }
 """The options that have no effect with ``--invite`` and with ``--accept``."""
 
@@ -30,6 +31,8 @@ def run_link(given: Namespace) -> int:
         for name in names if getattr(given, form) else ():
             if getattr(given, name) is not None:
                 raise UsageError(f"sotbus link: --{name.replace('_', '-')} cannot be combined with --{form}")
+    if given.via not in (None, DEFAULT) and (given.address or given.port):
+        raise UsageError(f"sotbus link: --address and --port cannot be combined with --via {given.via}")
     if given.stdio:
         _prepare()
         ssh.serve(this_box())

@@ -20,17 +20,22 @@ PLUGIN, HUB_HOST, LISTEN, FOLDER = "plugin", "hub", "listen", "folder"
 _KEYS = {HUB_HOST: ("topology", "hub"), LISTEN: ("plugin", DEFAULT, "listen"), FOLDER: ("topology", "folder")}
 
 
-def add(hub: str, listen: str, document: Any, *, own_folder: bool = False) -> list[str]:
+def plugin_setting(plugin: str) -> str:
+    """Return the name of the setting that enables a transport plugin."""
+    return PLUGIN if plugin == DEFAULT else f"{PLUGIN} {plugin}"
+
+
+def add(hub: str, listen: str, document: Any, *, own_folder: bool = False, plugin: str = DEFAULT) -> list[str]:
     """Add the settings of a link to the parsed config file ``document``, and return the names of the new settings.
 
-    This enables the default transport plugin, sets ``topology.hub`` to ``hub`` and the listen address to ``listen``,
+    This enables the transport ``plugin``, sets ``topology.hub`` to ``hub`` and the listen address to ``listen``,
     and declares the comm folder this box's own if ``own_folder`` is true. An argument that is ``""`` is skipped.
     """
     added = []
-    if DEFAULT not in document.get("plugins", ()):
+    if plugin not in document.get("plugins", ()):
         documents.put(document, ("plugins",), list(DEFAULT_PLUGINS))
-        document["plugins"].append(DEFAULT)
-        added.append(PLUGIN)
+        document["plugins"].append(plugin)
+        added.append(plugin_setting(plugin))
     for setting, value in ((HUB_HOST, hub), (LISTEN, listen), (FOLDER, "own" if own_folder else "")):
         if value and documents.put(document, _KEYS[setting], value):
             added.append(setting)
@@ -44,11 +49,12 @@ def add(hub: str, listen: str, document: Any, *, own_folder: bool = False) -> li
 def remove(settings: Collection[str], document: Any) -> None:
     """Remove the named settings, which :func:`add` added, from the parsed config file ``document``.
 
-    The transport plugin is not disabled while its table still has other settings, which the user wrote.
+    A transport plugin is not disabled while its table still has other settings, which the user wrote.
     """
     for setting in _KEYS.keys() & settings:
         documents.discard(document, _KEYS[setting])
-    if PLUGIN in settings and DEFAULT in document.get("plugins", ()) and DEFAULT not in document.get("plugin", ()):
-        document["plugins"].remove(DEFAULT)
-        if tuple(document["plugins"]) == DEFAULT_PLUGINS:
-            del document["plugins"]
+    for plugin in list(document.get("plugins", ())):
+        if plugin_setting(plugin) in settings and plugin not in document.get("plugin", ()):
+            document["plugins"].remove(plugin)
+            if tuple(document["plugins"]) == DEFAULT_PLUGINS:
+                del document["plugins"]

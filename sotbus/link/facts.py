@@ -23,6 +23,7 @@ OLDER = {
     "can_rename": False,
     "needs_own_folder": False,
     "folder_obstacle": "",
+    "knows_via": False,
 }
 """The values of the facts that older releases do not send."""
 
@@ -44,6 +45,7 @@ class Facts:
     :param can_rename: whether the box's release can rename a peer and its hub.
     :param needs_own_folder: whether a spoke would take its comm folder for another box's, as it is on no local disk.
     :param folder_obstacle: why the box must not declare that folder its own; ``""`` if it may.
+    :param knows_via: whether the box's release can link over other transports than the default one.
 
     *Errors*: ValueError or BadRequest for an invalid value.
     """
@@ -64,6 +66,7 @@ class Facts:
     can_rename: bool = True
     needs_own_folder: bool = False
     folder_obstacle: str = ""
+    knows_via: bool = True
 
     def __post_init__(self) -> None:
         peers.split_node_name(self.name, self.user)

@@ -7,6 +7,7 @@ import os
 import signal
 import subprocess
 import time
+from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from functools import cached_property, partial
 
@@ -21,7 +22,7 @@ from sotbus.comm.settings import HUB, PEER
 from sotbus.config import documents, key_file, loader, peers, peers_edit
 from sotbus.errors import ConfigError, SotbusError
 from sotbus.files import read_whole
-from sotbus.link import config_edit, endpoints, folder_owner, probes
+from sotbus.link import config_edit, endpoints, folder_owner, probes, transports
 from sotbus.link.facts import Facts, read_peers
 from sotbus.link.memo import Memo
 from sotbus.machine import HAS_NODE, NO_NODE, installation, mounts
@@ -45,6 +46,8 @@ COPIED = "file"
 
 LINGER = "/var/lib/systemd/linger"
 """The folder with a file for each user whose units keep running after logout (loginctl(1))."""
+
+UNIT, AUTOSTART = "unit", "autostart"
 
 
 class LocalBox:
@@ -166,6 +169,19 @@ class LocalBox:
             hint=f'omit --port, or set listen = "{endpoints.join(host, port)}" in {self.node.config.path}',
         )
 
+    def own_address(self, via: str) -> str:
+        """Check that this box has a transport plugin. Return the box's address in it, or ``""`` if it has none."""
+        return self.transport(via).own_address
+
+    def transport(self, via: str) -> transports.LinkTransport:
+        """Load a transport plugin. Unlike the other methods, this one is only for local callers."""
+        return transports.load(via, self.node.config, self.node.box.declared_host)
+
+    def starts_by(self) -> str:
+        """Return what starts this box's node after a reboot: ``UNIT``, ``AUTOSTART`` or ``""``."""
+        self.node.reload()
+        return UNIT if self.node.record.unit else AUTOSTART if self.node.config.node_autostart else ""
+
     def open_port(self, listen: str, token: str) -> bool:
         """Listen on an address so that the other box can test its connection; send ``token`` to whoever connects.
 
@@ -231,20 +247,23 @@ class LocalBox:
             init = [*installation.command(), "init"]
             subprocess.run(init, stdin=subprocess.DEVNULL, capture_output=True, check=False)
         self._begin()
-        self._save_key()
+        if peer.public_key:
+            self._save_key()
         memo = self.memo
         for old in peers.read(self._peers):
             if old.public_key and old.public_key == peer.public_key and not old.is_called(peer.name):
                 peers_edit.remove(self._peers, old.name)
                 memo.rename(old.name, peer.name)
-        peers_edit.put(self._peers, peer)
+        replaced = peers_edit.put(self._peers, peer)
         if not os.path.lexists(self._config):
             documents.write(self._config, documents.read(self._common))
             memo.added.append(COPIED)
-        added = documents.edit(self._config, partial(config_edit.add, hub, listen, own_folder=own_folder))
-        memo.added = sorted({*memo.added, *added})
+        edit = partial(config_edit.add, hub, listen, own_folder=own_folder, plugin=peer.via or config_edit.DEFAULT)
+        memo.added = sorted({*memo.added, *documents.edit(self._config, edit)})
         memo.callers = sorted({*memo.callers, peer.name}) if listen else memo.callers
         memo.ssh |= {peer.name: ssh} if ssh else {}
+        if replaced and replaced.via != peer.via:
+            self._remove_unused(memo, peers.read(self._peers))
         memo.save(self._memo)
         self.node.reload()
 
@@ -255,30 +274,35 @@ class LocalBox:
         """
         self._begin()
         memo, rest = self.memo, [peer for peer in peers.read(self._peers) if not peer.is_called(name)]
+        self._remove_unused(memo, rest)
+        peers_edit.remove(self._peers, name)
+        if not documents.read(self._peers).strip():
+            remove_quietly(self._peers)
+        names = {peer.name for peer in rest}
+        memo.callers = sorted(names.intersection(memo.callers))
+        memo.ssh = {node: way for node, way in memo.ssh.items() if node in names}
+        memo.save(self._memo)
+
+    def _remove_unused(self, memo: Memo, entries: Sequence[peers.Peer]) -> None:
+        """Remove from the config and from ``memo`` the settings that links added and that these entries do not need."""
+        by_default = [peer for peer in entries if peer.via in (None, config_edit.DEFAULT)]
         needed = {
-            config_edit.PLUGIN: bool(rest),
-            config_edit.HUB_HOST: any(peer.role != PEER for peer in rest),
-            config_edit.LISTEN: any(not peer.address or peer.name in memo.callers for peer in rest),
-            config_edit.FOLDER: any(peer.role == HUB for peer in rest),
-            COPIED: bool(rest),
+            **{config_edit.plugin_setting(peer.via or config_edit.DEFAULT): True for peer in entries},
+            config_edit.HUB_HOST: any(peer.role != PEER for peer in entries),
+            config_edit.LISTEN: any(not peer.address or peer.name in memo.callers for peer in by_default),
+            config_edit.FOLDER: any(peer.role == HUB for peer in entries),
+            COPIED: bool(entries),
         }
         unused = {setting for setting in memo.added if not needed.get(setting)}
         # Remove the listen address even if the user set it: a node does not listen without peers.
-        if self._listen and not rest:
+        if self._listen and not by_default:
             unused.add(config_edit.LISTEN)
         if unused and not os.path.lexists(self._config):
             documents.write(self._config, documents.read(self._common))
         documents.edit(self._config, partial(config_edit.remove, unused))
         if COPIED in unused and os.path.exists(self._common) and _settings(self._config) == _settings(self._common):
             os.unlink(self._config)
-        peers_edit.remove(self._peers, name)
-        if not documents.read(self._peers).strip():
-            remove_quietly(self._peers)
-        names = {peer.name for peer in rest}
         memo.added = sorted(set(memo.added) - unused)
-        memo.callers = sorted(names.intersection(memo.callers))
-        memo.ssh = {node: way for node, way in memo.ssh.items() if node in names}
-        memo.save(self._memo)
 
     def restart(self) -> list[str]:
         """Restart the node with the changed link settings, setting it up first if necessary.
@@ -310,15 +334,18 @@ class LocalBox:
     def round_trip(self, name: str, wait_s: float) -> float:
         """Wait until this box's node is connected to the peer ``name``, and return the round-trip time in seconds.
 
-        *Errors*: SotbusError if the peer has not answered after ``wait_s`` seconds.
+        *Errors*: SotbusError if the peer has not answered after ``wait_s`` seconds, or needs the user's help.
         """
         deadline = time.monotonic() + wait_s
         while True:
             [peer] = autostart.make_node_client(self.node.client).call(PeersRequest(name)).peers
             if peer.state == "up":
                 return peer.round_trip_s or 0.0
-            if time.monotonic() >= deadline:
-                hint = "check the address and the firewall, or use --address and --port"
+            if peer.hint or time.monotonic() >= deadline:
+                is_tcp = not peer.address or endpoints.can_dial(peer.address)
+                hint = peer.hint or (
+                    "check the address and the firewall, or use --address and --port" if is_tcp else ""
+                )
                 raise SotbusError(f"no answer from {name}: {peer.detail}", hint=hint)
             time.sleep(POLL_S)
 

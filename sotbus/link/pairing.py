@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import shlex
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
 
@@ -13,15 +13,20 @@ from sotbus.config.key_file import fingerprint
 from sotbus.config.peers import Peer
 from sotbus.errors import BadRequest, SotbusError
 from sotbus.link import endpoints, invitation, planning, probes, report, selection, ssh, survey
-from sotbus.link.facts import Facts
-from sotbus.link.local import LocalBox
-from sotbus.link.planning import Options
+from sotbus.link.config_edit import DEFAULT
+from sotbus.link.facts import Change, Facts
+from sotbus.link.local import AUTOSTART, UNIT, LocalBox
+from sotbus.link.planning import DialRoute, Options
 from sotbus.link.side import Side
+from sotbus.link.transports import FALLBACK, LinkTransport
 from sotbus.resolve.nodes import may_select
 from sotbus.text import quoted
 
 UP_S = 15.0
 """How long a new link may take to come up."""
+
+LOGIN_UP_S = 100.0
+"""The same for a plugin's transport, which may have to log in."""
 
 INVITED_UP_S = 3.0
 """How long to wait for the link after accepting an invitation; the other person may not have accepted yet."""
@@ -50,11 +55,13 @@ class Pairing:
     def link(self, destination: str, command: str, options: Options) -> None:
         here = self.here
         here.do("require_control")
-        there = self.stack.enter_context(ssh.connect(destination, command, say=self.say))
+        if options.via not in ("", DEFAULT):
+            self.local.transport(options.via)  # fail before the login
+        there, way = self._connect(destination, command), [destination, command]
         planning.check_distinct(here.facts, there.facts)
         spoke = planning.spoke_of_another(here.facts, there.facts, options)
         if spoke is None:
-            self._pair(here, there, options)
+            self._pair(here, there, options, way)
             return
         joining = [side for side in (here, there) if not side.facts.hub_entry]
         if not joining:
@@ -62,17 +69,34 @@ class Pairing:
             return
         names = " and ".join(side.facts.name for side in joining)
         self.say(f"The hub of {spoke.name} is {spoke.hub_host}; linking {names} with it.")
-        hub = self._reach_hub(spoke, joining, command, options)
+        hub = self._reach_hub(spoke, joining, way, options)
         for side in joining:
             if side is here:  # the nickname was meant for the box that the user named, not for its hub
-                self._pair(here, hub, replace(options, nickname=None))
+                self._pair(here, hub, replace(options, nickname=None), way)
             else:
-                self._pair(hub, side, options)
+                self._pair(hub, side, options, None)
             hub.refresh_facts()
 
-    def _reach_hub(self, spoke: Facts, joining: list[Side], command: str, options: Options) -> Side:
+    def _connect(self, destination: str, command: str) -> Side:
+        """Connect to a destination. If it is a login pool, go on to the host that was linked through it."""
+        there = self.stack.enter_context(ssh.connect(destination, command, say=self.say))
+        used = [name for name, way in self.local.memo.ssh.items() if way[0] == destination]
+        entry = next((peer for peer in self.here.facts.peers if peer.via and peer.name in used), None)
+        if entry is None or self.here.facts.entry_for(there.facts):
+            return there
+        self.say(f"{destination} led to {there.facts.name}, but was linked as {entry.name}.")
+        if linked := self._try(entry, destination, command, onward=entry.host):
+            return linked
+        raise SotbusError(
+            f"cannot reach {entry.name} through {destination}; nothing was changed",
+            hint=f"if {entry.host} is gone or was renamed, run 'sotbus unlink --local {entry.name}' and link again",
+        )
+
+    def _reach_hub(self, spoke: Facts, joining: list[Side], way: list[str], options: Options) -> Side:
         entry = spoke.hub_entry or Peer(spoke.user, spoke.hub_host, "")
-        hub = self._reach(entry, self._ways_to(entry, command))
+        hub = self._reach(entry, self._ways_to(entry, way[1]))
+        if hub is None and spoke is not self.here.facts:
+            hub = self._try(entry, *way, onward=entry.host)
         if hub is None or hub.facts.hub_host not in ("", hub.facts.host.lower()):
             flag = " --roaming" if options.roaming else ""
             steps = (
@@ -99,19 +123,51 @@ class Pairing:
 
         Return None if no destination has that node.
         """
-        for destination, command in ways:
-            try:
-                side = self.stack.enter_context(ssh.connect(destination, command, is_guess=True, say=self.say))
-            except SotbusError as error:
-                self.say(f"  {error}")
-                continue
-            if entry.public_key == side.facts.public_key if entry.public_key else entry.is_called(side.facts.name):
-                return side
-            differs = "key" if entry.public_key else "name"
-            self.say(f"  the node there, {side.facts.name}, does not have the {differs} of {entry.name}")
-        return None
+        return next(filter(None, (self._try(entry, *way) for way in ways)), None)
 
-    def _pair(self, first: Side, second: Side, options: Options) -> None:
+    def _try(self, entry: Peer, destination: str, command: str, *, onward: str = "") -> Side | None:
+        """Connect as :func:`ssh.connect` does. Return None, and say why, unless that reaches the node of ``entry``."""
+        try:
+            connection = ssh.connect(destination, command, is_guess=True, say=self.say, onward=onward)
+            side = self.stack.enter_context(connection)
+        except SotbusError as error:
+            self.say(f"  {error}")
+            return None
+        if entry.public_key == side.facts.public_key if entry.public_key else entry.is_called(side.facts.name):
+            return side
+        differs = "key" if entry.public_key else "name"
+        self.say(f"  the node there, {side.facts.name}, does not have the {differs} of {entry.name}")
+        return self._try(entry, destination, command, onward=entry.host) if entry.via and not onward else None
+
+    def _find_routes(
+        self, first: Side, second: Side, options: Options, way: list[str] | None
+    ) -> tuple[dict[str, DialRoute], LinkTransport | None]:
+        """Choose the transport, which is None for the default one, and find the routes over it."""
+        known = first.facts.entry_for(second.facts)
+        wants_port = bool(options.address or options.port)
+        via = options.via or (known.via if known and known.via and not wants_port else "")
+        if via in ("", DEFAULT):
+            routes = survey.routes(first, second, options)
+            if routes or via or wants_port or planning.are_foreign(first.facts, second.facts, options):
+                return routes, None
+            self.say(f"Neither {first.facts.name} nor {second.facts.name} can connect to a port of the other.")
+            via = FALLBACK
+        if way is None:
+            again = shlex.join(["sotbus", "link", second.ssh[0] if second.ssh else "HOST", "--via", via])
+            raise SotbusError(
+                f"a link over {via} must be made from one of its two boxes; nothing was changed",
+                hint=f"run 'sotbus link' on one of them, or link this box itself: {again}",
+            )
+        if not options.via and not (known and known.via):
+            self.say(f"The link can run over {via} instead, which needs no open port.")
+        transport = self.local.transport(via)
+        return survey.plugin_routes(first, second, transport, way), transport
+
+    def _pair(self, first: Side, second: Side, options: Options, way: list[str] | None) -> None:
+        """Link two boxes.
+
+        :param way: the ssh destination and the remote command that the user gave; None if ``first`` is not this box.
+        """
         planning.check_distinct(first.facts, second.facts)
         for side in (first, second):
             side.do("require_control")
@@ -121,8 +177,10 @@ class Pairing:
                 first.hosts.append(probes.source_address(second.server_address))
         reason = planning.why_peers(first.facts, second.facts, options)
         same_folder = not reason and survey.share_folder(first, second)
-        routes = survey.routes(first, second, options)
-        changes = planning.plan(first.facts, second.facts, routes, options, same_folder=same_folder)
+        routes, transport = self._find_routes(first, second, options, way)
+        changes = planning.plan(
+            first.facts, second.facts, routes, options, same_folder=same_folder, transport=transport
+        )
         halves = [(first, changes[0]), (second, changes[1])]
         if reason:
             self.say(f"The nodes will be linked as peers, because {reason}.")
@@ -132,14 +190,15 @@ class Pairing:
         try:
             # The hub is first, so that it claims a shared comm folder; the listener starts before it is dialled.
             for side, change in sorted(halves, key=lambda half: half[1].entry.role == HUB):
-                side.add(change, second.ssh if side is self.here else ())
+                side.add(change, ((way if transport else None) or second.ssh) if side is self.here else ())
             notes = [
                 f"- On {side.facts.host}: {note}"
-                for side, _ in sorted(halves, key=lambda half: not half[1].listen)
+                for side, _ in sorted(halves, key=lambda half: (not half[1].listen, bool(half[1].entry.address)))
                 for note in side.restart()
             ]
             for side, change in halves:
-                self._round_trip(side, change.entry, UP_S)
+                self._round_trip(side, change.entry, LOGIN_UP_S if transport else UP_S)
+            notes += _restart_warnings(halves, transport)
             for side in (second, first):
                 side.do("commit")
         except SotbusError:
@@ -148,6 +207,8 @@ class Pairing:
         for side in (first, second):
             side.do("await_others", OTHERS_S)
         self.say(f"Linked {first.facts.name} and {second.facts.name}. Check it at any time with 'sotbus peers'.")
+        if transport and transport.method.dial and changes[1].entry.view:
+            notes.append("- If this box sleeps or travels, link again with --roaming, or bare names fail meanwhile.")
         self._show(notes)
 
     def _undo(self, *sides: Side) -> None:
@@ -264,9 +325,21 @@ class Pairing:
             self.say(f"Removed {name} from {side.facts.name}.")
         if there is None:
             self.say(by_hand)
-        if not entry.public_key:  # known by a certificate, which the transport's servers check
+        if not (entry.public_key or entry.via):  # known by a certificate, which the transport's servers check
             self.say(f"The servers still accept the certificate of {entry.name}.")
             self.say("To revoke it, reload them with the output of 'sotbus config server'.")
+
+
+def _restart_warnings(halves: Sequence[tuple[Side, Change]], transport: LinkTransport | None) -> Iterator[str]:
+    """Warn if nothing will start the hub's node after a reboot."""
+    for (hub, _), (_, of_spoke) in (halves, halves[::-1]):
+        if of_spoke.entry.role != HUB or (starts_by := hub.starts_by()) in (None, UNIT):
+            continue
+        if not (starts_by == AUTOSTART and transport and transport.method.starts_node and of_spoke.entry.address):
+            yield (
+                f"- On {hub.facts.host}: nothing starts the node after a reboot, so the link stays down until you use "
+                "sotbus there. Run 'sotbus node restart' from an @reboot line in its crontab."
+            )
 
 
 def _is_ipv4(host: str) -> bool:

@@ -12,7 +12,9 @@ from sotbus.comm.settings import GUEST, HUB, LINKED, PEER
 from sotbus.config.key_file import fingerprint
 from sotbus.config.peers import FORWARD, LIST, RELAYED, REPLY, SEND, Peer
 from sotbus.errors import BadRequest
+from sotbus.link.config_edit import DEFAULT
 from sotbus.link.facts import Change, Facts
+from sotbus.link.transports import FALLBACK, LinkTransport
 
 GRANTS = {
     HUB: (SEND, REPLY, LIST, RELAYED),
@@ -32,6 +34,8 @@ class Options:
 
     ``nickname``, ``allow`` and ``view`` are written to the first box's peers file, in its entry for the second box. If
     one of them is None, an existing entry keeps its value.
+
+    ``via`` is the transport plugin; ``""`` keeps that of an existing link, or else lets ``link`` choose.
     """
 
     peer: bool = False
@@ -43,6 +47,7 @@ class Options:
     address: str = ""
     port: int = 0
     listen: bool = True
+    via: str = ""
 
 
 @dataclass(frozen=True)
@@ -79,7 +84,18 @@ def why_peers(first: Facts, second: Facts, options: Options) -> str:
     keys = [box.hub_entry.public_key if box.hub_entry else "" for box in (first, second)]
     if len(hosts) > 1 and not (keys[0] and keys[0] == keys[1]):  # only one may know the hub's new name
         return "they have different hubs"
+    if (
+        options.via not in ("", DEFAULT)
+        and first.hub_entry not in (None, first.entry_for(second))
+        and not second.hub_host
+    ):
+        return f"this box has the hub {first.hub_host}, and --via links only from this box"
     return ""
+
+
+def are_foreign(first: Facts, second: Facts, options: Options) -> bool:
+    """Return whether two nodes belong to different people."""
+    return options.peer or any(not entry.same_user for entry in _peer_entries(first, second))
 
 
 def spoke_of_another(first: Facts, second: Facts, options: Options) -> Facts | None:
@@ -98,7 +114,13 @@ def spoke_of_another(first: Facts, second: Facts, options: Options) -> Facts | N
 
 
 def plan(
-    first: Facts, second: Facts, routes: Mapping[str, DialRoute], options: Options, *, same_folder: bool = False
+    first: Facts,
+    second: Facts,
+    routes: Mapping[str, DialRoute],
+    options: Options,
+    *,
+    same_folder: bool = False,
+    transport: LinkTransport | None = None,
 ) -> tuple[Change, Change]:
     """Plan the link between two boxes, and return the settings that ``first`` and ``second`` must each write.
 
@@ -106,23 +128,29 @@ def plan(
     that neither already has a third box as its hub (:func:`spoke_of_another`).
 
     :param routes: by node name, how each box can be reached from the other.
+    :param transport: the plugin that carries the link, unless that is the default one.
 
     *Errors*: BadRequest.
     """
     if not routes:
         raise BadRequest(
             f"neither {first.name} nor {second.name} can connect to the other; nothing was changed",
-            hint="open a TCP port on one of them and pass it with --port; give that box's name or IP address with "
-            "--address",
+            hint=f"between your own boxes, add --via {FALLBACK}. Otherwise open a TCP port on one of them and pass it "
+            "with --port; give that box's name or IP address with --address",
         )
     hub = None if why_peers(first, second, options) else _choose_hub(first, second, routes, options, same_folder)
     listener = _choose_listener(first, second, routes, hub)
-    is_foreign = options.peer or any(not entry.same_user for entry in _peer_entries(first, second))
+    is_foreign = are_foreign(first, second, options)
+    if is_foreign and transport and not transport.method.between_users:
+        raise BadRequest(
+            f"a link over {transport.name} is only for your own boxes; nothing was changed",
+            hint="omit --via, or use 'sotbus link --invite'",
+        )
 
     def change(box: Facts, other: Facts) -> Change:
         role = PEER if hub is None else HUB if other is hub else GUEST if same_folder else LINKED
-        entry = _entry(box, other, role, options, same_user=not is_foreign)
-        if other is listener:
+        entry = _entry(box, other, role, options, same_user=not is_foreign, transport=transport)
+        if other is listener or (transport and other.name in routes):
             entry = replace(entry, address=routes[other.name].address)
         if box is first:
             entry = _customized(entry, options)
@@ -220,24 +248,29 @@ def _choose_listener(first: Facts, second: Facts, routes: Mapping[str, DialRoute
     return max((box for box in (second, first) if box.name in routes), key=merit)
 
 
-def _entry(box: Facts, other: Facts, role: str, options: Options, *, same_user: bool) -> Peer:
+def _entry(
+    box: Facts, other: Facts, role: str, options: Options, *, same_user: bool, transport: LinkTransport | None = None
+) -> Peer:
     """Build the entry that describes ``other`` in the peers file of ``box``.
 
     If an existing entry already lists rights for ``other``, they are kept. Otherwise it gets the defaults for ``role``.
     """
     old = box.entry_for(other)
-    if old and not old.public_key:
+    key = other.public_key if transport is None or transport.method.needs_key else ""
+    if old and not (old.public_key or old.via):
         raise BadRequest(
             f"{box.name} already reaches {old.name} at {old.address}; nothing was changed",
             hint=f"to link them directly, first run 'sotbus keys trust {old.name} --remove' on {box.host}",
         )
-    if old and old.public_key != other.public_key and not options.replace:
+    if old and key and old.public_key not in ("", key) and not options.replace:
         raise BadRequest(
             f"{box.name} has a different key for {old.name} (fingerprint {fingerprint(old.public_key)}, now "
             f"{fingerprint(other.public_key)}); nothing was changed",
             hint="if that node really has a new key, add --replace",
         )
-    entry = replace(old or Peer(other.user, other.host, other.public_key), public_key=other.public_key, role=role)
+    entry = replace(old or Peer(other.user, other.host), public_key=key, role=role)
+    if transport or entry.via:
+        entry = replace(entry, via=transport.name if transport else None, address=None)
     if not entry.is_called(other.name):
         entry = replace(entry, user=other.user, host=other.host)
     if old and (old.is_federated or old.role != PEER) and GRANTS[old.role] != GRANTS[role]:

@@ -30,7 +30,8 @@ def _rows(box: Facts, change: Change) -> Iterator[tuple[str, str]]:
         yield "", f"(if {entry.host} is a copy of that box, stop and run 'sotbus keys new --replace' on the copy)"
     if change.former_hub:
         yield "rename", f"the hub in the config from {change.former_hub} to {change.hub}"
-    yield "key", fingerprint(entry.public_key)
+    if entry.public_key:
+        yield "key", fingerprint(entry.public_key)
     targets = f"; only for {', '.join(entry.targets) or 'no recipient'}" if entry.targets is not None else ""
     handles = "; also mail to any @handle" if entry.role != PEER else ""
     yield "grant", f"{', '.join(entry.allow or ()) or 'nothing'}{targets}{handles}"
@@ -39,6 +40,8 @@ def _rows(box: Facts, change: Change) -> Iterator[tuple[str, str]]:
     yield "names", f"bare names are {'looked up there' if entry.view else apart}{route}"
     if entry.hold_s:
         yield "hold", f"while it is unreachable, mail for it waits here for up to {entry.hold}"
+    if entry.via:
+        yield "via", entry.via if entry.address else f"{entry.via}; it dials this box"
     if entry.address:
         yield "dial", entry.address
     if change.listen:

@@ -50,6 +50,19 @@ class Side:
     def reach(self, addresses: list[str], token: str) -> str:
         return str(self._ask(lambda value: value if value in addresses else "", "reach", addresses, token))
 
+    def own_address(self, via: str) -> str:
+        """Return the box's address in a plugin's transport, or ``""``. This also checks that the box has the plugin."""
+        if not self.facts.knows_via:
+            raise SotbusError(
+                f"sotbus on {self.title} is too old for links over {via}; nothing was changed",
+                hint="install the same version of sotbus on both boxes",
+            )
+        return str(self._ask(lambda value: convert(str, value), "own_address", via))
+
+    def starts_by(self) -> str | None:
+        """Return :meth:`LocalBox.starts_by`, or None if the box's release cannot tell."""
+        return str(self._ask(lambda value: convert(str, value), "starts_by")) if self.facts.knows_via else None
+
     def sees_mark(self, name: str, token: str) -> bool:
         return bool(self._ask(lambda value: value == token, "read_mark", name))
 

@@ -54,18 +54,25 @@ EXIT_S = 30.0
 
 @contextmanager
 def connect(
-    destination: str, command: str = "", *, is_guess: bool = False, say: Callable[[str], None] = lambda _: None
+    destination: str,
+    command: str = "",
+    *,
+    is_guess: bool = False,
+    say: Callable[[str], None] = lambda _: None,
+    onward: str = "",
 ) -> Iterator[Side]:
     """Connect to a box over ssh, and yield a :class:`Side` that runs link operations there. *Errors*: SotbusError.
 
     :param command: the command that starts sotbus on that box. It is split into words as a shell would split it.
     :param is_guess: whether ``destination`` was guessed. If so, ssh gives up connecting after ``CONNECT_S`` seconds.
     :param say: shows a line that tells the user what this function waits for.
+    :param onward: a host to which ``destination`` logs in, without a prompt; the side is then that host.
     """
     if not ssh_command.is_destination(destination):
         raise BadRequest(f"{quoted(destination)} is not an ssh destination", hint="use [USER@]HOST or an ssh alias")
     try:
         words = ssh_command.sotbus_words(["link", "--stdio"], shlex.split(command))
+        words = ssh_command.build(onward, words, ssh_command.HOP_OPTIONS) if onward else words
         ssh = ssh_command.build(destination, words)
     except ValueError as error:
         raise BadRequest(f"invalid --remote-command: {error}", hint="check its shell quoting") from None
@@ -73,8 +80,9 @@ def connect(
     # With a jump host, the timeout would include the time that the user takes to log in there.
     if is_guess and not settings.keys() & {"proxyjump", "proxycommand"}:
         ssh = ssh_command.build(destination, words, [f"-oConnectTimeout={CONNECT_S}"])
-    say(f"Connecting to {destination} with ssh ...")
-    with closing(_Connection(ssh, destination)) as connection:
+    title = f"{onward} through {destination}" if onward else destination
+    say(f"Connecting to {title} with ssh ...")
+    with closing(_Connection(ssh, onward or destination)) as connection:
         greeting = connection.read_greeting(say)
         if greeting.get("protocol") != PROTOCOL:
             raise SotbusError(
@@ -83,7 +91,7 @@ def connect(
             )
         connection.is_greeted = True
         client, _, server, *_ = [*str(greeting.get("connection")).split(), "", "", ""]
-        side = Side(connection.call, destination, [settings.get("hostname", "")], [destination, command])
+        side = Side(connection.call, title, [onward or settings.get("hostname", "")], [destination, command])
         side.hosts += [side.facts.host, server]
         side.client_address, side.server_address = client, server
         yield side

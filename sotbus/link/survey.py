@@ -6,12 +6,16 @@ The tests open a port and create a file, both of which are removed afterwards.
 from __future__ import annotations
 
 import secrets
+from collections.abc import Sequence
 from contextlib import suppress
 
-from sotbus.errors import SotbusError
+from sotbus.config.peers import is_address
+from sotbus.errors import BadRequest, SotbusError
 from sotbus.link import endpoints
 from sotbus.link.planning import DialRoute, Options
 from sotbus.link.side import Side
+from sotbus.link.transports import LinkTransport
+from sotbus.text import quoted
 
 
 def share_folder(first: Side, second: Side) -> bool:
@@ -38,6 +42,25 @@ def routes(first: Side, second: Side, options: Options) -> dict[str, DialRoute]:
     if errors and not found:
         raise errors[0]
     return found
+
+
+def plugin_routes(first: Side, second: Side, transport: LinkTransport, way: Sequence[str]) -> dict[str, DialRoute]:
+    """Return the route to each box that a plugin's transport can dial, by node name. *Errors*: SotbusError.
+
+    :param way: the ssh destination and the remote command that the user gave, by which ``first`` reaches ``second``.
+    """
+    own = {side.facts.name: side.own_address(transport.name) for side in (first, second)}
+    if transport.method.dial is not None:
+        try:
+            own = {second.facts.name: transport.method.dial(*way)}
+        except ValueError as error:
+            raise BadRequest(f"cannot link with {way[0]} over {transport.name}: {error}") from None
+    if not any(own.values()):
+        hint = f"set its address in [plugin.{transport.name}] on one box"
+        raise BadRequest(f"neither box listens for links over {transport.name}; nothing was changed", hint=hint)
+    if invalid := [address for address in own.values() if address and not is_address(address)]:
+        raise BadRequest(f"{quoted(invalid[0])} cannot be a peer's address; nothing was changed")
+    return {name: DialRoute("", address) for name, address in own.items() if address}
 
 
 def _route(box: Side, caller: Side, options: Options) -> DialRoute | None:

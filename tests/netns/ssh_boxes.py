@@ -180,8 +180,21 @@ class SshBox(Namespace):
         passwd = self.base / "passwd"
         passwd.write_text(passwd.read_text().replace("/bin/bash", shutil.which(program)))
 
+    def configure_sshd(self, lines):
+        """Add to the server's config, and wait until it has been read."""
+        with open(self.base / "sshd_config", "a") as config:
+            config.write(f"{lines}\n")
+        before = self.sshd_log().count("Server listening")
+        enter = ["nsenter", "--target", str(self.pid), "--mount", f"--pid=/proc/{self.pid}/ns/pid_for_children"]
+        wait_until(lambda: not subprocess.run([*enter, "test", "-s", "/run/sshd.pid"], check=False).returncode, "a pid")
+        subprocess.run([*enter, "sh", "-c", "kill -HUP $(cat /run/sshd.pid)"], check=True)
+        wait_until(lambda: self.sshd_log().count("Server listening") > before, f"sshd on {self.name}")
+
+    def sshd_log(self):
+        return (self.base / "sshd.log").read_text()
+
     def logins(self):
-        return (self.base / "sshd.log").read_text().count("Accepted ")
+        return self.sshd_log().count("Accepted ")
 
 
 class Network(ExitStack):

@@ -1,13 +1,12 @@
 """``sotbus link`` and ``unlink`` through a real sshd, run by ordinary users."""
 
-import compileall
 import json
 import re
 import sys
 
 import pytest
 from netns.boxes import wait_until
-from netns.ssh_boxes import PASSWORD, Network
+from netns.ssh_boxes import PASSWORD
 from support.paths import ROOT
 from support.tools import require_tool
 
@@ -16,20 +15,6 @@ from sotbus.config import loader
 pytestmark = pytest.mark.lab
 
 LISTEN = "tcp://*:7710"
-
-
-@pytest.fixture(scope="module")
-def tools(namespaces):
-    require_tool("sshd", "openssh-server")
-    require_tool("ssh", "openssh-client")
-    for folder in ("sotbus", "plugins"):  # the users cannot write the cache
-        compileall.compile_dir(ROOT / folder, quiet=1)
-
-
-@pytest.fixture
-def network(tools, tmp_path):
-    with Network(tmp_path) as network:
-        yield network
 
 
 def roles(shell):
