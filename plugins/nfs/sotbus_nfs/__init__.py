@@ -1,4 +1,4 @@
-"""The ``nfs`` plugin: a comm folder that several boxes share over NFS (see docs/topologies.md).
+"""The ``nfs`` plugin: a comm folder that several boxes share over NFS (see docs/shared-folders.md).
 
 Every command imports this module, so it must not load pluggy or trio. The hooks are in :mod:`.hooks`.
 """

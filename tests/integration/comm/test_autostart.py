@@ -144,3 +144,13 @@ def test_a_restart_with_an_invalid_peers_file_leaves_the_node_running(home):
     (home.record.parent / f"{home.client().box.declared_host}.peers.toml").write_text("[pears]\n")
     assert "peers.toml:1" in home.run("node", "restart", status=1)
     assert home.nodes() == running
+
+
+def test_the_variables_of_plugins_come_from_the_starter_or_else_from_setup(home):
+    saved = {**home.environ, "AGENT": "old", "TICKET": "saved", "OTHER": "saved"}
+    node = launch.describe(saved, str(home.config), saved["SOT_COMM_HOME"], str(home.state), ["AGENT", "TICKET"])
+    record(home, **node | {"command": ["/bin/sh", "-c", 'echo "$AGENT $TICKET $OTHER." >"$HOME/seen"']})
+    ensure_node(home.client(AGENT="new", OTHER="new"), 0)
+    seen = home.path / "seen"
+    until(lambda: seen.exists() and seen.read_text())
+    assert seen.read_text() == "new saved .\n"

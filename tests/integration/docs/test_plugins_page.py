@@ -172,6 +172,11 @@ def test_the_example_of_addresses_takes_its_own_scheme_alone(tmp_path: Path) -> 
     assert "spool:/FOLDER" in plugins.address_problem(box.host, "tcp://x:1")
 
 
+def test_the_examples_of_pairing_and_of_the_environment_answer(tmp_path):
+    assert asked("sotbus_pairing", tmp_path)[0].link_methods()["example"].dial("gpu", "") == "spool:/srv/spool/gpu"
+    assert asked("sotbus_environment", tmp_path)[0].variables() == ["HTTPS_PROXY"]
+
+
 def test_the_examples_of_an_identity_and_a_server_config_answer(tmp_path):
     assert asked("sotbus_identity", tmp_path)[0].identity().name == "trainer.batch"
     plugins, box = asked("sotbus_server_config", tmp_path)
