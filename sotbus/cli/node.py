@@ -132,7 +132,7 @@ def _delivery_lines(status: NodeStatus) -> list[str]:
         transport = own.get("transport")
         transport = transport if isinstance(transport, dict) else {}
         listening, refused, peers = (transport.get(key) for key in ("listening", "refused", "peers"))
-        parts = [f"listening on {output.shown(str(listening))}"] if listening else []
+        parts = [f"listening on {output.shown(listening)}"] if listening and isinstance(listening, str) else []
         if server := transport.get("server"):
             parts.append(f"connected to {output.shown(str(server))}")
         if fault := transport.get("fault"):

@@ -592,12 +592,14 @@ def test_the_node_command_shows_refusals(nodes: NodeWorld) -> None:
     peer = {"name": "ann.box1", "malformed": 3}
     transport = {"listening": "tcp://10.0.0.1:7710", "refused": {"unknown key": 2}, "peers": [peer]}
     status["deliveries"] = {"zmq": {"malformed": 4, "transport": transport}, "odd": {"transport": "?"}}
+    status["deliveries"]["ssh"] = {"transport": {"listening": True}}  # it has no address to show
     status["restarts"] = {"zmq": 5}
     up = {"up": True, "up_s": 1, "round_trip_s": None, "address": "", "node": "u.far", "role": "linked"}
     status["links"] = [up | {"clash": clash("linked", "linked")}]
     status["malformed"] = 6
     status["not_woken"] = {"3f2b": "a draft is in the prompt"}
     status["inbound"] |= {"malformed": 7, "requests": 8}
+    assert "delivery  ssh" not in "\n".join(format_status(NodeStatus.read(status)))
     lines = {line.split()[0]: line for line in format_status(NodeStatus.read(status))}
     assert lines["delivery"] == (
         "delivery  zmq: listening on tcp://10.0.0.1:7710; restarts: 5; "
