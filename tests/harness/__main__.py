@@ -25,7 +25,7 @@ from harness.scenario import load_scenarios
 
 ROOT = Path(__file__).parents[2]
 
-TOOLS = ("tmux", "npm", "unshare", "bwrap", "socat")
+TOOLS = ("tmux", "npm", "unshare", "ssh", "sshd", "bwrap", "socat")
 """Without the last two, Claude Code silently runs commands outside its sandbox."""
 
 
@@ -60,7 +60,8 @@ def run(scenario, programs):
 
 
 def main():
-    if missing := [tool for tool in TOOLS if not shutil.which(tool)]:
+    path = f"{os.environ['PATH']}:/usr/sbin"
+    if missing := [tool for tool in TOOLS if not shutil.which(tool, path=path)]:
         sys.exit(f"make harness needs these programs: {', '.join(missing)}")
     scenarios = select(os.environ.get("ONLY", ""))
     started = time.monotonic()

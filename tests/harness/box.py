@@ -10,6 +10,7 @@ import sys
 import sysconfig
 import venv
 from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
 
 from harness.agents import unique
@@ -20,7 +21,7 @@ from harness.terminal import BOUND_S, Terminal, wait_until
 class Box:
     def __init__(self, home, model):
         self.home, self.model = home, model
-        self.terminals = []
+        self.terminals, self.others = [], []
         self.claimed = {}
         """The agents that have joined, by ID."""
         self.hooks_reviewed = False
@@ -29,6 +30,15 @@ class Box:
         path = os.pathsep.join((str(Path(sys.executable).parent), str(home.programs / ".bin"), os.environ["PATH"]))
         self.environ = home.environ(os.environ) | {"PATH": path}
         self.person = {"SOT_COMM_SELF_FILE": str(home.path / "person")}
+
+    def another(self, host):
+        """A second box with its own home, host name and node. It is not set up yet."""
+        runtime = self.home.path / f"{host}-runtime"
+        runtime.mkdir(mode=0o700)
+        other = Box(replace(self.home, path=self.home.path / host), self.model)
+        other.environ |= {"SOT_SELF_HOST": host, "XDG_RUNTIME_DIR": str(runtime)}
+        self.others.append(other)
+        return other
 
     def hide_default_agents(self):
         """Take Claude Code and Codex off the PATH."""
@@ -178,3 +188,6 @@ class Box:
             print(f"--- {path}", *path.read_text().splitlines()[-20:], sep="\n")
         for command in ("node", "recipients"):
             self.sotbus(command, status=None)
+        for other in self.others:
+            if other.node_name:
+                other.dump()

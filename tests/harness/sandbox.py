@@ -12,6 +12,9 @@ SCRATCH = Path("/run/home")
 
 UID = 1000
 
+ACCOUNT = f"me:*:{UID}:{UID}::{SCRATCH}/me:/bin/bash"
+"""The sandbox's own user. ssh and sshd need one, and the machine's account with this ID may be missing or locked."""
+
 SETUP = f"""
 set -e
 ip link set lo up
@@ -19,6 +22,8 @@ mount -n -t tmpfs -o mode=755 tmpfs /run
 mkdir {SCRATCH} /run/tmp
 mount -n --bind "$1" {SCRATCH}
 shift
+(grep ^root: /etc/passwd; echo '{ACCOUNT}') >/run/passwd
+mount -n --bind /run/passwd /etc/passwd
 mount -n -t tmpfs tmpfs /run/tmp
 while [ "$1" != -- ]; do
     case $1 in /tmp/*) mkdir -p "/run$1"; mount -n --bind "$1" "/run$1" ;; esac

@@ -1,22 +1,16 @@
 """Agents on two boxes, which `sotbus link` has linked over loopback."""
 
 import re
-from dataclasses import replace
 
 from harness.agents import Claude, Codex, unique
-from harness.box import Box
 from harness.scenario import scenario
 from harness.scenarios.mail import MESSAGE_ID
 from harness.terminal import wait_until
 
 
 def linked_box(box):
-    """A second box with its own home, host name and node."""
-    home = replace(box.home, path=box.home.path / "far")
-    runtime = box.home.path / "far-runtime"
-    runtime.mkdir(mode=0o700)
-    far = Box(home, box.model)
-    far.environ |= {"SOT_SELF_HOST": "far", "XDG_RUNTIME_DIR": str(runtime)}
+    """A second box, linked by invitations."""
+    far = box.another("far")
     far.set_up()
     invitations = [
         re.search(r"--accept (\S+)", one.sotbus("link", "--invite", "--address", "127.0.0.1", "--port", port))[1]
