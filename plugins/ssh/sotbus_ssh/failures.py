@@ -19,9 +19,9 @@ _HOST_KEY = re.compile(r"Host key verification failed|asks for input: The authen
 _REFUSED = re.compile(r"Permission denied \(|Too many authentication failures|a jump host asks for input")
 
 _NETWORK = re.compile(
-    r"^ssh: connect to host|Could not resolve hostname|open failed: connect failed|timed out|not responding"
-    r"|_exchange_identification|banner exchange|Connection reset|Broken pipe|closed by remote host"
-    r"|Connection closed by UNKNOWN|System is (booting up|going down)",
+    r"^ssh: connect to host|Could not resolve hostname|open failed: connect failed|^Timeout, server"
+    r"|(Connection|Operation) timed out|_exchange_identification|banner exchange|Connection reset|Broken pipe"
+    r"|closed by remote host|Connection closed by UNKNOWN|System is (booting up|going down)",
     re.MULTILINE,
 )
 """The messages of a failure that sshd does not count against the user, and that may end by itself."""
@@ -39,7 +39,7 @@ class Failure(NamedTuple):
 
 
 def explain(destination: str, host: str, status: int | None, errors: str) -> Failure:
-    """Explain why ssh ended before the other node had answered. An unknown failure of ssh counts as a failed login.
+    """Explain why ssh ended before the other node had answered. An unknown failure counts as a failed login.
 
     :param host: the box that was linked.
     :param errors: the end of the standard error of ssh, which includes banners and the output of shell profiles.
@@ -54,14 +54,17 @@ def explain(destination: str, host: str, status: int | None, errors: str) -> Fai
     def first(pattern: re.Pattern[str]) -> str:
         return next((line for line in lines if pattern.search(line)), "")
 
+    if said := next((line for line in reversed(lines) if line.startswith(BRIDGE)), ""):
+        return Failure(f"on {host}: {said.removeprefix(BRIDGE)}")
+    if status is None or status <= 0:  # the node closed the stream, or ssh was killed
+        return Failure(f"{where} ended before the node there answered")
     if status != SSH_FAILED:
-        if said := next((line for line in reversed(lines) if line.startswith(BRIDGE)), ""):
-            return Failure(f"on {host}: {said.removeprefix(BRIDGE)}")
-        problem = "was not found" if status in NOT_FOUND else "is too old" if status == USAGE else "did not start"
-        said = f": {lines[-1]}" if lines else ""
-        hint = f"install this version of sotbus there, then run 'sotbus link {shlex.quote(destination)}'"
-        is_installed = status not in (*NOT_FOUND, USAGE)
-        return Failure(f"sotbus {problem} on {host} (exit status {status}){said}", "" if is_installed else hint)
+        said = f" on {host} (exit status {status})" + (f": {lines[-1]}" if lines else "")
+        if status in (*NOT_FOUND, USAGE):
+            hint = f"install this version of sotbus there, then run 'sotbus link {shlex.quote(destination)}'"
+            return Failure(f"sotbus {'is too old' if status == USAGE else 'was not found'}{said}", hint)
+        # Some sites ask for a second factor after the login, and count each refusal.
+        return Failure(f"sotbus did not start{said}", f"run 'sotbus doctor' there, {again} here", is_login=True)
     if line := first(_HOST_KEY):
         return Failure(f"{where} failed: {line}", f"{login} and check the host key, {again} here", is_login=True)
     line = first(_REFUSED)

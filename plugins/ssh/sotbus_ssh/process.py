@@ -22,6 +22,9 @@ ERROR_BYTES = 1 << 14
 EXIT_S = 0.5
 """Seconds that ssh gets to pass on its last input and exit, before it is killed."""
 
+STATUS_S = 3.0
+"""Seconds to wait for the exit status after ssh has closed its output."""
+
 Explain = Callable[[int | None, str], Exception]
 
 
@@ -70,7 +73,7 @@ class SshStream(trio.abc.Stream):
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
         if data := await self._stdio.receive_some(max_bytes):
             return bytes(data)
-        with trio.move_on_after(EXIT_S):
+        with trio.move_on_after(STATUS_S):
             await self._process.wait()
         fd = self._errors.fileno()
         errors = os.pread(fd, ERROR_BYTES, max(0, os.fstat(fd).st_size - ERROR_BYTES))
