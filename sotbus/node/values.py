@@ -306,6 +306,7 @@ class Outgoing:
     :param has_failed: the node itself is retrying this message, and has already reported a failure.
     :param describe: the sender wants to know the recipient's state. If another node reports it, it is in ``recipient``.
     :param may_hold: the message may wait on this node if its destination is unreachable.
+    :param is_first: no earlier attempt can have filed this message, although it has an ID for later ones.
     :param written_at: when a message that has waited on this node was written, in seconds since the epoch; else 0.
     """
 
@@ -325,6 +326,7 @@ class Outgoing:
     describe: bool = False
     recipient: RecipientNote | None = None
     may_hold: bool = False
+    is_first: bool = False
     written_at: float = 0.0
 
     @property

@@ -24,6 +24,7 @@ class PeerSend(Request[results.SendResult], op="send", for_agents=False, is_mail
     :param to: a recipient on the receiving node, or ``recipient@node`` to have the message forwarded.
     :param got: for a reply, identifies the mailbox that received the original message, for example by a session ID.
     :param once: the request might be retried, so the node must record the message's ID to avoid delivering it twice.
+    :param first: with ``once``, no earlier attempt can have filed the message, so the node need not search old mail.
     :param live_only: refuse the message, instead of queueing it, if the recipient is not live.
     :param describe: add the recipient's name and state to the result, if the sending node may list recipients.
     """
@@ -35,6 +36,7 @@ class PeerSend(Request[results.SendResult], op="send", for_agents=False, is_mail
     once: bool = False
     live_only: bool = False
     describe: bool = False
+    first: bool = False
 
 
 class PeerAck(Request[results.Acknowledged], op="ack", for_agents=False):

@@ -6,7 +6,7 @@ from contextlib import ExitStack, closing
 from types import SimpleNamespace
 
 import pytest
-from compat.machine import Machine, Session
+from compat.machine import Machine, Session, kill
 from compat.releases import WORKING_TREE
 from support.world import until
 from support.zmq_ends import reserved
@@ -93,6 +93,31 @@ def test_a_notice_reaches_an_old_node_once(release, link):
         until(lambda: both.new.json("jobs")[-1].get("notice") == "sent")
         [text] = texts(both.old)
         assert text.startswith(f'Job {job["id"]} "false" failed')
+
+
+@pytest.mark.since("882dd3d")
+def test_an_old_node_receives_held_mail_once(link):
+    both = link(*RIGHTS, "--hold", "7d", old_options=RIGHTS)
+    new, old, to = both.new, both.old, f"old@{both.old_node}"
+    [question] = old.json("send", f"new@{new.json('node')[0]['node']}", "question")
+    [live] = new.json("send", to, "live")
+    kill(old.machine.node)
+    until(lambda: not new.json("node")[0]["links"][0]["up"])
+    sent = [*new.json("send", to, "held"), *new.json("reply", question["id"], "held reply")]
+    assert [one["outcome"] for one in (live, *sent)] == ["delivered", "held", "held"]
+    kill(new.machine.node)
+    [path] = new.machine.base.glob(".local/state/**/node.db")
+    with closing(sqlite3.connect(path)) as database, database:  # as if no attempt had been answered
+        database.execute("UPDATE held SET number = number + 1000, tried_at = at")
+        columns = "peer, node, address, got, size, at, until, tried_at, tried_elapsed"
+        database.execute(f"INSERT INTO held SELECT 1, ?, {columns} FROM held LIMIT 1", (live["id"],))
+        database.execute("UPDATE crossings SET filed = 0")
+    old.machine.serve()
+    new.machine.serve()
+    until(lambda: not new.json("held"))
+    assert texts(old) == ["live", "held", "held reply"]
+    old("reply", sent[0]["id"], "got it")
+    assert texts(new) == ["question", "got it"]
 
 
 def test_an_entry_without_allow_leaves_bare_names_local(link):

@@ -112,6 +112,7 @@ class PeerService:
             hop = Hop(peer.name, forwarded=sender.node != peer.name, live_only=request.live_only)
             new = Outgoing(sender, to, request.text, fields, deadline, replied_to=replied_to, hop=hop)
             new.id, new.assigned_id = (message_id, None) if request.once else (None, message_id)
+            new.is_first = request.first and message_id not in self._receipts.recent
             new.describe = request.describe and peer.may(LIST)
             sent = await self._expectations.send(new)
             result = sent.result()

@@ -270,7 +270,7 @@ def _rebuild(letter: HeldLetter) -> tuple[Outgoing, Dispatch]:
     recipient = Name(ANON) if crossing.sender == ANON else parse(crossing.sender).recipient
     sender = Sender(origin["kind"], recipient, crossing.origin, origin.get("label", ""))
     new = Outgoing(sender, record.address, value["msg"], fields, trio.current_time() + FEDERATED_S)
-    new.written_at = record.at
+    new.written_at, new.is_first = record.at, record.attempt is None
     if crossing.re:
         new.replied_to = crossing.indexed(record.got)._replace(message_id=crossing.re)
     return new, Dispatch(crossing.message_id, REMOTE, "", record.address, "", value["from"], node=record.peer)

@@ -184,7 +184,7 @@ class HeldMail:
         if (queue := self._queue(sent.node, node)) is not None and queue.is_ahead_of(sent.address):
             why = f"it follows {counted(queue.addresses.total(), 'message')} held for {node}"
             return await self._hold(new, sent, attempt, why)
-        began = Attempt.now()
+        began, new.is_first = Attempt.now(), not new.is_repeatable
         try:
             return await self._remote.send(new, sent, once=True)
         except SotbusError as error:

@@ -209,7 +209,7 @@ class Remote:
             fields[message.HELD_FOR] = min(max(1, round(time.time() - new.written_at)), message.MAX_HELD_S)
         to = "" if new.replied_to else recipient if node == sent.node else sent.address
         got = new.replied_to.mailbox if new.replied_to else ""
-        request = PeerSend(to, new.text, fields, got, once or new.is_repeatable, live_only, new.describe)
+        request = PeerSend(to, new.text, fields, got, once or new.is_repeatable, live_only, new.describe, new.is_first)
 
         async def ask(crossing: Crossing) -> Crossing:
             try:

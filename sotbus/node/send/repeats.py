@@ -49,7 +49,7 @@ class IdempotencyKey:
 
     ``key`` is the sender's idempotency key. Two requests with the same ``key`` match only if they also have the same
     ``sender`` and ``target`` (the recipient's address as the sender wrote it). A ``message_id``, in contrast, must be
-    unique across all senders.
+    unique across all senders. ``is_first`` spares the search for that ID in old mail, which takes longer than a send.
     """
 
     sender: str
@@ -57,6 +57,7 @@ class IdempotencyKey:
     text_hash: bytes
     key: str | None
     message_id: str | None
+    is_first: bool = False
 
     @classmethod
     def of(cls, new: Outgoing) -> IdempotencyKey | None:
@@ -74,7 +75,9 @@ class IdempotencyKey:
             check_message_id(new.id)
         if new.key is not None and not (new.key.isprintable() and 0 < len(new.key) <= MAX_KEY):
             raise BadRequest(f"the key must be 1 to {MAX_KEY} printable characters; nothing was sent")
-        return cls(sender.retry_owner, new.to, hashlib.sha256(new.text.encode()).digest(), new.key, new.id)
+        return cls(
+            sender.retry_owner, new.to, hashlib.sha256(new.text.encode()).digest(), new.key, new.id, new.is_first
+        )
 
 
 class Repeats:
@@ -116,7 +119,7 @@ class Repeats:
         by_key, by_id = _find(self._store.read, once)
         if by_key is None and by_id is not None and once.key:  # the key names that message from now on
             self._store.change(partial(_note_key, once, by_id.message_id))
-        if not (by_key or by_id) and once.message_id and self._is_taken(once.message_id):
+        if not (by_key or by_id) and once.message_id and not once.is_first and self._is_taken(once.message_id):
             raise Conflict(f"the message ID {bounded(once.message_id)} is already in use; nothing was sent")
         return by_key or by_id
 

@@ -11,8 +11,10 @@ from functools import partial
 import pytest
 from support.federation import federation
 from support.held import behind_a_hub, held, linked, next_notice, sql, start, stop, until_drained
+from support.http_client import HttpClient
+from support.mcp_client import CLIENT
 from support.paths import TESTS
-from support.world import until
+from support.world import ENTRY, until
 
 from sotbus.config import peers_edit
 
@@ -57,6 +59,64 @@ def test_sends_and_replies_wait_through_a_restart_and_arrive_in_order(federation
     assert writer.send(reader.address, "three", "--key", "k")["outcome"] == "delivered"
     reader.ok("reply", keyed["id"], "thanks")
     assert (texts(writer), texts(reader), held(desk)) == (["question", "four", "thanks"], [], [])
+
+
+PYTHON = """\
+import asyncio, sotbus, sotbus.aio, sotbus.sync
+def refusal(send):
+    try:
+        send()
+    except sotbus.SotbusError as error:
+        return error.code
+with sotbus.sync.open_bus("blocking") as bus:
+    print(bus.send("reader@laptop", "sync").outcome, bus.ask("reader@laptop", "ask", 0))
+    print(refusal(lambda: bus.send("reader@laptop", "no", hold=False)))
+    print(refusal(lambda: bus.ask("reader@laptop", "no", hold=False)))
+print(refusal(lambda: sotbus.send("reader@laptop", "no", hold=False)))
+async def main():
+    async with sotbus.aio.open_bus("awaiting") as bus:
+        print((await bus.receipt((await bus.send("reader@laptop", "asyncio")).id)).state)
+asyncio.run(main())
+"""
+
+
+def test_http_mcp_and_python_hold_mail_unless_told_not_to(federation):
+    desk, laptop = linked(federation, "[http]\nsocket = true\n")
+    writer, reader = desk.agent("writer"), laptop.agent("reader")
+    stop(laptop, desk)
+
+    def use(agent, *calls):
+        calls = json.dumps([[*call, None] for call in calls])
+        return json.loads(agent.command(sys.executable, "-c", CLIENT, str(ENTRY), stdin=calls)[1])
+
+    http, message = HttpClient(str(desk.socket.parent / "http.sock")), {"to": "reader@laptop", "text": "text"}
+    posted = http.post("/v1/messages", message)
+    assert (posted.status, posted.body["outcome"]) == (202, "held")
+    assert http.post("/v1/messages", message | {"hold": False}).error == (503, "unavailable")
+    sent, refused = use(writer, ("send", message), ("send", message | {"hold": False}))
+    assert (sent["outcome"], "Do not send it again" in sent["waits"], "unavailable" in refused) == ("held", True, True)
+    _, out, errors = desk.agent().command(sys.executable, "-c", PYTHON)
+    assert out.split() == ["held", "None", *["unavailable"] * 3, "held"], errors
+    start(laptop)
+    until_drained(desk)
+    [inbox] = use(reader, ("inbox", {}))
+    found = [(entry["text"], entry["written"] < entry["at"]) for entry in inbox["messages"]]
+    assert found == [(text, True) for text in ("text", "text", "sync", "ask", "asyncio")]
+
+
+def test_doctor_warns_of_mail_that_has_waited_for_a_day(federation):
+    desk, laptop = linked(federation)
+    stop(laptop, desk)
+    desk.agent("writer").send("reader@laptop")
+
+    def check():
+        return next(one for one in json.loads(desk.command("doctor", "--json").stdout) if one["name"] == "held-mail")
+
+    assert "sotbus held" not in str(check())
+    desk.process.end()
+    sql(desk, "UPDATE held SET at = at - 90000")
+    start(desk)
+    assert ("the oldest written 1d ago" in check()["text"], "sotbus held" in check()["remedy"]) == (True, True)
 
 
 @pytest.mark.parametrize("hold", [None, "off"])

@@ -21,6 +21,16 @@ def framed(*values):
     return frame.framed(values, "token", str)
 
 
+def test_held_mail_says_when_it_was_written():
+    text = framed(mail(held_s=7200) | {"ts": "2027-01-05T17:00:00Z"})
+    assert ' written="2027-01-05T15:00:00Z, 2h 0m before it arrived">' in text
+
+
+@pytest.mark.parametrize(("held_s", "ts"), [('"><x', "2027-01-05T17:00:00Z"), (-1, "2027-01-05T17:00:00Z"), (1, None)])
+def test_an_invalid_time_of_writing_is_left_out(held_s, ts):
+    assert "written" not in framed(mail(held_s=held_s) | {"ts": ts})
+
+
 @settings(max_examples=100, derandomize=True, deadline=None)
 @given(st.lists(st.tuples(HOSTILE, HOSTILE, HOSTILE), min_size=1, max_size=3))
 def test_each_message_stays_in_one_frame_and_the_summary_in_one_line(parts):

@@ -327,6 +327,15 @@ def test_a_store_of_version_1_is_brought_up_to_date_in_its_place(path: Path) -> 
     after.close()
 
 
+def test_a_store_of_version_13_gains_the_tables_of_held_mail(path: Path) -> None:
+    old = Store(str(path), migrations=MIGRATIONS[:13])
+    old.intend([intent("1")])
+    old.close()
+    store = Store(str(path))
+    assert (store.intent_of("1"), store.read("SELECT * FROM held, returned")) == (intent("1"), [])
+    store.close()
+
+
 # ---- several threads
 
 
