@@ -69,6 +69,7 @@ def _show(message: InboxMessage, ages: Ages, given: Namespace, mark: str = "") -
         output.out(as_json(dumps(message).encode()))
         return
     remarks = f"{ages.of(message.at)}{', expired' * message.expired}{', a reply' * bool(message.re)}"
+    remarks += f", written {message.written}{ages.of(message.written)}" if message.written else ""
     heading = output.shown(f"#{message.number} from {message.from_} ({message.at}{remarks})")
     output.out(mark + output.colour(heading, output.BOLD))
     text = output.shown(message.text.removesuffix("\n"), newlines=True)

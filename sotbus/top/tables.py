@@ -233,6 +233,7 @@ def message_lines(message: PastMessage, names: Mapping[str, str]) -> list[Styled
     """
     who = f"to {names.get(message.to, message.to)}" if message.to else f"from {sender_name(message, names)}"
     marks = "".join(f" [{mark}]" for mark in ("unread", "expired") if message.get(mark))
+    marks += f" [written {message.written}]" if message.written else ""
     indent = "  " if message.re else ""
     heading = StyledLine(shown(f"{indent}{message.at} {'reply ' * bool(message.re)}{who}{marks}"), "bold")
     text = shown(message.text, newlines=True).expandtabs(4).split("\n")

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
+from sotbus.label import ANONYMOUS
 from sotbus.node.expect.wording import excerpt
 from sotbus.text import duration
 from sotbus.wire import message
@@ -30,6 +31,14 @@ def start_of(letter: HeldLetter) -> str:
     return excerpt((message.parse(letter.line) or {}).get("msg", ""))
 
 
+def _where_text_is(letter: HeldLetter) -> str:
+    """Say how to get a returned text. The person cannot ask for it as a session can, and so gets it in the notice."""
+    value: Any = message.parse(letter.line)
+    if letter.crossing.sender == ANONYMOUS or message.is_from_person(value["sotbus"]):
+        return f"Its text was:\n{value['msg']}"
+    return "'sotbus message ID --body' prints its text."
+
+
 def describe_return(letter: HeldLetter, returned: ReturnRecord) -> tuple[str, dict[str, object]]:
     """Return the text and the fields of the notice about a returned message."""
     waited_s = max(0, round(returned.at - letter.record.at))
@@ -38,7 +47,7 @@ def describe_return(letter: HeldLetter, returned: ReturnRecord) -> tuple[str, di
     lines = (
         f'Returned after {duration(waited_s)}: your message {message_id} to {address} {end}: "{start_of(letter)}"',
         f"{returned.reason.capitalize()}: {returned.detail}.",
-        f"{ADVICE[returned.reason]} 'sotbus message ID --body' prints its text.",
+        f"{ADVICE[returned.reason]} {_where_text_is(letter)}",
     )
     fields = {"kind": RETURNED, "message": returned.message_id, "to": returned.address, "reason": returned.reason}
     return "\n".join(lines), {**fields, "detail": returned.detail, "waited_s": waited_s}

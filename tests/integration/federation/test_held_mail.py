@@ -214,7 +214,17 @@ def test_the_limits_refuse_new_mail_and_cancelling_makes_room(federation):
     assert desk.command("held", "cancel", "--all", "--node", "other").stdout == "no mail is held for other\n"
     assert len(desk.command("held", "cancel", "--all", "--node", "laptop").stdout.splitlines()) == 2
     assert send("x")["outcome"] == "held"
-    until(lambda: sum(text.startswith("Returned") for text in desk.texts()) == 2)  # for the person: cron has no mailbox
+    until(lambda: len(desk.texts()) == 2)  # for the person, since cron has no mailbox
+    assert desk.command("human").stdout.count("Its text was:\n    x\n") == 2
+
+
+def test_the_person_sees_when_held_mail_was_written(federation):
+    desk, laptop = linked(federation, '[human]\ninbox = "human@laptop"\n', '[human]\ninbox = "human"\n')
+    stop(laptop, desk)
+    assert desk.agent("writer").send("human", "the run is done")["outcome"] == "held"
+    start(laptop)
+    until_drained(desk)
+    assert ", written 20" in laptop.command("human").stdout
 
 
 def test_a_full_mailbox_delays_only_its_own_mail(federation):
