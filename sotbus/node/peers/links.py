@@ -13,6 +13,7 @@ from sotbus.config.peers import clash
 from sotbus.errors import BadRequest, Refused, SotbusError
 from sotbus.node.log.log import Rate
 from sotbus.node.peers.names import NameCheck
+from sotbus.node.process import drop_tracebacks
 from sotbus.node.values import FILE_S, GRACE_S
 from sotbus.plugin.protocols import Destination, Filing, NotSentError, OutcomeUnknownError
 from sotbus.text import seconds
@@ -205,7 +206,7 @@ class Links:
             await self.check_names(node, bound_s)
             bound_s = max(0.0, deadline - trio.current_time())
         up = self.up.get(node, ())
-        failure: NotSentError | None = None
+        failures: list[NotSentError] = []
         for plugin in sorted(self.deliveries, key=lambda name: name not in up):
             delivery = self.deliveries[plugin]
             try:
@@ -214,11 +215,14 @@ class Links:
                         return read_response(await delivery.ask(node, operation.op, _payload(operation), bound_s), node)
                 elif mail is not None and delivery.reaches(destination):
                     return await _deliver(delivery, node, mail, bound_s)
-            except NotSentError as error:
-                failure, bound_s = failure or error, deadline - trio.current_time()
-                if bound_s <= 0:
+            except SotbusError as error:
+                drop_tracebacks(error)  # the transport's frames hold the request, and often the error
+                if not isinstance(error, NotSentError):
+                    raise
+                failures.append(error)
+                if (bound_s := deadline - trio.current_time()) <= 0:
                     break
-        raise failure or NotSentError(f"no link to {node}; nothing was sent")
+        raise failures.pop(0) if failures else NotSentError(f"no link to {node}; nothing was sent")
 
     def _needs_greeting(self, destination: Destination) -> bool:
         """Return whether a request must wait for a ``hello``, as on a connection that is new or not made yet."""

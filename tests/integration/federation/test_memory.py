@@ -21,7 +21,7 @@ def test_refused_mail_does_not_wait_for_the_garbage_collector(federation):
 
     def refuse(to, count):
         for _ in range(count):
-            assert wire.ask("send", {"to": to, "text": TEXT})["code"] in ("not_found", "unavailable")
+            assert wire.ask("send", {"to": to, "text": TEXT})["code"] in ("not_found", "unavailable", "not_here")
         return [psutil.Process(site.process.process.pid).memory_info().rss / 2**20 for site in (hub, east)]
 
     def growth(to):
@@ -34,5 +34,5 @@ def test_refused_mail_does_not_wait_for_the_garbage_collector(federation):
         grown = {to: growth(to) for to in ("nobody@east", "nobody@hub")}
         west.process.end()
         hub.until_links(west.name, up=False)
-        grown["unreachable"] = growth("nobody@west")
+        grown |= {to: growth(to) for to in ("nobody@west", "@nobody")}
     assert max(grown.values()) < 5, grown  # the texts of each kind are 9.5 MiB
