@@ -120,6 +120,7 @@ class Agent:
 
     async def report(self) -> None:
         while True:
+            self.counts["horizon"] = self.sender.horizon()
             print(json.dumps(self.counts), flush=True)
             await asyncio.sleep(REPORT_S)
 

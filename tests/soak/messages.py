@@ -35,10 +35,7 @@ def run(base: Path, messages: int, seed: int, survivor: str) -> list[str]:
     (base / "counts.json").write_text(json.dumps(counts, indent=0, sort_keys=True))
     (base / "samples.json").write_text(json.dumps(samples))
     problems = [f"not exercised: {one}" for one in missing]
-    routes, share = (f"{counts[f'{way}: accepted']:,} {way}" for way in traffic.ROUTES), traffic.crossing_share(counts)
-    print(f"routes: {', '.join(routes)}; {share:.1%} crossed a link")
-    if share < traffic.MIN_CROSSING:
-        problems.append(f"fewer than {traffic.MIN_CROSSING:.0%} of the messages crossed a link")
+    print("routes:", ", ".join(f"{counts[f'{way}: accepted']:,} {way}" for way in traffic.ROUTES))
     print("errors:", ", ".join(f"{n:,} {name[5:]}" for name, n in counts.most_common() if name.startswith("code ")))
     print("faults:", ", ".join(f"{n} x {name}" for name, n in sorted(faults.done.items())))
     if errors := _errors_logged(folder):
@@ -52,6 +49,8 @@ def run(base: Path, messages: int, seed: int, survivor: str) -> list[str]:
         return [*problems, f"the checker found {len(verdict.faults):,} faults"]
     if verdict.counts[checker.ACCEPTED, True] < messages:
         problems.append("the journals have too few accepted messages")
+    if verdict.crossing_share < traffic.MIN_CROSSING:
+        problems.append(f"fewer than {traffic.MIN_CROSSING:.0%} of the messages crossed a link")
     missed = planting.missed(folder, base / "planted")
     print(f"planted faults: {len(planting.KINDS) - len(missed)} of {len(planting.KINDS)} found", flush=True)
     return problems + [f"the checker missed a planted fault: {kind}" for kind in missed]
@@ -76,12 +75,15 @@ def _drive(
         faults.progress, faults.forwarded = accepted, counts[f"{traffic.FORWARDED}: accepted"]
         samples.append(last := resources.sample(survivor, accepted))
         missing = [one for one in required if not (counts[one] or faults.done[one])]
+        if traffic.crossing_share(counts) < (traffic.MIN_CROSSING + traffic.AIMED_CROSSING) / 2:
+            missing.append("enough mail across links")
         is_over = accepted >= messages and (not missing or now - short_at > OVERTIME_S)
         if is_over or now - printed_at >= PRINT_S:
             rate = (accepted - printed) / (now - printed_at)
             print(
                 f"{now - begun:5.0f} s {accepted:9,} accepted ({rate:,.0f} a second), "
-                f"{counts[checker.FAILED]:,} failed, {counts[checker.UNKNOWN]:,} unknown; "
+                f"{counts[checker.HELD]:,} held, {counts[checker.FAILED]:,} failed, "
+                f"{counts[checker.UNKNOWN]:,} unknown; "
                 f"{faults.done.total()} faults; {last.mib:.1f} MiB, {last.files} files, {last.threads} threads"
                 + (f"; waiting for {', '.join(missing[:3])}" if missing and accepted >= messages else ""),
                 flush=True,

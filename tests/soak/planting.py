@@ -5,11 +5,15 @@ from __future__ import annotations
 import json
 import os
 import shutil
+from contextlib import suppress
 from pathlib import Path
 
 from soak import checker
 
 KINDS = ("lost", "doubled", "misfiled", "altered", "torn", "filed despite failure", "never sent", "never shown")
+KINDS += ("returned twice", "filed and returned", "held and lost")
+
+REPORTED_AS = {"held and lost": "lost"}
 
 
 def missed(base: Path, copy: Path) -> list[str]:
@@ -17,7 +21,7 @@ def missed(base: Path, copy: Path) -> list[str]:
     planted = plant(base, copy)
     found = {(fault.kind, fault.tag) for fault in checker.check(copy).faults}
     shutil.rmtree(copy)
-    return [kind for kind in KINDS if (kind, planted[kind]) not in found]
+    return [kind for kind in KINDS if (REPORTED_AS.get(kind, kind), planted[kind]) not in found]
 
 
 def plant(base: Path, copy: Path) -> dict[str, str]:
@@ -43,9 +47,10 @@ def plant(base: Path, copy: Path) -> dict[str, str]:
     lines[altered] = with_text(json.loads(lines[altered])["msg"][:-1] + "\a")
     lines[torn] = lines[torn][:-9] + b"\n"
     _replace(paths[mailbox], b"".join(lines))
+    planted |= _plant_in_held_mail(copy)
     reader = max(copy.glob("journal/*.shown"), key=lambda path: path.stat().st_size)
     shown = reader.read_text().splitlines()
-    skipped = next(tag for tag in reversed(shown) if tag not in accepted)
+    skipped = next(tag for tag in reversed(shown) if tag.removeprefix(checker.NOTICE) not in planted.values())
     _replace(reader, "".join(f"{line}\n" for line in shown if line != skipped).encode())
     return planted | {
         "torn": mailbox,
@@ -53,6 +58,30 @@ def plant(base: Path, copy: Path) -> dict[str, str]:
         "never sent": "nobody.1",
         "never shown": skipped,
     }
+
+
+def _plant_in_held_mail(base: Path) -> dict[str, str]:
+    """Repeat a notice, and add one for a held message that was delivered. Remove another such message."""
+    paths = checker.mailboxes(base)
+    held = {one["tag"]: one for one in checker.entries(base) if one["outcome"] == checker.HELD and "child" not in one}
+    found: dict[str, tuple[Path, bytes]] = {}
+    for path in paths.values():
+        with path.open("rb") as file:
+            for line in file:
+                with suppress(ValueError):  # the torn line
+                    if (tag := checker.tag_of(json.loads(line)["msg"])).removeprefix(checker.NOTICE) in held:
+                        found[tag] = path, line
+    twice = next(tag for tag in held if checker.NOTICE + tag in found)
+    both, lost = [tag for tag in held if tag in found and checker.NOTICE + tag not in found][:2]
+    path, line = found[checker.NOTICE + twice]
+    _replace(path, path.read_bytes() + line)
+    notice = json.loads(line)
+    notice["msg"] = notice["msg"].replace(twice, both)
+    notice["sotbus"]["notice"]["reason"] = "expired"
+    _replace(path, path.read_bytes() + json.dumps(notice).encode() + b"\n")
+    path, line = found[lost]
+    _replace(path, path.read_bytes().replace(line, b""))
+    return {"returned twice": twice, "filed and returned": both, "held and lost": lost}
 
 
 def _victims(base: Path) -> tuple[str, str, list[str]]:

@@ -16,7 +16,8 @@ class Relay:
     def __init__(self, target: str) -> None:
         self._target = ("127.0.0.1", int(target.rpartition(":")[2]))
         self._listener = socket.create_server(("127.0.0.1", 0))
-        self.address = f"tcp://127.0.0.1:{self._listener.getsockname()[1]}"
+        self.port = self._listener.getsockname()[1]
+        self.address = f"tcp://127.0.0.1:{self.port}"
         self.connections = self.held = 0
         self._flowing = {UP: threading.Event(), DOWN: threading.Event()}
         self._lock = threading.Lock()

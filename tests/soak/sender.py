@@ -11,7 +11,8 @@ from collections.abc import Awaitable, Callable, Iterator
 from typing import IO, Any
 
 from soak import traffic
-from soak.checker import ACCEPTED, FAILED, UNKNOWN, digest
+from soak.checker import ACCEPTED, FAILED, HELD, UNKNOWN, digest
+from soak.long_absence import horizon
 from soak.traffic import LOCAL, WORKER, Ids, Target
 from soak.wire import LOST, Wire
 
@@ -24,7 +25,7 @@ PER_CONNECTION = 16
 """A node works on no more requests of one connection at a time."""
 
 ONCE = {"no key": 87, "key": 12, "chosen ID": 1}
-"""How a message is protected against being filed twice, in percent."""
+"""How a message is protected against being filed twice, in percent, once each way has been accepted."""
 
 CHOSEN = "c"
 """Ends a tag that is also the message's ID. Other nodes know that message by a derived ID."""
@@ -36,7 +37,10 @@ RETRIES = 8
 PAUSE_S, BUS_PAUSE_S = 0.05, 0.2
 """After a failure; between the sends through the Python API, which cost the most."""
 
-SLOW_S = 0.2
+HELD_PAUSE_S = 0.3
+"""After a held message. New mail queues behind held mail, so it must come more slowly than that is delivered."""
+
+SLOW_S = 0.5
 """The longest gap between a sender's local messages while too few cross a link. Local mail is faster on any machine."""
 
 REFUSALS = ("gone", "not_found", "not_here")
@@ -52,6 +56,7 @@ class Sender:
         self._name = traffic.name_of(role, node)
         self._sockets, self._journal, self._counts = sockets, journal, counts
         self._chance = random.Random(f"{seed} {self._name}")
+        self._retrying: list[float] = []
         self._serials = itertools.count()
         self._to_answer = {way: deque[Target](maxlen=100) for way in traffic.ROUTES}
         self._old: dict[str, list[Target]] = {way: [] for way in traffic.ROUTES}
@@ -66,6 +71,10 @@ class Sender:
         if len(self._old[way]) < 1000 and self._chance.random() < OLD_SHARE:
             self._old[way].append(reply)
 
+    def horizon(self) -> float:
+        """The latest horizon (:mod:`soak.long_absence`) from before which no message is being retried."""
+        return min(self._retrying, default=horizon())
+
     async def run(self, in_flight: dict[str, int], bus: Bus | None) -> None:
         """Until ``is_paused``, and every message has its outcome."""
         self._in_flight = in_flight
@@ -76,9 +85,13 @@ class Sender:
                     for number in range(count):
                         if number % PER_CONNECTION == 0:
                             wires = Wire(f"{self._sockets}/agent.sock"), Wire(f"{self._sockets}/sotbus.sock")
-                        tasks.create_task(self._by_wire(way, chosen, *wires))
+                        tasks.create_task(self._by_wire(way, chosen, *wires, may_hold=number == 0))
                     if bus is not None:
                         tasks.create_task(self._by_bus(way, targets, bus))
+
+    async def _slow_down(self, way: str) -> None:
+        if way == LOCAL and traffic.crossing_share(self._counts) < traffic.AIMED_CROSSING:
+            await asyncio.sleep(SLOW_S * self._in_flight[LOCAL] * self._chance.random())
 
     def _choose(self, targets: list[Target]) -> Iterator[Target]:
         """Each target once, so that a short run has the rare ones too; then by weight."""
@@ -86,7 +99,10 @@ class Sender:
         while True:
             yield from self._chance.choices(targets, [one.weight for one in targets], k=1000)
 
-    async def _by_wire(self, way: str, targets: Iterator[Target], addresses: Wire, handles: Wire) -> None:
+    async def _by_wire(
+        self, way: str, targets: Iterator[Target], addresses: Wire, handles: Wire, *, may_hold: bool
+    ) -> None:
+        """:param may_hold: for one task of each route, whose messages to an address must then arrive in order."""
         chance = self._chance
 
         async def file(payload: dict[str, Any]) -> dict[str, Any]:
@@ -98,21 +114,22 @@ class Sender:
             return response | {"id": once} if once and response.get("ok") else response
 
         async def send(payload: dict[str, Any]) -> dict[str, Any]:
-            return await addresses.ask("send", payload)
+            return await addresses.ask("send", payload | {"hold": may_hold})
 
         while not self.is_paused:
-            if way == LOCAL and traffic.crossing_share(self._counts) < traffic.AIMED_CROSSING:
-                await asyncio.sleep(SLOW_S * self._in_flight[LOCAL] * chance.random())
+            await self._slow_down(way)
             if self._to_answer[way] and chance.random() < REPLY_SHARE:
                 is_old = self._old[way] and chance.random() < OLD_SHARE
                 target = chance.choice(self._old[way]) if is_old else self._to_answer[way].pop()
             else:
                 target = next(targets)
             if target.kind.startswith("plain"):
-                await self._send(way, target, file, is_plain=True)
+                await self._send(way, target, file, handles, is_plain=True)
             else:
                 as_worker = self._role == "review" and not target.re and chance.random() < 0.1
-                await self._send(way, target, send, as_worker=as_worker)
+                await self._send(
+                    way, target, send, addresses, as_worker=as_worker, may_hold=may_hold, in_order=may_hold
+                )
 
     async def _by_bus(self, way: str, targets: list[Target], bus: Bus) -> None:
         """Here sotbus's own client decides whether an outcome is unknown, and appends to local handles by itself."""
@@ -123,12 +140,15 @@ class Sender:
                 sent = await bus.send(**payload)
             except SotbusError as error:
                 return _refusal(error)
-            return {"ok": True, "id": sent.id}
+            return {"ok": True, "id": sent.id, "outcome": sent.outcome}
 
         while not self.is_paused:
             await asyncio.sleep(BUS_PAUSE_S)
+            await self._slow_down(way)
             target = self._chance.choices(targets, [one.weight for one in targets])[0]
-            outcome = await self._send(way, target, send, is_plain=None if target.to[0] == "@" else False)
+            is_plain = None if target.to[0] == "@" else False
+            outcome = await self._send(way, target, send, None, is_plain=is_plain, may_hold=True)
+            self._counts[f"Python API: {outcome}"] += 1
             self._counts[f"{way} Python API: {outcome}"] += 1
             if way == LOCAL and self._chance.random() < 0.3:
                 await self._broadcast(bus)
@@ -146,10 +166,22 @@ class Sender:
         return tag, f"{tag} {FILLER[number % 50 : 60 + number % 200] if number else FILLER}"
 
     async def _send(
-        self, way: str, target: Target, ask: Ask, *, is_plain: bool | None = False, as_worker: bool = False
+        self,
+        way: str,
+        target: Target,
+        ask: Ask,
+        wire: Wire | None,
+        *,
+        is_plain: bool | None = False,
+        as_worker: bool = False,
+        may_hold: bool = False,
+        in_order: bool = False,
     ) -> str:
         """:param is_plain: whether the line has no attested sender; None if that is so unless it has a key."""
-        once = self._chance.choices(tuple(ONCE), ONCE.values())[0]
+        weights = [share if self._counts[f"{way} {one}: {ACCEPTED}"] else 50 for one, share in ONCE.items()]
+        once = self._chance.choices(tuple(ONCE), weights)[0]
+        if may_hold and target.mailbox is None:  # a return frees the key, so each retry could be returned too
+            once = "no key"
         tag, text = self._new(WORKER if as_worker else self._role, CHOSEN if once == "chosen ID" else "")
         payload = {"to": target.to, "text": text} | {"key": {"key": tag}, "chosen ID": {"id": tag}}.get(once, {})
         entry: dict[str, Any] = {"tag": tag, "mailbox": target.mailbox, "digest": digest(text), "to": target.to}
@@ -163,13 +195,18 @@ class Sender:
         is_plain = once == "no key" if is_plain is None else is_plain
         entry["sender"] = self._name if is_plain else f"{sender}@{self._node}"
 
-        responses = await self._attempts(ask, payload, can_retry=once != "no key")
+        repeats = self._chance.random() < REPEAT_SHARE or not self._counts[f"{way} repeat: {ACCEPTED}"]
+        responses = [await ask(payload)] if once == "no key" else await self._attempts(ask, wire, payload, repeats)
         outcomes = [_outcome(response) for response in responses]
-        outcome = entry["outcome"] = next(one for one in (ACCEPTED, UNKNOWN, FAILED) if one in outcomes)
+        outcome = entry["outcome"] = next(one for one in (ACCEPTED, HELD, UNKNOWN, FAILED) if one in outcomes)
+        if may_hold and way != LOCAL:
+            entry["home"] = traffic.own_mailbox(WORKER if as_worker else self._role, self._node, self._ids)
+        if in_order and "@" in target.to[1:] and not (target.child or as_worker) and outcome in (ACCEPTED, HELD):
+            entry["place"] = next(self._serials)
         entry["told"] = [
             f"{one} {response.get('code', '')}".strip() for one, response in zip(outcomes, responses, strict=True)
         ]
-        if outcome != ACCEPTED:
+        if outcome in (UNKNOWN, FAILED):
             entry["error"] = responses[-1]["error"]
         if once != "chosen ID" or way == LOCAL:
             entry["ids"] = [response["id"] for response in responses if response.get("id")]
@@ -178,6 +215,10 @@ class Sender:
         labels += ["repeat"] * (outcomes.count(ACCEPTED) > 1)
         labels += ["retry of an unknown outcome"] * (outcomes[0] == UNKNOWN and len(outcomes) > 1)
         self._note(entry, way, *labels)
+        if outcome == HELD:
+            more = ["to nobody"] * (target.mailbox is None)
+            more += ["no answer"] * any("did not answer" in response.get("waits", "") for response in responses)
+            self._counts.update(f"{label}: held" for label in (*labels, *more))
         if responses[-1].get("code") in REFUSALS and target.mailbox is None:
             self._counts[f"{way} {target.kind}: refused"] += 1
         for response in responses:
@@ -185,23 +226,37 @@ class Sender:
                 self._counts[f"code {response['code']}: {_outcome(response)}"] += 1
                 self._counts[f"{self._node}: connection lost"] += response is LOST
         if outcome != ACCEPTED:
-            await asyncio.sleep(PAUSE_S)
+            await asyncio.sleep(HELD_PAUSE_S if outcome == HELD else PAUSE_S)
         return outcome
 
-    async def _attempts(self, ask: Ask, payload: dict[str, Any], *, can_retry: bool) -> list[dict[str, Any]]:
+    async def _attempts(
+        self, ask: Ask, wire: Wire | None, payload: dict[str, Any], repeats: bool
+    ) -> list[dict[str, Any]]:
+        """Send a message that has a key or an ID. :param repeats: send it again even if it succeeds."""
+
+        async def retry() -> bool:
+            if wire is not None:
+                await wire.ready()
+            if horizon() != began:  # a key protects a retry for a day only
+                return False
+            self._retrying.append(began)
+            responses.append(await ask(payload))
+            self._retrying.remove(began)
+            return True
+
+        began = horizon()
         responses = [await ask(payload)]
-        if can_retry and _outcome(responses[0]) != ACCEPTED:
+        if not responses[0].get("ok"):
             for number in range(RETRIES if _outcome(responses[0]) == UNKNOWN else 1):
                 await asyncio.sleep(min(PAUSE_S * 2**number, 1))
-                responses.append(await ask(payload))
-                if responses[-1].get("ok"):
+                if not await retry() or responses[-1].get("ok"):
                     break
-        elif can_retry and self._chance.random() < REPEAT_SHARE:
-            responses.append(await ask(payload))
+        elif repeats:
+            await retry()
         return responses
 
     def _note(self, entry: dict[str, Any], way: str, *labels: str) -> None:
-        self._journal.write(json.dumps(entry) + "\n")
+        self._journal.write(json.dumps(entry | {"crosses": way != LOCAL}) + "\n")
         self._counts[entry["outcome"]] += 1
         self._counts[f"{way}: {entry['outcome']}"] += 1
         for label in labels:
@@ -209,6 +264,8 @@ class Sender:
 
 
 def _outcome(response: dict[str, Any]) -> str:
+    if response.get("outcome") == HELD:
+        return HELD
     return ACCEPTED if response.get("ok") else UNKNOWN if response.get("outcome_unknown") else FAILED
 
 

@@ -25,7 +25,7 @@ def soak(folder: Path, *words: str) -> str:
 
 
 def test_a_few_messages_with_every_fault(tmp_path: Path) -> None:
-    assert "planted faults: 8 of 8 found" in soak(tmp_path, "--messages", "1000", "--cuts", "0")
+    assert "planted faults: 11 of 11 found" in soak(tmp_path, "--messages", "1000", "--cuts", "0")
 
 
 def test_one_power_cut_of_each_kind(lab_tools: None, tmp_path: Path) -> None:

@@ -6,10 +6,9 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from soak.checker import ACCEPTED, turn_key
+from soak.checker import ACCEPTED, HELD, turn_key
 
-HUB = "ann.hub"
-NODES = (HUB, "ann.east", "ann.west")
+HUB, BY_ZMQ, BY_SSH = NODES = ("ann.hub", "ann.east", "ann.west")
 
 ROLES = {
     "talk": "claude",  # a session with a handle, which reads and sends through the Python API too
@@ -57,12 +56,12 @@ def in_flight(messages: int) -> dict[str, int]:
 
     A long run needs many, which share their syncs. A short one must get to the rare targets of each route.
     """
-    return {LOCAL: 16, LINKED: 8, FORWARDED: 4} if messages >= 20_000 else {LOCAL: 1, LINKED: 2, FORWARDED: 2}
+    return {LOCAL: 16, LINKED: 8, FORWARDED: 4} if messages >= 20_000 else {LOCAL: 1, LINKED: 3, FORWARDED: 3}
 
 
 def crossing_share(counts: Counter[str]) -> float:
-    """The share of the accepted messages that crossed a link."""
-    return 1 - counts[f"{LOCAL}: {ACCEPTED}"] / max(1, counts[ACCEPTED])
+    """The share of the accepted and held messages that are for another node."""
+    return 1 - counts[f"{LOCAL}: {ACCEPTED}"] / max(1, counts[ACCEPTED] + counts[HELD])
 
 
 def name_of(role: str, node: str) -> str:
@@ -135,8 +134,11 @@ def required() -> Iterator[str]:
         for what in ("reply", "no key", "key", "chosen ID", "Python API", "repeat", "retry of an unknown outcome"):
             yield f"{way} {what}: accepted"
         yield f"{way} no key: unknown"
+        if way != LOCAL:
+            yield from (f"{way} {what}: held" for what in ("ID", "no key"))
     yield from (f"{way} bare address: accepted" for way in (LOCAL, LINKED))
     yield "local broadcast: accepted"
+    yield from (f"{what}: held" for what in ("reply", "key", "Python API", "to nobody", "no answer"))
     for node in NODES:
         yield from (f"{name_of(role, node)}: woken" for role in ("talk", "review", "deaf"))
         yield from (f"{name_of(role, node)}: read" for role in ("talk", "review", "guard"))

@@ -59,13 +59,17 @@ class Wire:
 
     async def ask(self, op: str, payload: dict[str, Any]) -> dict[str, Any]:
         """The response's payload, or ``LOST``."""
-        while self._connection is None or not self._connection.is_usable:
-            await self._connect()
+        await self.ready()
         connection, number = self._connection, next(self._numbers)
         response = connection.waiting[number] = asyncio.get_running_loop().create_future()
         connection.asked += 1
         connection.transport.write(request(number, op, payload))
         return await asyncio.shield(response)
+
+    async def ready(self) -> None:
+        """Wait until a request would be sent at once."""
+        while self._connection is None or not self._connection.is_usable:
+            await self._connect()
 
     async def must(self, op: str, **payload: Any) -> dict[str, Any]:
         """Repeat a request until the node has answered it, which must be with a success."""

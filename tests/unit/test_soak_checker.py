@@ -36,7 +36,17 @@ class Files:
         self.filed("moved", TURN, to=CHILD)
         copy = {"id": "other", "thread": "ID-moved", "origin": ORIGIN}
         self.filed("moved", SESSION, to="P", msg="to=P/scout agent_id=a1\nmoved text", sotbus=copy)
-        self.shown = [*(f"m{number}" for number in range(6)), "maybe", "all>talk"]
+        for place, tag in enumerate(("late", "later")):
+            self.sent(tag, "held", home=SESSION, to="talk@hub", place=place, crosses=True)
+            self.filed(tag)
+        self.sent("back", "held", mailbox=None, home=SESSION, ids=["ID-back"], crosses=True)
+        self.returned("back", "unknown recipient")
+        self.shown = [*(f"m{number}" for number in range(6)), "maybe", "all>talk", "late", "later"]
+
+    def returned(self, tag: str, reason: str, mailbox: str = SESSION) -> None:
+        text = f'Returned after 2s: your message ID-{tag} to talk@hub was not delivered: "{tag} text"'
+        notice = {"kind": "returned", "message": f"ID-{tag}", "reason": reason}
+        self.filed(tag, mailbox, msg=text, to="P", sotbus={"notice": notice})
 
     def sent(self, tag: str, outcome: str, **more: Any) -> None:
         entry = {"tag": tag, "outcome": outcome, "mailbox": INBOX, "sender": "S@ann.east"}
@@ -76,7 +86,40 @@ def test_the_checker_imports_only_the_standard_library() -> None:
 def test_correct_files_pass(files: Files) -> None:
     verdict = checker.check(files.write())
     assert not verdict.faults
-    assert verdict.counts == {("accepted", True): 8, ("failed", False): 1, ("unknown", True): 1, ("unknown", False): 1}
+    others = [("held", False), ("failed", False), ("unknown", True), ("unknown", False)]
+    assert verdict.counts == {("accepted", True): 8, ("held", True): 2} | dict.fromkeys(others, 1)
+    assert verdict.returns == {("unknown recipient", False): 1}
+    assert verdict.crossing_share == 2 / 11
+
+
+@pytest.mark.parametrize(
+    ("tag", "reason", "mailbox", "faults"),
+    [
+        ("late", "outcome unknown", SESSION, set()),
+        ("late", "outcome unknown", TURN, {("altered", "returned:late")}),
+        ("late", "refused", SESSION, {("filed and returned", "late")}),
+        ("back", "unknown recipient", SESSION, {("returned twice", "back")}),
+    ],
+)
+def test_a_notice_must_be_single_true_and_with_the_sender(files: Files, tag, reason, mailbox, faults) -> None:
+    files.returned(tag, reason, mailbox)
+    assert files.faults() == faults
+
+
+def test_held_mail_may_not_vanish(files: Files) -> None:
+    files.lines[SESSION].pop()
+    assert files.faults() == {("lost", "back")}
+
+
+def test_held_mail_for_a_recipient_that_exists_may_not_be_returned(files: Files) -> None:
+    files.sent("wanted", "held", home=SESSION)
+    files.returned("wanted", "unknown recipient")
+    assert files.faults() == {("returned without cause", "wanted")}
+
+
+def test_held_mail_must_keep_its_order(files: Files) -> None:
+    files.lines[INBOX].reverse()
+    assert files.faults() == {("out of order", "late")}
 
 
 def test_each_planted_fault_is_found_and_the_run_is_unchanged(files: Files, tmp_path: Path) -> None:
@@ -96,12 +139,12 @@ def test_an_unknown_outcome_may_not_be_filed_twice(files: Files) -> None:
 
 @pytest.mark.parametrize("mailbox", [SESSION, TURN])
 def test_mail_for_a_subagent_may_be_once_in_each_mailbox(files: Files, mailbox: str) -> None:
-    files.lines[mailbox] *= 2
+    files.lines[mailbox].append(files.lines[mailbox][0])
     assert files.faults() == {("doubled", "moved")}
 
 
 def test_mail_that_was_not_handed_over_is_lost(files: Files) -> None:
-    files.lines[SESSION].clear()
+    del files.lines[SESSION][0]
     assert files.faults() == {("lost", "moved")}
 
 
