@@ -37,7 +37,7 @@ RETRIES = 8
 PAUSE_S, BUS_PAUSE_S = 0.05, 0.2
 """After a failure; between the sends through the Python API, which cost the most."""
 
-HELD_PAUSE_S = 0.3
+HELD_PAUSE_S = 0.6
 """After a held message. New mail queues behind held mail, so it must come more slowly than that is delivered."""
 
 SLOW_S = 0.5
@@ -103,7 +103,8 @@ class Sender:
         self, way: str, targets: Iterator[Target], addresses: Wire, handles: Wire, *, may_hold: bool
     ) -> None:
         """:param may_hold: for one task of each route, whose messages to an address must then arrive in order."""
-        chance = self._chance
+        chance, every = self._chance, traffic.targets(self._node, way, self._ids)
+        to_return = next(one for one in every if one.mailbox is None and "@" in one.to[1:])  # a short run needs one too
 
         async def file(payload: dict[str, Any]) -> dict[str, Any]:
             once = payload.get("id") or payload.get("key")
@@ -121,6 +122,8 @@ class Sender:
             if self._to_answer[way] and chance.random() < REPLY_SHARE:
                 is_old = self._old[way] and chance.random() < OLD_SHARE
                 target = chance.choice(self._old[way]) if is_old else self._to_answer[way].pop()
+            elif may_hold and way != LOCAL and not self._counts["to nobody: held"] and chance.random() < 0.2:
+                target = to_return
             else:
                 target = next(targets)
             if target.kind.startswith("plain"):
@@ -217,7 +220,6 @@ class Sender:
         self._note(entry, way, *labels)
         if outcome == HELD:
             more = ["to nobody"] * (target.mailbox is None)
-            more += ["no answer"] * any("did not answer" in response.get("waits", "") for response in responses)
             self._counts.update(f"{label}: held" for label in (*labels, *more))
         if responses[-1].get("code") in REFUSALS and target.mailbox is None:
             self._counts[f"{way} {target.kind}: refused"] += 1

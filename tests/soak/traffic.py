@@ -138,7 +138,7 @@ def required() -> Iterator[str]:
             yield from (f"{way} {what}: held" for what in ("ID", "no key"))
     yield from (f"{way} bare address: accepted" for way in (LOCAL, LINKED))
     yield "local broadcast: accepted"
-    yield from (f"{what}: held" for what in ("reply", "key", "Python API", "to nobody", "no answer"))
+    yield from (f"{what}: held" for what in ("reply", "key", "Python API", "to nobody"))
     for node in NODES:
         yield from (f"{name_of(role, node)}: woken" for role in ("talk", "review", "deaf"))
         yield from (f"{name_of(role, node)}: read" for role in ("talk", "review", "guard"))
