@@ -235,8 +235,10 @@ class Receipts:
             return None
         if read.count == entry.number and read.hash and read.hash != cursor.cksum(self.index.line_of(entry) or b""):
             return None  # the line that the cursor counted was removed, and this message took its number
-        if (read.count or 0) > self.index.lines_in(folder.inbox(entry.mailbox)):
-            return _fact(UNKNOWN, "", f"the cursor {path} is past the end of the mailbox")
+        if (read.count or 0) > self.index.lines_in(inbox := folder.inbox(entry.mailbox)):
+            self.index.update_mailbox(entry.kind, entry.mailbox)  # lines may have been appended without the node
+            if (read.count or 0) > self.index.lines_in(inbox):
+                return _fact(UNKNOWN, "", f"the cursor {path} is past the end of the mailbox")
         return _fact(SHOWN, min([at, *later]), f"the cursor {path}")
 
 
