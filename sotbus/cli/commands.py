@@ -1250,7 +1250,7 @@ def _link(parser: Parser) -> None:
 def _unlink(parser: Parser) -> None:
     parser.describe(
         "Remove a link and the settings that only this link needs. If ssh reaches the other box, remove it there "
-        "too. Mail and keys are kept.",
+        "too. Filed mail and keys are kept; held mail is returned to its senders.",
         "  sotbus unlink gpu\n"
         "  sotbus unlink bob.lab --local --yes\n\n"
         "exit status: 0 success on this box, 1 declined or failed, 2 usage error",

@@ -79,4 +79,4 @@ def _show(entry: HeldEntry, given: Namespace) -> None:
     elif entry.state == HELD:
         output.out(output.shown(f"  {entry.id}  {age:<8}  [{entry.from_}] {entry.text}"))
     else:
-        output.out(output.shown(f"returned {entry.id} to {entry.to}, {age}: {entry.reason}: {entry.detail}"))
+        output.out(output.shown(f"returned {entry.id} (for {entry.to}), {age}: {entry.reason}: {entry.detail}"))

@@ -82,6 +82,7 @@ def _announce(client: Client, verb: str, job: Job, given: Namespace) -> None:
             output.answer(advice.for_job(client))
     if not (job.owner or given.to):
         output.err("note: you are in no session, so nobody is told when it ends; 'sotbus jobs' will show the result")
+        output.err("hint: --to ADDRESS sends the result of a job, for example to your inbox: --to human@NODE")
     if job.trouble:
         output.err(output.shown(f"warning: {job.trouble}"))
 

@@ -30,6 +30,7 @@ from sotbus.machine.box import Box
 from sotbus.machine.terminals import wait_until
 from sotbus.node.config import read as read_node_setup
 from sotbus.plugin.own_node import OwnNode
+from sotbus.plugin.protocols import THEN
 from sotbus.setup import defaults, node_steps, systemd
 from sotbus.setup.control import NodeControl
 from sotbus.setup.plan import SetupPlan
@@ -342,10 +343,9 @@ class LocalBox:
             if peer.state == "up":
                 return peer.round_trip_s or 0.0
             if peer.hint or time.monotonic() >= deadline:
-                is_tcp = not peer.address or endpoints.can_dial(peer.address)
-                hint = peer.hint or (
-                    "check the address and the firewall, or use --address and --port" if is_tcp else ""
-                )
+                hint = peer.hint and f"{peer.hint.partition(THEN)[0]}{THEN}run this command again"
+                if not hint and (not peer.address or endpoints.can_dial(peer.address)):
+                    hint = "check the address and the firewall, or use --address and --port"
                 raise SotbusError(f"no answer from {name}: {peer.detail}", hint=hint)
             time.sleep(POLL_S)
 
@@ -356,6 +356,10 @@ class LocalBox:
     def new_names(self) -> dict[str, str]:
         """Return the names under which renamed peers answer this box's node, by their names in the peers file."""
         return {link.node: link.answers_as for link in self._links() if link.answers_as}
+
+    def held_for(self, name: str) -> int:
+        """Return the number of messages that this box's node holds for a peer; 0 if the node is not running."""
+        return sum(link.held.count for link in self._links() if link.node == name and link.held)
 
     def _links_up(self) -> set[str]:
         return {link.node for link in self._links() if link.up}

@@ -20,7 +20,7 @@ from sotbus.link.planning import DialRoute, Options
 from sotbus.link.side import Side
 from sotbus.link.transports import FALLBACK, LinkTransport
 from sotbus.resolve.nodes import may_select
-from sotbus.text import quoted
+from sotbus.text import counted, quoted
 
 UP_S = 15.0
 """How long a new link may take to come up."""
@@ -178,6 +178,8 @@ class Pairing:
         reason = planning.why_peers(first.facts, second.facts, options)
         same_folder = not reason and survey.share_folder(first, second)
         routes, transport = self._find_routes(first, second, options, way)
+        if transport and way and options.nickname is None and second.title == way[0]:
+            options = replace(options, nickname=planning.nickname_from(way[0], first.facts, second.facts))
         changes = planning.plan(
             first.facts, second.facts, routes, options, same_folder=same_folder, transport=transport
         )
@@ -312,6 +314,10 @@ class Pairing:
             halves.append((there, own_entry.name))
         for side, name in halves:
             self.say(f"On {side.facts.name} ({side.title}): remove {name} and any settings that no other link needs.")
+            if held := side.held_for(name):
+                self.say(
+                    f"  {counted(held, 'message')} held for it will be returned undelivered; see 'sotbus held' there."
+                )
         self.confirm()
         by_hand = f"To finish, run 'sotbus unlink --local {here.facts.name}' on {entry.host}."
         for side, name in halves:

@@ -9,8 +9,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
 from sotbus.comm.settings import GUEST, HUB, LINKED, PEER
+from sotbus.config.key import is_dotted
 from sotbus.config.key_file import fingerprint
-from sotbus.config.peers import FORWARD, LIST, RELAYED, REPLY, SEND, Peer
+from sotbus.config.peers import FORWARD, LIST, MAX_NICKNAME, RELAYED, REPLY, SEND, Peer
 from sotbus.errors import BadRequest
 from sotbus.link.config_edit import DEFAULT
 from sotbus.link.facts import Change, Facts
@@ -91,6 +92,16 @@ def why_peers(first: Facts, second: Facts, options: Options) -> str:
     ):
         return f"this box has the hub {first.hub_host}, and --via links only from this box"
     return ""
+
+
+def nickname_from(destination: str, box: Facts, other: Facts) -> str | None:
+    """Return the ssh alias by which ``box`` first links with ``other``, if it is of use as a nickname; else None."""
+    alias = destination.rpartition("@")[2]
+    hosts = [box.host, other.host, *(peer.host for peer in box.peers)]
+    taken = {host.partition(".")[0].lower() for host in hosts}
+    taken |= {peer.nickname.lower() for peer in box.peers if peer.nickname}
+    is_valid = is_dotted(alias) and "." not in alias and len(alias) <= MAX_NICKNAME
+    return alias if is_valid and alias.lower() not in taken and not box.entry_for(other) else None
 
 
 def are_foreign(first: Facts, second: Facts, options: Options) -> bool:

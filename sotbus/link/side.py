@@ -63,6 +63,9 @@ class Side:
         """Return :meth:`LocalBox.starts_by`, or None if the box's release cannot tell."""
         return str(self._ask(lambda value: convert(str, value), "starts_by")) if self.facts.knows_via else None
 
+    def held_for(self, name: str) -> int:
+        return int(self._ask(lambda value: convert(int, value), "held_for", name)) if self.facts.can_hold else 0
+
     def sees_mark(self, name: str, token: str) -> bool:
         return bool(self._ask(lambda value: value == token, "read_mark", name))
 

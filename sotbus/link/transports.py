@@ -7,6 +7,7 @@ from typing import NamedTuple
 from sotbus.config.loader import Config
 from sotbus.errors import BadRequest, ConfigError, SotbusError
 from sotbus.link.config_edit import DEFAULT
+from sotbus.plugin.entry_points import entry_points
 from sotbus.plugin.manager import Plugins
 from sotbus.plugin.protocols import LinkMethod
 from sotbus.text import quoted
@@ -29,13 +30,13 @@ def load(name: str, config: Config, host: str) -> LinkTransport:
     def fail(error: SotbusError) -> None:
         raise error
 
+    hint = f"use --via {FALLBACK} or --via {DEFAULT}, or see that plugin's manual"
+    if all(point.name != name for point in entry_points()):
+        raise BadRequest(f"the plugin {quoted(name)} is not installed; nothing was changed", hint=hint)
     plugins = Plugins.load([name], fail)
     for problems in plugins.read_settings(config).values():
         raise ConfigError(str(problems[0]))
     if (method := plugins.link_methods().get(name)) is None:
-        raise BadRequest(
-            f"the plugin {quoted(name)} does not support 'sotbus link'; nothing was changed",
-            hint=f"use --via {FALLBACK} or --via {DEFAULT}, or see that plugin's manual",
-        )
+        raise BadRequest(f"the plugin {quoted(name)} does not support 'sotbus link'; nothing was changed", hint=hint)
     addresses = plugins.addresses(host).get(name)
     return LinkTransport(name, method, (addresses and addresses.own) or "")

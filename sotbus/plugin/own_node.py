@@ -108,7 +108,7 @@ class OwnNode:
 
         host, address = self._declared_host, peer.address or ""
         if peer.via and all(plugin.name != peer.via for plugin in plugins.loaded):
-            return f"via is {quoted(peer.via)}; add that plugin to 'plugins' in the config"
+            return f"via is {quoted(peer.via)}, which is not in the config's 'plugins'; correct one of the two"
         if address and (why := plugins.address_problem(host, address)):
             return f"address is {quoted(address)}; {why}"
         own = plugins.addresses(host).get(peer.via or "")

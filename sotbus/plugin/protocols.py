@@ -300,6 +300,10 @@ class OutcomeUnknownError(SotbusError):
         super().__init__(text, hint=hint, outcome_unknown=outcome_unknown)
 
 
+THEN = ". Then "
+"""The separator in a link's hint between the remedy and the way to make the node try again."""
+
+
 class DialError(SotbusError):
     """A transport cannot connect to a peer, and must not try again for ``retry_s`` seconds.
 

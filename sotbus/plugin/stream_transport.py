@@ -13,7 +13,7 @@ import trio
 from sotbus.config.peers import Peer
 from sotbus.errors import SotbusError
 from sotbus.plugin.guards import error_hint
-from sotbus.plugin.protocols import BoxFacts, DialError, Inbound, NotSentError
+from sotbus.plugin.protocols import THEN, BoxFacts, DialError, Inbound, NotSentError
 from sotbus.plugin.stream_connection import STREAM_ERRORS, Greeting, StreamConnection
 from sotbus.plugin.stream_settings import StreamSettings
 from sotbus.text import bounded, duration, seconds
@@ -137,11 +137,15 @@ class StreamTransport:
         """Return the state of each link, for ``sotbus peers``, ``top`` and ``doctor``."""
 
         def describe(link: _Link) -> dict[str, Any]:
-            wait_s = 0.0 if link.next_dial is None else link.next_dial - trio.current_time()
-            is_long = wait_s > self._timing.reconnect_max_s
-            why = f"{link.why}; next attempt in {duration(wait_s)}" if is_long else link.why
-            state = "up" if link.connections else "down"
-            return {"name": link.peer.name, "state": state, "why": why, "hint": link.hint}
+            wait_s, hint = 0.0 if link.next_dial is None else link.next_dial - trio.current_time(), link.hint
+            if hint and wait_s > self._timing.reconnect_max_s:
+                hint += f"{THEN}run 'sotbus node restart' on {self.box.host}, or wait {duration(wait_s)}"
+            return {
+                "name": link.peer.name,
+                "state": "up" if link.connections else "down",
+                "why": link.why,
+                "hint": hint,
+            }
 
         return {"listening": self._tasks is not None, "peers": [describe(link) for link in self._links.values()]}
 

@@ -98,7 +98,7 @@ def test_link_offers_ssh_and_the_link_survives_a_cut_and_a_reboot(site):
     entry = laptop.peers()["ann.gpu"]
     assert (entry.role, entry.address, entry.via, entry.hold) == ("hub", "ssh:cluster", "ssh", "7d")
     exchange_mail(laptop, login, "{host}@{host}")
-    laptop.start("sotbus ask gpu@gpu 'which checkpoint?'")
+    laptop.start("sotbus ask gpu@cluster 'which checkpoint?'")
     message_id = re.search(r"id (\w{26})\].*which checkpoint", login.run("sotbus poll --wait 30"))[1]
     login.run(f"sotbus reply {message_id} 'step 4200'")
     assert "step 4200" in laptop.finish()
@@ -109,8 +109,15 @@ def test_link_offers_ssh_and_the_link_survives_a_cut_and_a_reboot(site):
     site.network.switch.run("ip", "link", "set", "dev", "laptop", "down")
     site.wait_for(": down")
     wait_until(lambda: ": down" in login.run("sotbus peers"), "the cut, on the login node")
+    assert "returns by itself" in laptop.run("sotbus doctor", 1)
+    assert login.run("sotbus send laptop@laptop 'while you were away'").startswith("held")
+    assert "ann.gpu, which may know it, is unreachable" in laptop.run("sotbus send gpu@gup typo")
+    assert "1 message held for it will be returned" in laptop.run("sotbus unlink --local gpu", None)
     site.network.switch.run("ip", "link", "set", "dev", "laptop", "up")
     site.wait_for(": up")
+    mail = []
+    wait_until(lambda: mail.append(laptop.run("sotbus poll")) or "gup" in "".join(mail), "the return of the typo")
+    wait_until(lambda: mail.append(laptop.run("sotbus poll")) or "were away" in "".join(mail), "the held message")
 
     pid = json.loads(login.run("sotbus node --json"))["pid"]
     login.run(f"kill -KILL {pid}; rm -r /tmp/sotbus-1000")
@@ -135,7 +142,7 @@ def test_a_refused_login_is_not_repeated_until_the_user_helps(site):
     site.restart()
     peer = site.wait_for("remedy")
     assert "a jump host asks for input" in peer["detail"]
-    assert "next attempt in 3" in peer["detail"]
+    assert "'sotbus node restart' on laptop, or wait 3" in peer["hint"]
     assert "ssh-add" in peer["hint"]
     assert "ssh-add" in laptop.run("sotbus doctor", 1)
     assert "ssh-add" in laptop.run("sotbus top --once")
@@ -166,7 +173,9 @@ def test_a_login_that_needs_a_password_undoes_the_link_with_a_remedy(site):
     site.login.run("rm ~/.ssh/authorized_keys")
     laptop.write("askpass", f"#!/bin/sh\necho {PASSWORD}")
     prompt = "chmod +x ~/askpass; SSH_ASKPASS=~/askpass SSH_ASKPASS_REQUIRE=force"
-    assert "ssh -fNM cluster" in laptop.run(f"{prompt} sotbus link cluster --via ssh --yes", 1)
+    output = laptop.run(f"{prompt} sotbus link cluster --via ssh --yes", 1)
+    assert "ssh -fNM cluster" in output
+    assert output.endswith("Then run this command again\n")
     assert laptop.peers() == site.login.peers() == {}
 
 
@@ -208,7 +217,7 @@ def test_the_transport_of_the_plugin_tutorial_links_boxes(network):
     page = (ROOT / "docs/write-a-plugin.md").read_text()
     source = re.search(r"### `sotbus_flag/unix.py`\n\n```python\n(.*?)```", page, re.DOTALL)[1]
     desk, gpu = network.shell("desk", nfs_home=True), network.shell("gpu", nfs_home=True)
-    assert "'unix' is not installed" in desk.run("sotbus link gpu --via unix --yes", 1)
+    assert '"unix" is not installed' in desk.run("sotbus link gpu --via unix --yes", 1)
     assert "does not support 'sotbus link'" in desk.run("sotbus link gpu --via tmux --yes", 1)
     for shell in (desk, gpu):
         (info := shell.box.base / "site/flag-0.1.dist-info").mkdir()

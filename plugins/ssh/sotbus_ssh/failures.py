@@ -44,12 +44,12 @@ def explain(destination: str, host: str, status: int | None, errors: str) -> Fai
     :param host: the box that was linked.
     :param errors: the end of the standard error of ssh, which includes banners and the output of shell profiles.
     """
-    ssh, again = f"ssh {shlex.quote(destination)}", "then run 'sotbus node restart'"
+    ssh = f"ssh {shlex.quote(destination)}"
     where, login = f"ssh to {destination}", f"run '{ssh}'"
     if other := _OTHER_HOST.search(errors):
         errors, where = errors[other.end() :], f"{destination} led to {other[1]}, and ssh from there to {host}"
         login = f"on {other[1]}, run 'ssh {host}'"
-    lines = [line.strip()[:MAX_LINE] for line in errors.splitlines() if line.strip()]
+    lines = [line.strip().rstrip(".:")[:MAX_LINE] for line in errors.splitlines() if line.strip()]
 
     def first(pattern: re.Pattern[str]) -> str:
         return next((line for line in lines if pattern.search(line)), "")
@@ -64,17 +64,17 @@ def explain(destination: str, host: str, status: int | None, errors: str) -> Fai
             hint = f"install this version of sotbus there, then run 'sotbus link {shlex.quote(destination)}'"
             return Failure(f"sotbus {'is too old' if status == USAGE else 'was not found'}{said}", hint)
         # Some sites ask for a second factor after the login, and count each refusal.
-        return Failure(f"sotbus did not start{said}", f"run 'sotbus doctor' there, {again} here", is_login=True)
+        return Failure(f"sotbus did not start{said}", "run 'sotbus doctor' there", is_login=True)
     if line := first(_HOST_KEY):
-        return Failure(f"{where} failed: {line}", f"{login} and check the host key, {again} here", is_login=True)
+        return Failure(f"{where} failed: {line}", f"{login} and check the host key", is_login=True)
     line = first(_REFUSED)
     if not line and (network := first(_NETWORK)):
         return Failure(f"{where} failed: {network}")
     if other:
-        hint = f"{login} and make it work without a prompt, {again} here"
+        hint = f"{login} and make it work without a prompt"
     else:
         hint = (
-            f"make '{ssh}' work without a prompt: run 'ssh-add' or 'kinit', {again}; or keep a control master "
+            f"make '{ssh}' work without a prompt: run 'ssh-add' or 'kinit', or keep a control master "
             f"open with 'ssh -fNM {shlex.quote(destination)}', which needs ControlPath in your ssh config"
         )
     return Failure(f"{where} failed: {line or (lines[-1] if lines else 'no reason given')}", hint, is_login=True)

@@ -201,6 +201,9 @@ def way_to_hub(place: Place) -> tuple[str, Check]:
             f"{down}: no transport plugin is configured",
             f'add "zmq" to plugins in {where}, then restart the node',
         )
+    if any(peer.name == link.node and peer.via for peer in place.peers):  # the transport has no remedy, and retries
+        hint = "the link returns by itself once the two boxes can reach each other; 'sotbus held' lists what waits"
+        return "", fault(f"{down}: {link.why or 'reason unknown'}", hint)
     return "", fault(
         f"{down}: {link.why or 'reason unknown'}",
         f"check that the node {link.node} is running and trusts this one (run 'sotbus node' there), and that its "

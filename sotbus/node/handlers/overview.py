@@ -300,7 +300,7 @@ def _problems(status: NodeStatus, listed: Mapping[str, Listing], hub: str) -> It
         problem, hint = link.clash or link.fault, DOCTOR_HINT
         if not link.up:
             problem = f"link down: {link.why or 'not connected'}"
-            hint = link.hint or f"start its node, or {DOCTOR_HINT} there"
+            hint = link.hint or f"if that box is online, start its node, or {DOCTOR_HINT} there"
             problem += f"; {ALSO_MISSING}" if link.node == hub else ""
         elif not problem and link.node in listed and (answer := listed[link.node].answer).status != OK:
             problem, hint = f"sessions not listed: {answer.detail}", "run 'sotbus peers' to see its state and rights"

@@ -192,6 +192,8 @@ class HeldMail:
                 raise
             failure = error
         why = f"{node} did not answer" if failure.outcome_unknown else f"{node} is unreachable"
+        if node != sent.node and isinstance(failure, NotSentError):
+            why = f"{node} is not a peer of this node, and {sent.node}, which may know it, is unreachable"
         try:
             return await self._hold(new, sent, attempt or (began if failure.outcome_unknown else None), why)
         except SotbusError as error:

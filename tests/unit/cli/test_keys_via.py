@@ -34,7 +34,7 @@ def test_an_ssh_entry_needs_no_key_and_can_be_changed_and_removed(entries, capsy
 @pytest.mark.parametrize(
     ("words", "error"),
     [
-        ("ann.gpu --via pigeon", "add that plugin to 'plugins'"),
+        ("ann.gpu --via pigeon", "not in the config's 'plugins'"),
         ("ann.gpu --via zmq", "is missing the key 'public_key'"),
         ("ann.gpu --address tcp://gpu:7710", "expected a PUBLIC_KEY"),
         ("ann.gpu --via ssh --address tcp://gpu:7710", "expected ssh:[USER@]HOST"),

@@ -178,7 +178,8 @@ async def test_a_dial_error_sets_the_delay_and_the_hint(autojump_clock):
         near.failures = [DialError("login refused", hint="run kinit", retry_s=1800)]
         await trio.sleep(600)
         near.prepare(NEAR)()
-        assert (near.state()["why"], near.state()["hint"]) == ("login refused; next attempt in 20m 0s", "run kinit")
+        assert near.state()["why"] == "login refused"
+        assert near.state()["hint"] == "run kinit. Then run 'sotbus node restart' on near, or wait 20m 0s"
         with pytest.raises(NotSentError, match="login refused") as caught:
             await near.request(FAR.name, b"hello", 1)
         assert caught.value.hint == "run kinit"

@@ -7,7 +7,7 @@ from sotbus_ssh.transport import OPTIONS
 
 from sotbus.config.peers import is_address
 
-DENIED = "ann@gpu: Permission denied (publickey,password)."
+DENIED = "ann@gpu: Permission denied (publickey,password)"
 OTHER = "sotbus bridge: this box is login2, not login1\n"
 
 
