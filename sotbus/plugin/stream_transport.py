@@ -97,10 +97,11 @@ class StreamTransport:
 
     async def request(self, node: str, request: bytes, deadline_s: float) -> bytes:
         await trio.lowlevel.checkpoint_if_cancelled()
-        link = self._links.get(node)
-        if link is None or not link.connections:
-            why, hint = (f" ({link.why})", link.hint) if link and link.why else ("", "")
-            raise NotSentError(f"no link to {node}{why}; nothing was sent", hint=hint)
+        if (link := self._links.get(node)) is None:
+            raise NotSentError(f"no link to {node}; nothing was sent")
+        if not link.connections:
+            why = link.why or "waiting for it to connect"
+            raise NotSentError(f"{node} is not connected: {why}; nothing was sent", hint=link.hint)
         return await [*link.connections.values()][-1].request(node, request, deadline_s)
 
     async def serve(self, inbound: Inbound) -> None:
