@@ -59,7 +59,7 @@ class NodePlace:
         self.socket = str(self.base / "run" / "sotbus" / "sotbus.sock")
         for folder in (self.base / "run", self.config):
             folder.mkdir(parents=True, mode=0o700)
-        self.environ = {name: value for name, value in os.environ.items() if not name.startswith(INHERITED)} | {
+        self.own_environ = {
             "HOME": str(self.base),
             "XDG_RUNTIME_DIR": str(self.base / "run"),
             "XDG_STATE_HOME": str(self.base / "state"),
@@ -67,6 +67,8 @@ class NodePlace:
             "SOT_COMM_HOME": str(self.comm),
             "SOT_SELF_HOST": host,
         }
+        kept = {name: value for name, value in os.environ.items() if not name.startswith(INHERITED)}
+        self.environ = kept | self.own_environ
 
     @property
     def name(self) -> str:
@@ -80,13 +82,14 @@ class NodePlace:
 
     def configure(self, hub: str, listen: str | None = None) -> str:
         """Write the config and make the key pair; answers the public key."""
-        lines = ['plugins = ["filesystem", "zmq"]', "[topology]", f'hub = "{hub}"']
-        if listen is not None:
-            lines += ["[plugin.zmq]", f'listen = "{listen}"']
-        lines += [SETUP_WAKE, NO_QUOTAS]
-        (self.config / f"{self.host}.toml").write_text("\n".join(lines) + "\n")
+        self.configure_transport("zmq", hub, "" if listen is None else f'[plugin.zmq]\nlisten = "{listen}"')
         self.sotbus("keys", "new")
         return str(json.loads(self.sotbus("keys", "show", "--json"))["public_key"])
+
+    def configure_transport(self, plugin: str, hub: str, more: str = "") -> None:
+        """Write the config of a node whose links use ``plugin``. :param more: further tables."""
+        lines = [f'plugins = ["filesystem", "{plugin}"]', "[topology]", f'hub = "{hub}"', more, SETUP_WAKE, NO_QUOTAS]
+        (self.config / f"{self.host}.toml").write_text("\n".join(lines) + "\n")
 
     def configure_alone(self, wake: str = SETUP_WAKE) -> None:
         """Write the config of a node without links, which loads the default plugins, and so knows the agents."""
