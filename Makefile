@@ -7,12 +7,12 @@ PYTEST := $(BIN)/python -m pytest
 # Most tests wait for a process or a lock, so it takes three workers per core to keep the cores busy.
 WORKERS ?= $(shell echo $$((3 * $$(nproc))))
 
-# These count system calls, not time, so they can run in parallel. The other fault tests need a quiet machine.
+# These count system calls, not time, so they can run in parallel.
 KILL_TESTS := tests/faults/test_kill.py $(wildcard tests/faults/test_kill_*.py)
 
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: demo test slow compat faults lab slurm soak harness bench bench-tiny spec-map versions docs plugin-index pictures lint types clean
+.PHONY: demo test slow compat faults kills other-faults lab slurm soak harness bench bench-tiny spec-map versions docs plugin-index pictures lint types clean
 
 demo: $(VENV)/.run        ## sessions ask, wake and reply, on one node and across two; a job wakes its session
 	@$(BIN)/python demo/demo.py
@@ -26,8 +26,12 @@ slow: $(VENV)/.compiled   ## the slow tests, except those that faults, lab, soak
 compat: $(VENV)/.dev      ## check the working tree against each release, installed from git history
 	$(PYTEST) -q -n 3 --dist loadfile tests/compat
 
-faults: $(VENV)/.dev      ## SIGKILL between each pair of system calls; prints points x operations
+faults: kills other-faults  ## killed processes, failing disks and hostile peers
+
+kills: $(VENV)/.dev       ## SIGKILL between each pair of system calls; prints points x operations
 	$(PYTEST) -m "faults and not lab" -q -raP -n 2 --dist loadgroup $(KILL_TESTS)
+
+other-faults: $(VENV)/.dev  ## the remaining fault tests, in one process
 	$(PYTEST) -m "faults and not lab" -q -s $(addprefix --ignore=,$(KILL_TESTS)) tests
 
 lab: $(VENV)/.dev         ## many boxes in a guest kernel

@@ -181,10 +181,11 @@ class HeldMail:
         if not self._may_hold(new, sent) or (earlier is not None and earlier.filed):
             return await self._remote.send(new, sent)
         node = sent.address.rpartition("@")[2]
+        began = Attempt.now()
         if (queue := self._queue(sent.node, node)) is not None and queue.is_ahead_of(sent.address):
             why = f"it follows {counted(queue.addresses.total(), 'message')} held for {node}"
-            return await self._hold(new, sent, attempt, why)
-        began, new.is_first = Attempt.now(), not new.is_repeatable
+            return await self._hold(new, sent, attempt, why, began.at)
+        new.is_first = not new.is_repeatable
         try:
             return await self._remote.send(new, sent, once=True)
         except SotbusError as error:
@@ -195,7 +196,7 @@ class HeldMail:
         if node != sent.node and isinstance(failure, NotSentError):
             why = f"{node} is not a peer of this node, and {sent.node}, which may know it, is unreachable"
         try:
-            return await self._hold(new, sent, attempt or (began if failure.outcome_unknown else None), why)
+            return await self._hold(new, sent, attempt or (began if failure.outcome_unknown else None), why, began.at)
         except SotbusError as error:
             if failure.outcome_unknown:
                 raise failure from error
@@ -223,9 +224,9 @@ class HeldMail:
                 return queue
         return None
 
-    async def _hold(self, new: Outgoing, sent: Dispatch, attempt: Attempt | None, why: str) -> Dispatch:
+    async def _hold(self, new: Outgoing, sent: Dispatch, attempt: Attempt | None, why: str, at: float) -> Dispatch:
         peer, node = sent.node, sent.address.rpartition("@")[2]
-        crossing, line = describe(new, sent, id_on_links(sent.message_id, new.sender.node), node)
+        crossing, line = describe(new, sent, id_on_links(sent.message_id, new.sender.node), node, at)
         held = self.summary(peer) or HeldSummary(count=0, bytes=0, oldest_s=0)
         if held.count >= self._max_count or held.bytes + len(line) > self._max_bytes:
             raise HoldFull(

@@ -158,14 +158,15 @@ def _refusal(to: str, results: Sequence[Offered]) -> SotbusError:
     return NotHere(unknown)
 
 
-def describe(new: Outgoing, sent: Dispatch, link_id: str, node: str) -> tuple[Crossing, bytes]:
-    """Build the record of a message for ``node``, and the sender's copy of it, which is empty for forwarded mail."""
+def describe(new: Outgoing, sent: Dispatch, link_id: str, node: str, at: float) -> tuple[Crossing, bytes]:
+    """Build the record of a message for ``node``, and the sender's copy of it, which is empty for forwarded mail.
+
+    :param at: when the message was written, in seconds since the epoch.
+    """
     origin: Any = new.fields["origin"]
     thread, re = str(new.fields.get("thread", sent.message_id)), str(new.fields.get("re", ""))
     route = (new.hop.peer, sent.node, sent.kind, sent.mailbox, node)
-    crossing = Crossing(
-        link_id, sent.message_id, thread, re, origin["id"], origin["node"], *route, "", False, time.time()
-    )
+    crossing = Crossing(link_id, sent.message_id, thread, re, origin["id"], origin["node"], *route, "", False, at)
     if new.hop.peer:
         return crossing, b""
     head = (sent.name, sent.address, new.sender.repo, new.text, message.stamp(crossing.at), sent.message_id)
@@ -266,7 +267,7 @@ class Remote:
         Return the updated record. If the other node has already confirmed a message to an address, return the earlier
         record and send nothing. A message to an ``@handle`` is sent again even then.
         """
-        crossing, line = describe(new, sent, link_id, node)
+        crossing, line = describe(new, sent, link_id, node, time.time())
 
         def record() -> Crossing | None:
             earlier = self._crossings.on_link(link_id) if new.is_repeatable else None
