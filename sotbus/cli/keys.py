@@ -213,7 +213,7 @@ def _trust(given: Namespace, here: NodeKeyContext) -> int:
         if old is None:
             raise BadRequest(f"{given.name} is not in {here.peers_file}; nothing was changed")
         output.answer(f"removed     {old.name}")
-        return _done(here, servers=bool(not old.public_key and here.is_identity(old.address)))
+        return _done(here, servers=not (old.public_key or old.via))
     old, peer = _build_peer(given, here, values)
     peers_edit.put(here.peers_file, peer)
     way = f"at {peer.address}" if peer.address else "it connects to this box"
@@ -236,7 +236,7 @@ def _trust(given: Namespace, here: NodeKeyContext) -> int:
     if peer.role == LINKED and here.role() != HUB:
         output.err(f"hint: {peers.BOTH_LINKED}")
     is_new = old is None or old.address != peer.address
-    return _done(here, servers=is_new and not peer.public_key and here.is_identity(peer.address))
+    return _done(here, servers=is_new and not (peer.public_key or peer.via))
 
 
 def _build_peer(given: Namespace, here: NodeKeyContext, values: dict[str, Any]) -> tuple[Peer | None, Peer]:

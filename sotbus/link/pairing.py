@@ -13,12 +13,12 @@ from sotbus.config.key_file import fingerprint
 from sotbus.config.peers import Peer
 from sotbus.errors import BadRequest, SotbusError
 from sotbus.link import endpoints, invitation, planning, probes, report, selection, ssh, survey
-from sotbus.link.config_edit import DEFAULT
+from sotbus.link.config_edit import DEFAULT, FALLBACK
 from sotbus.link.facts import Change, Facts
 from sotbus.link.local import AUTOSTART, UNIT, LocalBox
 from sotbus.link.planning import DialRoute, Options
 from sotbus.link.side import Side
-from sotbus.link.transports import FALLBACK, LinkTransport
+from sotbus.link.transports import LinkTransport
 from sotbus.resolve.nodes import may_select
 from sotbus.text import counted, quoted
 

@@ -7,15 +7,18 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING
 
 from sotbus.comm.settings import GUEST, HUB, LINKED, PEER
 from sotbus.config.key import is_dotted
 from sotbus.config.key_file import fingerprint
 from sotbus.config.peers import FORWARD, LIST, MAX_NICKNAME, RELAYED, REPLY, SEND, Peer
 from sotbus.errors import BadRequest
-from sotbus.link.config_edit import DEFAULT
+from sotbus.link.config_edit import DEFAULT, FALLBACK
 from sotbus.link.facts import Change, Facts
-from sotbus.link.transports import FALLBACK, LinkTransport
+
+if TYPE_CHECKING:
+    from sotbus.link.transports import LinkTransport
 
 GRANTS = {
     HUB: (SEND, REPLY, LIST, RELAYED),

@@ -6,14 +6,11 @@ from typing import NamedTuple
 
 from sotbus.config.loader import Config
 from sotbus.errors import BadRequest, ConfigError, SotbusError
-from sotbus.link.config_edit import DEFAULT
+from sotbus.link.config_edit import DEFAULT, FALLBACK
 from sotbus.plugin.entry_points import entry_points
 from sotbus.plugin.manager import Plugins
 from sotbus.plugin.protocols import LinkMethod
 from sotbus.text import quoted
-
-FALLBACK = "ssh"
-"""The transport that ``sotbus link`` offers if neither box can connect to the other."""
 
 
 class LinkTransport(NamedTuple):

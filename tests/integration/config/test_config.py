@@ -21,6 +21,7 @@ from sotbus_claude.settings import ClaudeSettings
 from sotbus_nats.settings import NatsSettings
 from sotbus_opencode.settings import OpencodeSettings
 from sotbus_slurm.settings import SlurmSettings
+from sotbus_ssh.settings import Settings as SshSettings
 from sotbus_zmq.settings import Settings as ZmqSettings
 from support.plugin_settings import settings_of
 from support.world import World, held
@@ -238,10 +239,10 @@ def test_every_file_of_conf_loads(path: Path) -> None:
 def test_the_reference_file_has_every_key_and_shows_the_defaults(file, examples):
     text = re.sub(r"^# ([a-z_]+ = .+|\[.+\])$", r"\1", (CONF / "reference.toml").read_text(), flags=re.MULTILINE)
     text = text if examples else re.sub(r".*# example\n", "", text)
-    text = text.replace("plugins = [", 'plugins = ["zmq", "nats", "slurm", "apprise", ')
+    text = text.replace("plugins = [", 'plugins = ["zmq", "nats", "ssh", "slurm", "apprise", ')
     made, default = read(file, text), Config()
     kinds = {"zmq": ZmqSettings, "claude": ClaudeSettings, "opencode": OpencodeSettings, "slurm": SlurmSettings}
-    for name, kind in (kinds | {"apprise": AppriseSettings}).items():
+    for name, kind in (kinds | {"apprise": AppriseSettings, "ssh": SshSettings}).items():
         if examples:
             assert set(made.plugin_tables[name]) == {field.name for field in fields(kind)} - {"key_file"}
         else:
@@ -251,7 +252,7 @@ def test_the_reference_file_has_every_key_and_shows_the_defaults(file, examples)
     if examples:
         assert set(made.given) >= {key.attribute for key in config.KEYS}
         return
-    assert made.plugins[4:] == default.plugins
+    assert made.plugins[5:] == default.plugins
     assert Folder.of({}, made.comm_home).root == Folder.of({}).root
     for name in set(made.given) - {"plugins", "plugin_tables", "comm_home"}:
         assert getattr(made, name) == getattr(default, name), name
@@ -746,6 +747,8 @@ def test_show_marks_the_other_values_as_default_or_machine(world: World) -> None
         "comm.mount_wait_s": 10,
         "mail.max_unread": 10_000,
         "mail.max_bytes": 64 << 20,
+        "mail.max_held": 10_000,
+        "mail.max_held_bytes": 64 << 20,
         "mail.receipts_days": 30,
         "limits.sender_per_min": 600,
         "limits.anonymous_per_min": 60,

@@ -167,7 +167,7 @@ def test_error_responses_have_a_code_and_file_nothing(place: Place) -> None:
         if int(status) >= 400
         for code in response["description"].split(", ")
     }
-    elsewhere = {"ambiguous", "gone", "unavailable", "file_failed", "timeout", "internal", "busy"}
+    elsewhere = {"ambiguous", "gone", "unavailable", "file_failed", "timeout", "internal", "busy", "hold_full"}
     assert documented == (seen - {"method_not_allowed"}) | elsewhere
 
 

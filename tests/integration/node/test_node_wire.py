@@ -335,6 +335,9 @@ def test_a_box_that_dialled_in_over_the_socket_is_shown_among_the_links(nodes: N
             "round_trip_s": None,
             "asked_per_s": 0.0,
             "taken_per_s": 0.0,
+            "misnamed": False,
+            "answers_as": "",
+            "hint": "",
         }
         until(lambda: nodes.state()["links"][0]["up_s"] > 0.1)
         shown = nodes.command("node")

@@ -205,7 +205,7 @@ def test_a_plugin_that_is_not_installed_is_named_with_those_that_are(world: Worl
     assert done.returncode == 1
     assert done.stderr.splitlines() == [
         "plugin 'spol' is not installed; installed plugins: antigravity, apprise, claude, codex, filesystem, "
-        "hermes, nats, nfs, opencode, pi, slurm, spool, tmux, zmq",
+        "hermes, nats, nfs, opencode, pi, slurm, spool, ssh, tmux, zmq",
         "hint: install its package, or remove it from 'plugins' in the config",
     ]
 
@@ -251,7 +251,7 @@ def test_all_lists_unconfigured_plugins_without_importing_them(world: World, bro
     first, *others = [line.split() for line in done.stdout.splitlines()[1:]]
     assert first[0] == "filesystem"
     assert sorted(row[0] for row in others) == sorted(
-        [*BUNDLED, "apprise", "nats", "nfs", "slurm", "spool", "tmux", "zmq", *BROKEN]
+        [*BUNDLED, "apprise", "nats", "nfs", "slurm", "spool", "ssh", "tmux", "zmq", *BROKEN]
     )
     assert all(row[-2:] == ["not", "loaded"] for row in others)
     rows = json.loads(broken.plugins(world, ["filesystem"], "--all", "--json").stdout)
