@@ -19,8 +19,7 @@ MIN_MESSAGES = 100_000
 GROWTH = {"mib": 7, "files": 8, "threads": 12}
 """Allowed growth. Files and threads vary with the load.
 
-The memory is a regression limit: a burst of late requests after a link fault adds 5 MiB once. 7 MiB is 12 bytes for
-each message of a full run.
+Memory rises and falls by up to 3 MiB with the requests in flight. 7 MiB is 12 bytes for each message of a full run.
 """
 
 

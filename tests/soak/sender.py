@@ -37,8 +37,11 @@ RETRIES = 8
 PAUSE_S, BUS_PAUSE_S = 0.05, 0.2
 """After a failure; between the sends through the Python API, which cost the most."""
 
-HELD_PAUSE_S = 0.6
-"""After a held message. New mail queues behind held mail, so it must come more slowly than that is delivered."""
+HELD_PAUSE_S, HELD_PAUSE_MAX_S = 0.15, 15
+"""After a held message, for each one since mail for its node last went through.
+
+New mail queues behind held mail, which is sent one message at a time, so the senders must slow down until it drains.
+"""
 
 SLOW_S = 0.5
 """The longest gap between a sender's local messages while too few cross a link. Local mail is faster on any machine."""
@@ -57,6 +60,7 @@ class Sender:
         self._sockets, self._journal, self._counts = sockets, journal, counts
         self._chance = random.Random(f"{seed} {self._name}")
         self._retrying: list[float] = []
+        self._held_in_a_row: Counter[str] = Counter()
         self._serials = itertools.count()
         self._to_answer = {way: deque[Target](maxlen=100) for way in traffic.ROUTES}
         self._old: dict[str, list[Target]] = {way: [] for way in traffic.ROUTES}
@@ -227,8 +231,14 @@ class Sender:
             if not response.get("ok"):
                 self._counts[f"code {response['code']}: {_outcome(response)}"] += 1
                 self._counts[f"{self._node}: connection lost"] += response is LOST
-        if outcome != ACCEPTED:
-            await asyncio.sleep(HELD_PAUSE_S if outcome == HELD else PAUSE_S)
+        node = (target.mailbox or "").partition("/")[0]
+        if outcome == HELD:
+            self._held_in_a_row[node] += 1
+            await asyncio.sleep(min(HELD_PAUSE_S * self._held_in_a_row[node], HELD_PAUSE_MAX_S))
+        elif outcome != ACCEPTED:
+            await asyncio.sleep(PAUSE_S)
+        elif may_hold and "@" in target.to[1:]:
+            del self._held_in_a_row[node], self._held_in_a_row[""]
         return outcome
 
     async def _attempts(
