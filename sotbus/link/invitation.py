@@ -20,7 +20,7 @@ _LINK_LABEL = re.compile(r"(<[^<>|]*)\|[^<>]*>")
 """A chat program's ``<ADDRESS|LABEL>``."""
 
 _DECORATION = re.compile(r"[\s<>'\"`\\\u2018-\u201f\u00ab\u00bb\u2039\u203a]")
-"""What wrapping and quoting add: white space, mail's ``>``, a shell's backslash, and all kinds of quotes."""
+"""Characters that pasting may add: white space, mail's ``>``, a shell's backslash, and all kinds of quotes."""
 
 _FIELDS = re.compile(rf"(?i:{VERSION}),([^,]*),([^,]*),([^,]*),([A-Za-z2-7-]*)\W*\Z")
 """An invitation at the end of a text, with any punctuation after it. The key has hyphens if it was hyphenated."""

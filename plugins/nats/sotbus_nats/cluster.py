@@ -59,7 +59,7 @@ SHUTTING_DOWN = "it is shutting down"
 
 
 class User(Protocol):
-    """What a :class:`Cluster` reports to. Only ``finish`` blocks."""
+    """The receiver of a :class:`Cluster`'s events. Only ``finish`` blocks."""
 
     def foreign(self) -> str:
         """The address of another node, for the check of a server's permissions."""

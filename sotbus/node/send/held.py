@@ -133,8 +133,8 @@ class HeldMail:
     def restore(self, totals: list[tuple[str, str, str, int, int, float]]) -> None:
         """Take up the mail that an earlier run held, given the result of :meth:`HeldTable.totals`."""
         queues: dict[tuple[str, str], HeldQueue] = {}
-        for peer, node, *total in totals:
-            queues.setdefault((peer, node), HeldQueue(peer, node)).add(*total)  # type: ignore[arg-type]
+        for peer, node, address, count, size, at in totals:
+            queues.setdefault((peer, node), HeldQueue(peer, node)).add(address, count, size, at)
         self.queues += queues.values()
 
     def summary(self, peer: str) -> HeldSummary | None:
