@@ -14,9 +14,6 @@ DEFAULT = "zmq"
 It also validates the peer addresses that no other plugin handles.
 """
 
-FALLBACK = "ssh"
-"""The transport that ``sotbus link`` offers if neither box can connect to the other."""
-
 PLUGIN, HUB_HOST, LISTEN, FOLDER = "plugin", "hub", "listen", "folder"
 """The names of the config settings that ``sotbus link`` can add."""
 

@@ -11,6 +11,9 @@ ALL_INTERFACES = ("*", "0.0.0.0", "::")
 
 MAX_PORT = 65535
 
+FALLBACK = "ssh"
+"""The transport that ``sotbus link`` offers if neither box has an address that the other can connect to."""
+
 
 def join(host: str, port: int) -> str:
     return f"tcp://[{host}]:{port}" if ":" in host else f"tcp://{host}:{port}"

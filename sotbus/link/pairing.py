@@ -13,7 +13,7 @@ from sotbus.config.key_file import fingerprint
 from sotbus.config.peers import Peer
 from sotbus.errors import BadRequest, SotbusError
 from sotbus.link import endpoints, invitation, planning, probes, report, selection, ssh, survey
-from sotbus.link.config_edit import DEFAULT, FALLBACK
+from sotbus.link.config_edit import DEFAULT
 from sotbus.link.facts import Change, Facts
 from sotbus.link.local import AUTOSTART, UNIT, LocalBox
 from sotbus.link.planning import DialRoute, Options
@@ -151,7 +151,7 @@ class Pairing:
             if routes or via or wants_port or planning.are_foreign(first.facts, second.facts, options):
                 return routes, None
             self.say(f"Neither {first.facts.name} nor {second.facts.name} can connect to a port of the other.")
-            via = FALLBACK
+            via = endpoints.FALLBACK
         if way is None:
             again = shlex.join(["sotbus", "link", second.ssh[0] if second.ssh else "HOST", "--via", via])
             raise SotbusError(

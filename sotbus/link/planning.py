@@ -14,7 +14,8 @@ from sotbus.config.key import is_dotted
 from sotbus.config.key_file import fingerprint
 from sotbus.config.peers import FORWARD, LIST, MAX_NICKNAME, RELAYED, REPLY, SEND, Peer
 from sotbus.errors import BadRequest
-from sotbus.link.config_edit import DEFAULT, FALLBACK
+from sotbus.link.config_edit import DEFAULT
+from sotbus.link.endpoints import FALLBACK
 from sotbus.link.facts import Change, Facts
 
 if TYPE_CHECKING:

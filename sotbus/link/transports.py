@@ -6,7 +6,8 @@ from typing import NamedTuple
 
 from sotbus.config.loader import Config
 from sotbus.errors import BadRequest, ConfigError, SotbusError
-from sotbus.link.config_edit import DEFAULT, FALLBACK
+from sotbus.link.config_edit import DEFAULT
+from sotbus.link.endpoints import FALLBACK
 from sotbus.plugin.entry_points import entry_points
 from sotbus.plugin.manager import Plugins
 from sotbus.plugin.protocols import LinkMethod
