@@ -245,19 +245,38 @@ def test_a_full_mailbox_delays_only_its_own_mail(federation):
     assert (texts(slow), texts(writer)) == (["c", "d"], [])
 
 
-def test_a_rate_limit_slows_a_backlog_which_still_wakes_once(federation, tmp_path):
-    wakes, command = tmp_path / "wakes", tmp_path / "wake"
-    command.write_text(f"#!/bin/sh\necho >> {wakes}\n")
-    command.chmod(0o700)
-    desk, laptop = linked(federation, far_config=f'[limits]\nsender_per_min = 60\n[wake]\ncommand = "{command}"\n')
+def hold_backlog(desk, laptop, count):
+    """Hold numbered messages for the laptop's reader, start the laptop, and return the reader and the texts."""
     writer, reader = desk.agent("writer"), laptop.agent("reader")
     stop(laptop, desk)
-    program = "import sotbus\nfor n in range(62): assert sotbus.send('reader@laptop', str(n)).outcome == 'held'"
+    program = f"import sotbus\nfor n in range({count}): assert sotbus.send('reader@laptop', str(n)).outcome == 'held'"
     assert writer.command(sys.executable, "-c", program)[::2] == (0, "")
     start(laptop)
-    until(wakes.exists)
-    assert laptop.state()["filings"]["rate_limited"] > 0
-    assert (texts(reader), wakes.read_text()) == ([str(number) for number in range(62)], "\n")
+    return reader, [str(number) for number in range(count)]
+
+
+def test_a_backlog_wakes_once_when_all_of_it_has_arrived(federation, tmp_path):
+    wakes, command = tmp_path / "wakes", tmp_path / "wake"
+    desk, laptop = linked(federation, far_config=f'[wake]\ncommand = "{command}"\n')
+    command.write_text(f"#!/bin/sh\ncat {laptop.home}/inbox/reader.jsonl | wc -l >> {wakes}\n")
+    command.chmod(0o700)
+    reader, sent = hold_backlog(desk, laptop, 10)
+    assert until(lambda: wakes.exists() and wakes.read_text()) == "10\n"
+    assert texts(reader) == sent
+
+
+def test_mail_over_the_rate_limit_stays_held(federation):
+    desk, laptop = linked(federation, far_config="[limits]\nsender_per_min = 1\n")
+    reader, sent = hold_backlog(desk, laptop, 2)
+    until(lambda: ["rate limit" in entry["detail"] for entry in held(desk)] == [True])
+    assert (texts(reader), held(desk, "returned")) == (sent[:1], [])
+
+
+def test_a_backlog_longer_than_the_rate_limit_arrives_whole(federation):
+    desk, laptop = linked(federation, far_config="[limits]\nsender_per_min = 60\n")
+    reader, sent = hold_backlog(desk, laptop, 62)
+    until_drained(desk)
+    assert texts(reader) == sent
 
 
 def test_a_send_that_gets_no_answer_is_held_and_filed_once(federation):

@@ -91,8 +91,8 @@ async def test_everything_fits_one_screen_and_is_said_in_words(boxes):
         api.send("web")
         assert "█" in (await screen.shows("Traffic", without=["peak 0.0"])).splitlines()[1]
         api.send("3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90")
-        await screen.shows("api -> 3f2b8c1e…: ", "└ not woken", "Recent failures (1)", "hint: ")
-        lines = screen.lines()
+        texts = "api -> 3f2b8c1e…: ", "└ not woken", "Recent failures (1)", "hint: ", KEYS[SESSIONS]
+        lines = (await screen.shows(*texts)).splitlines()
     assert len(lines) == 24
     assert lines[0] == "sotbus top  3 sessions: 0 working, 1 blocked, 1 with unread mail"
     assert lines[2].startswith("Links    ann.gpu up ")
