@@ -176,7 +176,7 @@ def test_failures_leave_both_boxes_as_they_were(network):
 
     for shell in (desk, gpu):
         shell.box.close_ports()
-    assert "--port" in desk.run("sotbus link gpu --yes", 1)
+    assert "--port" in desk.run("sotbus link gpu --yes --via zmq", 1)
     assert is_restored()
     desk.run("sotbus link gpu --yes --port 9000")
     assert gpu.box.open_ports() == {9000}
@@ -237,13 +237,15 @@ def test_a_renamed_hub_is_refused_until_link_renames_it(network):
     for shell in (desk, gpu):
         assert "offers the rename" in shell.run("sotbus doctor", 1)
     desk.run("sotbus join --name desk")
-    assert "ann.tpu" in desk.run("sotbus send tpu@big early", 1)
+    assert "ann.tpu" in desk.run("sotbus send --no-hold tpu@big early", 1)
+    assert "held" in desk.run("sotbus send tpu@big 'early, and held'")
     assert "early" not in gpu.run("sotbus poll", None)
 
     assert "ann.gpu, which has the same key, to ann.tpu" in desk.run("sotbus link gpu --yes")
     assert {name: peer.nickname for name, peer in desk.peers().items()} == {"ann.tpu": "big"}
     assert (desk.settings(), gpu.settings()) == (("tpu", None), ("tpu", LISTEN))
     assert list(json.loads((desk.folder / "desk.links.json").read_text())["ssh"]) == ["ann.tpu"]
+    assert "ann.gpu is no longer linked" in desk.run("sotbus poll --wait 30s")
     exchange_mail(desk, gpu, "{host}@{user}.{host}")
 
 

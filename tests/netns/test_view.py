@@ -41,7 +41,8 @@ class View:
         self.sites = {name: network.site(name, listens=name != CY) for name in (DESK, LAB, NAS, BOB, CY)}
         self.desk = self.sites[DESK]
         for name in (LAB, NAS, BOB, CY):
-            self.desk.trust(self.sites[name], address=self.sites[name].address, same_user=name in (LAB, NAS))
+            site = self.sites[name]
+            self.desk.trust(site, address=site.address, same_user=name in (LAB, NAS), view=True)
             self.grant(name, TALK)
         for site in self.sites.values():
             site.start()
@@ -52,7 +53,7 @@ class View:
     def grant(self, node, rights):
         """Set what ann.desk may do on a node."""
         address = self.desk.address if node == CY else None
-        self.sites[node].trust(self.desk, allow=rights, address=address, same_user=node in (LAB, NAS))
+        self.sites[node].trust(self.desk, allow=rights, address=address, same_user=node in (LAB, NAS), view=True)
 
     def live(self, node, conversation, harness="claude"):
         return self.sites[node].agent(conversation=conversation, harness=harness)
@@ -481,7 +482,7 @@ def test_a_cached_node_that_no_longer_grants_send_is_replaced_by_a_new_lookup(vi
 
 def test_reading_the_peers_file_again_empties_the_cache(view, x, cached):
     view.live(CY, x)
-    view.desk.trust(view.sites[BOB], nickname="bobs")
+    view.desk.trust(view.sites[BOB], nickname="bobs", view=True)
     assert view.candidates(x) == [f"{x}@{BOB}", f"{x}@{CY}"]
 
 
