@@ -67,6 +67,9 @@ class Model(ThreadingHTTPServer):
         self.url = f"http://127.0.0.1:{self.server_port}"
         self.pending = []
         self.failing = False
+        self.answers_repeats = False
+        """Whether a request that was answered with text gets the same text if it comes again."""
+        self._answered = {}
 
     def take(self, matches, what):
         """Wait for a matching request and return it."""
@@ -82,10 +85,15 @@ class Model(ThreadingHTTPServer):
         history = list(call.history())
         if step := scripted_step(history):
             return step
+        if self.answers_repeats and (text := self._answered.get(tuple(history))):
+            print(f"a repeated request, answered with: {text}")
+            return text
         request = Request(call.thread(), history, call.body["tools"])
         print(request)
         self.pending.append(request)
-        return request.response.result()
+        if isinstance(step := request.response.result(), str):
+            self._answered[tuple(history)] = step
+        return step
 
 
 class Handler(BaseHTTPRequestHandler):

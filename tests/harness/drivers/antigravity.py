@@ -24,6 +24,7 @@ class Program:
 
     def __init__(self, box, **environ):
         self.box = box
+        box.model.answers_repeats = True  # the engine sometimes sends the last request of a woken turn twice
         (packages,) = (box.home.programs.parent / self.NAME).glob("lib/*/site-packages")
         self.output = box.home.path / unique("output")
         self._taken = []

@@ -108,7 +108,7 @@ def sdk_question_and_reply(box):
     agent.end_turn()
     for _ in range(2):
         text, answer = box.send(agent.id), unique("answer")
-        agent.expect_wake()  # the first request
+        agent.next_request()  # the first: a wake, or the end of a repeated request, brings the mail
         mail = agent.given_mail()
         assert text in mail
         assert box.overview(agent)["unread"] == 1
