@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from sotbus.files import read_tail as read_tail
     from sotbus.files import read_whole as read_whole
     from sotbus.lean_json import encode_json as encode_json
+    from sotbus.machine import system as system
     from sotbus.machine.harnesses import harness_name as harness_name
     from sotbus.machine.installation import install_hint as install_hint
     from sotbus.machine.mounts import FileSystem as FileSystem
@@ -38,7 +39,13 @@ if TYPE_CHECKING:
     from sotbus.machine.mounts import stale_read_reason as stale_read_reason
     from sotbus.machine.processes import ancestry as ancestry
     from sotbus.machine.processes import arguments_of as arguments_of
+    from sotbus.machine.processes import environ_at_start as environ_at_start
+    from sotbus.machine.processes import executable_of as executable_of
     from sotbus.machine.processes import is_alive as is_alive
+    from sotbus.machine.processes import own_pids as own_pids
+    from sotbus.machine.processes import pid_namespace as pid_namespace
+    from sotbus.machine.processes import start_ticks as start_ticks
+    from sotbus.machine.processes import working_folder_of as working_folder_of
     from sotbus.machine.ssh_command import sotbus_over_ssh as sotbus_over_ssh
     from sotbus.plugin.base_harness import BaseHarness as BaseHarness
     from sotbus.plugin.base_harness import claude_hook_output as claude_hook_output
@@ -95,7 +102,9 @@ __all__, __getattr__, __dir__ = public_names(
         "sotbus.machine.mounts": "Mount FileSystem stale_read_reason",
         "sotbus_filesystem": "LOCAL_FILE_SYSTEMS",
         "sotbus_nfs": "recovers_lost_locks",
-        "sotbus.machine.processes": "ancestry arguments_of is_alive",
+        "sotbus.machine.processes": "ancestry arguments_of environ_at_start executable_of is_alive own_pids "
+        "pid_namespace start_ticks working_folder_of",
+        "sotbus.machine": "system",
         "sotbus.machine.harnesses": "harness_name",
         "sotbus.machine.installation": "install_hint",
         "sotbus.plugin.base_harness": "BaseHarness claude_hook_output",

@@ -10,7 +10,6 @@ from __future__ import annotations
 import errno
 import os
 import stat
-import sys
 import time
 
 TYPE_CHECKING = False
@@ -38,6 +37,8 @@ _KINDS = (
     (stat.S_ISCHR, "a device"),
     (stat.S_ISBLK, "a device"),
 )
+
+FIRST_LINE_BYTES = 8192
 
 
 def is_there(path: str) -> bool:
@@ -171,29 +172,14 @@ def read_to_end(fd: int, path: str | os.PathLike[str], limit: int = MAX_FILE_BYT
     raise OSError(errno.EFBIG, f"it is larger than the limit of {stated}", os.fspath(path))
 
 
-def sync_file(fd: int, *, data_only: bool = False) -> None:
-    """Flush an open file or folder to stable storage.
-
-    On macOS this uses ``F_FULLFSYNC``, because fsync(2) leaves the data in the drive's cache there. It falls back to
-    fsync(2) on a file system that does not support ``F_FULLFSYNC``.
-
-    :param data_only: skip metadata that is not needed to read the data back, as fdatasync(2) does.
-
-    *Errors*: OSError.
-    """
-    if sys.platform == "darwin":
-        import fcntl
-
-        try:
-            fcntl.fcntl(fd, fcntl.F_FULLFSYNC)
-        except OSError as error:
-            if error.errno not in (errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY, errno.EINVAL):
-                raise
-            os.fsync(fd)
-    elif data_only:
-        os.fdatasync(fd)
-    else:
-        os.fsync(fd)
+def first_line(path: str) -> str | None:
+    """Return the stripped first line of a small text file, or None if the file is unreadable or the line is empty."""
+    try:
+        with open(open_regular(path, follow=True), "rb", buffering=0) as file:
+            lines = file.read(FIRST_LINE_BYTES).splitlines()
+        return (lines[0].decode("utf-8", "replace").strip() or None) if lines else None
+    except OSError:
+        return None
 
 
 def give_away(fd: int, path: str, made: os.stat_result | None = None) -> bool:

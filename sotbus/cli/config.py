@@ -18,7 +18,7 @@ from sotbus.config.schema import FORMER_NAMES, PLUGIN
 from sotbus.config.table import Problem, is_secret, quoted, shown
 from sotbus.config.toml_lines import find_line
 from sotbus.errors import EX_FAILED, ConfigError, FolderError, PluginError, SotbusError
-from sotbus.machine import IS_MACOS, harnesses, installation
+from sotbus.machine import harnesses, installation, system
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -233,9 +233,7 @@ def _with_effective_value(row: SettingRow, config: Config, here: Box) -> Setting
             row.value = OWN if config.own_folder else None
         case "box.machine_id" if here.machine_id is not None:
             note = f"{row.origin()} is used only if the machine has no ID" if row.source == FILE else ""
-            return SettingRow(
-                row.setting, here.machine_id, MACHINE, "host UUID" if IS_MACOS else "/etc/machine-id", note=note
-            )
+            return SettingRow(row.setting, here.machine_id, MACHINE, system.MACHINE_ID_SOURCE, note=note)
         case "box.machine_id" if config.machine_id is None:
             row.note = "this machine has no ID, so it cannot file mail; run 'sotbus init'"
         case "comm.home":

@@ -17,7 +17,7 @@ from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.client import Client
 from sotbus.comm.session.mail import merged_lines, own_mailboxes
 from sotbus.errors import SotbusError
-from sotbus.files import sync_file
+from sotbus.machine import system
 from sotbus.wire import message
 
 BACKSLASHED = re.compile(r"[\\`*\[\]{}#]|(?<![^\W_])_|_(?![^\W_])|^[-+]")
@@ -70,7 +70,7 @@ def _write(path: str, parts: Iterable[bytes]) -> int:
         for part in parts:
             write_whole(fd, part)
             count += 1
-        sync_file(fd)
+        system.sync_file(fd)
         sync_folder(os.path.dirname(os.path.abspath(path)))
     except BaseException as error:
         remove_quietly(path)

@@ -25,9 +25,9 @@ from sotbus.comm.session.client import Client
 from sotbus.comm.settings import GUEST
 from sotbus.config import loader as configuration
 from sotbus.errors import BadRequest, ConfigError, FilingFailed, FolderError
-from sotbus.files import is_there, read_whole, sync_file
-from sotbus.machine import installation
-from sotbus.machine.box import first_line, host_problem
+from sotbus.files import first_line, is_there, read_whole
+from sotbus.machine import installation, system
+from sotbus.machine.box import host_problem
 from sotbus.package import FOLDER, __version__
 from sotbus.text import quoted
 
@@ -318,7 +318,7 @@ def write_file(path: str, text: str, mode: int, *, replace: bool = True) -> None
         try:
             os.fchmod(fd, mode)
             write_whole(fd, text.encode("utf-8"))
-            sync_file(fd)
+            system.sync_file(fd)
         finally:
             os.close(fd)
         if replace:

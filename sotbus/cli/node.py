@@ -12,7 +12,7 @@ from sotbus.client.connection import RESTART_HINT, NoDaemonError, version_proble
 from sotbus.comm.session.autostart import start_hint
 from sotbus.config.loader import setup_record
 from sotbus.errors import NeedsNode, SotbusError, UsageError
-from sotbus.machine import HAS_NODE, NO_NODE
+from sotbus.machine import NO_NODE, system
 from sotbus.wire.operations import StatusRequest
 
 TYPE_CHECKING = False
@@ -55,7 +55,7 @@ def _control(action: str, box: Box) -> int:
     from sotbus.setup import node_steps
     from sotbus.setup.control import NodeControl
 
-    if action == "restart" and not HAS_NODE:
+    if action == "restart" and not system.may_run_node():
         raise SotbusError(NO_NODE)
     node = NodeControl(box)
     watchdog.stop()  # stopping and starting have their own deadlines

@@ -26,7 +26,7 @@ from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.mail import Mailbox, own_mailboxes
 from sotbus.comm.session.subagent_mail import subagent_mailboxes
 from sotbus.errors import EX_FAILED, FolderError, InboxBusy, NeedsNode, Refused, SotbusError, UsageError
-from sotbus.machine import HAS_NODE
+from sotbus.machine import system
 from sotbus.node.messages.lines import canonical_id, moved_id
 from sotbus.text import ago, bounded, counted
 from sotbus.wire.operations import PruneRequest, ThreadRequest
@@ -234,7 +234,7 @@ def prune_ended(client: Client, older_days: float, *, unread: bool, yes: bool, a
 
     *Errors*: SotbusError. The work that was done before the error is still reported.
     """
-    if not HAS_NODE:
+    if not system.may_run_node():
         raise SotbusError("FAILED: prune --ended is not supported on this system; nothing was pruned")
     watchdog.stop()  # the disk work may take long
     report = output.answer if yes else output.out

@@ -6,7 +6,7 @@ import os
 
 from sotbus.cli import output
 from sotbus.errors import EX_FAILED, SotbusError
-from sotbus.machine import HAS_NODE, NO_NODE
+from sotbus.machine import NO_NODE, system
 from sotbus.node.log.log import Sink
 from sotbus.node.process import Notifier
 
@@ -26,7 +26,7 @@ The default, 700, took a fifth of the node's time under load, and found nothing 
 
 def run_serve(given: Namespace) -> int:
     """Run the node until a signal stops it. *Errors*: SotbusError if it cannot start."""
-    if not HAS_NODE:
+    if not system.may_run_node():
         raise SotbusError(NO_NODE)
     if given.check:
         return _check()
@@ -60,7 +60,7 @@ def _serve(setup: Setup, sink: Sink | None, level: str, notifier: Notifier) -> i
     from sotbus.node.process import limit_arenas
 
     limit_arenas()
-    _allow_open_files()
+    system.allow_open_files()  # each client and link needs a descriptor
     with EventLog(sink, level=level, repeats=RepeatLimiter()) as log:
         node = Node(setup, log, notifier)
         gc.freeze()  # the objects created so far live until exit, so do not scan them
@@ -75,17 +75,6 @@ def _serve(setup: Setup, sink: Sink | None, level: str, notifier: Notifier) -> i
                 output.report(error)
             return EX_FAILED
     return 0
-
-
-def _allow_open_files() -> None:
-    """Raise the open-file limit (RLIMIT_NOFILE) to its maximum, since each client and link needs a descriptor."""
-    import resource
-
-    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    try:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-    except (OSError, ValueError):  # some systems refuse "unlimited" here
-        return
 
 
 def _check() -> int:

@@ -15,7 +15,7 @@ from sotbus.config.documents import ManualEditError
 from sotbus.doctor.check import FAULT, OK
 from sotbus.doctor.prove import round_trip
 from sotbus.errors import EX_FAILED, SotbusError, UsageError
-from sotbus.machine import HAS_NODE
+from sotbus.machine import system
 from sotbus.setup import agent_steps, node_steps
 from sotbus.setup.control import NodeControl
 from sotbus.setup.plan import SetupPlan
@@ -42,7 +42,7 @@ def run_setup(given: Namespace) -> int:
         plan.add("init", what, _init)
         node_steps.install(plan, node, [agent.name for agent in agents], given.state)
         agent_steps.install(plan, record, agents)
-        if HAS_NODE:
+        if system.may_run_node():
             what = "send a message and a reply through the node, between two temporary sessions"
             plan.add("test", what, _test_node, group="test")  # in a group, so that a failure still shows the notes
     if not plan.steps:

@@ -20,6 +20,7 @@ import time
 
 from sotbus.comm.settings import MOUNT_WAIT_S
 from sotbus.errors import EX_FAILED, MountHung, SotbusError
+from sotbus.machine import system
 from sotbus.wire.message import shown
 
 TYPE_CHECKING = False
@@ -45,12 +46,6 @@ While this prefix is in use, Ctrl-C exits with ``EX_INTERRUPTED``. A send sets i
 
 SAMPLE_S = 0.25
 """Interval in seconds at which the watchdog checks whether the command's thread is blocked."""
-
-WAITING_STATES = (b"D", b"S")
-"""The state letters in /proc for a thread that sleeps in a system call.
-
-``D`` is an uninterruptible or killable sleep, and ``S`` is an interruptible sleep.
-"""
 
 WAITING_MODULES = ("threading", "sotbus.client.connection")
 """Modules in which a blocked thread does not count as hung.
@@ -150,8 +145,7 @@ class BlockedCall:
     """A timer that measures how long a thread has been blocked in a single system call.
 
     It observes the thread that created it, and another thread calls :meth:`sample` periodically. The observed thread
-    has made progress if its Python frame has moved, or if its user time, its state or its count of reads and writes has
-    changed (proc(5), /proc/[pid]/task/[tid]/stat and io).
+    has made progress if its Python frame has moved, or if the system says so.
     """
 
     __slots__ = ("_at", "_blocked_s", "_clock", "_ident", "_last", "_task")
@@ -159,7 +153,7 @@ class BlockedCall:
     def __init__(self) -> None:
         self._clock = time.monotonic
         self._ident = _thread.get_ident()
-        self._task = f"/proc/self/task/{_thread.get_native_id()}"
+        self._task = _thread.get_native_id()
         self._last: Hashable = None
         self._at = self._clock()
         self._blocked_s = 0.0
@@ -199,21 +193,8 @@ class BlockedCall:
             return None
         position = (id(frame), frame.f_lasti) if frame is not None else (0, 0)
         del frame  # a reference would keep the frame's locals alive
-        fields = _read(f"{self._task}/stat").rpartition(b")")[2].split()
-        if len(fields) < 12:
-            return position  # no proc file system
-        if fields[0] not in WAITING_STATES:
-            return None
-        return (*position, fields[11], _read(f"{self._task}/io"))
-
-
-def _read(path: str) -> bytes:
-    """Read a small file in /proc, or return ``b""`` if that fails."""
-    try:
-        with open(path, "rb", buffering=0) as file:
-            return file.read(4096)
-    except OSError:
-        return b""
+        progress = system.thread_progress(self._task)
+        return None if progress is None else (*position, progress)
 
 
 class Watchdog:

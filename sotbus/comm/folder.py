@@ -11,8 +11,8 @@ import stat
 
 from sotbus import files
 from sotbus.errors import FolderError
-from sotbus.files import error_reason, sync_file, user_name
-from sotbus.machine import mounts
+from sotbus.files import error_reason, user_name
+from sotbus.machine import mounts, system
 from sotbus.text import quoted
 
 TYPE_CHECKING = False
@@ -253,7 +253,7 @@ def sync_folder(path: str) -> None:
     """
     fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        sync_file(fd)
+        system.sync_file(fd)
     finally:
         os.close(fd)
 
@@ -326,7 +326,7 @@ def write_synced(path: str, data: bytes) -> None:
     try:
         try:
             write_whole(fd, data)
-            sync_file(fd)
+            system.sync_file(fd)
         finally:
             os.close(fd)
     except BaseException:

@@ -17,7 +17,8 @@ from sotbus.config.syntax.json_text import JsonSyntax
 from sotbus.config.syntax.patch import Syntax, added, patch, plain
 from sotbus.config.syntax.toml_text import TomlSyntax
 from sotbus.errors import ConfigError
-from sotbus.files import read_regular, sync_file
+from sotbus.files import read_regular
+from sotbus.machine import system
 
 T = TypeVar("T")
 
@@ -193,7 +194,7 @@ def _replace(target: Path, data: bytes) -> None:
                 os.fchmod(fd, stat.S_IMODE(target.stat().st_mode))
             file.write(data)
             file.flush()
-            sync_file(fd)
+            system.sync_file(fd)
         os.replace(temporary, target)
     finally:
         remove_quietly(temporary)
@@ -212,4 +213,4 @@ def _overwrite(target: Path, data: bytes) -> None:
     with open(target, "r+b") as file:
         file.write(data)
         file.truncate()
-        sync_file(file.fileno())
+        system.sync_file(file.fileno())

@@ -27,7 +27,7 @@ from sotbus.comm.session.record import (
 from sotbus.config.loader import cache_folder
 from sotbus.errors import NotJoined, SlotTaken
 from sotbus.hook.presence import Presence, Tick, gate_path, remove_old
-from sotbus.machine import HAS_NODE
+from sotbus.machine import system
 from sotbus.machine.processes import start_ticks
 from sotbus.plugin.wording import JOBS, JOBS_WITHOUT_WAKE, USAGE, greeting
 
@@ -230,7 +230,7 @@ def start(call: HookCall, client: Client) -> str:
     _remove_old_files(client)
     if client.environ.get("SOT_COMM_HOOKS") == "quiet":
         return ""
-    if not HAS_NODE:
+    if not system.may_run_node():
         return (
             f"You are @{handle} on sotbus, a message bus between sessions. Write with: sotbus send @HANDLE 'TEXT'. "
             "Read your mail with sotbus poll. sotbus list shows the handles. In a sandbox or without a shell, use the "

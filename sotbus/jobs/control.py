@@ -19,7 +19,7 @@ from sotbus.config import loader
 from sotbus.errors import BadRequest, SotbusError
 from sotbus.jobs import supervisor
 from sotbus.jobs.folder import JobFolder
-from sotbus.machine import installation
+from sotbus.machine import installation, system
 from sotbus.machine.process_watch import send_signal
 from sotbus.package import BUNDLED_PLUGINS, bundled_plugins
 from sotbus.plugin.manager import Plugins
@@ -77,7 +77,7 @@ def start(client: Client, command: JobCommand) -> Job:
     with ours, ours.makefile("rb") as answers:
         ours.settimeout(START_S)
         with theirs:
-            script = [sys.executable, "-I", "-S", supervisor.__file__]
+            script = [sys.executable, system.SCRIPT_OPTIONS, supervisor.__file__]
             quiet = subprocess.DEVNULL  # an agent waits until its command's output is closed
             subprocess.run(script, stdin=theirs.fileno(), stdout=quiet, stderr=quiet, env=command.environ, check=False)
         if not (pid := _answer(answers)):
@@ -95,6 +95,7 @@ def start(client: Client, command: JobCommand) -> Job:
         order = {
             **{name: _as_text(path) for name, path in paths.items()},
             "id": job.id,
+            "system": _as_text(system.SOURCE),
             "command": list(map(_as_text, command.argv)),
             "environ": [list(map(_as_text, item)) for item in command.environ.items()],
             "umask": command.umask,

@@ -1,7 +1,8 @@
 """The script that runs one command for ``sotbus run``, waits for it, and records how it ended.
 
-It runs without site-packages and cannot import sotbus, so it stays small and survives an upgrade. Its standard input is
-a socket to ``sotbus run``, on which three lines of JSON are exchanged:
+It does not import sotbus, so it stays small and survives an upgrade. It loads only the back end for the operating
+system (:mod:`sotbus.machine.interface`), by the path that it is sent. Its standard input is a socket to
+``sotbus run``, on which three lines of JSON are exchanged:
 
 1. It detaches from the caller, and sends its pid. The caller registers that with the node.
 2. It receives the command and the paths of the job's files. Bytes travel as Latin-1 text.
@@ -25,6 +26,8 @@ import socket
 import subprocess
 import time
 from contextlib import suppress
+from importlib.machinery import SourceFileLoader
+from types import ModuleType
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -53,6 +56,7 @@ class Supervisor:
 
     def __init__(self, order: dict[str, object]) -> None:
         self._order = {name: _as_bytes(value) for name, value in order.items()}
+        self._system = _load(os.fsdecode(self._order["system"]))
         self._is_cancelled = self._has_rung = False
         self._group = 0
 
@@ -63,7 +67,7 @@ class Supervisor:
         self._log = os.open(order["log"], os.O_RDWR | os.O_APPEND | os.O_CREAT | os.O_EXCL, 0o600)
         try:
             fcntl.flock(self._log, fcntl.LOCK_SH)
-            self._began = _now()
+            self._began = self._system.elapsed_s()
             self._command = self._spawn(order["command"])
         except OSError:
             os.unlink(order["log"])
@@ -111,13 +115,16 @@ class Supervisor:
     def finish(self) -> None:
         """Wait for the command, and then write its result."""
         with suppress(OSError, IndexError):  # needed only if this process is killed
-            with open(f"/proc/{self._command.pid}/stat", "rb") as file:
-                start = file.read().rpartition(b")")[2].split()[19].decode()
+            start = (self._system.stat_fields(self._command.pid, self._system.PROC) or [])[19]
             self._write({"pid": self._command.pid, "start": start})
         returncode = self._command.wait()
         signal.signal(CANCEL, signal.SIG_IGN)
         result: dict[str, object]
-        result = {"returncode": returncode, "cancelled": self._is_cancelled, "duration_s": _now() - self._began}
+        result = {
+            "returncode": returncode,
+            "cancelled": self._is_cancelled,
+            "duration_s": self._system.elapsed_s() - self._began,
+        }
         while self._is_cancelled and self._signal(0):
             time.sleep(0.05)
         result["output"] = self._last_output().decode("latin-1")
@@ -145,7 +152,7 @@ class Supervisor:
             self._write(result)
             self._ring()  # before the sync, since a running node stores the result itself
             for synced in (path, os.path.dirname(path)):
-                os.fsync(os.open(synced, os.O_RDONLY))
+                self._system.sync_file(os.open(synced, os.O_RDONLY))
         except OSError as error:
             return error.errno not in (errno.ENOSPC, errno.EDQUOT, errno.ENFILE, errno.ENOMEM)
         return True
@@ -170,9 +177,11 @@ def _as_bytes(value: object) -> Any:
     return value.encode("latin-1") if isinstance(value, str) else value
 
 
-def _now() -> float:
-    """Return the seconds on a clock that cannot be set, and that keeps running while the machine sleeps."""
-    return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
+def _load(path: str) -> ModuleType:
+    module = ModuleType("system")
+    module.__file__ = path
+    SourceFileLoader("system", path).exec_module(module)
+    return module
 
 
 def main() -> None:

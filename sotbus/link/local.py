@@ -25,7 +25,7 @@ from sotbus.files import read_whole
 from sotbus.link import config_edit, endpoints, folder_owner, probes, transports
 from sotbus.link.facts import Facts, read_peers
 from sotbus.link.memo import Memo
-from sotbus.machine import HAS_NODE, NO_NODE, installation, mounts
+from sotbus.machine import NO_NODE, installation, mounts, system
 from sotbus.machine.box import Box
 from sotbus.machine.terminals import wait_until
 from sotbus.node.config import read as read_node_setup
@@ -60,7 +60,7 @@ class LocalBox:
     """
 
     def __init__(self, box: Box) -> None:
-        if not HAS_NODE:
+        if not system.may_run_node():
             raise SotbusError(NO_NODE)
         self.node = NodeControl(box)
         self.node.client.folder.check_owner()

@@ -14,6 +14,7 @@ from pathlib import Path
 from sotbus.comm.folder import make_folders, read_start, refresh_folder, remove_quietly, write_synced
 from sotbus.errors import SotbusError
 from sotbus.link import endpoints
+from sotbus.machine import system
 
 FIRST_PORT, PORTS = 7710, 100
 """The first port and the number of ports from which a default listen port is chosen.
@@ -24,9 +25,6 @@ nodes are stopped.
 
 CONNECT_S = 3.0
 """How long to wait for a name lookup and a connection; a firewall may drop packets without an answer."""
-
-IPV6_ADDRESSES, GLOBAL_SCOPE = "/proc/net/if_inet6", "00"
-"""The kernel's list of IPv6 addresses, and the scope of those that are neither loopback nor link-local."""
 
 MARK = ".link-probe."
 
@@ -47,11 +45,7 @@ def wildcard() -> str:
 
     The box's own name does not decide this, because other boxes may resolve it differently.
     """
-    with suppress(OSError):
-        scopes = [line.split()[3] for line in Path(IPV6_ADDRESSES).read_text().splitlines()]
-        if GLOBAL_SCOPE in scopes and socket.has_dualstack_ipv6():
-            return "::"
-    return "*"
+    return "::" if system.has_global_ipv6() and socket.has_dualstack_ipv6() else "*"
 
 
 def free_listen(port: int = 0) -> str:

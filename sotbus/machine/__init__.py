@@ -1,13 +1,31 @@
-"""Facts about this machine: its name and ID, its mounts, its processes."""
+"""Facts about this machine: its name and ID, its mounts, its processes.
+
+Everything that differs between operating systems is behind ``system``; see :mod:`sotbus.machine.interface`.
+"""
+
+from __future__ import annotations
 
 import sys
 
-if sys.platform == "win32":  # before anything fails to import fcntl
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from sotbus.machine import linux, macos
+    from sotbus.machine.interface import System
+
+    _BACK_ENDS: tuple[System, System] = (linux, macos)
+    system: System = _BACK_ENDS[0]
+elif sys.platform == "win32":  # before anything fails to import fcntl
     raise ImportError("sotbus does not run on Windows; install it in WSL: https://learn.microsoft.com/windows/wsl")
+elif sys.platform == "darwin":
+    import sotbus.machine.macos as system
+else:
+    import sotbus.machine.linux as system
 
-IS_MACOS = sys.platform == "darwin"
+PROC = system.PROC
+"""The default of every ``proc`` parameter: the mount point of Linux's proc file system. Other systems ignore it."""
 
-HAS_NODE = not IS_MACOS
-"""Whether a node can run on this operating system."""
-
-NO_NODE = "the sotbus node needs Linux; on macOS use mail by handle: sotbus join, sotbus send @HANDLE, sotbus poll"
+NO_NODE = (
+    "the experimental node for macOS is off until 'sotbus setup' passes its self-test; "
+    "use mail by handle: sotbus join, sotbus send @HANDLE, sotbus poll"
+)
+"""The explanation to give if ``system.may_run_node()`` is false."""

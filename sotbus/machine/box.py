@@ -4,12 +4,8 @@ from __future__ import annotations
 
 import os
 
-from sotbus.files import open_regular
-from sotbus.machine import IS_MACOS
+from sotbus.machine import system
 from sotbus.machine.mounts import Mount, find_mount
-
-if IS_MACOS:
-    from sotbus.machine import macos
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -22,9 +18,6 @@ UNKNOWN = "-"
 Two such placeholders never count as equal (sot-comm v1, The registry lock).
 """
 
-UNINITIALIZED = "uninitialized"
-"""The content of /etc/machine-id before systemd assigns an ID (machine-id(5)). It identifies no machine."""
-
 MAX_LEAF_BYTES = 255
 """Maximum length of a file name, in bytes (Linux ``NAME_MAX``)."""
 
@@ -34,18 +27,6 @@ MAX_HOST_BYTES = 110
 The names of a lock's temporary and marker files contain the host name and some 140 bytes more, and must fit
 ``MAX_LEAF_BYTES``.
 """
-
-MAX_LINE_BYTES = 8192
-
-
-def first_line(path: str) -> str | None:
-    """Return the stripped first line of a small text file, or None if the file is unreadable or the line is empty."""
-    try:
-        with open(open_regular(path, follow=True), "rb", buffering=0) as file:
-            lines = file.read(MAX_LINE_BYTES).splitlines()
-        return (lines[0].decode("utf-8", "replace").strip() or None) if lines else None
-    except OSError:
-        return None
 
 
 class Box:
@@ -95,21 +76,12 @@ class Box:
         node = environ.get("SOT_COMM_TEST_HOST") or os.uname().nodename
         raw = node.split(".", 1)[0]
         declared = environ.get("SOT_SELF_HOST") or raw.strip().lower()
-        if IS_MACOS:
-            return cls(declared, raw, macos.host_uuid() or configured_machine_id, macos.boot_uuid())
-        machine = first_line("/etc/machine-id")
-        if machine == UNINITIALIZED:
-            machine = None
-        boot = first_line("/proc/sys/kernel/random/boot_id")
-        return cls(declared, raw, machine or configured_machine_id, boot)
+        return cls(declared, raw, system.machine_id() or configured_machine_id, system.boot_id())
 
     def mountinfo(self) -> str | None:
         """Return the current content of mountinfo, or None if it is unreadable. A remount changes it."""
         try:
-            if IS_MACOS:
-                return macos.mountinfo()
-            with open(self.mountinfo_path, "rb", buffering=0) as file:
-                return file.read().decode("utf-8", "surrogateescape")
+            return system.mountinfo(self.mountinfo_path)
         except OSError:
             return None
 

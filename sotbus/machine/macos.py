@@ -1,16 +1,41 @@
-"""The macOS equivalents of /proc and /etc/machine-id. This module is imported only on macOS."""
+"""The macOS back end of :class:`sotbus.machine.interface.System`, where its functions are documented.
+
+It has run only in a simulation on Linux. :mod:`sotbus.machine.self_test` checks it on the user's Mac.
+"""
 
 from __future__ import annotations
 
 import ctypes
 import errno
+import fcntl
 import os
 import re
+import resource
+import socket
+import sys
+import time
 import uuid
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Hashable, Iterator
+from contextlib import contextmanager, suppress
+from functools import cache
+from typing import TYPE_CHECKING
 
 import psutil
+
+if TYPE_CHECKING:
+    from sotbus.machine.interface import HasOptions
+
+NAME = "darwin"
+SOURCE = __file__
+PROC = "/proc"  # never read
+SCRIPT_OPTIONS = "-I"  # psutil is in site-packages
+IS_EXPERIMENTAL = IGNORES_CASE = True
+HAS_SYSTEMD = SHARES_FOLDERS = KNOWS_TCP_OWNER = False
+MACHINE_ID_SOURCE = "host UUID"
+INITIAL_PID_NAMESPACE = "darwin"  # macOS has no pid namespaces; this is sot-comm's word
+MAX_SOCKET_PATH_BYTES = 103
+FILE_DATED_NOW = ""
+NEW_SESSION: tuple[str, ...] = ()
 
 DATA_VOLUME = "/System/Volumes/Data"
 """The mount point of macOS's data volume.
@@ -20,17 +45,57 @@ Its folders also appear in ``/`` through firmlinks, a kind of link that realpath
 
 HOST_UUID_WAIT_S = 5
 
+SOL_LOCAL, LOCAL_PEERCRED, LOCAL_PEERPID, XUCRED_BYTES = 0, 1, 2, 76
+"""Constants for peer credentials (sys/un.h). ``struct xucred`` has the uid at offset 4 and the first group at 12."""
 
-def host_uuid() -> str | None:
-    """Return the hardware UUID in upper case (gethostuuid(2)), or None if it cannot be read."""
+F_FULLFSYNC = 51
+"""The fcntl(2) command that also flushes the drive's cache, which fsync(2) does not do (sys/fcntl.h)."""
+
+NO_FULL_SYNC = (errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY, errno.EINVAL)
+"""The errors of a file system that does not support ``F_FULLFSYNC``."""
+
+OPEN_FILE_LIMITS = (10_240, 4096, 1024)
+"""The limits to try in place of the default, 256.
+
+The hard limit is "unlimited", but setrlimit(2) may refuse more than ``OPEN_MAX``, the first of these, or than the
+sysctl ``kern.maxfilesperproc``.
+"""
+
+
+def _passed_marker() -> str:
+    """Return the path of the file that records a passed self-test.
+
+    It is named by the host UUID, since a Mac's host name changes with the network, and a home moves to the next Mac.
+    """
+    return os.path.expanduser(f"~/Library/Application Support/sotbus/self-test-passed.{machine_id()}")
+
+
+def may_run_node() -> bool:
+    return os.path.exists(_passed_marker())
+
+
+def allow_node(is_allowed: bool) -> None:
+    path = _passed_marker()
+    if is_allowed:
+        os.makedirs(os.path.dirname(path), 0o700, exist_ok=True)
+        os.close(os.open(path, os.O_WRONLY | os.O_CREAT, 0o600))
+        return
+    with suppress(FileNotFoundError):
+        os.unlink(path)
+    with suppress(OSError):
+        os.rmdir(os.path.dirname(path))
+
+
+@cache
+def machine_id() -> str | None:
+    """Return the hardware UUID in upper case (gethostuuid(2))."""
     raw, timeout = ctypes.create_string_buffer(16), (ctypes.c_long * 2)(HOST_UUID_WAIT_S, 0)
     if ctypes.CDLL(None).gethostuuid(raw, timeout) != 0:
         return None
     return str(uuid.UUID(bytes=raw.raw)).upper()
 
 
-def boot_uuid() -> str | None:
-    """Return the boot session UUID, or None if it cannot be read."""
+def boot_id() -> str | None:
     text = ctypes.create_string_buffer(64)
     size = ctypes.c_size_t(len(text))
     if ctypes.CDLL(None).sysctlbyname(b"kern.bootsessionuuid", text, ctypes.byref(size), None, ctypes.c_size_t(0)) != 0:
@@ -38,8 +103,7 @@ def boot_uuid() -> str | None:
     return text.value.decode("ascii", "replace") or None
 
 
-def mountinfo() -> str:
-    """Return the mount table in the format of proc_pid_mountinfo(5). *Errors*: OSError."""
+def mountinfo(path: str) -> str:
     lines = []
     for mount in psutil.disk_partitions(all=True):
         points = [mount.mountpoint]
@@ -53,40 +117,143 @@ def mountinfo() -> str:
     return "\n".join(lines)
 
 
-def stat_fields(pid: int) -> list[str]:
-    """Return a process's state, parent, session, terminal and start time, laid out as in proc_pid_stat(5).
+def has_global_ipv6() -> bool:
+    from ipaddress import IPv6Address
 
-    *Errors*: OSError.
-
-    The start is in whole seconds since the epoch.
-    """
-    with _process(pid) as process, process.oneshot():
-        state = {psutil.STATUS_ZOMBIE: "Z", psutil.STATUS_STOPPED: "T"}.get(process.status(), "S")
-        terminal = process.terminal()
-        device = os.stat(terminal).st_rdev if terminal and os.path.exists(terminal) else 0
-        return list(map(str, (state, process.ppid(), 0, os.getsid(pid), device, *[0] * 14, _start(process))))
+    addresses = (address for interface in psutil.net_if_addrs().values() for address in interface)
+    found = (IPv6Address(address.address) for address in addresses if address.family == socket.AF_INET6)
+    return any(not address.is_loopback and not address.is_link_local for address in found)
 
 
-def arguments(pid: int) -> list[str]:
-    """Return a process's command line, or ``[]`` for another user's process, such as login(1) or launchd.
+def elapsed_s() -> float:
+    """On macOS it is :func:`time.monotonic` that stops during sleep, and ``CLOCK_MONOTONIC`` that runs on."""
+    return time.clock_gettime(time.CLOCK_MONOTONIC)
 
-    *Errors*: OSError.
-    """
+
+def booted_s(proc: str) -> float:
+    return float(int(psutil.boot_time()))
+
+
+def age_s(start: int) -> float:
+    return time.time() - start
+
+
+def own_pids(proc: str) -> list[int]:
+    pids = []
+    for pid in psutil.pids():
+        with suppress(OSError), _process(pid) as process:
+            if process.uids().effective == os.geteuid():
+                pids.append(pid)
+    return sorted(pids)
+
+
+def shows_own_pid(proc: str) -> bool:
+    return True
+
+
+def stat_fields(pid: int | str, proc: str) -> list[str] | None:
+    try:
+        with _process(int(pid)) as process, process.oneshot():
+            state = {psutil.STATUS_ZOMBIE: "Z", psutil.STATUS_STOPPED: "T"}.get(process.status(), "S")
+            fields = (state, process.ppid(), 0, os.getsid(process.pid), _terminal(process), *[0] * 14, _start(process))
+    except ProcessLookupError:
+        return None
+    return list(map(str, fields))
+
+
+def arguments(pid: int, proc: str, max_bytes: int) -> list[str]:
+    """The result is empty for another user's process, such as login(1) or launchd."""
     try:
         with _process(pid) as process:
-            return process.cmdline()
+            return [word for word in process.cmdline() if word]
     except PermissionError:
         return []
 
 
-def environ(pid: int) -> dict[str, str]:
-    """Return the environment that a process was started with. *Errors*: OSError."""
+def environ(pid: int, proc: str) -> dict[str, str]:
     with _process(pid) as process:
         return process.environ()
 
 
+def pid_namespace(pid: int | str, proc: str) -> str | None:
+    return INITIAL_PID_NAMESPACE
+
+
+def executable(pid: int, proc: str) -> tuple[str, str]:
+    with _process(pid) as process:
+        path = process.exe()
+    return os.path.basename(path), path
+
+
+def working_folder(pid: int, proc: str) -> str:
+    with _process(pid) as process:
+        if folder := process.cwd():
+            return folder
+    raise FileNotFoundError(errno.ENOENT, f"process {pid} has no working directory")
+
+
+def open_files(pid: int, proc: str) -> list[str]:
+    with _process(pid) as process:
+        return [file.path for file in process.open_files()]
+
+
+def thread_progress(native_id: int) -> Hashable:
+    return ()
+
+
+def open_pidfd(pid: int) -> int:
+    raise OSError(errno.ENOSYS, "macOS has no pidfds")
+
+
+def peer_credentials(sock: HasOptions) -> tuple[int, int, int]:
+    """The kernel keeps the user's credentials, but looks the pid up in the peer's socket, which must still be open."""
+    user = sock.getsockopt(SOL_LOCAL, LOCAL_PEERCRED, XUCRED_BYTES)
+    try:
+        process = sock.getsockopt(SOL_LOCAL, LOCAL_PEERPID, 4)
+    except OSError:
+        process = b""
+    pid, uid, gid = (int.from_bytes(field, sys.byteorder) for field in (process, user[4:8], user[12:16]))
+    return pid, uid, gid
+
+
+def peer_pidfd(sock: HasOptions) -> int:
+    return -1
+
+
+def tcp_peer_uid(sock: socket.socket) -> int:
+    return -1
+
+
+def sync_file(fd: int, *, data_only: bool = False) -> None:
+    try:
+        fcntl.fcntl(fd, F_FULLFSYNC)
+    except OSError as error:
+        if error.errno not in NO_FULL_SYNC:
+            raise
+        os.fsync(fd)
+
+
+def has_open_writers(path: str) -> bool:
+    return False
+
+
+def allow_open_files() -> None:
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if soft == resource.RLIM_INFINITY:
+        return
+    for limit in OPEN_FILE_LIMITS:
+        wanted = limit if hard == resource.RLIM_INFINITY else min(limit, hard)
+        with suppress(OSError, ValueError):
+            resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, wanted), hard))
+            return
+
+
+def libc() -> ctypes.CDLL | None:
+    return None
+
+
 def _start(process: psutil.Process) -> int:
-    """Return a process's start time as the kernel recorded it.
+    """Return a process's start time as the kernel recorded it, in whole seconds since the epoch.
 
     Recent versions of psutil shift the result of ``create_time()`` when the clock is set. A process is identified by
     its pid and start time, so a live lock holder would then look dead.
@@ -97,11 +264,17 @@ def _start(process: psutil.Process) -> int:
         return int(process.create_time())
 
 
+def _terminal(process: psutil.Process) -> int:
+    """Return the device number of a process's controlling terminal, or 0."""
+    path = process.terminal()
+    return os.stat(path).st_rdev if path and os.path.exists(path) else 0
+
+
 @contextmanager
 def _process(pid: int) -> Iterator[psutil.Process]:
     try:
         yield psutil.Process(pid)
-    except (psutil.NoSuchProcess, OverflowError) as error:
+    except (psutil.NoSuchProcess, OverflowError, ValueError) as error:
         raise ProcessLookupError(errno.ESRCH, f"no such process: {pid}") from error
     except psutil.Error as error:
         raise PermissionError(errno.EPERM, f"process {pid} cannot be read") from error

@@ -12,7 +12,7 @@ import errno
 import os
 import time
 
-from sotbus.machine import IS_MACOS
+from sotbus.machine import system
 from sotbus.package import bundled_plugins
 
 TYPE_CHECKING = False
@@ -83,7 +83,7 @@ def find_mount(path: str, mountinfo: str) -> Mount | None:
     """Return the mount that contains the canonical ``path``: the deepest one, and among equals the last listed."""
     best: Mount | None = None
     depth = -1
-    fold = str.casefold if IS_MACOS else str  # macOS finds /Volumes/lab as /volumes/Lab too
+    fold = str.casefold if system.IGNORES_CASE else str  # macOS finds /Volumes/lab as /volumes/Lab too
     inside = fold(f"{path}/")
     for line in mountinfo.split("\n"):
         fields = line.split(" ", 5)
@@ -242,7 +242,8 @@ def stale_option(mount: Mount) -> str | None:
 
 def stale_read_reason(mount: Mount | None) -> str | None:
     """Return the reason that reads on a mount may be stale, or None if they are always fresh."""
-    if mount is None or not of_mount(mount).fresh_reads:
+    kind = of_mount(mount)
+    if mount is None or not kind.fresh_reads or not (system.SHARES_FOLDERS or kind.own_disk):
         return f"the comm home's filesystem ({mount.fstype if mount else 'unknown'}) does not prove a fresh read"
     option = stale_option(mount)
     return option and f"the comm home is mounted {option}, so no read of it is proved fresh"

@@ -1,4 +1,4 @@
-"""Detection of processes that have a file open for writing, by taking a read lease (fcntl(2), Leases)."""
+"""Detection of Linux processes that have a file open for writing, by taking a read lease (fcntl(2), Leases)."""
 
 from __future__ import annotations
 

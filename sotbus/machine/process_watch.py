@@ -9,29 +9,20 @@ import signal
 import threading
 from contextlib import suppress
 
+from sotbus.machine import system
 from sotbus.machine.processes import ProcessId, is_alive, pid_namespace, start_ticks
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any, Protocol
+    from typing import Any
 
     from sotbus.machine.box import Box
-
-    class Socket(Protocol):
-        def getsockopt(self, level: int, option: int, /) -> int: ...
-
+    from sotbus.machine.interface import HasOptions
 
 PIDFD_SHARE = 8
 """The divisor of the open file limit that gives the maximum number of processes watched through pidfds.
 
 Polling a pidfd takes a twentieth of the time of reading /proc.
-"""
-
-SOL_SOCKET = 1
-SO_PEERPIDFD = 77
-"""The socket option that returns a pidfd for the process at the other end.
-
-It exists since Linux 6.5, but is not in Python's :mod:`socket` yet (include/uapi/asm-generic/socket.h).
 """
 
 
@@ -60,12 +51,9 @@ class _Pidfd:
 def _open(pid: int, start: int | str, proc: str = "/proc") -> _Pidfd:
     """Open a pidfd for the process with this pid and start time.
 
-    *Errors*: OSError if the process is not running, or if pidfds are unavailable: with conda's Python, on Linux before
-    5.3, or under a seccomp filter.
+    *Errors*: OSError if the process is not running, or if pidfds are unavailable.
     """
-    if not hasattr(os, "pidfd_open"):
-        raise OSError(errno.ENOSYS, "this Python has no pidfd_open")
-    opened = _Pidfd(os.pidfd_open(pid))
+    opened = _Pidfd(system.open_pidfd(pid))
     if not is_alive(pid, start, proc):  # checked after the open, since the pid may be reused until then
         raise ProcessLookupError(pid)
     return opened
@@ -184,13 +172,9 @@ class CallingProcess:
         return f"<CallingProcess {self.pid}, start {self.start}>"
 
     @classmethod
-    def of(cls, sock: Socket, pid: int, proc: str = "/proc") -> CallingProcess:
+    def of(cls, sock: HasOptions, pid: int, proc: str = "/proc") -> CallingProcess:
         """Identify the process at the other end of a connection that has just been accepted."""
-        try:
-            pidfd = sock.getsockopt(SOL_SOCKET, SO_PEERPIDFD)
-        except OSError:  # an older kernel, or the process has exited
-            pidfd = -1
-        return cls(pid, pidfd, proc)
+        return cls(pid, system.peer_pidfd(sock), proc)
 
     def runs(self) -> bool:
         """Return whether the process that connected is still running. A new process with its pid does not count."""

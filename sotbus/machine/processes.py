@@ -1,27 +1,17 @@
-"""Process information from /proc: start times, parents, and the agent programs among a process's ancestors."""
+"""Process information: start times, parents, and the agent programs among a process's ancestors."""
 
 from __future__ import annotations
 
-import errno
 import os
 
-from sotbus.machine import IS_MACOS
+from sotbus.machine import system
 from sotbus.machine.harnesses import is_interpreter, is_launcher, is_server, recognise_harness
-
-if IS_MACOS:
-    from sotbus.machine import macos
-
-STAT_BYTES = 4096
-"""A read size that fits any stat line, which has 52 numbers and a name of up to 64 bytes (proc_pid_stat(5))."""
 
 DEAD_STATES = ("Z", "X")
 """The states of a process that has exited: zombie and dead (proc_pid_stat(5), field 3)."""
 
 MAX_ANCESTORS = 64
 """Maximum length of a chain of ancestors. A longer chain is treated as unreadable."""
-
-ENVIRON_BYTES = 1 << 21
-"""Maximum number of bytes to read of a process's environment; see the default limit in execve(2)."""
 
 JOB_VARIABLE = "SOTBUS_JOB"
 """The environment variable that marks the processes of a job. Its value is different for each job."""
@@ -32,7 +22,7 @@ SUPERVISOR_SCRIPT = "/sotbus/jobs/supervisor.py"
 ANCESTRY_ATTEMPTS = 3
 """How often to read a chain of ancestors, in case one of them exits meanwhile, as a background command's shell does."""
 
-INITIAL_PID_NAMESPACE = "darwin" if IS_MACOS else "4026531836"
+INITIAL_PID_NAMESPACE = system.INITIAL_PID_NAMESPACE
 """The inode number of the pid namespace outside all containers (Linux ``PROC_PID_INIT_INO``).
 
 macOS has no pid namespaces, so sot-comm uses the word ``darwin`` there.
@@ -127,34 +117,7 @@ def stat_fields(pid: int | str, proc: str = "/proc") -> list[str] | None:
 
     :raises OSError: the process exists and cannot be read; PermissionError if ``hidepid`` hides it.
     """
-    try:
-        if IS_MACOS:
-            return macos.stat_fields(int(pid))
-        fd = os.open(f"{proc}/{pid}/stat", os.O_RDONLY | os.O_CLOEXEC)
-        try:
-            data = os.read(fd, STAT_BYTES)
-        finally:
-            os.close(fd)
-    except ProcessLookupError:
-        return None
-    except FileNotFoundError:
-        if proc == "/proc" and _is_hidden(int(pid)):
-            raise PermissionError(errno.EPERM, f"/proc hides process {pid}") from None
-        return None
-    return data[data.rfind(b")") + 1 :].decode("ascii", "replace").split()
-
-
-def _is_hidden(pid: int) -> bool:
-    """Return whether a process exists although /proc has no entry for it (proc(5), ``hidepid=2``)."""
-    if pid <= 0 or pid == os.getpid():
-        return False
-    try:
-        os.kill(pid, 0)
-    except (ProcessLookupError, OverflowError):
-        return False
-    except PermissionError:
-        pass
-    return True
+    return system.stat_fields(pid, proc)
 
 
 def arguments_of(pid: int, proc: str = "/proc", max_bytes: int = -1) -> list[str]:
@@ -162,23 +125,39 @@ def arguments_of(pid: int, proc: str = "/proc", max_bytes: int = -1) -> list[str
 
     :raises OSError: the process has exited or cannot be read.
     """
-    if IS_MACOS:
-        return [word for word in macos.arguments(pid) if word]
-    with open(f"{proc}/{pid}/cmdline", "rb") as file:
-        return [os.fsdecode(word) for word in file.read(max_bytes).split(b"\0") if word]
+    return system.arguments(pid, proc, max_bytes)
 
 
 def environ_at_start(pid: int, proc: str = "/proc") -> dict[str, str]:
     """Return a process's initial environment; empty if it has exited or is not dumpable (PR_SET_DUMPABLE(2const))."""
     try:
-        if IS_MACOS:
-            return macos.environ(pid)
-        with open(f"{proc}/{pid}/environ", "rb") as file:
-            data = file.read(ENVIRON_BYTES)
+        return system.environ(pid, proc)
     except OSError:
         return {}
-    pairs = [entry.partition("=") for entry in data.decode("utf-8", "surrogateescape").split("\0")]
-    return {name: value for name, _, value in pairs if name}
+
+
+def executable_of(pid: int, proc: str = "/proc") -> tuple[str, str]:
+    """Return the file name of a process's program, and a path that runs it. On Linux the path outlasts an upgrade.
+
+    :raises OSError: the process has exited or cannot be read.
+    """
+    return system.executable(pid, proc)
+
+
+def working_folder_of(pid: int, proc: str = "/proc") -> str:
+    """Return a process's working directory.
+
+    :raises OSError: the process has exited or cannot be read.
+    """
+    return system.working_folder(pid, proc)
+
+
+def own_pids(proc: str = "/proc") -> list[int]:
+    """Return the pids of this user's processes, in ascending order.
+
+    :raises OSError: the processes cannot be listed.
+    """
+    return system.own_pids(proc)
 
 
 def start_ticks(pid: int | str, proc: str = "/proc") -> str | None:
@@ -196,14 +175,7 @@ def start_ticks(pid: int | str, proc: str = "/proc") -> str | None:
 
 def pid_namespace(pid: int | str, proc: str = "/proc") -> str | None:
     """Return the inode number of a process's pid namespace (pid_namespaces(7)), or None if it cannot be read."""
-    if IS_MACOS:
-        return INITIAL_PID_NAMESPACE
-    try:
-        link = os.readlink(f"{proc}/{pid}/ns/pid")
-    except OSError:
-        return None
-    digits = link[5:-1] if link.startswith("pid:[") and link.endswith("]") else ""
-    return digits if digits.isascii() and digits.isdigit() else None
+    return system.pid_namespace(pid, proc)
 
 
 def is_alive(pid: object, start: object, proc: str = "/proc") -> bool:

@@ -8,22 +8,16 @@ from __future__ import annotations
 
 import os
 import stat
-import sys
 
 from sotbus.errors import FolderError
 from sotbus.lean_json import Decoder
-from sotbus.machine import IS_MACOS
+from sotbus.machine import system
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
-    from typing import Protocol
 
-    class HasOptions(Protocol):
-        """A socket of any kind: :mod:`_socket`'s, :mod:`socket`'s or trio's."""
-
-        def getsockopt(self, level: int, option: int, size: int, /) -> bytes: ...
-
+    from sotbus.machine.interface import HasOptions
 
 SOCKET = "sotbus.sock"
 """The file name of the socket for the sot-comm protocol."""
@@ -49,22 +43,14 @@ TMP = "/tmp"
 PRIVATE = 0o700
 OTHERS = 0o077
 
-MAX_SOCKET_PATH_BYTES = 103 if IS_MACOS else 107
+MAX_SOCKET_PATH_BYTES = system.MAX_SOCKET_PATH_BYTES
 """Maximum length of a socket's path. ``sun_path`` has 108 bytes (104 on macOS), including the final NUL (unix(7))."""
-
-UCRED_BYTES = 12
-"""The size of ``struct ucred``: pid, uid and gid, 32 bits each (unix(7), SO_PEERCRED)."""
-
-SOL_LOCAL, LOCAL_PEERCRED, LOCAL_PEERPID, XUCRED_BYTES = 0, 1, 2, 76
-"""Constants for peer credentials on macOS (sys/un.h). ``struct xucred`` has the uid at offset 4 and the first group at
-offset 12.
-"""
 
 
 class PeerProcess:
     """The process at the other end of a socket, as the kernel recorded it at ``connect`` or ``listen``.
 
-    ``pid`` is 0 if the process is in a pid namespace that is not visible from here.
+    ``pid`` is 0 if the process is in a pid namespace that is not visible from here, or on macOS if it has closed.
     """
 
     __slots__ = ("gid", "pid", "uid")
@@ -218,20 +204,9 @@ def check_socket_path(path: str) -> None:
 def peer_credentials(sock: HasOptions) -> PeerProcess:
     """Return the credentials of the process at the other end of a connected Unix socket.
 
-    *Errors*: :class:`FolderError` on a system other than Linux and macOS; OSError.
+    *Errors*: OSError.
     """
-    import _socket
-
-    if IS_MACOS:
-        user = sock.getsockopt(SOL_LOCAL, LOCAL_PEERCRED, XUCRED_BYTES)
-        fields = sock.getsockopt(SOL_LOCAL, LOCAL_PEERPID, 4), user[4:8], user[12:16]
-        return PeerProcess(*(int.from_bytes(field, sys.byteorder) for field in fields))
-    option = getattr(_socket, "SO_PEERCRED", None)
-    if option is None:
-        raise FolderError(f"{sys.platform} does not support socket peer credentials")
-    data = sock.getsockopt(_socket.SOL_SOCKET, option, UCRED_BYTES)
-    pid, uid, gid = (int.from_bytes(data[at : at + 4], sys.byteorder) for at in (0, 4, 8))
-    return PeerProcess(pid, uid, gid)
+    return PeerProcess(*system.peer_credentials(sock))
 
 
 def _is_own_folder(path: str, uid: int) -> bool:

@@ -21,7 +21,7 @@ from itertools import chain, count
 from pathlib import Path
 
 from sotbus.errors import SotbusError
-from sotbus.machine import IS_MACOS, launcher
+from sotbus.machine import launcher, system
 from sotbus.machine.process_watch import send_signal
 from sotbus.machine.processes import is_alive, start_ticks
 
@@ -224,8 +224,7 @@ class TerminalProgram(NewTerminal):
     def _open(self, command: list[str]) -> None:
         (self._scratch / "status").touch()
         (self._scratch / "output").touch()
-        setsid = [] if IS_MACOS else ["setsid"]  # macOS has no such command
-        words = ["/bin/sh", "-c", IN_BACKGROUND, str(self._scratch), *setsid, self._path, "-e", *command]
+        words = ["/bin/sh", "-c", IN_BACKGROUND, str(self._scratch), *system.NEW_SESSION, self._path, "-e", *command]
         subprocess.run(words, cwd=self._folder, env=self._environ, start_new_session=True, check=False)
 
     def status(self) -> int | None:

@@ -275,7 +275,7 @@ def _restore_environment() -> None:
     ancestors = ancestry(os.getpid())
     for harness in ancestors.layers()[:1]:
         if harness is ancestors.chain[0] or harnesses.is_shared(harness.harness):
-            for name, value in environ_at_start(harness.pid, "/proc").items():
+            for name, value in environ_at_start(harness.pid).items():
                 if name.startswith(("SOT_", "SOTBUS_", "XDG_")):
                     os.environ.setdefault(name, value)
 

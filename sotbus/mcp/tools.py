@@ -10,7 +10,7 @@ from sotbus.bus.workers import pass_over
 from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.outbox import Outbox, touch
 from sotbus.comm.session.record import load_own_record
-from sotbus.machine import HAS_NODE
+from sotbus.machine import system
 from sotbus.mcp import mail
 from sotbus.wire.operations import AckRequest, MessageRequest, NodeRequest, ResolveRequest, SendRequest, TrackRequest
 from sotbus.wire.results import Addressed, SendResult
@@ -63,7 +63,7 @@ class Call:
     def send(self) -> SendResult:
         """Send the message in the call's arguments. *Errors*: SotbusError."""
         if (
-            not HAS_NODE
+            not system.may_run_node()
             and not self.wait_s
             and self.given.keys() == {"to", "text"}
             and self.given["to"].startswith("@")

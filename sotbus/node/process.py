@@ -11,7 +11,6 @@ from __future__ import annotations
 import ctypes
 import os
 import socket
-import sys
 import time
 from contextlib import suppress
 from typing import TYPE_CHECKING
@@ -19,6 +18,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from sotbus.errors import NoThread
+from sotbus.machine import system
 from sotbus.runtime.threads import run_in_thread
 from sotbus.wire import message
 
@@ -74,7 +74,7 @@ def drop_tracebacks(error: BaseException | None) -> None:
 
 
 def _c_function(name: str) -> Callable[..., int] | None:
-    return getattr(ctypes.CDLL(None), name, None) if sys.platform == "linux" else None
+    return getattr(system.libc(), name, None)
 
 
 class Notifier:

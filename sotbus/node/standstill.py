@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import math
 import time
-from functools import partial
 from typing import TYPE_CHECKING
 
+from sotbus.machine import system
 from sotbus.runtime.ticks import tick
 
 if TYPE_CHECKING:
@@ -31,10 +31,8 @@ DRAIN_S = 0.5
 A short time is enough: the process reads everything that the kernel has buffered within a few passes of its event loop.
 """
 
-_BOOTTIME = getattr(time, "CLOCK_BOOTTIME", None)
-
-elapsed_s: Callable[[], float] = time.monotonic if _BOOTTIME is None else partial(time.clock_gettime, _BOOTTIME)
-"""A monotonic clock, in seconds, that keeps running while the machine sleeps (clock_gettime(2), CLOCK_BOOTTIME)."""
+elapsed_s = system.elapsed_s
+"""A monotonic clock, in seconds, that keeps running while the machine sleeps."""
 
 
 def asleep_s() -> float:

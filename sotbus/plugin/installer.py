@@ -17,7 +17,7 @@ from typing import Any, Self, TypeVar
 
 from sotbus.config import documents
 from sotbus.errors import SotbusError
-from sotbus.machine import IS_MACOS, installation
+from sotbus.machine import installation, system
 from sotbus.package import __version__
 from sotbus.plugin.hook_events import BOUNDS_S
 from sotbus.plugin.ledger import Ledger, installer_folder
@@ -339,7 +339,7 @@ class Installer:
         :param variable: the name of the environment variable in which the hook receives the conversation's ID.
         """
         path = f"${{XDG_CACHE_HOME:-$HOME/.cache}}/sotbus/hook-${variable}"
-        return "" if IS_MACOS else f'[ "{path}" -nt /proc/self ] || '
+        return f'[ "{path}" -nt {system.FILE_DATED_NOW} ] || ' if system.FILE_DATED_NOW else ""
 
     @property
     def skill(self) -> str:

@@ -7,20 +7,17 @@ polled occasionally in case an event is lost.
 
 from __future__ import annotations
 
-import contextlib
-import ctypes
-import functools
 import os
-import struct
 from typing import TYPE_CHECKING
 
 import trio
 
 from sotbus.comm.mailbox.blocks import Signature, read_signature
 from sotbus.machine import mounts
+from sotbus.machine.inotify import IN_IGNORED, IN_MOVE_SELF, IN_Q_OVERFLOW, read_events, watch_folder
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Sequence
 
     from sotbus.comm.session.mail import Mailbox
     from sotbus.machine.box import Box
@@ -28,13 +25,6 @@ if TYPE_CHECKING:
 
 SLOW_POLL_S = 10.0
 """The polling interval while inotify is in use, in seconds."""
-
-IN_MODIFY, IN_MOVED_TO, IN_CREATE, IN_MOVE_SELF, IN_Q_OVERFLOW, IN_IGNORED = 0x2, 0x80, 0x100, 0x800, 0x4000, 0x8000
-IN_ONLYDIR = 0x1000000
-_EVENT = struct.Struct("iIII")
-"""The header of an inotify event: wd, mask, cookie, and the length of the name that follows (inotify(7))."""
-
-READ_BYTES = 1 << 16
 
 
 class MailWatch:
@@ -115,7 +105,7 @@ class MailWatch:
             folder, wd = box.client.folder.inboxes, -1
             kind = mounts.of_mount(box.client.box.mount_of(folder))
             if kind.coherent and not os.path.islink(box.path) and not self.closed:
-                self._fd, wd = _watch_folder(self._fd, self._wds[at], folder)
+                self._fd, wd = watch_folder(self._fd, self._wds[at], folder)
             self._wds[at] = wd
             if wd < 0:
                 every_s = min(every_s, kind.watch_interval_s)
@@ -125,7 +115,7 @@ class MailWatch:
     def _drain(self) -> bool:
         """Read all queued events, and return whether any of them may concern a mailbox."""
         about = False
-        for wd, mask, name in _events(self._fd):
+        for wd, mask, name in read_events(self._fd):
             if mask & IN_Q_OVERFLOW or (wd, name) in zip(self._wds, self._names, strict=True):
                 about = True
             elif wd in self._wds and mask & (IN_IGNORED | IN_MOVE_SELF):  # the folder may have been replaced
@@ -157,54 +147,12 @@ class FolderWatch:
         Return None if inotify cannot tell. The caller must then assume that any file has changed.
         """
         before = self._wd
-        self._fd, self._wd = _watch_folder(self._fd, before, self._folder)  # the folder may have been replaced
+        self._fd, self._wd = watch_folder(self._fd, before, self._folder)  # the folder may have been replaced
         if self._wd < 0:
             return None
-        events = set(_events(self._fd))
+        events = set(read_events(self._fd))
         if self._wd != before:
             self._is_trusted = mounts.of_mount(self._box.mount_of(self._folder)).coherent
         if self._wd != before or not self._is_trusted or any(mask & IN_Q_OVERFLOW for _, mask, _ in events):
             return None
         return {f"{self._folder}/{os.fsdecode(name)}" for _, _, name in events}
-
-
-def _watch_folder(fd: int, wd: int, folder: str) -> tuple[int, int]:
-    """Make inotify watch the folder that is now at the path ``folder``, in place of the earlier watch ``wd``.
-
-    Return the inotify file descriptor, which is created if ``fd`` is -1, and the new watch descriptor. Either is -1 if
-    it could not be created.
-    """
-    calls = _inotify()
-    if calls is not None and fd < 0:
-        fd = calls.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC)
-    if calls is None or fd < 0:
-        return -1, -1
-    mask = IN_MODIFY | IN_MOVED_TO | IN_CREATE | IN_MOVE_SELF | IN_ONLYDIR
-    new = int(calls.inotify_add_watch(fd, os.fsencode(folder), mask))
-    if wd not in (-1, new):
-        calls.inotify_rm_watch(fd, wd)
-    return fd, new
-
-
-def _events(fd: int) -> Iterator[tuple[int, int, bytes]]:
-    """Read the pending inotify events, and yield the watch descriptor, the mask and the file name of each."""
-    with contextlib.suppress(BlockingIOError):
-        while True:
-            data, at = os.read(fd, READ_BYTES), 0
-            while at < len(data):
-                wd, mask, _, length = _EVENT.unpack_from(data, at)
-                at += _EVENT.size + length
-                yield wd, mask, data[at - length : at].rstrip(b"\0")
-
-
-@functools.cache
-def _inotify() -> ctypes.CDLL | None:
-    """Return the C library if it has inotify, or else None."""
-    try:
-        calls = ctypes.CDLL(None, use_errno=True)
-        calls.inotify_init1.argtypes = [ctypes.c_int]
-        calls.inotify_add_watch.argtypes = [ctypes.c_int, ctypes.c_char_p, ctypes.c_uint32]
-        calls.inotify_rm_watch.argtypes = [ctypes.c_int, ctypes.c_int]
-    except (OSError, AttributeError):
-        return None
-    return calls

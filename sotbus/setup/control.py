@@ -15,6 +15,7 @@ from sotbus.comm.session.client import Client
 from sotbus.config import loader
 from sotbus.errors import SotbusError
 from sotbus.machine.box import Box
+from sotbus.machine.processes import is_alive, start_ticks
 from sotbus.machine.runtime_folder import lock_path, peer_credentials
 from sotbus.machine.terminals import wait_until
 from sotbus.node.sockets.node_lock import is_locked, read_running
@@ -132,11 +133,11 @@ class NodeControl:
 
 
 def _terminate(pid: int) -> None:
+    start = start_ticks(pid)
     for number in (signal.SIGTERM, signal.SIGKILL):
         with suppress(ProcessLookupError):
             os.kill(pid, number)
             os.kill(pid, signal.SIGCONT)
-        # /proc/PID/root is gone even if the process is still a zombie, which has closed its files.
-        if wait_until(lambda: not os.path.exists(f"/proc/{pid}/root"), STOP_S):
+        if wait_until(lambda: not is_alive(pid, start), STOP_S):  # a zombie has closed its files
             return
     raise SotbusError(f"the node (pid {pid}) did not exit", hint="run 'sotbus doctor' to check for a hung mount")

@@ -15,7 +15,7 @@ from sotbus.comm.session.autostart import stop_marker
 from sotbus.config import documents, loader
 from sotbus.config.node_name import own_user
 from sotbus.errors import ConfigError, PluginError
-from sotbus.machine import HAS_NODE, NO_NODE
+from sotbus.machine import NO_NODE, system
 from sotbus.machine.mounts import find_mount, of_mount
 from sotbus.machine.processes import environ_at_start
 from sotbus.node.config import DATABASE
@@ -40,7 +40,7 @@ def install(plan: SetupPlan, node: NodeControl, harnesses: Sequence[str], state:
 
     :param state: the state folder that the user asked for.
     """
-    if not HAS_NODE:
+    if not system.may_run_node():
         if state:
             raise ConfigError("--state has no effect without a node", hint=NO_NODE)
         plan.notes.append(f"Idle agents are not woken, because {NO_NODE}")
@@ -168,7 +168,7 @@ def _node_environ(node: NodeControl) -> dict[str, str]:
     find the mail.
     """
     pid = node.pid(recorded=True)
-    before = node.record.node.get("environ") or (environ_at_start(pid, "/proc") if pid else None) or os.environ
+    before = node.record.node.get("environ") or (environ_at_start(pid) if pid else None) or os.environ
     return {**os.environ, "XDG_STATE_HOME": before.get("XDG_STATE_HOME", "")}
 
 
@@ -250,7 +250,7 @@ def _run(node: NodeControl, environ: Mapping[str, str], unit: str) -> str:
     record, state = node.record, state_path(environ, node.config.node_state)
     wanted = launch.describe(environ, node.config.path or "", node.client.folder.root, state, plugin_variables(node))
     pid = node.pid(recorded=True)
-    running = environ_at_start(pid, "/proc").get(launch.FINGERPRINT) if pid else None
+    running = environ_at_start(pid).get(launch.FINGERPRINT) if pid else None
     is_current = running == wanted["environ"][launch.FINGERPRINT] and unit == record.unit
     if not is_current:
         node.stop(recorded=True)

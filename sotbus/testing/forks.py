@@ -12,6 +12,8 @@ from collections.abc import Callable
 from types import TracebackType
 from typing import Any
 
+from sotbus.machine.processes import stat_fields
+
 ANSWER_S = 30.0
 """Seconds to wait for a value from the other process. It is long, because only a failing test reaches it."""
 
@@ -108,14 +110,13 @@ class Fork(JsonChannel):
     def until_asleep(self) -> None:
         """Wait until the child process is blocked: several checks in a row find its main thread asleep in the kernel.
 
-        Return at once where /proc cannot be read.
+        Return at once if its state cannot be read.
         """
         seen = 0
         deadline = time.monotonic() + ANSWER_S
         while time.monotonic() < deadline:
             try:
-                with open(f"/proc/{self.pid}/stat") as file:
-                    state = file.read().rpartition(")")[2].split()[0]
+                state = (stat_fields(self.pid) or ["X"])[0]
             except OSError:
                 return
             seen = seen + 1 if state in "SD" else 0

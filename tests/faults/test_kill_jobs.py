@@ -32,6 +32,7 @@ from support.paths import TESTS
 from support.world import ENTRY, WAIT_S, World, until
 
 from sotbus.jobs.supervisor import Supervisor
+from sotbus.machine import system
 from sotbus.machine.processes import stat_fields
 from sotbus.node.jobs.job import RUN
 from sotbus.plugin.protocols import JobStatus
@@ -70,7 +71,9 @@ def supervise(node: JobNode) -> Supervisor:
     os.open(folder.bell, os.O_RDWR)  # as a running node does
     paths = {"log": folder.log(job.id), "status": folder.status(job.id), "bell": folder.bell}
     command = ["/bin/sh", "-c", "echo loss is nan; exit 3"]
-    supervisor = Supervisor({**paths, "id": job.id, "command": command, "environ": [], "umask": 0o022})
+    supervisor = Supervisor(
+        {**paths, "system": system.SOURCE, "id": job.id, "command": command, "environ": [], "umask": 0o022}
+    )
     supervisor.start()
     os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOWAIT)
     return supervisor

@@ -85,3 +85,44 @@ def test_the_packages_of_a_cold_send_need_only_the_standard_library(imports):
     allowed = {"sotbus", *sys.stdlib_module_names}
     foreign = {(module, name) for module in cold for name in imports[module] if name.split(".")[0] not in allowed}
     assert foreign == {("sotbus.machine.macos", "psutil")}
+
+
+PLATFORM_NAMES = re.compile(
+    r"IS_MACOS|sys\.platform|platform\.system|.*\.sysname|.*inotify_\w+|.*pidfd_\w+|.*\.(epoll|kqueue)"
+    r"|(time\.)?CLOCK_(BOOTTIME|MONOTONIC)|.*(SO_PEERCRED|F_FULLFSYNC|fdatasync|SC_CLK_TCK)|psutil(\..*)?"
+)
+
+
+def platform_uses(source):
+    """The names, imports and strings in code that only one operating system has. Docstrings do not count."""
+    tree = ast.parse(source)
+    docstrings = {node.value for node in ast.walk(tree) if isinstance(node, ast.Expr)}
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Name | ast.Attribute | ast.alias):
+            text = node.name if isinstance(node, ast.alias) else ast.unparse(node)
+            if PLATFORM_NAMES.fullmatch(text) or text in ("linux", "macos"):
+                yield text
+        elif isinstance(node, ast.ImportFrom) and re.fullmatch(r"sotbus.machine.(linux|macos)", node.module or ""):
+            yield node.module
+        elif isinstance(node, ast.Constant) and isinstance(node.value, str) and node not in docstrings:
+            if re.match(r"/proc\b", node.value) or PLATFORM_NAMES.fullmatch(node.value):
+                yield node.value
+        elif isinstance(node, ast.JoinedStr) and re.match(r"f.\{[\w.]*(?i:proc)\}/", ast.unparse(node)):
+            yield ast.unparse(node)
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        'sys.platform == "darwin"', 'open(f"/proc/{pid}/stat")', 'open(f"{box.proc}/1/cwd")', "os.pidfd_open(1)",
+        'getattr(time, "CLOCK_BOOTTIME")', "libc.inotify_init1(0)", "select.epoll()", "import psutil",
+        "from sotbus.machine import linux",
+    ],
+)  # fmt: skip
+def test_a_platform_difference_is_recognised(code):
+    assert list(platform_uses(code))
+
+
+def test_only_the_machine_package_knows_how_operating_systems_differ():
+    outside = {module: path for module, path in SOURCES.items() if package_of(module) != "machine"}
+    assert {(module, use) for module, path in outside.items() for use in platform_uses(path.read_text())} == set()

@@ -119,8 +119,10 @@ def _command_line() -> Sequence[str]:
 
 def _agents_folder() -> str:
     """For a run without a workspace. The hook's own working directory is the plugin's folder."""
+    from sotbus.api import working_folder_of
+
     try:
-        return os.readlink(f"/proc/{_nearest_harness()}/cwd")
+        return working_folder_of(_nearest_harness() or -1)
     except OSError:
         return os.path.expanduser("~")
 

@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from importlib import resources
 from typing import Any
 
-from sotbus.api import BaseHarness, Installer, Rules, SotbusError
+from sotbus.api import BaseHarness, Installer, Rules, SotbusError, read_whole, system
 
 NAME = "sotbus"
 
@@ -36,7 +36,11 @@ class AntigravityInstaller(Installer):
 
     def files(self) -> Mapping[str, str]:
         relay = resources.files("sotbus_antigravity").joinpath("relay.py").read_text("utf-8")
-        return {self._relay: relay, **self._plugin_in(self._source)}
+        return {
+            self._relay: relay,
+            f"{self.folder}/system.py": read_whole(system.SOURCE).decode(),
+            **self._plugin_in(self._source),
+        }
 
     def _plugin_in(self, folder: str) -> dict[str, str]:
         hooks = {
@@ -54,7 +58,8 @@ class AntigravityInstaller(Installer):
 
         sotbus believes the outermost process that names a conversation, so the shell is replaced by one that does not.
         """
-        script = 'python=$1 relay=$2; shift 2; "$python" -IS "$relay" "$0" "$PPID" "$@" 2>/dev/null || echo {}'
+        run = f'"$python" {system.SCRIPT_OPTIONS} "$relay" "$0" "$PPID" "$@"'
+        script = f"python=$1 relay=$2; shift 2; {run} 2>/dev/null || echo {{}}"
         words = ["sh", "-c", script, hook, sys.executable, self._relay, *self.command]
         return f"exec env {self._variable}= {shlex.join(words)}"
 

@@ -3,7 +3,8 @@
 ``agy`` has no hook for a resumed conversation, a prompt, a subagent or an end, so they are inferred from
 ``PreInvocation`` and ``Stop``. It also waits for every hook, so the time that sotbus may take is bounded here.
 
-``sotbus setup`` installs a copy of this file. It imports nothing of sotbus, which may be broken or missing.
+``sotbus setup`` installs a copy of this file. It imports nothing of sotbus, which may be broken or missing, and reads
+processes with a copy of sotbus's back end for the operating system.
 """
 
 from __future__ import annotations
@@ -16,6 +17,8 @@ import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import cache
+from types import ModuleType
 
 FINISHED = (None, "", "NO_TOOL_CALL", "model_stop")
 """The values of ``terminationReason`` with which the model ended its turn itself. They differ between versions."""
@@ -40,7 +43,9 @@ class Notes:
 
     def __init__(self, pid: str) -> None:
         self.folder = os.path.join(os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache"), "sotbus")
-        start = _read(f"/proc/{pid}/stat").rpartition(")")[2].split()[19:20]
+        start: list[str] = []
+        with suppress(OSError):
+            start = (_system().stat_fields(pid, _system().PROC) or [])[19:20]
         self._prefix = "-".join(("hook-agy", pid, *start, ""))
         os.makedirs(self.folder, 0o700, exist_ok=True)
 
@@ -72,19 +77,27 @@ def _read(path: str) -> str:
         return ""
 
 
+@cache
+def _system() -> ModuleType:
+    """Load ``system.py`` from this script's folder, without leaving bytecode there."""
+    module = ModuleType("system")
+    module.__file__ = os.path.join(os.path.dirname(__file__), "system.py")
+    with open(module.__file__, "rb") as file:
+        exec(file.read(), vars(module))
+    return module
+
+
 def _is_id(value: object) -> bool:
     return isinstance(value, str) and value.isascii() and value.replace("-", "").isalnum()
 
 
 def presence_locks(pid: str) -> set[str]:
-    """The conversations whose ``presence/ID.lock`` the process has open. Empty without /proc."""
+    """The conversations whose ``presence/ID.lock`` the process has open. Empty if that cannot be read."""
     found = set()
     with suppress(OSError):
-        for fd in os.listdir(f"/proc/{pid}/fd"):
-            with suppress(OSError):
-                folder, name = os.path.split(os.readlink(f"/proc/{pid}/fd/{fd}"))
-                if folder.endswith("/presence") and name.endswith(".lock"):
-                    found.add(name.removesuffix(".lock"))
+        for folder, name in map(os.path.split, _system().open_files(int(pid), _system().PROC)):
+            if folder.endswith("/presence") and name.endswith(".lock"):
+                found.add(name.removesuffix(".lock"))
     return found
 
 

@@ -3,18 +3,14 @@
 from __future__ import annotations
 
 import json
-import os
-import sys
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Any
 
-from sotbus.api import SotbusError, ancestry, arguments_of, read_whole
-from sotbus_claude.installer import NAME
+from sotbus.api import SotbusError, ancestry, arguments_of, own_pids, read_whole
+from sotbus_claude.installer import MANAGED_FOLDER, NAME
 from sotbus_claude.session_files import config_folder, live_sessions, state_of
-
-MANAGED = "/Library/Application Support/ClaudeCode" if sys.platform == "darwin" else "/etc/claude-code"
 
 DENY_RULES = ("Bash", "Bash(*)", "Bash(sotbus:*)", "Bash(sotbus *)")
 """The rules that deny all of sotbus's commands."""
@@ -65,9 +61,9 @@ def _age_s(time_ms: object) -> float:
 
 
 def _without_server(agents: set[int]) -> set[int]:
-    """Return the agents that have not started ``sotbus mcp``; none on a system without /proc."""
+    """Return the agents that have not started ``sotbus mcp``; none if the processes cannot be listed."""
     try:
-        pids = [int(name) for name in os.listdir("/proc") if name.isdigit()]
+        pids = own_pids()
     except OSError:
         return set()
     for pid in pids:
@@ -81,7 +77,7 @@ def _without_server(agents: set[int]) -> set[int]:
 def _limits(environ: Mapping[str, str], folder: object) -> Iterator[str]:
     """The first file that sets ``sandbox.enabled`` decides, and a deny rule counts in any file."""
     project = [f"{folder}/.claude/settings.local.json", f"{folder}/.claude/settings.json"] if folder else []
-    paths = [f"{MANAGED}/managed-settings.json", *project, f"{config_folder(environ)}/settings.json"]
+    paths = [f"{MANAGED_FOLDER}/managed-settings.json", *project, f"{config_folder(environ)}/settings.json"]
     deciding = next((path for path in paths if isinstance(_value(path, "sandbox", "enabled"), bool)), None)
     if deciding and _value(deciding, "sandbox", "enabled"):
         yield f"{deciding} enables its sandbox"

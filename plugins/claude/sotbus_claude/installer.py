@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import json
 import os
-import sys
 from collections.abc import Mapping, Sequence
 from glob import glob
 from typing import Any
 
-from sotbus.api import Installer, MarketplaceInstaller, Rules, SotbusError
+from sotbus.api import Installer, MarketplaceInstaller, Rules, SotbusError, system
 
 NAME, PLUGIN = MarketplaceInstaller.PLUGIN_NAME, MarketplaceInstaller.PLUGIN_ID
 
@@ -28,7 +27,7 @@ PLUGINS_VARIABLE = "CLAUDE_CODE_PLUGIN_CACHE_DIR"
 PROJECT_SETTINGS = (".claude/settings.local.json", ".claude/settings.json")
 """Relative to the folder in which Claude Code, or doctor, is started."""
 
-MANAGED_FOLDER = "/Library/Application Support/ClaudeCode" if sys.platform == "darwin" else "/etc/claude-code"
+MANAGED_FOLDER = "/Library/Application Support/ClaudeCode" if system.NAME == "darwin" else "/etc/claude-code"
 """Holds the administrator's settings, which override the user's."""
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import os
 
-from sotbus.api import HarnessSession, ancestry, is_alive
+from sotbus.api import HarnessSession, ancestry, is_alive, pid_namespace, system
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -74,16 +74,30 @@ def _folder(environ: Mapping[str, str]) -> str:
 
 
 def _pid_domain() -> str:
-    """What Claude Code writes as ``pidDomain`` here: the machine and the pid namespace."""
+    """What Claude Code writes as ``pidDomain`` here: on Linux the machine and the pid namespace."""
+    if system.NAME != "linux":
+        return system.NAME
     try:
-        with open("/etc/machine-id", encoding="ascii", errors="replace") as file:
+        with open(system.MACHINE_ID_SOURCE, encoding="ascii", errors="replace") as file:
             machine = file.read(256).strip()
     except OSError:
         machine = ""
+    namespace = pid_namespace("self")
+    return f"linux:{machine}:pid:[{namespace}]" if namespace else f"linux:{machine}:"
+
+
+def _start(state: dict[str, Any]) -> str:
+    """The process's start time in sotbus's unit. Without /proc, ``procStart`` is ps(1)'s ``lstart`` in UTC."""
+    start = _text(state, "procStart")
+    if start.isdigit():
+        return start
+    import calendar
+    import time
+
     try:
-        return f"linux:{machine}:{os.readlink('/proc/self/ns/pid')}"
-    except OSError:
-        return f"linux:{machine}:"
+        return str(calendar.timegm(time.strptime(start, "%a %b %d %H:%M:%S %Y")))
+    except ValueError:
+        return ""
 
 
 def state_of(environ: Mapping[str, str], pid: int) -> dict[str, Any]:
@@ -104,7 +118,7 @@ def _state(folder: str, pid: int, domain: str) -> dict[str, Any]:
         return {}
     if not isinstance(state, dict) or state.get("pid") != pid or state.get("pidDomain") != domain:
         return {}
-    return state if _text(state, "sessionId") and is_alive(pid, _text(state, "procStart")) else {}
+    return state if _text(state, "sessionId") and is_alive(pid, _start(state)) else {}
 
 
 def _session(folder: str, pid: int, domain: str) -> HarnessSession | None:
@@ -112,7 +126,7 @@ def _session(folder: str, pid: int, domain: str) -> HarnessSession | None:
     state = _state(folder, pid, domain)
     if not state:
         return None
-    conversation, start = _text(state, "sessionId"), _text(state, "procStart")
+    conversation, start = _text(state, "sessionId"), _start(state)
     pane, status = _text(state, "tmux").rpartition(".")[2], _text(state, "status")
     return HarnessSession(
         conversation,

@@ -11,11 +11,10 @@ import shutil
 import subprocess
 from collections.abc import Mapping
 from contextlib import suppress
-from pathlib import Path
 
 import trio
 
-from sotbus.api import WAKE, SotbusError, WakeOutcome
+from sotbus.api import WAKE, SotbusError, WakeOutcome, arguments_of, environ_at_start, executable_of, working_folder_of
 from sotbus_codex.app_server import AppServer, connect
 from sotbus_codex.transcript import last_turn_event
 
@@ -60,7 +59,7 @@ class CodexWaker:
         if program is None:
             return WakeOutcome.REFUSED
         thread = recipient["conversation"]
-        environ = await trio.to_thread.run_sync(_environ, recipient.get("pid", ""), abandon_on_cancel=True)
+        environ = await trio.to_thread.run_sync(_environ, _pid(recipient), abandon_on_cancel=True)
         if environ is None:
             return await _queue(program, None, thread)
         is_queued = await _is_queued(program, environ, thread)
@@ -76,9 +75,9 @@ class CodexWaker:
             return None
         if found := await trio.to_thread.run_sync(shutil.which, self._command, abandon_on_cancel=True):
             return os.fsdecode(found)
-        running = f"/proc/{recipient.get('pid', '')}/exe"
         with suppress(OSError):
-            if Path(running).readlink().name in ("codex", "codex (deleted)"):  # deleted by an upgrade; it still runs
+            name, running = executable_of(_pid(recipient))
+            if name == "codex":
                 return running
         raise SotbusError(
             f"the node cannot find '{self._command}'", hint="add its folder to the node's PATH and restart the node"
@@ -88,23 +87,29 @@ class CodexWaker:
 def _is_stuck(recipient: Mapping[str, str]) -> bool:
     """Whether the last turn was interrupted, in a process that has no API to restart its queue."""
     try:
-        is_daemon = b"app-server" in Path(f"/proc/{recipient.get('pid', '')}/cmdline").read_bytes().split(b"\0")
+        is_daemon = "app-server" in arguments_of(_pid(recipient))
     except OSError:
         return False
     return not is_daemon and last_turn_event(recipient.get("transcript", "")) == "turn_aborted"
 
 
-def _environ(pid: str) -> dict[str, str] | None:
-    """The node's environment with the session's ``HOME`` and ``CODEX_HOME``; None if the process is unreadable."""
+def _environ(pid: int) -> dict[str, str] | None:
+    """The node's environment with the session's ``HOME`` and ``CODEX_HOME``; None if the session's is unreadable."""
+    if not (own := environ_at_start(pid)):
+        return None
     environ = {name: value for name, value in os.environ.items() if name != "CODEX_HOME"}
     try:
-        for entry in os.fsdecode(Path(f"/proc/{pid}/environ").read_bytes()).split("\0"):
-            name, _, value = entry.partition("=")
-            if name in ("HOME", "CODEX_HOME") and value:
-                environ[name] = os.path.join(os.readlink(f"/proc/{pid}/cwd"), value)  # it may be relative
+        for name in filter(own.get, ("HOME", "CODEX_HOME")):
+            environ[name] = os.path.join(working_folder_of(pid), own[name])  # it may be relative
     except OSError:
         return None
     return environ
+
+
+def _pid(recipient: Mapping[str, str]) -> int:
+    """The pid of the session's process; -1, which no process has, if it is unknown."""
+    pid = recipient.get("pid", "")
+    return int(pid) if pid.isdecimal() else -1
 
 
 async def _queue(program: str, environ: Mapping[str, str] | None, thread: str) -> WakeOutcome:

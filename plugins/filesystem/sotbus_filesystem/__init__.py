@@ -5,13 +5,11 @@ Every command imports this module, so it must not load pluggy or trio. The hooks
 
 from __future__ import annotations
 
-import sys
-
 from sotbus import api
 
-IS_MACOS = sys.platform == "darwin"
+DISK_TYPES = {"linux": ["ext2", "ext3", "ext4", "xfs", "btrfs", "zfs", "f2fs"], "darwin": ["apfs", "hfs"]}
 
-LOCAL_FILE_SYSTEMS = frozenset(["apfs", "hfs"] if IS_MACOS else ["ext2", "ext3", "ext4", "xfs", "btrfs", "zfs", "f2fs"])
+LOCAL_FILE_SYSTEMS = frozenset(DISK_TYPES[api.system.NAME])
 
 
 class Disk(api.FileSystem):
@@ -22,8 +20,7 @@ class Disk(api.FileSystem):
 
 class Tmpfs(api.FileSystem):
     types = frozenset(["tmpfs"])
-    one_machine = volatile = True
-    fresh_reads = not IS_MACOS
+    one_machine = volatile = fresh_reads = True
 
 
 class Ramfs(api.FileSystem):
@@ -56,6 +53,6 @@ FILE_SYSTEMS = (Disk(), Tmpfs(), Ramfs(), Overlay(), NetworkFileSystem())
 
 def lock_manager(mount: api.Mount | None, machine_id: str | None) -> api.FlockManager | None:
     """``local <machine-id>`` on a disk of this machine, whose processes all share the kernel's flock(2)."""
-    if IS_MACOS or mount is None or mount.fstype not in Disk.types or not machine_id:
+    if mount is None or mount.fstype not in Disk.types or not machine_id:
         return None
     return api.FlockManager(f"{Disk.lock_name} {machine_id}")

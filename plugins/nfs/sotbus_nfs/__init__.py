@@ -8,11 +8,8 @@ from __future__ import annotations
 import errno
 import fcntl
 import os
-import sys
 
 from sotbus import api
-
-IS_MACOS = sys.platform == "darwin"
 
 RECOVER_LOST_LOCKS = "/sys/module/nfs/parameters/recover_lost_locks"
 """With Y the client keeps writing after it lost a lease, as if it had held the lock all along."""
@@ -50,7 +47,7 @@ class Nfs(api.FileSystem):
     name = "NFS"
     types = frozenset(["nfs"])
     network = True
-    fresh_reads = not IS_MACOS  # close-to-open consistency, nfs(5)
+    fresh_reads = True  # close-to-open consistency, nfs(5)
     stale_options = ("nocto",)
     watch_interval_s = 1.0  # each check is a request to the server
     temp_prefixes = (".nfs",)  # a removed file that is still open
@@ -99,7 +96,7 @@ FILE_SYSTEMS = (Nfs4(), Nfs())
 
 def lock_manager(mount: api.Mount | None, _machine_id: str | None = None) -> api.FlockManager | None:
     """``nfs4 <server>:<export>`` on a version 4 mount whose locks reach the server."""
-    if IS_MACOS or mount is None or mount.fstype not in Nfs4.types or not mount.source:
+    if mount is None or mount.fstype not in Nfs4.types or not mount.source:
         return None
     options = mount.super_options
     if "local_lock=none" not in options or not any(option.startswith("vers=4.") for option in options):

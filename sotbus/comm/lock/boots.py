@@ -12,14 +12,12 @@ machine booted.
 
 from __future__ import annotations
 
-import errno
 import os
 import time
 
 from sotbus.comm.folder import create_file, make_folder, open_regular, remove_quietly, replace_file, touch_folder
 from sotbus.comm.lock.holder import name_in_record, open_record
-from sotbus.files import sync_file
-from sotbus.machine import mounts
+from sotbus.machine import mounts, system
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -74,7 +72,8 @@ class Boots:
         name, a machine id and a boot id.
         """
         kind = mounts.of_mount(mount)
-        shared = kind.fresh_reads and not kind.one_machine  # without fresh reads no holder is ever proved dead
+        # Without fresh reads no holder is ever proved dead.
+        shared = system.SHARES_FOLDERS and kind.fresh_reads and not kind.one_machine
         return cls(folder, box) if shared and box.machine_id and box.boot_id and box.declared_host else None
 
     def is_over(self, path: str, now_s: float | None = None) -> bool:
@@ -154,7 +153,7 @@ class Boots:
 
         ``now_s`` is the current time by that clock.
         """
-        return now_s - (time.time() - _booted_s(self.box.proc))
+        return now_s - (time.time() - system.booted_s(self.box.proc))
 
     def stamp(self) -> None:
         """Write this machine's boot id to its stamp file, unless that was done in the last ``STAMP_S`` seconds.
@@ -205,23 +204,13 @@ def clone_in(folder: Folder, box: Box, identity: str | None) -> str:
     return boots.clone() if boots is not None else ""
 
 
-def _booted_s(proc: str) -> float:
-    """Return the boot time by this machine's clock, in whole seconds (proc_stat(5)). *Errors*: OSError."""
-    with open(f"{proc}/stat", "rb") as file:
-        for line in file:
-            name, _, value = line.strip().partition(b" ")
-            if name == b"btime" and value.isdigit():
-                return float(value)
-    raise OSError(errno.ENODATA, f"{proc}/stat has no btime field")
-
-
 def _server_now_s(folder: Folder) -> float:
     """Return the file server's current time, by writing a temp file in the comm folder. *Errors*: OSError."""
     temp = f"{folder.root}/.registry.lock.tmp.now.{os.getpid()}.{os.urandom(4).hex()}"
     fd = create_file(temp, opener=mounts.open_file)
     try:
         os.write(fd, b"\n")
-        sync_file(fd)
+        system.sync_file(fd)
         return os.fstat(fd).st_mtime
     finally:
         os.close(fd)

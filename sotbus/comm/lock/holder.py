@@ -11,8 +11,7 @@ import os
 import time
 
 from sotbus.comm.folder import close_quietly, create_file, remove_quietly, touch_folder, write_whole
-from sotbus.files import sync_file
-from sotbus.machine import IS_MACOS, mounts
+from sotbus.machine import mounts, system
 from sotbus.machine.box import UNKNOWN
 from sotbus.machine.processes import pid_namespace, start_ticks
 
@@ -151,11 +150,7 @@ def _own_start(pid: int, proc: str) -> str | None:
     namespace.
     """
     try:
-        if not IS_MACOS:
-            with open(f"{proc}/self/stat", "rb") as file:
-                if file.read().split(b" ", 1)[0] != str(pid).encode():
-                    return None
-        return start_ticks(pid, proc)
+        return start_ticks(pid, proc) if system.shows_own_pid(proc) else None
     except OSError:
         return None
 
@@ -231,7 +226,7 @@ def link_record(target: str, folder: str, record: Holder) -> bool:
     fd = create_file(temp, os.O_RDWR, mounts.open_file)
     try:
         write_whole(fd, f"{record}\n".encode())
-        sync_file(fd, data_only=True)  # else a power loss leaves a lock that names nobody, to be removed by hand
+        system.sync_file(fd, data_only=True)  # else a power loss leaves a lock that names nobody, to be removed by hand
         try:
             os.link(temp, target)
         except OSError as error:

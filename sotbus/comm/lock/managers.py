@@ -9,12 +9,11 @@ from __future__ import annotations
 
 import fcntl
 import os
-import sys
 import time
 
 from sotbus.comm.lock import flock
 from sotbus.comm.lock.flock import FileLock, LockTimeoutError
-from sotbus.machine import mounts
+from sotbus.machine import mounts, system
 from sotbus.machine.mounts import find_mount
 
 TYPE_CHECKING = False
@@ -132,7 +131,9 @@ def choose(mount: Mount | None, machine_id: str | None, factories: Sequence[Fact
 
     :param factories: by default those of the bundled plugins.
     """
-    if factories is None:
+    if not system.SHARES_FOLDERS:
+        factories = ()
+    elif factories is None:
         factories = [__import__(package).lock_manager for package in mounts.BUNDLED.values()]
     for factory in factories:
         manager = factory(mount, machine_id)
@@ -145,9 +146,9 @@ def choose(mount: Mount | None, machine_id: str | None, factories: Sequence[Fact
 def inbox_lock_manager(inbox_folder: str, box: Box) -> LockManager | None:
     """Return this machine's current lock manager for an inbox folder, or None if the folder or its mount is not found.
 
-    macOS and Windows have no mountinfo file, so they always get the fallback manager, ``none@<machine-id>``.
+    On macOS, sot-comm always uses the fallback manager, ``none@<machine-id>``.
     """
-    if sys.platform != "linux":
+    if not system.SHARES_FOLDERS:
         return choose(None, box.machine_id, ())
     try:
         path = os.path.realpath(inbox_folder, strict=True)

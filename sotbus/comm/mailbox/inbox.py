@@ -13,8 +13,8 @@ from sotbus.comm.lock import flock
 from sotbus.comm.lock.managers import is_fallback
 from sotbus.comm.mailbox.blocks import end_of_last_line
 from sotbus.errors import FilingFailed, InboxBusy, InboxLockHeld
-from sotbus.files import error_reason, sync_file
-from sotbus.machine import mounts
+from sotbus.files import error_reason
+from sotbus.machine import mounts, system
 from sotbus.text import seconds
 
 TYPE_CHECKING = False
@@ -175,9 +175,7 @@ class Inbox:
                 raise
             self._close(fd)  # other writers may be waiting until nobody has the inbox open for writing
             if is_named and not is_held:
-                from sotbus.machine.open_writers import has_open_writers
-
-                is_held = has_open_writers(self.path)
+                is_held = system.has_open_writers(self.path)
                 settled_length = -1 if is_held else length
             if is_held or tries >= flock.NAME_TRIES:
                 flock.pause(deadline)
@@ -207,7 +205,7 @@ class Inbox:
             if length == 0:  # a new file: sync its directory entry before it holds any mail
                 sync_folder(self.folder.inboxes)
             write_whole(fd, data)
-            sync_file(fd, data_only=True)
+            system.sync_file(fd, data_only=True)
         except BaseException as error:
             no_room = isinstance(error, OSError) and error.errno in NO_ROOM_ERRNOS
             lost = error if leased and isinstance(error, OSError) and not no_room else None
@@ -262,7 +260,7 @@ class _Entered:
 def forget_lost_write(fd: int) -> None:
     """Sync the file and ignore any error, so that the next sync does not report an old failure (fsync(2))."""
     try:
-        sync_file(fd, data_only=True)
+        system.sync_file(fd, data_only=True)
     except OSError:
         return
 
@@ -319,7 +317,7 @@ def take_back(fd: int, length: int, blanks: int) -> None:
     except OSError:
         os.ftruncate(fd, length + done)
     try:
-        sync_file(fd, data_only=True)
+        system.sync_file(fd, data_only=True)
     except OSError:
         return  # as with a single line, the rollback need not survive a power loss
 

@@ -34,8 +34,8 @@ from sotbus.comm.mailbox.cursor import hint_path
 from sotbus.comm.mailbox.reader import History, Position, Snapshot, open_history
 from sotbus.comm.registry.entry import is_time
 from sotbus.errors import FolderError, InboxBusy, SotbusError
-from sotbus.files import error_reason, sync_file
-from sotbus.machine import mounts
+from sotbus.files import error_reason
+from sotbus.machine import mounts, system
 from sotbus.wire import message, plain_lines
 
 TYPE_CHECKING = False
@@ -322,7 +322,7 @@ def _carry_out(context: Context, plan: Plan, history: History, progress: Progres
         try:
             fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)  # tells a sweep that this process is alive
             _write(fd, plan, history, progress)
-            sync_file(fd)
+            system.sync_file(fd)
             with _locked(context, plan.handle, history.fd):
                 _replace(context, plan, history, fd, temp)
                 unfence(fd)  # it is the inbox now, which the next writer must be able to lock
@@ -349,7 +349,7 @@ def _write(fd: int, plan: Plan, history: History, progress: Progress | None) -> 
                 unsynced += len(buffer)
                 buffer.clear()
                 if unsynced >= SYNC_EVERY_BYTES:
-                    sync_file(fd, data_only=True)
+                    system.sync_file(fd, data_only=True)
                     unsynced = 0
                 if progress is not None:
                     progress(plan.handle, start, history.end)
@@ -370,7 +370,7 @@ def _replace(context: Context, plan: Plan, history: History, fd: int, temp: str)
     if size > history.end:  # new lines; an incomplete last line is left for the next writer to truncate
         for block in blocks_between(history.fd, history.end, size):
             write_whole(fd, block)
-        sync_file(fd)
+        system.sync_file(fd)
     remove_quietly(hint_path(folder, plan.handle))
     old = temp + ".old"
     os.link(path, old)

@@ -15,7 +15,7 @@ from sotbus.comm.folder import close_quietly, open_regular
 from sotbus.comm.mailbox.blocks import end_of_last_line, read_block
 from sotbus.comm.mailbox.inbox import clear_append_flag
 from sotbus.errors import Conflict, FilingFailed
-from sotbus.files import sync_file
+from sotbus.machine import system
 from sotbus.wire import message
 
 TYPE_CHECKING = False
@@ -121,7 +121,7 @@ class IdSearch:
                 while line:
                     done = os.pwrite(fd, line, offset)
                     offset, line = offset + done, line[done:]
-            sync_file(fd, data_only=True)
+            system.sync_file(fd, data_only=True)
 
     def _still_holds(self, fd: int) -> bool:
         """Check that the locked file is the one that was searched, and still contains the lines found."""

@@ -16,7 +16,7 @@ import time
 from sotbus.comm.folder import make_folders
 from sotbus.errors import ConfigError, NeedsNode, SotbusError
 from sotbus.files import open_regular, read_to_end
-from sotbus.machine import HAS_NODE, NO_NODE, harnesses
+from sotbus.machine import NO_NODE, harnesses, system
 from sotbus.machine.runtime_folder import find_node_sockets, find_own_lock_sockets
 
 TYPE_CHECKING = False
@@ -105,7 +105,7 @@ def ensure_node(client: Client, wait_s: float) -> bool:
     :param wait_s: how long to wait for a starting node, in seconds; 0 starts it without waiting.
     """
     config, path = client.settings.autostart_config, client.settings.setup_record
-    if config is None or path is None or not HAS_NODE:
+    if config is None or path is None or not system.may_run_node():
         return False
     try:
         if is_up(client):
@@ -166,14 +166,14 @@ def stop_marker(record_path: str) -> str:
 def is_stopped(record_path: str) -> bool:
     """Check whether the user has stopped the node since this machine booted."""
     try:
-        return time.time() - os.stat(stop_marker(record_path)).st_mtime < time.clock_gettime(time.CLOCK_BOOTTIME)
+        return time.time() - os.stat(stop_marker(record_path)).st_mtime < system.elapsed_s()
     except OSError:
         return False
 
 
 def start_hint(record_path: str | None) -> str:
     """Return the hint that tells the user how to start the node."""
-    if not HAS_NODE:
+    if not system.may_run_node():
         return NO_NODE
     if record_path is None or not os.path.exists(record_path):
         return "run 'sotbus setup' to start the node, or 'sotbus serve' in the foreground"

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from sotbus.comm.session.self_file import row_leaf
 from sotbus.errors import GateRefused
-from sotbus.machine import harnesses
+from sotbus.machine import PROC, harnesses
 from sotbus.machine.processes import arguments_of, environ_at_start
 
 TYPE_CHECKING = False
@@ -19,7 +19,7 @@ MAX_NAME_CHARACTERS = 64
 """Maximum length of a conversation ID in a file name. A longer ID is replaced by its hash."""
 
 
-def find_conversation(harness: str, environ: Mapping[str, str], below: Iterable[int] = (), proc: str = "/proc") -> str:
+def find_conversation(harness: str, environ: Mapping[str, str], below: Iterable[int] = (), proc: str = PROC) -> str:
     """Return the calling conversation's ID in a form that is safe in a file name, or ``""`` if there is none.
 
     :param environ: this process's environment.
@@ -28,7 +28,7 @@ def find_conversation(harness: str, environ: Mapping[str, str], below: Iterable[
     return _safe_in_file_name(named_above(harness, below, proc) or named_in(harness, environ))
 
 
-def environ_of_daemon(harness: str, pid: int, proc: str = "/proc") -> dict[str, str]:
+def environ_of_daemon(harness: str, pid: int, proc: str = PROC) -> dict[str, str]:
     """Return the initial environment of the process ``pid``, if it is an agent program's background daemon.
 
     The result is empty for any other process, or if the environment cannot be read.
@@ -44,7 +44,7 @@ def environ_of_daemon(harness: str, pid: int, proc: str = "/proc") -> dict[str, 
     return environ_at_start(pid, proc) if kind is not None and kind.daemon_argument in arguments else {}
 
 
-def named_above(harness: str, below: Iterable[int], proc: str = "/proc") -> str:
+def named_above(harness: str, below: Iterable[int], proc: str = PROC) -> str:
     """Return the conversation ID that an agent program set in the environment of the caller's ancestors, or ``""``.
 
     The ID comes from the ancestor nearest to the agent program that has one, because processes further down may have

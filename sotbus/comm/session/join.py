@@ -31,8 +31,8 @@ from sotbus.errors import (
     RegistryWriteFailed,
     SlotTaken,
 )
-from sotbus.files import error_reason, sync_file
-from sotbus.machine import IS_MACOS
+from sotbus.files import error_reason
+from sotbus.machine import system
 from sotbus.machine.processes import start_ticks
 from sotbus.text import quoted
 from sotbus.wire.message import shown, stamp
@@ -130,7 +130,7 @@ def other_spelling(agents: Mapping[str, Any], handle: str) -> str:
     The two would share an inbox on macOS, which ignores case in file names. On other systems the result is always
     ``""``.
     """
-    if not IS_MACOS or handle in agents:
+    if not system.IGNORES_CASE or handle in agents:
         return ""
     return next((listed for listed in agents if listed.lower() == handle.lower()), "")
 
@@ -502,7 +502,7 @@ def _write_identity(client: Client, identity: SelfFile) -> None:
         step = folder.inbox(identity.handle)
         fd = open_regular(step, os.O_WRONLY | os.O_APPEND | os.O_CREAT)
         try:
-            sync_file(fd)
+            system.sync_file(fd)
         finally:
             os.close(fd)
         sync_folder(folder.inboxes)

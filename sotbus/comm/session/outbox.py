@@ -14,7 +14,7 @@ from sotbus.errors import (
     RegistryUnreadable,
     SotbusError,
 )
-from sotbus.machine import HAS_NODE, NO_NODE
+from sotbus.machine import NO_NODE, system
 from sotbus.wire import message
 
 TYPE_CHECKING = False
@@ -120,7 +120,9 @@ class Outbox:
             handles.check(to)
         message.check_text(text, client.settings.max_text_bytes)
         if message_id is not None:
-            return lambda: NeedsNode("sending with a message ID needs the node", hint="" if HAS_NODE else NO_NODE)
+            return lambda: NeedsNode(
+                "sending with a message ID needs the node", hint="" if system.may_run_node() else NO_NODE
+            )
         entry = Entry.find_or_empty(self.agents, to)
         if not entry.host:
             if broadcast:
@@ -174,7 +176,7 @@ class Outbox:
         return NeedsNode(
             f"@{to} is not in this comm folder, and other boxes cannot be asked because the node is not running; "
             "nothing was sent",
-            hint="run 'sotbus serve' to start the node" if HAS_NODE else NO_NODE,
+            hint="run 'sotbus serve' to start the node" if system.may_run_node() else NO_NODE,
         )
 
     def _inbox(self, to: str) -> Inbox:

@@ -19,7 +19,7 @@ import os
 
 from sotbus.comm.session.self_file import NOPANE, TEMP_BYTES, find_row_id, row_leaf
 from sotbus.errors import BadRequest, FolderError, GateRefused
-from sotbus.machine import harnesses
+from sotbus.machine import PROC, harnesses
 from sotbus.machine.box import MAX_LEAF_BYTES, host_problem
 from sotbus.machine.processes import Ancestry, ProcessId, ancestry, is_alive, pid_namespace, start_ticks
 from sotbus.wire.message import shown, to_valid_unicode
@@ -482,7 +482,7 @@ def _conversation(harness: str, environ: Mapping[str, str], below: Sequence[int]
     return find_conversation(harness, environ, below, proc)
 
 
-def leader(ancestors: Ancestry, proc: str = "/proc") -> tuple[int, str]:
+def leader(ancestors: Ancestry, proc: str = PROC) -> tuple[int, str]:
     """Return the PID and start tick of the session leader (setsid(2)), or ``(0, "")`` if it is not visible.
 
     If the shell entered this PID namespace from outside (nsenter(1), some container tools), its leader is outside too,

@@ -12,7 +12,14 @@ from sotbus.comm.session.record import Records
 from sotbus.comm.session.session import find_project
 from sotbus.errors import SotbusError
 from sotbus.machine import harnesses
-from sotbus.machine.processes import arguments_of, environ_at_start, pid_namespace, read_process
+from sotbus.machine.processes import (
+    arguments_of,
+    environ_at_start,
+    own_pids,
+    pid_namespace,
+    read_process,
+    working_folder_of,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
@@ -35,7 +42,7 @@ class Terminal(NamedTuple):
 
 
 def unprompted(folder: Folder, box: Box, environ: Mapping[str, str]) -> list[Terminal]:
-    """Return the agents that are open in a terminal but will not join until their first prompt. Scans all of /proc.
+    """Return the agents that are open in a terminal but will not join until their first prompt. Scans all processes.
 
     Agents that have already joined are left out. Some agent programs run their conversations in a background daemon, so
     a joined conversation cannot be traced to its terminal. For each such conversation, the oldest terminal of the same
@@ -77,12 +84,12 @@ def first_prompt_hint(name: str, terminals: Sequence[Terminal], raw_host: str) -
 def _terminals(folder: Folder, box: Box, environ: Mapping[str, str]) -> Iterator[Terminal]:
     """Yield this user's terminals whose agents join at their first prompt, including those that have joined."""
     try:
-        pids = sorted(int(name) for name in os.listdir(box.proc) if name.isdigit())
+        pids = own_pids(box.proc)
     except OSError:
         return
     for pid in pids:
         with suppress(OSError, SotbusError):
-            if os.stat(f"{box.proc}/{pid}").st_uid == os.geteuid() and (found := _terminal(pid, folder, box, environ)):
+            if found := _terminal(pid, folder, box, environ):
                 yield found
 
 
@@ -102,5 +109,5 @@ def _terminal(pid: int, folder: Folder, box: Box, environ: Mapping[str, str]) ->
     installer = kind.harness.installer(environ)
     if own.get("SOT_COMM_HOME", folder.root) != folder.root or installer is None or not installer.is_installed():
         return None
-    root = find_project(os.path.join(os.readlink(f"{box.proc}/{pid}/cwd"), start)).root
+    root = find_project(os.path.join(working_folder_of(pid, box.proc), start)).root
     return Terminal(installer.title, kind.name, pid, root, own.get("SOT_COMM_NAME", ""))

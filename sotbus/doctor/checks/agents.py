@@ -13,7 +13,7 @@ from sotbus.comm.session.record import Record, Records
 from sotbus.comm.session.unprompted import unprompted
 from sotbus.comm.settings import Settings
 from sotbus.doctor.check import Check, NotChecked, fault, ok, some, warning
-from sotbus.machine import HAS_NODE
+from sotbus.machine import system
 from sotbus.machine.installation import install_hint
 from sotbus.machine.processes import environ_at_start
 from sotbus.node.wake.activity import SUSPENDED
@@ -63,7 +63,7 @@ def agents(place: Place) -> Check:
     hooked = [record for record in records if record.activity and record.interactive]
     if place.node.status is None and hooked:
         names = some([_name(record.handle, record.instance) for record in hooked])
-        if not HAS_NODE:
+        if not system.may_run_node():
             return ok(f"{names} must poll: nothing wakes an idle agent on macOS")
         return fault(f"no node is running, so nothing wakes {names}", "run 'sotbus setup' or 'sotbus node restart'")
     rows = _ask_node(place) if place.node.status is not None and place.node.serves(place.folder.root) else {}

@@ -13,14 +13,14 @@ from sotbus.doctor.checks.hooks import programs_with_hooks
 from sotbus.doctor.checks.node_start import obstacle
 from sotbus.doctor.place import Place
 from sotbus.errors import SotbusError
-from sotbus.machine import HAS_NODE, NO_NODE
+from sotbus.machine import NO_NODE, system
 from sotbus.text import clock_difference, counted
 from sotbus.times import DAY_S
 from sotbus.wire.message import shown
 from sotbus.wire.operations import PeersRequest
 
 NONE_NEEDED = "no node is running; none is needed"
-SERVE = "run 'sotbus serve'" if HAS_NODE else NO_NODE
+SERVE = "run 'sotbus serve'" if system.may_run_node() else NO_NODE
 ROLES = "run 'sotbus keys trust NAME KEY --role ROLE' on one of the two boxes, then reload its node with kill -HUP"
 STUCK_UP_S = 3600.0
 """Seconds after which held mail counts as stuck if the link to its peer is up. If the link is down, it takes a day."""
@@ -119,12 +119,12 @@ def _check_running(place: Place) -> Check:
     wrong = next((link for link in view.links if link.fault), None)
     if wrong is not None:
         return fault(f"running (pid {view.pid}), link to {wrong.node}: {wrong.fault}", LINKS)
-    if view.absent and HAS_NODE and programs_with_hooks(place):
+    if view.absent and system.may_run_node() and programs_with_hooks(place):
         record = setup_record(place.environ, place.box.declared_host)
         return fault("hooks are installed but no node is running, so idle agents are not woken", start_hint(record))
     if not place.topology.configured:
         if view.absent:
-            return ok(NONE_NEEDED if HAS_NODE else NO_NODE)
+            return ok(NONE_NEEDED if system.may_run_node() else NO_NODE)
         return ok(_describe_running(place))
     if view.strange:
         raise NotChecked(f"a daemon is running but does not report its status: {view.strange}")

@@ -14,7 +14,7 @@ from sotbus.config.loader import config_folder, setup_record
 from sotbus.doctor.check import Check, NotChecked, fault, ok, warning
 from sotbus.doctor.place import Place
 from sotbus.files import open_regular
-from sotbus.machine import HAS_NODE
+from sotbus.machine import system
 from sotbus.setup import systemd
 from sotbus.setup.record import SetupRecord
 
@@ -39,7 +39,7 @@ def obstacle(place: Place, *, is_needed: bool) -> Check | None:
     *Errors*: SotbusError.
     """
     # Sotbus does not start the daemon at a socket that the environment names.
-    if not HAS_NODE or place.environ.get(SOCKET):
+    if not system.may_run_node() or place.environ.get(SOCKET):
         return None
     try:
         client = place.client

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 import trio
 
 from sotbus.errors import ConfigError
+from sotbus.machine import system
 from sotbus.machine.runtime_folder import PeerProcess
-from sotbus.machine.tcp_owner import find_peer_uid
 from sotbus.node.http.stream import HttpStream
 from sotbus.node.sockets.listener import SHORTAGE_PAUSE_S, SHORTAGES
 from sotbus.runtime.threads import run_in_thread
@@ -69,7 +69,7 @@ class TcpListener(trio.abc.Listener[HttpStream]):
             sock = socket.socket(fileno=accepted.detach())
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # send small responses without delay
             try:
-                uid = -1 if self._is_open else await run_in_thread(partial(find_peer_uid, sock), self._thread)
+                uid = -1 if self._is_open else await run_in_thread(partial(system.tcp_peer_uid, sock), self._thread)
             except BaseException:
                 sock.close()
                 raise

@@ -2,14 +2,13 @@
 
 A supervisor (:mod:`sotbus.jobs.supervisor`) writes its command's result to a status file, so nothing is lost while the
 node is down. It then writes the job's ID to a FIFO, the bell, so that a running node reacts at once. Killed supervisors
-and tracked processes are found by checking /proc periodically. The node never reads a job's log.
+and tracked processes are found by periodic checks. The node never reads a job's log.
 """
 
 from __future__ import annotations
 
 import json
 import os
-import time
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -20,6 +19,7 @@ import trio
 from sotbus.comm.folder import PRIVATE_FILE, make_folders, remove_quietly
 from sotbus.errors import BadRequest, FolderError
 from sotbus.files import error_reason, is_there, read_regular
+from sotbus.machine import system
 from sotbus.machine.processes import DEAD_STATES, arguments_of, is_alive, stat_fields
 from sotbus.node.jobs.job import PID, RUN
 from sotbus.plugin.protocols import JobOutcome, JobStatus
@@ -200,7 +200,7 @@ class LocalJobs:
 def _age_s(job: TrackedJob) -> float:
     """Return the seconds since a tracked process started."""
     assert job.process is not None
-    return max(0.0, time.clock_gettime(time.CLOCK_BOOTTIME) - job.process.start / os.sysconf("SC_CLK_TCK"))
+    return max(0.0, system.age_s(job.process.start))
 
 
 def _read_status(path: str) -> dict[str, Any] | None:

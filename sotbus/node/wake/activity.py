@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session.budget import pause_reason
 from sotbus.comm.session.record import BLOCKED, IDLE, WORKING
+from sotbus.machine import PROC
 from sotbus.machine.processes import environ_at_start, is_stopped
 from sotbus.wire import message
 
@@ -73,7 +74,7 @@ class Activity:
         self,
         harnesses: Sequence[BaseHarness],
         environ: Mapping[str, str],
-        proc: str = "/proc",
+        proc: str = PROC,
         clock: Callable[[], float] = time.time,
         budget: int = 0,
     ) -> None:

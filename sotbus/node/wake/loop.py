@@ -22,6 +22,7 @@ from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session.budget import PAUSE_REASONS, how_to_resume, pause_reason
 from sotbus.comm.session.record import BLOCKED, WORKING
 from sotbus.errors import PluginError, SotbusError
+from sotbus.machine import PROC
 from sotbus.machine.processes import environ_at_start
 from sotbus.node.wake.activity import BUSY, PAUSED, REASONS, SUSPENDED, Hold
 from sotbus.node.wake.mail import holds, request_notice
@@ -194,7 +195,7 @@ class WakeLoop:
         activity: Activity,
         charge: Callable[[RegisteredSession], None],
         log: EventLog,
-        proc: str = "/proc",
+        proc: str = PROC,
         clock: Callable[[], float] = time.time,
     ) -> None:
         self.watchers = watchers

@@ -13,7 +13,7 @@ from support.agent_program import install_program
 from support.tools import require_module
 from support.world import WAIT_S
 
-from sotbus.machine import NO_NODE, runtime_folder
+from sotbus.machine import NO_NODE, macos, runtime_folder
 
 HOST = "0A1B2C3D-4E5F-6071-8293-A4B5C6D7E8F9"
 BOOT = "B007B007-1111-2222-3333-444444444444"
@@ -165,7 +165,7 @@ def test_spawn_and_despawn(mac):
 
 
 def test_the_peer_of_a_socket_is_read_from_xucred(monkeypatch):
-    monkeypatch.setattr(runtime_folder, "IS_MACOS", True)
+    monkeypatch.setattr(runtime_folder, "system", macos)
     options = {(0, 1, 76): struct.pack("IIh16I", 0, 501, 1, 20, *[0] * 15), (0, 2, 4): struct.pack("i", 777)}
     peer = runtime_folder.peer_credentials(SimpleNamespace(getsockopt=lambda *asked: options[asked]))
     assert (peer.pid, peer.uid, peer.gid) == (777, 501, 20)

@@ -342,7 +342,7 @@ def test_a_refusal_is_read_although_the_connection_has_ended_before_anything_was
     def script(fake: FakeDaemon, conn: socket.socket) -> None:
         conn.sendall(res('{"error":"too many clients","code":"busy"}', "0"))
 
-    def late(sock: runtime_folder.HasOptions) -> PeerProcess:
+    def late(sock: object) -> PeerProcess:
         assert fake.last.closed.wait(10)
         return runtime_folder.peer_credentials(sock)
 

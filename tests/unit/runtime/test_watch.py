@@ -242,7 +242,7 @@ async def test_the_slow_poll_recovers_a_lost_event(
 async def test_the_watch_polls_if_no_descriptor_is_left_for_inotify(
     world: World, inbox: Path, mock_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(mailwatch, "_inotify", lambda: None)
+    monkeypatch.setattr("sotbus.machine.inotify._inotify", lambda: None)
     with started(watch_of(world)) as watch:
         await watch.wait()
         async with trio.open_nursery() as nursery:

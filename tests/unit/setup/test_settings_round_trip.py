@@ -142,7 +142,7 @@ FORMATS = {
 
 @pytest.fixture(autouse=True)
 def no_sync(monkeypatch):
-    monkeypatch.setattr(documents, "sync_file", lambda _: None)
+    monkeypatch.setattr(documents.system, "sync_file", lambda _: None)
     monkeypatch.setattr(documents, "sync_folder", lambda _: None)
 
 
