@@ -12,7 +12,7 @@ from sotbus.node.handlers.table import OPERATIONS as REQUESTS
 from sotbus.wire import operations
 from sotbus.wire.surface import DURATION, FLAG, OPERATIONS, TEXT
 
-PAGE = ROOT / "docs" / "agents.md"
+PAGE = ROOT / "docs" / "mcp.md"
 
 KINDS = {TEXT: (str, str | None), FLAG: (bool,), DURATION: (int,)}
 
@@ -31,7 +31,7 @@ def test_each_argument_is_a_field_of_its_request(name: str) -> None:
 
 
 def test_the_docs_list_every_tool_and_its_arguments() -> None:
-    page = PAGE.read_text().partition("## MCP tools")[2].partition("\n## ")[0]
+    page = PAGE.read_text().partition("\n## ")[0]
     rows = dict(re.findall(r"^\| `(\w+)` \| (.*)$", page, re.MULTILINE))
     assert list(rows) == list(OPERATIONS)
     for name, operation in OPERATIONS.items():
