@@ -9,7 +9,7 @@ from sotbus.cli import output
 from sotbus.cli.bridge import own_node
 from sotbus.cli.context import this_box
 from sotbus.client.connection import RESTART_HINT, NoDaemonError, version_problem
-from sotbus.comm.session.autostart import start_hint
+from sotbus.comm.session.autostart import start_hint, wrong_place
 from sotbus.config.loader import setup_record
 from sotbus.errors import NeedsNode, SotbusError, UsageError
 from sotbus.machine import NO_NODE, system
@@ -68,6 +68,8 @@ def _control(action: str, box: Box) -> int:
         from sotbus.node.config import read
 
         read(node.record.node["environ"], None, [])
+        if not node.record.unit and (refused := wrong_place(node.record.node, node.client)):
+            raise SotbusError(f"{refused[0]}; nothing was stopped", hint=refused[1])
     pid = node.stop()
     output.out(f"Stopped the node (pid {pid})." if pid else "No node was running.")
     if action == "restart":

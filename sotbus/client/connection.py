@@ -58,7 +58,7 @@ On a Unix socket, poll(2) cannot wait for room in the backlog.
 
 UNKNOWN = "the outcome is unknown: the node may have carried out the request"
 
-RESTART_HINT = "restart the node with 'sotbus setup', or with 'sotbus node stop' and then 'sotbus serve'"
+RESTART_HINT = "run 'sotbus node restart', or restart 'sotbus serve' if you started the node that way"
 
 
 class NoDaemonError(NeedsNode):

@@ -146,8 +146,9 @@ class Place:
 
     @cached_property
     def client(self) -> Client:
-        """A client of the comm folder with default settings. *Errors*: :class:`NotChecked`."""
-        return Client(self.folder, self.box, self.environ, Settings(), notify=lambda _: None)
+        """A client of the comm folder with default settings, which starts no node. *Errors*: :class:`NotChecked`."""
+        settings = Settings(setup_record=configuration.setup_record(self.environ, self.box.declared_host))
+        return Client(self.folder, self.box, self.environ, settings, notify=lambda _: None)
 
     @cached_property
     def installers(self) -> Mapping[str, Installer]:

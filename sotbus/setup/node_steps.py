@@ -15,7 +15,7 @@ from sotbus.comm.session.autostart import stop_marker
 from sotbus.config import documents, loader
 from sotbus.config.node_name import own_user
 from sotbus.errors import ConfigError, PluginError
-from sotbus.machine import NO_NODE, system
+from sotbus.machine import NO_NODE, confinement, system
 from sotbus.machine.mounts import find_mount, of_mount
 from sotbus.machine.processes import environ_at_start
 from sotbus.node.config import DATABASE
@@ -51,7 +51,7 @@ def install(plan: SetupPlan, node: NodeControl, harnesses: Sequence[str], state:
             hint="unset it; to change the node's socket, set node.socket in the config",
         )
     shared = network_mount(loader.config_folder(os.environ), node.box.mountinfo()) is not None
-    unit = systemd.unit_path(os.environ, shared_home=shared) if node.record.systemd else ""
+    unit = systemd.unit_path(os.environ) if node.record.systemd else ""
     environ = _node_environ(node)
     keys: dict[str, object] = {}
     if node.config.node_autostart == bool(unit):
@@ -138,7 +138,9 @@ def record_config(node: NodeControl) -> None:
     record, renewed = node.record, plugin_variables(node)
     environ = record.node["environ"] | {name: os.environ[name] for name in renewed if os.environ.get(name)}
     home, state = environ["SOT_COMM_HOME"], record.node["state"]
-    record.node = launch.describe(environ, node.config.path or "", home, state, renewed)
+    record.node = record.node | launch.describe(environ, node.config.path or "", home, state, renewed)
+    if not renewed:
+        record.node.pop("renewed", None)
     record.save()
     if record.unit:
         systemd.install(record.unit, record.node)
@@ -256,7 +258,7 @@ def _run(node: NodeControl, environ: Mapping[str, str], unit: str) -> str:
         node.stop(recorded=True)
     if record.unit not in ("", unit):
         systemd.remove(record.unit)
-    record.node, record.unit = wanted, unit
+    record.node, record.unit = wanted | {"place": confinement.describe(os.getpid())}, unit
     record.save()
     if unit:
         systemd.install(unit, wanted)

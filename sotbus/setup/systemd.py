@@ -20,7 +20,8 @@ UNIT = """\
 [Unit]
 Description=sotbus node
 StartLimitIntervalSec=0
-{condition}
+ConditionHost={host}
+
 [Service]
 Type=notify
 ExecStart=/bin/sh -c 'exec "$$@"' sh {command} serve
@@ -42,14 +43,16 @@ WantedBy=default.target
 """The unit file's template. The command runs through a shell because systemd rejects quotes in an executable's path."""
 
 NAME = "sotbus.service"
+"""The name of a unit that the user wrote, or that an older release wrote for a home folder on a local disk."""
 
 WAIT_S = 100
 """The timeout of ``systemctl``, in seconds: a little longer than systemd waits for a unit to start."""
 
 
-def unit_path(environ: Mapping[str, str], *, shared_home: bool) -> str:
+def unit_path(environ: Mapping[str, str]) -> str:
     """Return the path for the node's systemd user unit file.
 
+    Each host has its own unit, since even a home folder on a local disk may be exported to other hosts.
     Return ``""`` if no systemd user manager runs, or if it does not read units from this user's config folder.
     """
     folder = os.path.join(os.path.dirname(config_folder(environ)), "systemd/user")
@@ -59,7 +62,7 @@ def unit_path(environ: Mapping[str, str], *, shared_home: bool) -> str:
         return ""
     if os.path.realpath(folder) not in map(os.path.realpath, searched):
         return ""
-    if shared_home and not is_foreign(f"{folder}/{NAME}"):
+    if not is_foreign(f"{folder}/{NAME}"):
         return f"{folder}/sotbus-{re.sub(r'[^A-Za-z0-9.-]', '_', os.uname().nodename)}.service"
     return f"{folder}/{NAME}"
 
@@ -76,7 +79,7 @@ def unit_text(name: str, launch: Mapping[str, Any]) -> str:
     return UNIT.format(
         mark=MARK,
         name=name,
-        condition="" if name == NAME else f"ConditionHost={os.uname().nodename}\n",
+        host=os.uname().nodename,
         command=" ".join(_quoted(word.replace("$", "$$")) for word in launch["command"]),
         environment="\n".join("Environment=" + _quoted(f"{key}={value}") for key, value in launch["environ"].items()),
     )

@@ -16,6 +16,8 @@ from sotbus.machine.processes import environ_at_start
 from sotbus.plugin.assembly import assemble
 from support import fork_server
 
+UNIT = f".config/systemd/user/sotbus-{os.uname().nodename}.service"
+
 SYSTEMCTL = """\
 #!/bin/sh
 echo "$*" >> "$HOME/systemctl"

@@ -33,6 +33,11 @@ RECORD_VERSION = 1
 Release 0.2.0 wrote no version, which counts as 0.
 """
 
+RECORD_ENDING = ".setup.json"
+
+RECORD_ERRORS = (SotbusError, OSError, ValueError, LookupError, TypeError, AttributeError)
+"""The errors from reading and using a record that may have any content."""
+
 START_S = 10.0
 """Seconds after which clients stop waiting for a node that is still starting."""
 
@@ -72,9 +77,17 @@ def make_node_client(client: Client, name: str = "") -> NodeClient:
         name=name,
         conversation=f"@{client.bus_name}" if client.bus_name else next(filter(None, named), ""),
         start=lambda wait_s: ensure_node(client, wait_s),
-        start_hint=lambda: start_hint(settings.setup_record),
+        start_hint=lambda: _hint(client),
         elsewhere=lambda: _sockets_of_login_session(client),
     )
+
+
+def _hint(client: Client) -> str:
+    try:
+        found = refusal(client) if system.may_run_node() else None
+    except RECORD_ERRORS:
+        found = None
+    return "; ".join(found) if found else start_hint(client.settings.setup_record)
 
 
 def _sockets_of_login_session(client: Client) -> list[str]:
@@ -89,7 +102,7 @@ def _sockets_of_login_session(client: Client) -> list[str]:
         return found
     try:
         return list(find_node_sockets(read_record(record)["node"]["environ"], client.folder.root))
-    except (SotbusError, OSError, ValueError, LookupError, TypeError, AttributeError):
+    except RECORD_ERRORS:
         return []
 
 
@@ -100,7 +113,8 @@ def ensure_node(client: Client, wait_s: float) -> bool:
 
     - after ``sotbus node stop``;
     - shortly after a failed start;
-    - if the caller uses a different config file or comm folder (``~/.sot-comm``) than ``sotbus setup`` did.
+    - if the caller uses a different config file or comm folder (``~/.sot-comm``) than ``sotbus setup`` did;
+    - if the caller is in a sandbox that ``sotbus setup`` was not in, where the node could not see the host's agents.
 
     :param wait_s: how long to wait for a starting node, in seconds; 0 starts it without waiting.
     """
@@ -111,11 +125,85 @@ def ensure_node(client: Client, wait_s: float) -> bool:
         if is_up(client):
             return True
         launch = read_record(path)["node"]
-        if is_stopped(path) or not serves(launch, client, config):
+        if is_stopped(path) or not serves(launch, client, config) or wrong_place(launch, client):
             return False
         return start(launch, client, wait_s)
-    except (SotbusError, OSError, ValueError, LookupError, TypeError, AttributeError):
+    except RECORD_ERRORS:
         return False
+
+
+def why_no_node(client: Client) -> str:
+    """Return why no node runs on this host, followed by "; " and the remedy. Return ``""`` if one runs.
+
+    The text is a lower-case clause without a final period. This starts nothing, and never raises.
+    """
+    if not system.may_run_node():
+        return NO_NODE
+    try:
+        return "" if is_up(client) else "; ".join(refusal(client) or _not_started(client))
+    except RECORD_ERRORS as error:
+        return f"the node's setup cannot be read ({error}); run 'sotbus doctor'"
+
+
+def refusal(client: Client) -> tuple[str, str] | None:
+    """Return the cause and the remedy if the caller's host or sandbox keeps it from starting a node, or else None.
+
+    *Errors*: ``RECORD_ERRORS``.
+    """
+    path, host = client.settings.setup_record, client.box.declared_host
+    if path is None:
+        return None
+    if launch := (record := read_record(path)).get("node"):
+        return None if record.get("unit") else wrong_place(launch, client)
+    if others := hosts_set_up(os.path.dirname(path)):
+        cause = f"sotbus is set up on {', '.join(others[:3])}, but not on {host}, which shares the home folder"
+        return cause, pool_remedy(others[0], host)
+    return None
+
+
+def _not_started(client: Client) -> tuple[str, str]:
+    path, config = client.settings.setup_record, client.settings.autostart_config
+    launch = read_record(path).get("node") if path else None
+    if not (path and launch):
+        return f"sotbus is not set up on {client.box.declared_host}", "run 'sotbus setup'"
+    if is_stopped(path):
+        return "the node was stopped with 'sotbus node stop'", "run 'sotbus node restart'"
+    if config and not serves(launch, client, config):
+        return "the node was set up for another config, comm folder or socket", "run 'sotbus doctor'"
+    return "the node has not started", "if that lasts, run 'sotbus doctor'"
+
+
+def wrong_place(launch: Mapping[str, Any], client: Client) -> tuple[str, str] | None:
+    """Return the cause and the remedy if the caller is outside the namespaces that ``sotbus setup`` saw, or else None.
+
+    The records of older releases do not name them, and allow any.
+    """
+    from sotbus.machine import confinement
+
+    if not (place := confinement.difference(launch.get("place", {}), confinement.describe(os.getpid()))):
+        return None
+    return (
+        f"this process is in {place} than 'sotbus setup' was, and does not start the node there",
+        f"run 'sotbus node restart' on {client.box.declared_host} outside this sandbox or container, or 'sotbus setup' "
+        "here if the node belongs here",
+    )
+
+
+def hosts_set_up(config_folder: str) -> list[str]:
+    """Return the hosts that have a setup record in a config folder."""
+    try:
+        names = os.listdir(config_folder)
+    except OSError:
+        return []
+    return sorted(name.removesuffix(RECORD_ENDING) for name in names if name.endswith(RECORD_ENDING))
+
+
+def pool_remedy(first: str, other: str) -> str:
+    """Return the advice to give the host ``other`` a node, if ``first`` has one and shares its home folder."""
+    stem = first.rstrip("0123456789")
+    pattern = f"{stem}*" if stem and other.rstrip("0123456789") == stem else f"{first},{other}"
+    command = f"sotbus setup --pool '{pattern}'"
+    return f"run 'sotbus setup' on {other}, or for a login pool, on {first} run: {command}"
 
 
 def read_record(path: str) -> dict[str, Any]:

@@ -10,7 +10,7 @@ from sotbus.comm.settings import ENDPOINT, HUB
 from sotbus.config.loader import setup_record
 from sotbus.doctor.check import FAULT, Check, NotChecked, fault, ok, some, warning
 from sotbus.doctor.checks.hooks import programs_with_hooks
-from sotbus.doctor.checks.node_start import obstacle
+from sotbus.doctor.checks.node_start import misplaced, obstacle
 from sotbus.doctor.place import Place
 from sotbus.errors import SotbusError
 from sotbus.machine import NO_NODE, system
@@ -43,7 +43,7 @@ def node(place: Place) -> Check:
     if misnamed := next((link for link in place.node.links if link.misnamed), None):
         problem, _, remedy = misnamed.why.rpartition("; ")
         return fault(f"running (pid {place.node.pid}), but the link to {misnamed.node} is not used: {problem}", remedy)
-    found = _check_running(place)
+    found = (place.node.status and misplaced(place)) or _check_running(place)
     if place.node.absent:
         found = obstacle(place, is_needed=found.status == FAULT) or found
     if found.status == FAULT:

@@ -1,4 +1,4 @@
-"""Checks that a stopped node could start, and that a node under systemd outlives the user's logins."""
+"""Checks that a stopped node could start, that a running one is in no sandbox, and that a unit outlives logins."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import os
 import shlex
 import subprocess
 from collections.abc import Mapping, Sequence
+from contextlib import closing
 
 from sotbus.client.node import SOCKET
 from sotbus.comm.mailbox.state_folder import find_state_folder
@@ -13,8 +14,11 @@ from sotbus.comm.session import autostart
 from sotbus.config.loader import config_folder, setup_record
 from sotbus.doctor.check import Check, NotChecked, fault, ok, warning
 from sotbus.doctor.place import Place
+from sotbus.errors import SotbusError
 from sotbus.files import open_regular
-from sotbus.machine import system
+from sotbus.machine import confinement, system
+from sotbus.machine.processes import pid_namespace
+from sotbus.machine.runtime_folder import peer_credentials
 from sotbus.setup import systemd
 from sotbus.setup.record import SetupRecord
 
@@ -51,6 +55,8 @@ def obstacle(place: Place, *, is_needed: bool) -> Check | None:
     launch = record.node if record.node and autostart.serves(record.node, client, config.path or "") else {}
     if launch and (failure := _run([*launch["command"], "--version"], launch["environ"])[1]):
         return fault(f"the node cannot start, because {shlex.join(launch['command'])} fails: {failure}", SETUP)
+    if refused := autostart.refusal(client):
+        return (fault if is_needed or launch else warning)(f"no node is running: {refused[0]}", refused[1])
     is_used = is_needed or launch or find_state_folder(client)[1]
     is_default = {"state": not config.node_state, "socket": not (config.node_socket or config.node_agent_socket)}
     found = None
@@ -61,6 +67,28 @@ def obstacle(place: Place, *, is_needed: bool) -> Check | None:
                 return fault(f"the node cannot start: {line.text}", remedy)
             found = found or warning(f"no node is needed, but none could start: {line.text}", remedy)
     return _last_failure(place, record) if launch else found
+
+
+def misplaced(place: Place) -> Check | None:
+    """Return a fault if the running node is inside a sandbox or container that this process is not in."""
+    try:
+        with closing(place.node_client.connect(PROGRAM_WAIT_S)) as connection:
+            pid = peer_credentials(connection.sock).pid
+    except (SotbusError, OSError):
+        return None
+    theirs = pid_namespace(pid, place.box.proc) if pid else None  # 0: the node is outside this process's namespace
+    if theirs not in (None, pid_namespace(os.getpid(), place.box.proc)):
+        where = "another PID namespace"
+    elif not pid or (record := _record(place)).unit or autostart.wrong_place(record.node, place.client):
+        return None
+    else:
+        where = confinement.difference(record.node.get("place", {}), confinement.describe(pid))
+    if not where:
+        return None
+    return fault(
+        f"running (pid {pid}), but in {where}, so the agents outside it may have no address and not be woken",
+        "run 'sotbus node restart' here",
+    )
 
 
 def _last_failure(place: Place, record: SetupRecord) -> Check | None:

@@ -8,7 +8,7 @@ import sys
 from contextlib import ExitStack
 
 import pytest
-from support.setup_home import SYSTEMCTL, setup_home
+from support.setup_home import SYSTEMCTL, UNIT, setup_home
 
 from sotbus.config import loader, peers
 
@@ -62,7 +62,7 @@ def test_two_invitations_make_a_link_and_unlink_closes_the_port(homes):
 @pytest.mark.slow
 def test_a_systemd_unit_gets_the_new_config_file_and_keeps_its_path(homes):
     vm, lab = homes
-    unit = vm.path / ".config/systemd/user/sotbus.service"
+    unit = vm.path / UNIT
     vm.write("bin/systemctl", SYSTEMCTL).chmod(0o755)
     vm.write(".config/sotbus/config.toml", "")
     vm.environ |= {"UNITS": shlex.quote(str(unit.parent)), "COMMAND": sys.executable}

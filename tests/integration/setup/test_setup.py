@@ -12,7 +12,7 @@ import sys
 import pytest
 import tomli
 from support.agent_program import install_program
-from support.setup_home import SYSTEMCTL, setup_home
+from support.setup_home import SYSTEMCTL, UNIT, setup_home
 from support.world import until
 
 from sotbus.machine.processes import stat_fields
@@ -197,14 +197,29 @@ def test_a_new_state_folder_does_not_leave_mail_behind(home):
 
 
 def test_systemd_is_used_where_its_manager_reads_this_home(home):
-    unit = home.path / ".config/systemd/user/sotbus.service"
+    unit = home.path / UNIT
     home.write("bin/systemctl", SYSTEMCTL).chmod(0o755)
     assert "systemd user unit" not in home.run("setup", status=2)
     home.environ |= {"UNITS": shlex.quote(str(unit.parent)), "COMMAND": sys.executable}
     home.run("setup", "--yes")
     assert r"a 'b\x22 $(c) %%h \xc3\xa9/bin:/bin:/usr/bin" in unit.read_text()
-    assert "--user enable sotbus.service" in (home.path / "systemctl").read_text()
+    assert f"\nConditionHost={os.uname().nodename}\n" in unit.read_text()
+    assert f"--user enable {unit.name}" in (home.path / "systemctl").read_text()
     assert "\nautostart" not in home.config.read_text()
     home.run("setup", "--remove", "--yes")
     assert not unit.exists()
     assert not home.nodes()
+
+
+@pytest.mark.parametrize("again", [(), ("--remove",)])
+def test_the_unit_of_an_older_release_is_replaced_or_removed(home, again):
+    unit, old = home.path / UNIT, (home.path / UNIT).with_name("sotbus.service")
+    home.write("bin/systemctl", SYSTEMCTL).chmod(0o755)
+    home.environ |= {"UNITS": shlex.quote(str(unit.parent)), "COMMAND": sys.executable}
+    home.run("setup", "--yes")
+    unit.rename(old)
+    enabled = home.write(old.parent / "default.target.wants" / old.name, "")
+    home.record.write_text(home.record.read_text().replace(unit.name, old.name))
+    home.run("setup", "--yes", *again)
+    assert (old.exists(), enabled.exists(), unit.exists()) == (False, False, not again)
+    assert len(home.nodes()) == (not again)
