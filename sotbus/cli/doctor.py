@@ -115,6 +115,7 @@ def place_here(box: Box | None = None) -> Place:
         problem = error
     if here.machine_id is None:
         here.machine_id = config.machine_id
+    here.declare_shared(config.shared_locks)
     try:
         # Ignore errors here: lock managers are called repeatedly, and the plugins check reports an error once.
         here.lock_managers = resolve(config.plugins, lambda _error: None)

@@ -19,7 +19,7 @@ from sotbus.comm.folder import (
     remove_quietly,
     write_whole,
 )
-from sotbus.comm.lock import gate
+from sotbus.comm.lock import declared, gate
 from sotbus.comm.session import former_hosts
 from sotbus.comm.session.client import Client
 from sotbus.comm.settings import GUEST
@@ -121,6 +121,8 @@ def _write_record(client: Client) -> int:
     machine that mounts the folder, this writes nothing, and prints a hint if the owner must correct the file.
     """
     folder, box, topology = client.folder, client.box, client.topology
+    if refused := declared.refusal(folder.inboxes, box):
+        return output.report(ConfigError(refused[0], hint=refused[1]), "FAILED: ")
     try:
         done = gate.establish(folder, box, replace=True, topology=topology)
     except FilingFailed as error:
@@ -138,7 +140,7 @@ def _write_record(client: Client) -> int:
         hint = f"{folder.manager_record} cannot be read: {error.strerror or error}; {remedy}"
     else:
         if not gate.allows(record, own):
-            hint = gate.guest_reason(folder, own, record, topology)
+            hint = gate.guest_reason(folder, own, record, topology, box)
     may = "" if hint else "; this box can file mail directly"
     output.answer(f"record   {folder.manager_record} (managed by {topology.hub_name}{may})")
     if hint:

@@ -116,6 +116,15 @@ def absolute_path(value: Any) -> str:
     raise ValueError('an absolute path (or one that starts with "~") in quotes')
 
 
+def mount_name(value: Any) -> str:
+    if isinstance(value, str) and value.isprintable() and all(value.partition(" ")) and value == value.strip():
+        return value
+    raise ValueError(
+        "a mount's type and source in quotes, such as \"lustre 10.0.0.1@tcp:/home\" ('sotbus doctor --probe --peer' "
+        "prints it)"
+    )
+
+
 def user(value: Any) -> str | int:
     if (isinstance(value, str) and value) or (type(value) is int and 0 <= value < 2**32):
         return value

@@ -62,6 +62,9 @@ class Config:
     trust_owner = setting(
         "comm.trust_owner", key.user, None, "name or uid of another user whose comm folder may be used"
     )
+    shared_locks = setting(
+        "comm.shared_locks", key.mount_name, None, "type and source of a mount whose locks work between machines"
+    )
     lock_wait_s = setting(
         "comm.lock_wait_s", key.seconds, LOCK_WAIT_S, "how long `join` and `leave` wait for the registry lock"
     )

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 
 from sotbus.machine import system
-from sotbus.machine.mounts import Mount, find_mount
+from sotbus.machine.mounts import Mount, declare, find_mount
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -40,10 +40,20 @@ class Box:
     :param proc: the proc file system's mount point.
 
     The attribute ``lock_managers`` lists the plugin functions that choose how files on a mount are locked. They are
-    tried in order. If the attribute is None, the functions of the bundled plugins are used.
+    tried in order. If the attribute is None, the functions of the bundled plugins are used. ``shared_locks`` is the
+    config key of that name; see :meth:`declare_shared`.
     """
 
-    __slots__ = ("boot_id", "declared_host", "lock_managers", "machine_id", "mountinfo_path", "proc", "raw_host")
+    __slots__ = (
+        "boot_id",
+        "declared_host",
+        "lock_managers",
+        "machine_id",
+        "mountinfo_path",
+        "proc",
+        "raw_host",
+        "shared_locks",
+    )
 
     def __init__(
         self,
@@ -61,6 +71,7 @@ class Box:
         self.mountinfo_path = mountinfo_path
         self.proc = proc
         self.lock_managers: Sequence[Callable[[Mount | None, str | None], Any]] | None = None
+        self.shared_locks: str | None = None
 
     def __repr__(self) -> str:
         return f"<Box {self.declared_host} machine={self.machine_id or UNKNOWN}>"
@@ -84,6 +95,12 @@ class Box:
             return system.mountinfo(self.mountinfo_path)
         except OSError:
             return None
+
+    def declare_shared(self, mount_name: str | None) -> None:
+        """Apply ``[comm] shared_locks``: other machines share the named mount, and its locks work between them."""
+        self.shared_locks = mount_name
+        if mount_name:
+            declare(mount_name)
 
     def mount_of(self, path: str) -> Mount | None:
         """Return the mount that currently contains a path, or None if it is unknown."""

@@ -34,19 +34,36 @@ The cache saves :func:`open_file` a stat(2) on the server.
 class Mount:
     """A mounted file system, as described by one line of /proc/self/mountinfo.
 
-    ``options`` are the options of this mount, and ``super_options`` those of the underlying file system.
+    ``options`` are the options of this mount, and ``super_options`` those of the underlying file system. ``root`` is
+    the folder of the file system that appears at ``point``; it is not ``/`` for a bind mount of a subfolder.
     """
 
-    __slots__ = ("fstype", "options", "point", "source", "super_options")
+    __slots__ = ("fstype", "options", "point", "root", "source", "super_options")
 
     def __init__(
-        self, point: str, fstype: str, source: str, options: tuple[str, ...], super_options: tuple[str, ...]
+        self,
+        point: str,
+        fstype: str,
+        source: str,
+        options: tuple[str, ...],
+        super_options: tuple[str, ...],
+        root: str = "/",
     ) -> None:
         self.point = point
         self.fstype = fstype
         self.source = source
         self.options = options
         self.super_options = super_options
+        self.root = root
+
+    @property
+    def name(self) -> str:
+        """The type and the source, which identify a shared file system on all machines that mount it alike."""
+        return f"{self.fstype} {self.source}"
+
+    def first_option(self, wanted: Sequence[str]) -> str | None:
+        """Return the first of the ``wanted`` options that this mount or its file system has, or None."""
+        return next((option for option in wanted if option in self.options or option in self.super_options), None)
 
 
 def unescape(field: str) -> str:
@@ -76,6 +93,7 @@ def parse_line(line: str) -> Mount | None:
         unescape(tail[1]),
         tuple(fields[5].split(",")),
         tuple(tail[2].strip().split(",")),
+        unescape(fields[3]),
     )
 
 
@@ -137,6 +155,12 @@ class FileSystem:
     leased = False
     """Whether its server revokes the locks of a disconnected client without the client noticing."""
 
+    local_lock_options: tuple[str, ...] = ()
+    """The mount options that disable locks or keep them on one machine. They refuse ``[comm] shared_locks``."""
+
+    needs_fcntl = False
+    """Whether fcntl(2) locks reach the other machines although flock(2) locks do not."""
+
     watch_interval_s = 0.2
     """How often a watcher checks an inbox if it cannot rely on inotify, in seconds."""
 
@@ -167,6 +191,11 @@ class FileSystem:
         """
         return os.open(path, flags, mode)
 
+    def local_locks(self, mount: Mount) -> str:
+        """Return the evidence that a mount's locks stay on this machine, as in "is mounted with nolock", or ``""``."""
+        option = mount.first_option(self.local_lock_options)
+        return f"is mounted with {option}" if option else ""
+
     def client_name(self) -> str:
         """Return the name by which the file server knows this machine.
 
@@ -176,8 +205,19 @@ class FileSystem:
         return ""
 
 
-UNKNOWN = FileSystem()
+class DeclaredFileSystem(FileSystem):
+    """A file system that the config declares as shared, with locks that work between its machines."""
 
+    lock_name = "shared"
+    network = True
+    leased = True  # the server of a cluster file system evicts a client that does not answer
+    polling = True  # a wait in the kernel might not be interruptible
+
+
+UNKNOWN = FileSystem()
+DECLARED = DeclaredFileSystem()
+
+_declared: set[str] = set()
 _bundled: list[FileSystem] = []
 _added: dict[str, Sequence[FileSystem]] = {}
 _device_types: dict[int, str] = {}
@@ -188,6 +228,11 @@ def register(plugin: str, kinds: Sequence[FileSystem]) -> None:
     """Register the file system descriptions of a third-party plugin."""
     global _added
     _added = {**_added, plugin: kinds}  # another thread may be iterating
+
+
+def declare(name: str) -> None:
+    """Note that other machines share the mounts with this ``Mount.name``, whatever their type suggests."""
+    _declared.add(name)
 
 
 def bundled() -> list[FileSystem]:
@@ -213,7 +258,10 @@ def of_type(fstype: str) -> FileSystem:
 
 
 def of_mount(mount: Mount | None) -> FileSystem:
-    return UNKNOWN if mount is None else of_type(mount.fstype)
+    if mount is None:
+        return UNKNOWN
+    kind = of_type(mount.fstype)
+    return DECLARED if mount.name in _declared and not (kind.network or kind.own_disk) else kind
 
 
 def of_lock(identity: str | None) -> FileSystem:
@@ -223,7 +271,7 @@ def of_lock(identity: str | None) -> FileSystem:
         file system's ``lock_name``. The string may have been read from a file, or sent by another machine.
     """
     name, space, _ = (identity or "").partition(" ")
-    for kind in known() if name and space else ():
+    for kind in (*known(), DECLARED) if name and space else ():
         if kind.lock_name == name:
             return kind
     return UNKNOWN
@@ -236,8 +284,7 @@ def for_sharing() -> FileSystem:
 
 def stale_option(mount: Mount) -> str | None:
     """Return the option of this mount that lets a read return outdated, cached data; None if it has no such option."""
-    options = (*mount.options, *mount.super_options)
-    return next((option for option in of_mount(mount).stale_options if option in options), None)
+    return mount.first_option(of_mount(mount).stale_options)
 
 
 def stale_read_reason(mount: Mount | None) -> str | None:

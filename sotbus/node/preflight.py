@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.client.node import NodeClient
 from sotbus.comm.folder import MADE_FOLDERS
-from sotbus.comm.lock import gate
+from sotbus.comm.lock import declared, gate
 from sotbus.comm.lock.managers import inbox_lock_manager
 from sotbus.comm.session.former_hosts import former_hosts
 from sotbus.comm.settings import GUEST, HUB, LINKED
@@ -296,10 +296,10 @@ def _record(client: Client) -> Line:
         return Line(
             "record", f"names another box's lock manager; this box ({manager.identity}) forwards mail to the hub"
         )
-    if record is None or record.writer == box.machine_id:
+    if record is None or gate.may_replace(folder, box, record):
         return Line("record", f"will be written: {manager.identity}")
-    hint = "" if client.topology.configured else gate.MOUNT_ALIKE
-    return Line("record", gate.refusal(folder, box, manager.identity, record), WARNING, hint)
+    hint = gate.refusal_hint(folder, box, manager.identity, record, client.topology)
+    return Line("record", gate.refusal(folder, box, manager.identity, record, HUB, client.topology), WARNING, hint)
 
 
 def _conditions(setup: Setup, client: Client, running: RunningNode | None) -> Iterator[Line]:
@@ -314,6 +314,8 @@ def _conditions(setup: Setup, client: Client, running: RunningNode | None) -> It
                 text = f"{running.socket if running else text}: in use by the running node ({running})"
             yield Line(name, text)
             if name == "folder":
+                if refused := declared.refusal(client.folder.inboxes, client.box):
+                    yield Line("locks", refused[0], WARNING, refused[1])
                 yield _record(client)
         except NodeRunsError as error:
             named = True

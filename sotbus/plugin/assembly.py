@@ -41,6 +41,7 @@ def assemble(
     """
     if box.machine_id is None:
         box.machine_id = config.machine_id
+    box.declare_shared(config.shared_locks)
     cache = configuration.cache_folder(environ)
     box.lock_managers = resolve(config.plugins, lambda error: notify(str(error)), cache, box.declared_host)
     harnesses.configure(config.plugins, cache, box.declared_host, lambda error: notify(str(error)))

@@ -218,7 +218,7 @@ class Plugins:
             if identity == specified:
                 return guarded
             if machine_id and is_fallback(specified):
-                if not is_fallback(identity) and mounts.of_lock(identity) not in mounts.bundled():
+                if not is_fallback(identity) and mounts.of_lock(identity) not in (*mounts.bundled(), mounts.DECLARED):
                     return guarded
                 self._report(
                     PluginError(

@@ -40,15 +40,58 @@ class NetworkFileSystem(api.FileSystem):
 
     types = frozenset(
         [
-            *("cifs", "smb3", "smbfs", "ncpfs", "afs", "coda", "9p", "ceph", "lustre", "gpfs", "beegfs", "ocfs2"),
-            *("gfs2", "pvfs2", "orangefs", "fuse.sshfs", "fuse.glusterfs", "fuse.ceph-fuse", "fuse.s3fs"),
+            *("cifs", "smb3", "smbfs", "ncpfs", "afs", "coda", "9p", "ceph", "ocfs2", "gfs2"),
+            *("pvfs2", "orangefs", "fuse.sshfs", "fuse.glusterfs", "fuse.ceph-fuse", "fuse.s3fs"),
             *("fuse.rclone", "fuse.davfs", "fuse.gcsfuse", "fuse.juicefs", "fuse.curlftpfs", "fuse.mfs"),
         ]
     )
     network = True
+    local_lock_options = (
+        *("localflocks", "lockproto=lock_nolock"),  # GFS2 and OCFS2
+        "nobrl",  # CIFS
+        "flock=local",  # AFS
+    )
 
 
-FILE_SYSTEMS = (Disk(), Tmpfs(), Ramfs(), Overlay(), NetworkFileSystem())
+class Lustre(api.FileSystem):
+    """Its locks reach all clients only with the option ``flock`` (mount.lustre(8))."""
+
+    types = frozenset(["lustre"])
+    network = True
+    local_lock_options = ("localflock", "noflock", "nolock")
+    mount_options = "flock"
+
+    def local_locks(self, mount: api.Mount) -> str:
+        # Before 2.13, noflock was the default and was not listed.
+        return super().local_locks(mount) or ("" if mount.first_option(["flock"]) else "is mounted without flock")
+
+
+class Gpfs(api.FileSystem):
+    """Also called Storage Scale. Its flock(2) excludes only the processes of one node."""
+
+    types = frozenset(["gpfs"])
+    network = needs_fcntl = True
+
+
+class BeeGfs(api.FileSystem):
+    """Its locks are local by default. The mount's option ``cfgFile`` names the file that can change that."""
+
+    types = frozenset(["beegfs"])
+    network = True
+    mount_options = "tuneUseGlobalFileLocks = true in its cfgFile"
+
+    def local_locks(self, mount: api.Mount) -> str:
+        options = dict(option.partition("=")[::2] for option in mount.super_options)
+        try:
+            with open(options.get("cfgFile", ""), errors="replace") as file:
+                settings = dict("".join(line.split()).partition("=")[::2] for line in file)
+        except OSError:
+            settings = {"tuneUseGlobalFileLocks": "true"}  # unknown, as in a container; the declaration stands
+        is_global = (settings | options).get("tuneUseGlobalFileLocks", "false").lower() not in ("false", "0", "no", "n")
+        return "" if is_global else "is mounted without tuneUseGlobalFileLocks"
+
+
+FILE_SYSTEMS = (Disk(), Tmpfs(), Ramfs(), Overlay(), NetworkFileSystem(), Lustre(), Gpfs(), BeeGfs())
 
 
 def lock_manager(mount: api.Mount | None, machine_id: str | None) -> api.FlockManager | None:

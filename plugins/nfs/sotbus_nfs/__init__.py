@@ -49,6 +49,7 @@ class Nfs(api.FileSystem):
     network = True
     fresh_reads = True  # close-to-open consistency, nfs(5)
     stale_options = ("nocto",)
+    local_lock_options = ("nolock", "local_lock=all", "local_lock=flock", "local_lock=posix")
     watch_interval_s = 1.0  # each check is a request to the server
     temp_prefixes = (".nfs",)  # a removed file that is still open
     checks = (("nfs-recovery", check_recovery),)

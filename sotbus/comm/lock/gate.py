@@ -16,7 +16,7 @@ import time
 
 from sotbus.comm.folder import read_start, remove_left_temps, remove_quietly, touch_folder, write_synced
 from sotbus.comm.lock.boots import REMEDY, Boots, clone_in
-from sotbus.comm.lock.managers import NONE, inbox_lock_manager, is_fallback
+from sotbus.comm.lock.managers import NONE, declared_name, inbox_lock_manager, is_fallback
 from sotbus.comm.settings import GUEST, HUB, NO_TOPOLOGY
 from sotbus.errors import CannotAppend, FilingFailed
 from sotbus.files import error_reason, is_there
@@ -43,7 +43,7 @@ MOUNT_ALIKE = (
 )
 """The advice in the error for a machine whose way of locking differs from the recorded one.
 
-It is given if no hub is configured, because the folder may then belong to another machine.
+It is given if no hub is configured, because a file server may then be taking the folder from its own clients.
 """
 
 RECENT_S = 0.2
@@ -104,7 +104,7 @@ def establish(folder: Folder, box: Box, *, replace: bool, topology: Topology = N
 
     Return ``created``, ``replaced``, ``current`` (it was already correct) or ``left`` (this machine is not the owner).
 
-    :param replace: overwrite a file that names another lock manager, provided that this machine wrote it.
+    :param replace: overwrite a file that names another lock manager, if :func:`may_replace` allows it.
         ``sotbus init`` sets this, and so does the hub's node when it starts.
 
     *Durability*: the file is synced before it is linked or renamed into place.
@@ -127,14 +127,28 @@ def establish(folder: Folder, box: Box, *, replace: bool, topology: Topology = N
                     raise
         if allows(record, own):
             return CURRENT
-        if replace and record is not None and has_own and record.writer == (box.machine_id or "-"):
+        if replace and record is not None and has_own and may_replace(folder, box, record):
             _put(folder, box, own, os.rename)
             return REPLACED
     except OSError as error:
         raise FilingFailed(
             f"the inbox lock record at {folder.manager_record} cannot be used: {error_reason(error)}"
         ) from error
-    raise FilingFailed(refusal(folder, box, own, record), hint="" if topology.configured else MOUNT_ALIKE)
+    raise FilingFailed(
+        refusal(folder, box, own, record, HUB, topology), hint=refusal_hint(folder, box, own, record, topology)
+    )
+
+
+def may_replace(folder: Folder, box: Box, record: ManagerRecord) -> bool:
+    """Check whether this machine, as the hub, may replace a record that names another lock manager than its own.
+
+    It may if it wrote the record, unless that declares the locks of the folder's present mount as shared. A start with
+    an incomplete config would otherwise take the folder from all other boxes.
+    """
+    if record.writer != box.machine_id:
+        return False
+    mount = box.mount_of(folder.inboxes)
+    return mount is None or record.manager != declared_name(mount)
 
 
 def _put(folder: Folder, box: Box, own: str | None, put: Callable[[str, str], None]) -> None:
@@ -152,13 +166,51 @@ def _put(folder: Folder, box: Box, own: str | None, put: Callable[[str, str], No
     remove_left_temps(folder.manager_record, start)
 
 
-def refusal(folder: Folder, box: Box, own: str | None, record: ManagerRecord | None, role: str = HUB) -> str:
+def explain(folder: Folder, box: Box, own: str | None, record: ManagerRecord | None, topology: Topology) -> str:
+    """Say why a box that is not a guest lacks the recorded lock manager, and what to do instead of renewing the record.
+
+    Return ``""`` if the record must be renewed: it is missing, this machine wrote it before a remount, or two boxes
+    claim the folder. Also return ``""`` if this box has no lock manager, unless that is because it is a container.
+    """
+    from sotbus.comm.lock import mismatch
+
+    if own is None or record is None:
+        return ""
+    if own == NONE:
+        mount = box.mount_of(folder.inboxes)
+        return mismatch.in_container(mount, box, record.manager, record.writer) if mount else ""
+    if record.writer == box.machine_id:
+        if may_replace(folder, box, record):
+            return ""
+        cause = mismatch.lacks_declaration(folder, box, record.manager)
+        return f"{cause}. To stop sharing the folder instead, {mismatch.RENEWING}"
+    return mismatch.explain(folder, box, topology, own, record.manager, record.writer)
+
+
+def refusal_hint(folder: Folder, box: Box, own: str | None, record: ManagerRecord | None, topology: Topology) -> str:
+    """Return the advice to show beside a :func:`refusal` that says to delete the record, or ``""``."""
+    is_foreign = record is not None and own not in (None, NONE) and record.writer != box.machine_id
+    return (
+        MOUNT_ALIKE if is_foreign and not (topology.configured or explain(folder, box, own, record, topology)) else ""
+    )
+
+
+def refusal(
+    folder: Folder,
+    box: Box,
+    own: str | None,
+    record: ManagerRecord | None,
+    role: str = HUB,
+    topology: Topology = NO_TOPOLOGY,
+) -> str:
     """Return a message that says why this machine may not append to the inboxes, and how to fix that."""
     path = folder.manager_record
     if role == GUEST:
         return f"a forwarded frame reached a daemon that is not its folder's hub ({box.declared_host})"
     if own is None:
         return f"{_no_mount_reason(folder)}, so its inbox lock is unknown"
+    if record is not None and (cause := explain(folder, box, own, record, topology)):
+        return f"{_differs(own, record)}: {cause}"
     if own == NONE:
         return (
             f"this hub has no machine id, so it cannot own the inbox lock record at {path}: "
@@ -171,10 +223,14 @@ def refusal(folder: Folder, box: Box, own: str | None, record: ManagerRecord | N
             f"this hub's inbox lock is now {own} but its record says {record.manager}: "
             "restart this daemon to re-record it after the remount"
         )
+    return f"{_differs(own, record)}: stop every daemon on this comm folder, delete {path}, then start the hub"
+
+
+def _differs(own: str, record: ManagerRecord) -> str:
     writer = f"machine {record.writer}" if record.writer else "an unknown machine"
     return (
         f"the inbox lock record names {record.manager}, written by {writer}, a different lock manager from this hub's "
-        f"{own}: stop every daemon on this comm folder, delete {path}, then start the hub"
+        f"{own}"
     )
 
 
@@ -201,18 +257,22 @@ def mend(topology: Topology, role: str, first: str = "") -> str:
     return f"on {topology.hub_name}: {steps}" if role == GUEST else steps
 
 
-def guest_remedy(folder: Folder, record: ManagerRecord | None, topology: Topology) -> str:
+def guest_remedy(folder: Folder, record: ManagerRecord | None, topology: Topology, box: Box | None = None) -> str:
     """Return advice for a guest that is not allowed to append to the comm folder's inboxes.
 
     A guest is a machine that mounts another machine's comm folder.
-    The advice says how to fix the mount, or where else to send from.
+    The advice says how to fix the mount, or where else to send from. With ``box``, it also covers its declared locks.
     """
+    from sotbus.comm.lock import mismatch
+
     hub = topology.hub_name
     if record is None:
         return mend(topology, GUEST)
     manager = record.manager
     if not manager:
         return mend(topology, GUEST, f"delete {folder.manager_record}")
+    if box is not None and (advice := mismatch.advise_guest(folder, box, manager, hub)):
+        return f"{advice}; or send from {hub}"
     kind = mounts.of_lock(manager)
     if kind.own_disk:
         return f"send from {hub} if the folder is on its local disk; otherwise run 'sotbus doctor' there"
@@ -225,7 +285,9 @@ def guest_remedy(folder: Folder, record: ManagerRecord | None, topology: Topolog
     return f"mount the folder here as {hub} does, with the same plugins, or send from {hub}"
 
 
-def guest_reason(folder: Folder, own: str | None, record: ManagerRecord | None, topology: Topology) -> str:
+def guest_reason(
+    folder: Folder, own: str | None, record: ManagerRecord | None, topology: Topology, box: Box | None = None
+) -> str:
     """Explain why a machine that uses another's comm folder may not append to its inboxes, and what to do.
 
     ``own`` is the identity of this machine's lock manager, or None if its mount is unknown.
@@ -237,7 +299,7 @@ def guest_reason(folder: Folder, own: str | None, record: ManagerRecord | None, 
         why = f"there is no inbox lock record at {folder.manager_record}"
     else:
         why = f"the inbox lock record names {record.manager or 'nothing'} and this box's lock manager is {own}"
-    return f"this box is a guest of {topology.hub_name}, and {why}; {guest_remedy(folder, record, topology)}"
+    return f"this box is a guest of {topology.hub_name}, and {why}; {guest_remedy(folder, record, topology, box)}"
 
 
 def writer_manager(folder: Folder, box: Box, topology: Topology) -> LockManager:
@@ -262,7 +324,7 @@ def writer_manager(folder: Folder, box: Box, topology: Topology) -> LockManager:
                 raise FilingFailed(clone, hint=REMEDY)
             return manager
         if role == GUEST:  # a node would forward the message, but a command cannot
-            reason = guest_reason(folder, own, record, topology)
+            reason = guest_reason(folder, own, record, topology, box)
         elif record is None and manager is not None and own != NONE and not topology.configured:
             try:
                 establish(folder, box, replace=False)
@@ -279,7 +341,9 @@ def _hub_reason(folder: Folder, box: Box, own: str | None, record: ManagerRecord
     if record is None and own not in (None, NONE):
         described = topology.described(own, box.declared_host)
         return f"no inbox lock record at {folder.manager_record}, and {described}; {mend(topology, HUB)}"
-    reason = refusal(folder, box, own, record)
+    reason = refusal(folder, box, own, record, HUB, topology)
+    if explain(folder, box, own, record, topology):
+        return reason
     if own == NONE:
         return reason + "; or run 'sotbus init', which can store a machine id in the config"
     if own is not None and record is not None:

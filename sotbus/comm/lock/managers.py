@@ -32,6 +32,9 @@ NONE = "none"
 A writer with this name may never append to inboxes, even if the ``inbox-lock-manager`` file says ``none`` too.
 """
 
+STRUCT_FLOCK_BYTES = 64
+"""An upper bound on the size of ``struct flock``. Its first field is the lock's type; zeros mean the whole file."""
+
 
 def acquire(
     path: str,
@@ -124,6 +127,68 @@ class FlockManager:
         return self.leased
 
 
+class DeclaredManager(FlockManager):
+    """The lock manager for a mount whose locks the config declares to work between machines.
+
+    The sot-comm specification treats such a mount as ``none@<machine-id>``. The name ``shared <type> <source>`` matches
+    nothing that its programs compute, so they never append beside this manager; they hand their mail to a daemon.
+
+    It has no fence: nothing is known to stop a write after the server has given the lock to another machine.
+    """
+
+    def __init__(self, mount: Mount) -> None:
+        fresh = mounts.stale_read_reason(mount) is None
+        super().__init__(declared_name(mount), proves_fresh_read=fresh, fences_data=False)
+        self._needs_fcntl = mounts.of_mount(mount).needs_fcntl
+
+    def hold(self, path: str, exclusive: bool, bound_s: float) -> flock.FileLock:
+        """Lock a lock file with flock(2), and also with fcntl(2) if only that reaches the other machines."""
+        deadline = time.monotonic() + bound_s
+        lock = super().hold(path, exclusive, bound_s)
+        try:
+            while self._needs_fcntl and not _try_fcntl(lock.fd, exclusive):
+                flock.pause(deadline)
+        except BaseException:
+            lock.release()
+            raise
+        return lock
+
+
+def _try_fcntl(fd: int, exclusive: bool) -> bool:
+    """Try once to take an open file description lock, which lasts until ``fd`` is closed. *Errors*: OSError."""
+    kind = fcntl.F_WRLCK if exclusive else fcntl.F_RDLCK
+    try:
+        fcntl.fcntl(fd, fcntl.F_OFD_SETLK, kind.to_bytes(2, sys.byteorder).ljust(STRUCT_FLOCK_BYTES, b"\0"))
+    except OSError as error:
+        if error.errno in flock.HELD_ERRNOS:
+            return False
+        raise
+    return True
+
+
+def declared_name(mount: Mount) -> str:
+    """Return the name of a mount's :class:`DeclaredManager`."""
+    return f"{mounts.DECLARED.lock_name} {mount.name}"
+
+
+def declaration_obstacle(mount: Mount) -> str:
+    """Return why the locks of a mount cannot work between machines, or ``""`` if nothing says so."""
+    kind = mounts.of_mount(mount)
+    if sys.platform != "linux":
+        return "locks between machines are supported on Linux only"
+    if kind.own_disk:
+        return f"{mount.name} is a local disk"
+    reason = kind.local_locks(mount)
+    return reason and f"{mount.name} {reason}, so its locks do not reach other machines"
+
+
+def declared_manager(mount: Mount | None, box: Box) -> DeclaredManager | None:
+    """Return the lock manager for a mount if this box declares that mount, and the declaration is not refused."""
+    if mount is None or mount.name != box.shared_locks or not box.machine_id or declaration_obstacle(mount):
+        return None
+    return DeclaredManager(mount)
+
+
 def choose(mount: Mount | None, machine_id: str | None, factories: Sequence[Factory] | None = None) -> LockManager:
     """Return the lock manager from the first factory that handles the mount.
 
@@ -157,7 +222,11 @@ def inbox_lock_manager(inbox_folder: str, box: Box) -> LockManager | None:
     text = box.mountinfo()
     if text is None:
         return None
-    return choose(find_mount(path, text), box.machine_id, box.lock_managers)
+    mount = find_mount(path, text)
+    manager = choose(mount, box.machine_id, box.lock_managers)
+    if box.shared_locks and is_fallback(manager.identity):
+        return declared_manager(mount, box) or manager
+    return manager
 
 
 def identity_of(mount: Mount | None, machine_id: str | None) -> str:

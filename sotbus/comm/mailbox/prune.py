@@ -251,7 +251,7 @@ def check_manager(context: Context) -> None:
             f"({error_reason(error)}); nothing was pruned"
         ) from error
     if record is not None and not gate.allows(record, own):
-        why = gate.refusal(context.folder, context.box, own, record)
+        why = gate.refusal(context.folder, context.box, own, record, topology=context.topology)
         raise FolderError(f"FAILED: {why}; nothing was pruned")
 
 

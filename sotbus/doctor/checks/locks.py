@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import shlex
 
-from sotbus.comm.lock import gate
+from sotbus.comm.lock import declared, gate
 from sotbus.comm.lock.holder import ALIVE, DEAD, Holder, check_holder, own_record, parse, read_first_line
 from sotbus.comm.lock.managers import NONE, fresh_read_doubt, is_fallback
 from sotbus.comm.settings import GUEST
@@ -40,8 +40,13 @@ def lock_manager(place: Place) -> Check:
     if manager.identity == NONE:
         return fault(
             "this box has no machine ID, so its lock manager is 'none' and it cannot file mail",
-            "run 'sotbus init', which adds a machine ID to the config file or prints the lines to add",
+            _explain(place)
+            or "run 'sotbus init', which adds a machine ID to the config file or prints the lines to add",
         )
+    if refused := declared.refusal(place.folder.inboxes, place.box):
+        return fault(*refused)
+    if declared.named_in(manager.identity):
+        return ok(f"{manager.identity}: the config declares that its locks work between machines; there is no fence")
     if is_fallback(manager.identity):
         return ok(f"{manager.identity}: locks apply only to processes on this machine")
     return ok(manager.identity)
@@ -105,8 +110,10 @@ def record_manager(place: Place) -> Check:
                 f"the record names {found.manager}, so this box cannot file mail directly; its mail goes "
                 f"{way}{place.role_described}"
             )
-        remedy = gate.guest_remedy(place.folder, found, place.topology)
+        remedy = gate.guest_remedy(place.folder, found, place.topology, place.box)
         return fault(differs, f"{remedy}; or forward mail through this box's node: {problem.remedy}")
+    if cause := _explain(place):
+        return fault(differs, cause)
     if machine and found.writer == machine:
         return fault(
             f"the record names {found.manager}, this machine's lock manager before a remount; now it is {own}"
@@ -117,6 +124,14 @@ def record_manager(place: Place) -> Check:
     if place.topology.configured:
         return fault(differs, renewal)
     return fault(differs, f"if this box owns the folder: {renewal}; otherwise mount it the same way as that machine")
+
+
+def _explain(place: Place) -> str:
+    """Return :func:`sotbus.comm.lock.gate.explain` for this box, or ``""`` if the record cannot be read."""
+    try:
+        return gate.explain(place.folder, place.box, place.identity, gate.read(place.folder), place.topology)
+    except OSError:
+        return ""
 
 
 def _remedy(place: Place, first: str = "") -> str:

@@ -60,6 +60,8 @@ class BoxDescription:
     :param client: the name by which the file server knows the box.
     :param faults: the box's failed checks that matter for sharing the folder. Each is a tuple of the check's name, its
         message, its remedy, and whether the failure was conclusive.
+    :param on_trial: whether ``lock_manager`` is the one that ``[comm] shared_locks`` would give, but is not yet set.
+    :param obstacle: why the mount's locks cannot work between machines, if its options say so.
     """
 
     version: str
@@ -72,6 +74,8 @@ class BoxDescription:
     point: str
     client: str
     faults: list[tuple[str, str, str, bool]]
+    on_trial: bool = False
+    obstacle: str = ""
 
 
 class Pair:

@@ -1,17 +1,20 @@
 """``sotbus doctor --peer``: a test, together with a run on another box, that two boxes can share the comm folder.
 
 Both runs find each other in the folder, run the same probes, and get the same result. The result holds only for these
-two boxes and their current mounts.
+two boxes and their current mounts. A mount that has no lock manager for several machines is tested as if
+``[comm] shared_locks`` declared it.
 """
 
 from __future__ import annotations
 
 from collections.abc import Generator, Sequence
 from contextlib import closing, suppress
-from dataclasses import asdict
+from copy import copy
+from dataclasses import asdict, replace
 
-from sotbus.comm.lock.managers import NONE
-from sotbus.doctor.check import FAULT, OK, Check, NotChecked, NotProved, fault, ok
+from sotbus.comm.lock import declared
+from sotbus.comm.lock.managers import NONE, declared_manager, is_fallback
+from sotbus.doctor.check import FAULT, OK, Check, NotChecked, NotProved, fault, ok, warning
 from sotbus.doctor.checks.folder import file_system_checks
 from sotbus.doctor.place import Place
 from sotbus.doctor.prove import proofs
@@ -23,6 +26,9 @@ from sotbus.package import __version__
 
 WAIT_S = 60.0
 """Default time to wait for the other box."""
+
+IF_PROVED = "if all peer checks pass, "
+"""The start of a remedy that must wait for the verdict."""
 
 FOUND = "peer-found"
 REFUTED = {
@@ -69,7 +75,19 @@ def party_here(place: Place, own: Sequence[Check]) -> BoxDescription:
             for check in own
             if check.status == FAULT and check.name in required_checks()
         ],
+        obstacle=mounts.of_mount(mount).local_locks(mount),
     )
+
+
+def _with_declaration(place: Place) -> Place:
+    """Return a copy of ``place`` that declares its mount's locks as shared, or ``place`` if that changes nothing."""
+    with suppress(NotChecked):
+        box = copy(place.box)
+        box.shared_locks = place.mount.name
+        if is_fallback(place.identity or "") and (manager := declared_manager(place.mount, box)):
+            place = copy(place)
+            place.box, place.lock_manager = box, manager
+    return place
 
 
 def names(pair: Pair) -> Check:
@@ -123,14 +141,29 @@ def own_checks(pair: Pair) -> Check:
 
 def lock_managers(pair: Pair) -> Check:
     """Check that both boxes lock the files in ``inbox/`` by the same mechanism (sot-comm v1, The lock manager)."""
-    if _share_lock_manager(pair.parties):
-        return ok(f"{pair.parties[0].lock_manager} on both")
-    both = (
-        f"{label} has {party.lock_manager or 'an unknown lock manager'} "
-        + (f"({party.fstype} {party.source} on {party.point})" if party.fstype else "(unknown mount)")
-        for party, label in zip(pair.parties, pair.labels, strict=True)
+    parties = list(zip(pair.parties, pair.labels, strict=True))
+    if not _share_lock_manager(pair.parties):
+        both = (f"{label} has {_describe_locks(party)}" for party, label in parties)
+        return fault(f"the lock managers differ: {', '.join(both)}", pair.remedy)
+    manager = pair.parties[0].lock_manager
+    lacking = " and ".join(label for party, label in parties if party.on_trial)
+    if not lacking:
+        return ok(f"{manager} on both")
+    remedy = (
+        f"set {declared.setting(declared.named_in(manager))} in the config of {lacking}; then run 'sotbus init' on "
+        "the box that wrote the lock record, and restart the nodes and agents"
     )
-    return fault(f"the lock managers differ: {', '.join(both)}", pair.remedy)
+    if pair.parties[0].boot == pair.parties[1].boot:
+        remedy += ". These two share a kernel, so test again before a separate machine uses the folder"
+    return warning(f"testing {manager}, which is not yet declared on {lacking}", IF_PROVED + remedy)
+
+
+def _describe_locks(party: BoxDescription) -> str:
+    """Describe a box's lock manager and its mount."""
+    manager = f"{NONE}@{party.machine}" if party.on_trial else party.lock_manager or "an unknown lock manager"
+    if not party.fstype:
+        return f"{manager} (unknown mount)"
+    return f"{manager} ({party.fstype} {party.source} on {party.point}{party.obstacle and ', which ' + party.obstacle})"
 
 
 def _share_lock_manager(parties: Sequence[BoxDescription]) -> bool:
@@ -142,14 +175,24 @@ def mount_advice(parties: Sequence[BoxDescription], labels: Sequence[str]) -> st
     """Return advice on how to mount the folder so that locks work between the two boxes."""
     source = parties[0].source
     if _share_lock_manager(parties):
+        if name := declared.named_in(parties[0].lock_manager):
+            return (
+                f"leave [comm] shared_locks unset until the locks of {name} work between machines; meanwhile, run "
+                "'sotbus link' to send all mail through one box"
+            )
         return f"file mail into this folder from only one box until the locks of {parties[0].lock_manager} work"
     steps, usual = [], mounts.for_sharing()
     for party, label in zip(parties, labels, strict=True):
         kind = mounts.of_type(party.fstype)
-        if mounts.of_lock(party.lock_manager).network:
+        if declared.named_in(party.lock_manager):
+            if parties[0].fstype == parties[1].fstype:
+                continue
+        elif mounts.of_lock(party.lock_manager).network:
             continue
-        if kind.mount_options:
+        if kind.shared_as or (kind.mount_options and party.obstacle):
             steps.append(f"on {label}, mount {party.source} on {party.point} with {kind.mount_options}")
+        elif party.obstacle:
+            steps.append(f"on {label}, mount {party.source} on {party.point} with locks that reach all machines")
         elif kind.own_disk:
             steps.append(
                 f"on {label}, where the folder is local, mount the export as the other box does and use that mount"
@@ -193,9 +236,10 @@ def run(place: Place, own: Sequence[Check], wait_s: float = WAIT_S) -> Generator
     def find(pair: Pair) -> Check:
         pair.make(PEER_FILES)
         pair.find(wait_s)
-        return _introduce(pair, party_here(place, own))
+        return _introduce(pair, replace(party_here(tested, own), on_trial=tested is not place))
 
-    with closing(Pair(place)) as pair:
+    tested = _with_declaration(place)
+    with closing(Pair(tested)) as pair:
         yield from prove_all(pair, (FOUND, find), STEPS, wait_s)
 
 
@@ -241,7 +285,8 @@ def verdict(checks: Sequence[Check]) -> str:
             return (
                 f"verdict: could not verify that {found.text} may share this folder: see {check.name}; {check.remedy}"
             )
+    steps = "".join(f"; {check.remedy.removeprefix(IF_PROVED)}" for check in proved if check.remedy)
     return (
         f"verdict: {found.text} may share this folder: the lock is exclusive between them, and appends and "
-        "renames are visible immediately"
+        f"renames are visible immediately{steps}"
     )

@@ -62,7 +62,7 @@ def process(pair: Pair, work: str) -> Iterator[subprocess.Popen[bytes]]:
     place = pair.place
     facts = work, pair.root, place.folder.root, place.box.machine_id, place.box.mountinfo_path, place.plugin_names
     child = subprocess.Popen(
-        [sys.executable, "-P", "-m", "sotbus.doctor.prove.worker", json.dumps(facts)],
+        [sys.executable, "-P", "-m", "sotbus.doctor.prove.worker", json.dumps([*facts, place.box.shared_locks])],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         stderr=subprocess.DEVNULL,

@@ -21,7 +21,13 @@ from sotbus.runtime.daemon_thread import start_daemon_thread
 
 
 def main(
-    work: str, root: str, comm: str, machine_id: str | None, mountinfo: str, plugins: Sequence[str] | None
+    work: str,
+    root: str,
+    comm: str,
+    machine_id: str | None,
+    mountinfo: str,
+    plugins: Sequence[str] | None,
+    shared_locks: str | None = None,
 ) -> None:
     """Run the helper process of a probe.
 
@@ -29,8 +35,10 @@ def main(
     :param root: the probes' temporary folder.
     :param comm: the real comm folder, which determines the lock manager.
     :param plugins: the plugins that provide lock managers, or None for the bundled ones.
+    :param shared_locks: the mount whose locks are declared to work between machines, if any.
     """
     box = Box("probe", "probe", machine_id, None, mountinfo)
+    box.shared_locks = shared_locks
     if plugins is not None:
         box.lock_managers = resolve(plugins, _fail)
     pair = Pair(Place(Folder(comm), box, plugins=str), root)

@@ -115,7 +115,7 @@ class FolderView:
         record = read(folder)
         may = manager is not None and allows(record, own)
         role = topology.role(own, box.declared_host)
-        refused = "" if may else refusal(folder, box, own, record, role)
+        refused = "" if may else refusal(folder, box, own, record, role, topology)
         clone = clone_in(folder, box, own) if may else ""
         if clone:
             may, refused = False, f"{clone}; {REMEDY}"
