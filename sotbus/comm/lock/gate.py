@@ -178,7 +178,7 @@ def explain(folder: Folder, box: Box, own: str | None, record: ManagerRecord | N
         return ""
     if own == NONE:
         mount = box.mount_of(folder.inboxes)
-        return mismatch.in_container(mount, box, record.manager, record.writer) if mount else ""
+        return mismatch.in_container(mount, box, record.writer) if mount else ""
     if record.writer == box.machine_id:
         if may_replace(folder, box, record):
             return ""

@@ -21,6 +21,7 @@ MACHINE_ID = "/etc/machine-id"
 
 PROBE = "run 'sotbus doctor --probe --peer' on both boxes at once, which tests their locks and says what to set"
 AS_GUEST = "run 'sotbus link HOST' here with that machine's name, so that its node files this box's mail"
+FROM_CONTAINER = f"mount the host's {MACHINE_ID} into it read-only, or mount the runtime folder of the host's node"
 RENEWING = "see 'Renewing the lock record' in the manual's shared-folders.md"
 IF_GONE = f"If that machine no longer uses the folder, {RENEWING}"
 
@@ -37,11 +38,15 @@ def explain(folder: Folder, box: Box, topology: Topology, own: str, recorded: st
     mount = box.mount_of(folder.inboxes)
     if mount is None or not recorded:
         return ""
-    if cause := in_container(mount, box, recorded, writer) or lacks_declaration(folder, box, recorded):
+    names_machine = mounts.of_lock(recorded).own_disk or is_fallback(recorded)
+    if cause := in_container(mount, box, writer) if names_machine else lacks_declaration(folder, box, recorded):
         return cause
     if mounts.of_mount(mount).own_disk or topology.own_folder or topology.names(box.declared_host):
         return ""
-    return f"{_used_by_another(folder, box, mount, own, recorded)}. {IF_GONE}"
+    cause = _used_by_another(folder, box, mount, own, recorded)
+    if is_fallback(recorded) and is_fallback(own) and _is_container(mount, box):
+        cause += f". If this is a container on that machine, {FROM_CONTAINER}"
+    return f"{cause}. {IF_GONE}"
 
 
 def _used_by_another(folder: Folder, box: Box, mount: Mount, own: str, recorded: str) -> str:
@@ -107,27 +112,24 @@ def lacks_declaration(folder: Folder, box: Box, recorded: str) -> str:
     if box.shared_locks == name:
         return "a plugin locks this mount in another way; use the same plugins on all boxes"
     return (
-        f"this process does not declare the mount's locks as shared; set {declared.setting(name)} in this box's "
-        "config, and restart its node and agents"
+        "this box's config does not declare the mount's locks as shared; test them with 'sotbus doctor --probe "
+        f"--peer', then set {declared.setting(name)} here, and restart this box's node and agents"
     )
 
 
-def in_container(mount: Mount, box: Box, recorded: str, writer: str) -> str:
-    """Say what to do if this is a container that lacks the machine ID of the record's writer; otherwise ``""``.
+def in_container(mount: Mount, box: Box, writer: str) -> str:
+    """Say what to do if this is a container that needs its host's machine ID to append; otherwise return ``""``.
 
-    A container shares its host's kernel, and so its locks on a local file system. But the specification identifies
-    that lock manager by the machine ID alone.
+    A container shares its host's kernel, and so its locks on a local disk. But the specification identifies that lock
+    manager by the machine ID alone.
+
+    :param writer: the machine ID in the record, or ``""``.
     """
-    is_one_machines = mounts.of_lock(recorded).own_disk or is_fallback(recorded)
-    if not writer or writer == box.machine_id or not is_one_machines or not mounts.of_mount(mount).one_machine:
+    needs_id = not box.machine_id or (mounts.of_mount(mount).own_disk and writer != box.machine_id)
+    if not (writer and needs_id and _is_container(mount, box)):
         return ""
-    if not _is_container(mount, box):
-        return ""
-    has = f"the machine ID {box.machine_id}" if box.machine_id else "no machine ID"
-    return (
-        f"this seems to be a container, and it has {has}; mount the host's {MACHINE_ID} into it read-only, or send "
-        f"through the host's node by mounting its runtime folder. {IF_GONE}"
-    )
+    has = "another machine ID" if box.machine_id else "no machine ID"
+    return f"this seems to be a container, and it has {has}; {FROM_CONTAINER}. {IF_GONE}"
 
 
 def _is_container(mount: Mount, box: Box) -> bool:

@@ -9,6 +9,7 @@ from sotbus.comm.lock.boots import ALIVE_S, PREFIX, REMEDY
 from sotbus.comm.session.former_hosts import former_hosts
 from sotbus.config import loader as configuration
 from sotbus.doctor.check import Check, NotChecked, fault, ok, some
+from sotbus.doctor.checks.locks import machine_id_remedy
 from sotbus.doctor.place import Place
 from sotbus.errors import SotbusError
 from sotbus.machine.box import host_problem
@@ -86,7 +87,7 @@ def machine_id(place: Place) -> Check:
     if place.box.machine_id is None:
         return fault(
             "this machine has no machine ID, so no mail can be filed here",
-            "run 'sotbus init', which adds a machine ID to the config file or prints the lines to add",
+            machine_id_remedy(place),
         )
     return ok(place.box.machine_id)
 
@@ -95,7 +96,7 @@ def one_machine(place: Place) -> Check:
     """Check that no other running machine, such as a clone, uses the shared comm folder with this host name."""
     boots = place.boots
     if boots is None:
-        return ok("the file system is not shared, or this machine has no ID to compare")
+        return ok("clones are looked for only on a shared mount with current reads, and on a machine with an ID")
     now_s = place.clock()
     found = boots.found()
     if found is not None and found[0] != place.box.boot_id:

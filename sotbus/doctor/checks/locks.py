@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import shlex
+from contextlib import suppress
 
 from sotbus.comm.lock import declared, gate
 from sotbus.comm.lock.holder import ALIVE, DEAD, Holder, check_holder, own_record, parse, read_first_line
@@ -40,8 +41,7 @@ def lock_manager(place: Place) -> Check:
     if manager.identity == NONE:
         return fault(
             "this box has no machine ID, so its lock manager is 'none' and it cannot file mail",
-            _explain(place)
-            or "run 'sotbus init', which adds a machine ID to the config file or prints the lines to add",
+            machine_id_remedy(place),
         )
     if refused := declared.refusal(place.folder.inboxes, place.box):
         return fault(*refused)
@@ -124,6 +124,14 @@ def record_manager(place: Place) -> Check:
     if place.topology.configured:
         return fault(differs, renewal)
     return fault(differs, f"if this box owns the folder: {renewal}; otherwise mount it the same way as that machine")
+
+
+def machine_id_remedy(place: Place) -> str:
+    """Return how a box without a machine ID gets one. A container needs its host's, not a new one."""
+    with suppress(NotChecked):
+        if cause := _explain(place):
+            return cause
+    return "run 'sotbus init', which adds a machine ID to the config file or prints the lines to add"
 
 
 def _explain(place: Place) -> str:
