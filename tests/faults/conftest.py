@@ -24,8 +24,8 @@ def faultfs_factory(tmp_path: Path) -> Iterator[Callable[..., MountedFaultFS]]:
     numbers = itertools.count(1)
     with contextlib.ExitStack() as stack:
 
-        def make(*options: str) -> MountedFaultFS:
-            mounted = MountedFaultFS(tmp_path / f"faultfs-{next(numbers)}", *options)
+        def make(*options: str, backing: Path | None = None) -> MountedFaultFS:
+            mounted = MountedFaultFS(tmp_path / f"faultfs-{next(numbers)}", *options, backing=backing)
             stack.callback(mounted.close)
             mounted.wait_until_mounted()
             return mounted

@@ -449,8 +449,8 @@ class Firing:
 class MountedFaultFS:
     """A mounted faultfs.py: what is in *backing*, seen through *mount* and through the faults injected."""
 
-    def __init__(self, base: Path, *options: str) -> None:
-        self.backing = base / "backing"
+    def __init__(self, base: Path, *options: str, backing: Path | None = None) -> None:
+        self.backing = backing or base / "backing"
         self.mount = base / "mount"
         self._control = base / "control.json"
         self._options = options
@@ -458,7 +458,7 @@ class MountedFaultFS:
         self._ids = itertools.count(1)
         self._stderr = base / "stderr"
         for directory in (self.backing, self.mount):
-            directory.mkdir(parents=True)
+            directory.mkdir(parents=True, exist_ok=True)
         command = [sys.executable, __file__, str(self.backing), str(self.mount), str(self._control)]
         with open(self._stderr, "wb") as stderr:
             # Apart from the terminal: a Ctrl-C ends the tests, whose teardown then ends this. Standard input: if the

@@ -34,8 +34,10 @@ SLOW = {
 """Modules that the hot path does not need; see docs/adr/0002-cold-start.md."""
 
 
-@pytest.mark.parametrize("settings", ["", "[message]\nmax_bytes = 300000\n"])
+@pytest.mark.parametrize("settings", ["", "[message]\nmax_bytes = 300000\n", '[comm]\nshared_locks = "gpfs home"\n'])
 def test_a_cold_send_imports_nothing_that_it_does_not_need(world: World, settings: str) -> None:
+    if "gpfs" in settings:
+        world.mountinfo.write_text("21 1 0:50 / / rw - gpfs home rw\n")
     config = world.base / "c.toml"
     config.write_text(settings)
     (world.base / ".cache").mkdir()

@@ -170,11 +170,9 @@ def test_of_two_lock_managers_without_a_topology_the_second_is_refused_with_the_
     done = sotbus(b, shared, "send", "@first", "hello")
     assert done.returncode == 1
     assert f"FAILED -> @first: {NOT_HERE}\n" in done.stderr
-    record = f"{shared}/comm/inbox-lock-manager"
     assert f"names none@{a.machine_id}, written by machine {a.machine_id}" in done.stderr
-    assert f"this hub's {MANAGER}: stop every daemon on this comm folder, delete {record}, then start the hub" in (
-        done.stderr
-    )
+    assert f"this hub's {MANAGER}: that machine's mount has no locks between machines" in done.stderr
+    assert "delete" not in done.stderr
     assert ask(first, "poll", "first") == ["mine"]
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import fcntl
 import os
+import sys
 import time
 
 from sotbus.comm.lock import flock
@@ -174,7 +175,7 @@ def declared_name(mount: Mount) -> str:
 def declaration_obstacle(mount: Mount) -> str:
     """Return why the locks of a mount cannot work between machines, or ``""`` if nothing says so."""
     kind = mounts.of_mount(mount)
-    if sys.platform != "linux":
+    if not system.SHARES_FOLDERS:
         return "locks between machines are supported on Linux only"
     if kind.own_disk:
         return f"{mount.name} is a local disk"

@@ -129,6 +129,14 @@ def test_a_folder_may_begin_with_a_tilde(file: Path, monkeypatch: pytest.MonkeyP
             "1073741824",
         ),
         ("[comm]\ntrust_owner = ''\n", "2: [comm] trust_owner is ''; expected a user name in quotes, or a uid"),
+        *(
+            (
+                f"[comm]\nshared_locks = {value}\n",
+                f"2: [comm] shared_locks is {value}; expected a mount's type and source in quotes, such as "
+                "\"lustre 10.0.0.1@tcp:/home\" ('sotbus doctor --probe --peer' prints it)",
+            )
+            for value in ("1", "'lustre'", "'/home '")
+        ),
         ("[box]\nhub = 'a'\n", "2: [box] has no key 'hub'; it belongs in [topology]"),
         ("topology = 'hub'\n", "1: [topology] must be a table, not a single value"),
         ("[topology]\n\nhub = ''\n", f"3: [topology] hub is ''; expected {A_HOST}"),

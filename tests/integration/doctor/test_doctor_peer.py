@@ -19,6 +19,7 @@ from typing import Any
 
 import pytest
 from support import fork_server
+from support.comm.cluster_mounts import GPFS, LUSTRE, LUSTRE_LOCAL, mountinfo
 from support.world import ENTRY, World, until
 
 from sotbus.api import FlockManager
@@ -582,3 +583,40 @@ def test_wait_without_peer_is_a_usage_error(world: World) -> None:
     assert (done.returncode, done.stdout) == (2, "")
     assert "--wait" in done.stderr
     assert not world.home.exists()
+
+
+def on_mounts(world: World, mounts: Mapping[str, str]) -> tuple[dict[str, Check], str]:
+    """The checks and the verdict of two boxes that see the folder on these mounts."""
+    places = [place_of(world, host, machine) for host, machine in BOXES.items()]
+    for place in places:
+        path = world.base / f"mountinfo-{place.box.declared_host}"
+        path.write_text(mountinfo(world.home, mounts[place.box.declared_host]))
+        place.box.mountinfo_path = str(path)
+    one, other = runs_of(*places)
+    assert one == other
+    return {check.name: check for check in one}, peer.verdict(one)
+
+
+def test_an_undeclared_mount_is_tested_as_declared(shared: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    only(monkeypatch, "peer-readers", "peer-death")
+    checks, verdict = on_mounts(shared, dict.fromkeys(BOXES, GPFS))
+    assert faults(checks) == []
+    assert 'set shared_locks = "gpfs home" under [comm]' in verdict
+    assert "share a kernel" in verdict
+
+
+@pytest.mark.parametrize(
+    ("other", "remedy"),
+    [
+        (LUSTRE_LOCAL, "with flock"),
+        ("lustre 10.1.0.1@tcp:/home rw,flock", "use the same server and export names on both"),
+    ],
+)
+def test_no_declaration_is_proposed_for_unlike_mounts(
+    shared: World, monkeypatch: pytest.MonkeyPatch, other: str, remedy: str
+) -> None:
+    only(monkeypatch)
+    checks, verdict = on_mounts(shared, {"box-a": LUSTRE, "box-b": other})
+    assert faults(checks) == ["peer-lock-manager"]
+    assert remedy in verdict
+    assert "shared_locks" not in verdict
