@@ -129,6 +129,7 @@ def place_here(box: Box | None = None) -> Place:
             folder = Folder.of(environ, config.comm_home, config.trust_owner)
         except FolderError as error:
             why = str(error).removeprefix("FAILED: ")
+    topology = Topology.of(environ, config.hub, config.own_folder)
     return Place(
         folder,
         here,
@@ -137,7 +138,7 @@ def place_here(box: Box | None = None) -> Place:
         folder_problem=why,
         plugin_names=config.plugins,
         plugins=lambda: loadable(config),
-        topology=Topology.of(environ, config.hub, config.own_folder),
+        topology=topology.at(folder.root, here) if folder else topology,
     )
 
 

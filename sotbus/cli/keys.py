@@ -124,7 +124,7 @@ class NodeKeyContext:
             return None
         mounts = box.mountinfo()
         identity = identity_of(find_mount(inboxes, mounts), box.machine_id or config.machine_id) if mounts else None
-        return LINKED if topology.is_linked(identity, self.host) else GUEST
+        return LINKED if topology.at(inboxes, box).is_linked(identity, self.host) else GUEST
 
 
 def run_keys(given: Namespace) -> int:

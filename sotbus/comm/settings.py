@@ -6,13 +6,15 @@ and a machine that mounts the folder is a *guest*. See "The lock manager" in the
 
 from __future__ import annotations
 
-from sotbus.machine import mounts
+from sotbus.machine import mounts, system
 from sotbus.wire.message import MAX_TEXT_BYTES
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping
     from typing import Any
+
+    from sotbus.machine.box import Box
 
 
 HUB = "hub"
@@ -77,6 +79,16 @@ class Topology:
     def of(cls, environ: Mapping[str, str], hub: str | None = None, own_folder: bool = False) -> Topology:
         """Build the topology from the config's values and the environment."""
         return cls(hub, own_folder, bool(environ.get(ENDPOINT)))
+
+    def at(self, folder: str, box: Box) -> Topology:
+        """Return the topology for the comm folder at the path ``folder``.
+
+        :meth:`role` recognises a local disk by its lock manager. A Mac's lock manager does not name the file system, so
+        there the mount decides.
+        """
+        if system.SHARES_FOLDERS or not self.configured or not mounts.of_mount(box.mount_of(folder)).own_disk:
+            return self
+        return Topology(self.hub, True, self.relayed)
 
     @property
     def configured(self) -> bool:

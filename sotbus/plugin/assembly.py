@@ -63,7 +63,7 @@ def assemble(
         human_inbox=config.human_inbox,
     )
     folder = Folder.of(environ, config.comm_home, config.trust_owner)
-    topology = Topology.of(environ, config.hub, config.own_folder)
+    topology = Topology.of(environ, config.hub, config.own_folder).at(folder.root, box)
 
     def has_others() -> bool:
         from sotbus.config.peers import peers_file
