@@ -182,6 +182,15 @@ def first_line(path: str) -> str | None:
         return None
 
 
+def has_no_reader(fd: int) -> bool:
+    """Return whether the other end of a pipe or Unix socket is closed, even if some of its data is still unread."""
+    import select
+
+    poll = select.poll()
+    poll.register(fd, select.POLLOUT)  # on macOS an empty mask reports nothing, and POLLIN also a half-close
+    return any(flags & (select.POLLERR | select.POLLHUP) for _, flags in poll.poll(0))
+
+
 def give_away(fd: int, path: str, made: os.stat_result | None = None) -> bool:
     """If running as root, change the owner of a new file or folder to the owner of its parent folder.
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 import os
-import select
 import stat
 import sys
 from argparse import Namespace
@@ -23,6 +22,7 @@ from sotbus.comm.mailbox.reader import Snapshot
 from sotbus.comm.session.client import Client
 from sotbus.comm.session.mail import Mailbox
 from sotbus.config.nicknames import Nicknames
+from sotbus.files import has_no_reader
 from sotbus.runtime.threads import DISK_S, Worker, mount_limiter
 from sotbus.runtime.watch import MailWatch
 from sotbus.wire import message
@@ -86,11 +86,8 @@ def _check_reader() -> None:
         piped = stat.S_ISFIFO(os.fstat(fd).st_mode)
     except (OSError, ValueError, AttributeError):
         return
-    if piped:
-        asked = select.poll()
-        asked.register(fd, 0)
-        if any(event & select.POLLERR for _, event in asked.poll(0)):
-            raise BrokenPipeError
+    if piped and has_no_reader(fd):
+        raise BrokenPipeError
 
 
 def first_mail(boxes: Sequence[Mailbox], wait_s: float) -> list[Snapshot] | None:

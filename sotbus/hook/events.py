@@ -14,6 +14,7 @@ from sotbus.comm.session.client import Client
 from sotbus.comm.session.record import IDLE, WORKING, load_own_record
 from sotbus.comm.session.session import Project
 from sotbus.errors import NotJoined, SotbusError
+from sotbus.files import has_no_reader
 from sotbus.hook import session
 from sotbus.hook.presence import Presence, note_event
 from sotbus.plugin.assembly import assemble
@@ -66,11 +67,7 @@ def _is_orphan() -> bool:
 
     Such a hook must not join the bus, because nobody would release the handle.
     """
-    import select
-
-    output = select.poll()
-    output.register(1, 0)
-    return any(flags & (select.POLLERR | select.POLLHUP) for _, flags in output.poll(0))
+    return has_no_reader(1)
 
 
 def _settle(event: str, call: HookCall, client: Client, note: Callable[[str], None]) -> bool:

@@ -37,10 +37,7 @@ class System(Protocol):
     """The options for a Python that ignores the user's environment, and can still load ``SOURCE``."""
 
     IS_EXPERIMENTAL: bool
-    """Whether a node needs a passed self-test; see :mod:`sotbus.machine.self_test`."""
-
-    HAS_SYSTEMD: bool
-    """Whether the node can be a service. If not, commands start it."""
+    """Whether a node needs a passed self-test; see :mod:`sotbus.setup.self_test`."""
 
     IGNORES_CASE: bool
     """Whether file names that differ only in case usually name the same file."""
@@ -85,6 +82,9 @@ class System(Protocol):
 
     def mountinfo(self, path: str) -> str:
         """Return the mount table in the format of proc_pid_mountinfo(5), which is at ``path``. *Errors*: OSError."""
+
+    def open_mount_changes(self, path: str) -> int:
+        """Return a descriptor on which poll(2) reports ``POLLPRI`` when the mount table changes. *Errors*: OSError."""
 
     def has_global_ipv6(self) -> bool:
         """Return whether the machine has an IPv6 address that is neither loopback nor link-local."""

@@ -23,7 +23,7 @@ SOURCE = __file__
 PROC = "/proc"
 SCRIPT_OPTIONS = "-IS"
 IS_EXPERIMENTAL = IGNORES_CASE = False
-HAS_SYSTEMD = SHARES_FOLDERS = KNOWS_TCP_OWNER = True
+SHARES_FOLDERS = KNOWS_TCP_OWNER = True
 MACHINE_ID_SOURCE = "/etc/machine-id"
 INITIAL_PID_NAMESPACE = "4026531836"  # PROC_PID_INIT_INO
 MAX_SOCKET_PATH_BYTES = 107
@@ -78,6 +78,10 @@ def boot_id() -> str | None:
 
 def mountinfo(path: str) -> str:
     return _read(path).decode("utf-8", "surrogateescape")
+
+
+def open_mount_changes(path: str) -> int:
+    return os.open(path, os.O_RDONLY)
 
 
 def has_global_ipv6() -> bool:

@@ -1,6 +1,6 @@
 """The macOS back end of :class:`sotbus.machine.interface.System`, where its functions are documented.
 
-It has run only in a simulation on Linux. :mod:`sotbus.machine.self_test` checks it on the user's Mac.
+It has run only in a simulation on Linux. :mod:`sotbus.setup.self_test` checks it on the user's Mac.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ SOURCE = __file__
 PROC = "/proc"  # never read
 SCRIPT_OPTIONS = "-I"  # psutil is in site-packages
 IS_EXPERIMENTAL = IGNORES_CASE = True
-HAS_SYSTEMD = SHARES_FOLDERS = KNOWS_TCP_OWNER = False
+SHARES_FOLDERS = KNOWS_TCP_OWNER = False
 MACHINE_ID_SOURCE = "host UUID"
 INITIAL_PID_NAMESPACE = "darwin"  # macOS has no pid namespaces; this is sot-comm's word
 MAX_SOCKET_PATH_BYTES = 103
@@ -115,6 +115,10 @@ def mountinfo(path: str) -> str:
                 " ".join(re.sub(r"[ \n\\]", lambda match: f"\\{ord(match[0]):03o}", field) for field in fields)
             )
     return "\n".join(lines)
+
+
+def open_mount_changes(path: str) -> int:
+    raise OSError(errno.ENOSYS, "macOS has no file that reports mounts")
 
 
 def has_global_ipv6() -> bool:

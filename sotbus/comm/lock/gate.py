@@ -20,7 +20,7 @@ from sotbus.comm.lock.managers import NONE, declared_name, inbox_lock_manager, i
 from sotbus.comm.settings import GUEST, HUB, NO_TOPOLOGY
 from sotbus.errors import CannotAppend, FilingFailed
 from sotbus.files import error_reason, is_there
-from sotbus.machine import mounts
+from sotbus.machine import mounts, system
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -462,7 +462,7 @@ class WriterGate:
             os.close(self._watched)
         self._watched = self._poll = None
         try:
-            self._watched = os.open(self.box.mountinfo_path, os.O_RDONLY)
+            self._watched = system.open_mount_changes(self.box.mountinfo_path)
         except OSError:
             return
         self._poll = select.poll()

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from sotbus.errors import ConfigError
 from sotbus.files import read_to_end
+from sotbus.machine import system
 from sotbus.machine.installation import install_hint
 
 if TYPE_CHECKING:
@@ -31,6 +32,11 @@ def check_http(config: Config) -> str:
     elif listen is not None and not is_loopback(listen[0]):
         raise ConfigError(
             f"listening on {listen[0]} requires a token, because other machines can connect",
+            hint="set [http] token_file in the config",
+        )
+    elif listen is not None and not system.KNOWS_TCP_OWNER:
+        raise ConfigError(
+            f"listening on {listen[0]} requires a token, because this system does not tell which user connects",
             hint="set [http] token_file in the config",
         )
     return ", ".join(places)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import socket
+from contextlib import suppress
 from functools import partial
 from ipaddress import ip_address
 from typing import TYPE_CHECKING
@@ -67,7 +68,8 @@ class TcpListener(trio.abc.Listener[HttpStream]):
                 await trio.sleep(SHORTAGE_PAUSE_S)
                 continue
             sock = socket.socket(fileno=accepted.detach())
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # send small responses without delay
+            with suppress(OSError):  # macOS refuses this if the client has reset the connection
+                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # send small responses without delay
             try:
                 uid = -1 if self._is_open else await run_in_thread(partial(system.tcp_peer_uid, sock), self._thread)
             except BaseException:

@@ -490,6 +490,7 @@ class MessageIndex:
             database.execute("PRAGMA journal_mode = WAL")
             database.execute("PRAGMA cache_size = -512")  # KiB; the kernel caches the rest
             database.execute("PRAGMA synchronous = NORMAL")  # a power loss may lose the last rows, which are read again
+            database.execute("PRAGMA checkpoint_fullfsync = ON")  # but on macOS too it must not damage the file
             if (version := database.execute("PRAGMA user_version").fetchone()[0]) > VERSION:
                 raise sqlite3.DatabaseError(f"unsupported schema version {version}")
             for number, statements in enumerate(_MIGRATIONS[version:], version + 1):

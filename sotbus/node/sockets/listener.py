@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import errno
 import os
-import select
 import socket
 import stat
 from typing import TYPE_CHECKING, TypeVar
@@ -19,6 +18,7 @@ import trio
 from sotbus.client.node import agent_socket_beside
 from sotbus.comm.folder import remove_quietly
 from sotbus.errors import FolderError, NoThread, SotbusError
+from sotbus.files import has_no_reader
 from sotbus.machine.process_watch import CallingProcess
 from sotbus.machine.runtime_folder import (
     PeerProcess,
@@ -69,8 +69,6 @@ class UnixStream(trio.abc.Stream):
         sock.setblocking(False)
         self.peer = peer
         self._sock = sock
-        self._hang_up = select.poll()
-        self._hang_up.register(sock, 0)
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
         """Wait for data and return it. Return ``b""`` at the end of the stream.
@@ -128,12 +126,9 @@ class UnixStream(trio.abc.Stream):
     def has_gone(self) -> bool:
         """Check whether the connection is closed at either end.
 
-        A client that has only shut down writing (shutdown(2)) counts as connected. The check uses poll(2), which
-        reports POLLHUP for a Unix socket once the other end is closed, even if some of its data is still unread.
+        A client that has only shut down writing (shutdown(2)) counts as connected.
         """
-        if self._sock.fileno() < 0:
-            return True
-        return bool(self._hang_up.poll(0))  # with an empty mask, only errors and hang-ups are reported
+        return self._sock.fileno() < 0 or has_no_reader(self._sock.fileno())
 
     async def aclose(self) -> None:
         """Close the socket. A task that is reading or writing gets ``trio.ClosedResourceError``."""
@@ -184,6 +179,8 @@ class UnixListener(trio.abc.Listener[UnixStream]):
         while True:
             try:
                 sock, _ = await self._socket.accept()
+            except ConnectionAbortedError:  # BSD's answer if the client has already disconnected
+                continue
             except OSError as error:
                 if error.errno not in SHORTAGES:
                     raise

@@ -382,6 +382,7 @@ def open_database(path: str, migrations: Sequence[Sequence[str]]) -> tuple[sqlit
             check(writer, path, len(migrations), whole=not made)
             writer.execute("PRAGMA journal_mode = WAL")
             writer.execute("PRAGMA synchronous = FULL")
+            writer.execute("PRAGMA fullfsync = ON")  # on macOS a plain sync leaves the data in the drive's cache
             _migrate(writer, migrations)
             reader = _connect(path)
             reader.execute("PRAGMA query_only = ON")
