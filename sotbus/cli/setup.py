@@ -15,8 +15,7 @@ from sotbus.config.documents import ManualEditError
 from sotbus.doctor.check import FAULT, OK
 from sotbus.doctor.prove import round_trip
 from sotbus.errors import EX_FAILED, SotbusError, UsageError
-from sotbus.machine import system
-from sotbus.setup import agent_steps, node_steps
+from sotbus.setup import agent_steps, node_steps, trial_steps
 from sotbus.setup.control import NodeControl
 from sotbus.setup.plan import SetupPlan
 from sotbus.setup.record import SetupRecord
@@ -33,6 +32,7 @@ def run_setup(given: Namespace) -> int:
     watchdog.stop()  # the agents' programs and the user may take long
     if given.remove:
         node_steps.remove(plan, node)
+        trial_steps.remove(plan, node)
         agent_steps.remove(plan, record)
     else:
         record.permissions = record.permissions if given.permissions is None else given.permissions
@@ -40,9 +40,10 @@ def run_setup(given: Namespace) -> int:
         agents = agent_steps.find_agents(plan)
         what = f"create the config file, the comm folder {node.client.folder.root} and ~/.local/bin/sotd, if missing"
         plan.add("init", what, _init)
-        node_steps.install(plan, node, [agent.name for agent in agents], given.state)
+        if has_node := trial_steps.install(plan, node):
+            node_steps.install(plan, node, [agent.name for agent in agents], given.state)
         agent_steps.install(plan, record, agents)
-        if system.may_run_node():
+        if has_node:
             what = "send a message and a reply through the node, between two temporary sessions"
             plan.add("test", what, _test_node, group="test")  # in a group, so that a failure still shows the notes
     if not plan.steps:

@@ -36,6 +36,9 @@ class System(Protocol):
     SCRIPT_OPTIONS: str
     """The options for a Python that ignores the user's environment, and can still load ``SOURCE``."""
 
+    PACKAGES: tuple[str, ...]
+    """The third-party packages that the back end uses."""
+
     IS_EXPERIMENTAL: bool
     """Whether a node needs a passed self-test; see :mod:`sotbus.setup.self_test`."""
 

@@ -22,6 +22,7 @@ NAME = "linux"
 SOURCE = __file__
 PROC = "/proc"
 SCRIPT_OPTIONS = "-IS"
+PACKAGES: tuple[str, ...] = ()
 IS_EXPERIMENTAL = IGNORES_CASE = False
 SHARES_FOLDERS = KNOWS_TCP_OWNER = True
 MACHINE_ID_SOURCE = "/etc/machine-id"

@@ -29,6 +29,7 @@ NAME = "darwin"
 SOURCE = __file__
 PROC = "/proc"  # never read
 SCRIPT_OPTIONS = "-I"  # psutil is in site-packages
+PACKAGES: tuple[str, ...] = ("psutil",)
 IS_EXPERIMENTAL = IGNORES_CASE = True
 SHARES_FOLDERS = KNOWS_TCP_OWNER = False
 MACHINE_ID_SOURCE = "host UUID"

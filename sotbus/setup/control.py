@@ -14,6 +14,7 @@ from sotbus.comm.session import autostart
 from sotbus.comm.session.client import Client
 from sotbus.config import loader
 from sotbus.errors import SotbusError
+from sotbus.machine import system
 from sotbus.machine.box import Box
 from sotbus.machine.processes import is_alive, start_ticks
 from sotbus.machine.runtime_folder import lock_path, peer_credentials
@@ -73,6 +74,8 @@ class NodeControl:
         except NoDaemonError:
             return None
         node = read_running(lock_path(connection.path))
+        if node is not None and system.IS_EXPERIMENTAL:  # the peer's pid may be what has failed the self-test
+            pid = node.pid
         if not pid or node is None or node.comm_home not in map(os.path.realpath, (home, self.client.folder.root)):
             raise SotbusError(
                 f"the daemon at {connection.path} is not this box's node for {home} ({node or f'pid {pid}'})",
@@ -133,7 +136,8 @@ class NodeControl:
 
 
 def _terminate(pid: int) -> None:
-    start = start_ticks(pid)
+    if (start := start_ticks(pid)) is None:
+        return
     for number in (signal.SIGTERM, signal.SIGKILL):
         with suppress(ProcessLookupError):
             os.kill(pid, number)

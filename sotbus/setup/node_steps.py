@@ -15,7 +15,7 @@ from sotbus.comm.session.autostart import stop_marker
 from sotbus.config import documents, loader
 from sotbus.config.node_name import own_user
 from sotbus.errors import ConfigError, PluginError
-from sotbus.machine import NO_NODE, confinement, system
+from sotbus.machine import confinement
 from sotbus.machine.mounts import find_mount, of_mount
 from sotbus.machine.processes import environ_at_start
 from sotbus.node.config import DATABASE
@@ -40,11 +40,6 @@ def install(plan: SetupPlan, node: NodeControl, harnesses: Sequence[str], state:
 
     :param state: the state folder that the user asked for.
     """
-    if not system.may_run_node():
-        if state:
-            raise ConfigError("--state has no effect without a node", hint=NO_NODE)
-        plan.notes.append(f"Idle agents are not woken, because {NO_NODE}")
-        return
     if os.environ.get("SOT_SOCKET"):
         raise ConfigError(
             "SOT_SOCKET names another daemon",

@@ -37,7 +37,7 @@ READ_AT_START = ("PYTHON", "LANG", "LC_", "LD_")
 
 OPTIONS = {"stdin", "stdout", "stderr", "cwd", "env", "text", "encoding", "errors", "bufsize", "start_new_session"}
 
-NOT_PRELOADED = {"__main__", "entry", "macos", "testing", "mcp"}
+NOT_PRELOADED = {"__main__", "entry", "linux", "macos", "testing", "mcp"}
 """Modules that act when they are imported, or that are large and rarely needed."""
 
 _environ = dict(os.environ)

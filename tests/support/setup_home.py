@@ -31,6 +31,7 @@ esac
 class SetupHome:
     def __init__(self, path, runtime):
         self.path = path
+        self.python = sys.executable
         self.bin = path / "bin"
         self.config = path / ".config/sotbus/vm.toml"
         self.record = path / ".config/sotbus/vm.setup.json"
@@ -48,7 +49,7 @@ class SetupHome:
     def run(self, *words, status=0, stdin=subprocess.DEVNULL, **environ):
         """The command's output and errors."""
         done = fork_server.run(
-            [sys.executable, "-m", "sotbus", *words],
+            [self.python, "-m", "sotbus", *words],
             env=self.environ | environ,
             cwd=self.path,
             stdin=stdin,

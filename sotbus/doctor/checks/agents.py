@@ -64,7 +64,7 @@ def agents(place: Place) -> Check:
     if place.node.status is None and hooked:
         names = some([_name(record.handle, record.instance) for record in hooked])
         if not system.may_run_node():
-            return ok(f"{names} must poll: nothing wakes an idle agent on macOS")
+            return ok(f"{names} must poll: without the experimental node, nothing wakes an idle agent on macOS")
         return fault(f"no node is running, so nothing wakes {names}", "run 'sotbus setup' or 'sotbus node restart'")
     rows = _ask_node(place) if place.node.status is not None and place.node.serves(place.folder.root) else {}
     problems = [problem for record in hooked for problem in _record_problems(place, record, rows)]

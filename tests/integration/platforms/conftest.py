@@ -5,6 +5,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from support.macos import MacPython
 from support.setup_home import setup_home
 
 
@@ -50,3 +51,15 @@ def job(home):
             return leader.communicate(timeout=120)[0]
 
     return run
+
+
+@pytest.fixture
+def mac(home, tmp_path):
+    """The scratch home, on a simulated Mac."""
+    home.system = MacPython(tmp_path / "mac")
+    home.python = str(home.system.python)
+    del home.environ["PYTHONPATH"]
+    home.write("bin/sotbus", f'#!/bin/sh\nexec "{home.python}" -m sotbus "$@"\n')
+    home.write("syncs", "")
+    (home.bin / "setsid").unlink()
+    return home

@@ -1,10 +1,11 @@
-"""Simulated macOS: mail by handle works, and whatever needs a node says so."""
+"""Simulated macOS: without a node, mail by handle works, and whatever needs a node says so."""
 
 import json
 import os
 import struct
 import subprocess
-import sys
+import time
+from pathlib import Path
 from types import SimpleNamespace
 
 import psutil
@@ -16,7 +17,7 @@ from support.world import WAIT_S
 from sotbus.machine import NO_NODE, macos, runtime_folder
 
 HOST = "0A1B2C3D-4E5F-6071-8293-A4B5C6D7E8F9"
-BOOT = "B007B007-1111-2222-3333-444444444444"
+BOOT = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
 
 HOLD_LOCK = """
 from sotbus.cli.context import open_client
@@ -26,21 +27,14 @@ client.registry.update(lambda _: input("held\\n"), 5)
 """
 
 
-@pytest.fixture
-def mac(home):
-    home.environ["TEST_PLATFORM"] = "macos"
-    (home.bin / "setsid").unlink()
-    return home
-
-
 def python(mac, *words, **environ):
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
-    return subprocess.Popen([sys.executable, *words], env=mac.environ | environ, cwd=mac.path, text=True, **pipes)
+    return subprocess.Popen([mac.python, *words], env=mac.environ | environ, cwd=mac.path, text=True, **pipes)
 
 
 def syncs(mac):
     lines = (mac.path / "syncs").read_text().splitlines()
-    (mac.path / "syncs").unlink()
+    mac.write("syncs", "")
     return lines
 
 
@@ -132,14 +126,14 @@ def test_off_the_macs_own_disk_the_lock_has_no_proof_fields(mac, mount):
         holder.communicate("\n")
 
 
-def test_features_that_need_a_node_report_that_they_need_linux(mac):
+def test_features_that_need_a_node_name_the_self_test(mac):
     assert mac.run("serve", status=1) == mac.run("serve", "--check", status=1) == f"{NO_NODE}\n"
     assert NO_NODE in mac.run("recipients", status=1)
 
 
-def test_setup_installs_working_hooks_and_no_node(mac, job):
+def test_after_a_failed_self_test_setup_installs_working_hooks_and_no_node(mac, job):
     install_program(mac.bin, "claude")
-    assert NO_NODE in mac.run("setup", "--yes")
+    assert NO_NODE in mac.run("setup", "--yes", TEST_BROKEN="peer")
     assert "/proc" not in next(mac.path.rglob("hooks.json")).read_text()
     mac.write("input", json.dumps({"session_id": "019f0b7e-5f1c-7bb2-8000-0123456789ab"}))
     mac.run("join", "--name", "ann")
@@ -169,3 +163,29 @@ def test_the_peer_of_a_socket_is_read_from_xucred(monkeypatch):
     options = {(0, 1, 76): struct.pack("IIh16I", 0, 501, 1, 20, *[0] * 15), (0, 2, 4): struct.pack("i", 777)}
     peer = runtime_folder.peer_credentials(SimpleNamespace(getsockopt=lambda *asked: options[asked]))
     assert (peer.pid, peer.uid, peer.gid) == (777, 501, 20)
+
+
+def test_the_simulation_withholds_what_only_linux_has(mac):
+    code = """if True:
+        import ctypes, os, pathlib
+        assert ctypes.CDLL(None).inotify_init1(0) == ctypes.CDLL(None).syscall(434, os.getpid(), 0) == -1
+        __name__ = "sotbus.test"
+        for read in (open, os.listdir, os.stat, os.readlink, lambda path: pathlib.Path(path).read_bytes()):
+            try:
+                read("/proc/self")
+            except FileNotFoundError:
+                print("missing")
+    """
+    with python(mac, "-c", code) as program:
+        assert program.communicate()[0] == "missing\n" * 5
+
+
+def test_claude_codes_session_file_counts_only_for_its_own_process(mac):
+    start = int(psutil.Process().create_time())
+    code = "import os, sotbus_claude.session_files as f; print(*(s.start for s in f.live_sessions(os.environ)))"
+    for domain, started, expected in (("darwin", start, start), ("darwin", start - 1, ""), ("linux::", start, "")):
+        state = {"pid": os.getpid(), "sessionId": "s", "pidDomain": domain}
+        state["procStart"] = time.asctime(time.gmtime(started))
+        mac.write(f".claude/sessions/{os.getpid()}.json", json.dumps(state))
+        with python(mac, "-c", code, TZ="XXX-9") as program:
+            assert program.communicate()[0] == f"{expected}\n"

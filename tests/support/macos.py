@@ -1,0 +1,47 @@
+"""A virtual environment in which every Python process runs on a simulated Mac, whatever its options and environment.
+
+The simulation is ``tests/integration/platforms/site/simulated_macos.py``.
+"""
+
+import os
+import struct
+import sys
+import sysconfig
+from pathlib import Path
+
+from support.paths import ROOT, TESTS
+
+SITE = TESTS / "integration/platforms/site"
+
+
+class MacPython:
+    """The environment at ``path``, with the packages of the running Python.
+
+    :param has_passed: whether a node may run without ``sotbus setup``.
+    :param seen_at: the path that the programs see, if that differs.
+    """
+
+    def __init__(self, path, *, has_passed=False, seen_at=None):
+        self.path, self.python = path, path / "bin/python"
+        packages = Path(sysconfig.get_path("purelib", "venv", {"base": path}))
+        for folder in (packages, path / "bin"):
+            folder.mkdir(parents=True)
+        real = Path(os.path.realpath(sys.executable))
+        self.python.symlink_to(real)
+        (path / "pyvenv.cfg").write_text(f"home = {real.parent}\n")
+        (path / "slept").write_bytes(struct.pack("d", 0))
+        (path / "bin/sotbus").write_text(
+            (ROOT / "bin/sotbus").read_text().replace("#!", f"#!{seen_at or path}/bin/", 1)
+        )
+        (path / "bin/sotbus").chmod(0o755)
+        # site reads the folder twice.
+        begin = f"site.addsitedir({sysconfig.get_path('purelib')!r}), __import__('simulated_macos').begin({has_passed})"
+        (packages / "macos.pth").write_text(
+            f"{SITE}\nimport site, sys; 'simulated_macos' in sys.modules or ({begin})\n"
+        )
+
+    def sleep(self, seconds):
+        """Close the lid, and open it ``seconds`` later. That takes no time."""
+        with open(self.path / "slept", "r+b") as file:
+            (before,) = struct.unpack("d", file.read())
+            os.pwrite(file.fileno(), struct.pack("d", before + seconds), 0)
