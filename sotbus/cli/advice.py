@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from sotbus.comm.session.budget import MANUAL, pause_reason
+from sotbus.comm.session.node_presence import is_contained
 from sotbus.comm.session.record import load_own_record
 from sotbus.machine import harnesses
 
@@ -38,4 +39,6 @@ def for_answer(client: Client, *, is_subagent: bool) -> str:
 def _is_woken_by_mail(client: Client) -> bool:
     """Check whether the caller is an agent whose hooks show that it gets wakes."""
     kind, record = harnesses.named(client.session.harness), load_own_record(client)
-    return bool(kind and record.activity and record.interactive and (record.watcher or kind.harness.has_watcher))
+    if not (kind and record.activity and record.interactive):
+        return False
+    return bool(record.watcher) or (kind.harness.has_watcher and not is_contained(client))

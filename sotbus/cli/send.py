@@ -80,8 +80,8 @@ def run_send(given: Namespace) -> int:
             _broadcast(outbox, results, send, as_json=given.json)
         else:
             results.attempt(given.targets, send)
-        if outbox and _wants_state(client, given):
-            notes += _handle_notes(outbox, appended)
+        if outbox and _takes_notes(given):
+            notes += _handle_notes(outbox, appended, only_unwakeable=not _wants_state(client, given))
         for note in notes:
             output.err(output.shown(f"note: {note}"))
         if given.expect and results.filed and not given.json:
@@ -98,20 +98,31 @@ def run_send(given: Namespace) -> int:
 run_reply = run_send
 
 
+def _takes_notes(given: Namespace) -> bool:
+    """Return whether the output may have notes about the recipient."""
+    return not (given.script or getattr(given, "broadcast", False))
+
+
 def _wants_state(client: Client, given: Namespace) -> bool:
-    """Return whether to tell the sender what the recipient is doing. Agents and terminals are told, programs not."""
-    if given.json or given.script or getattr(given, "broadcast", False):
-        return False
-    return os.isatty(2) or (given.sender is None and bool(client.session.harness))
+    """Return whether to tell the sender what the recipient is doing.
+
+    Agents and terminals are told. Programs are told only if nothing can wake the recipient.
+    """
+    return not given.json and (os.isatty(2) or (given.sender is None and bool(client.session.harness)))
 
 
-def _handle_notes(outbox: Outbox, handles: list[str]) -> list[str]:
+def _handle_notes(outbox: Outbox, handles: list[str], *, only_unwakeable: bool) -> list[str]:
     """Describe the holders of those handles that are in this comm folder, except for the sender's own."""
     from sotbus.comm.registry.entry import Entry
-    from sotbus.comm.session.recipient_note import handle_note
 
-    others = ((handle, Entry.find(outbox.agents, handle)) for handle in handles if handle != outbox.sender.handle)
-    return [handle_note(outbox.client, handle, entry) for handle, entry in others if entry is not None]
+    notes = []
+    for handle in handles:
+        entry = Entry.find(outbox.agents, handle)
+        if entry is not None and handle != outbox.sender.handle and (entry.harness or not only_unwakeable):
+            from sotbus.comm.session.recipient_note import handle_note
+
+            notes.append(handle_note(outbox.client, handle, entry, only_unwakeable=only_unwakeable))
+    return list(filter(None, notes))
 
 
 def _is_for_handle(given: Namespace, to: str) -> bool:
@@ -185,10 +196,10 @@ def _through_node(client: Client, given: Namespace, to: str, text: str, notes: l
         sent = _send_as_script(client, given, to, text)
     if to.startswith("@") and given.sender is None and not given.child and to[1:] == _own_handle(client):
         _note_own_handle(given, to)
-    elif sent.recipient is not None:
+    elif sent.recipient is not None and (sent.recipient.unwakeable or _wants_state(client, given)):
         notes.append(sent.recipient.note)
     if given.json:
-        return dumps(sent)
+        return dumps({name: value for name, value in sent.items() if name != "recipient"})
     if _is_for_handle(given, to):
         return f"filed -> {to}"
     if sent.unreachable:
@@ -250,7 +261,7 @@ def send_request(client: Client, given: Namespace, to: str, text: str, sender: s
         quiet=given.quiet,
         sender=sender or given.sender,
         expect_s=given.expect or 0,
-        describe=_wants_state(client, given),
+        describe=_takes_notes(given),
         hold=not given.no_hold,
     )
     return make_node_client(client).send(request.replace(to="", re=to) if given.subcommand == "reply" else request)

@@ -10,7 +10,7 @@ from sotbus.cli.doctor import place_here
 from sotbus.cli.init import run_init
 from sotbus.cli.watchdog import watchdog
 from sotbus.comm.folder import remove_quietly
-from sotbus.comm.session.autostart import stop_marker
+from sotbus.comm.session.autostart import stop_marker, uses_host_node
 from sotbus.config.documents import ManualEditError
 from sotbus.doctor.check import FAULT, OK
 from sotbus.doctor.prove import round_trip
@@ -30,24 +30,29 @@ def run_setup(given: Namespace) -> int:
     record = node.record
     node.client.folder.check_owner()
     watchdog.stop()  # the agents' programs and the user may take long
+    is_guest = uses_host_node(node.client)
     if given.remove:
-        node_steps.remove(plan, node)
-        trial_steps.remove(plan, node)
+        if not is_guest:
+            node_steps.remove(plan, node)
+            trial_steps.remove(plan, node)
         agent_steps.remove(plan, record)
     else:
         record.permissions = record.permissions if given.permissions is None else given.permissions
         record.systemd = record.systemd if given.systemd is None else given.systemd
         agents = agent_steps.find_agents(plan)
-        what = f"create the config file, the comm folder {node.client.folder.root} and ~/.local/bin/sotd, if missing"
-        plan.add("init", what, _init)
-        if has_node := trial_steps.install(plan, node):
+        if is_guest:
+            plan.notes.append("This container uses its host's node, so only its agents were set up.")
+        else:
+            root = node.client.folder.root
+            plan.add("init", f"create the config file, the comm folder {root} and ~/.local/bin/sotd, if missing", _init)
+        if has_node := not is_guest and trial_steps.install(plan, node):
             node_steps.install(plan, node, [agent.name for agent in agents], given.state)
         agent_steps.install(plan, record, agents)
         if has_node:
             what = "send a message and a reply through the node, between two temporary sessions"
             plan.add("test", what, _test_node, group="test")  # in a group, so that a failure still shows the notes
     if not plan.steps:
-        output.out("Nothing to remove.")
+        output.out("Nothing to remove." if given.remove else "No agent was found, and this container needs no node.")
         return 0
     _show(plan)
     has_rules = not given.remove and record.permissions and any(agent.rules() for agent in agents)

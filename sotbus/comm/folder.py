@@ -95,6 +95,10 @@ class Folder:
     def cursor(self, handle: str) -> str:
         return f"{self.root}/read/{handle}.cursor"
 
+    def records(self, host: str) -> str:
+        """Return the folder of a host's session records."""
+        return f"{self.state}/sessions/{host}"
+
     def ensure(self) -> None:
         """Create the root, ``inbox``, ``self`` and ``read`` with mode 0700 if they are missing.
 

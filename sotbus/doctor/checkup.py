@@ -10,6 +10,7 @@ from typing import Any
 from sotbus.doctor.check import FAULT, SKIPPED, Check, NotChecked, NotProved
 from sotbus.doctor.checks import agents as agent_checks
 from sotbus.doctor.checks import box as box_checks
+from sotbus.doctor.checks import container as container_checks
 from sotbus.doctor.checks import folder as folder_checks
 from sotbus.doctor.checks import hooks as hook_checks
 from sotbus.doctor.checks import inbox as inbox_checks
@@ -28,6 +29,13 @@ from sotbus.runtime.daemon_thread import start_daemon_thread
 
 CHECK_BOUND_S = 20.0
 """Time limit of one check. Checks wait only briefly, so exceeding it suggests a hung mount."""
+
+CONTAINER_CHECKS = (
+    ("config", box_checks.config),
+    ("hooks", hook_checks.hooks),
+    ("container", container_checks.container),
+)
+"""The checks in a container that uses its host's node."""
 
 
 def all_checks() -> Sequence[tuple[str, Callable[[Place], Check]]]:
@@ -111,7 +119,8 @@ def run(
 
     *Errors*: NoThread.
     """
-    checks = all_checks() if checks is None else checks
+    if checks is None:
+        checks = CONTAINER_CHECKS if container_checks.is_container(subject) else all_checks()
     done: queue.SimpleQueue[Check] = queue.SimpleQueue()
 
     def work() -> None:

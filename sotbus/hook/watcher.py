@@ -8,8 +8,10 @@ from __future__ import annotations
 import os
 import sys
 import time
+from contextlib import suppress
 
 from sotbus.comm.session.autostart import make_node_client
+from sotbus.comm.session.node_presence import is_contained
 from sotbus.comm.session.outbox import touch
 from sotbus.comm.session.record import OwnRecordEditor, load_own_record
 from sotbus.errors import GateRefused, NeedsNode, SotbusError
@@ -71,7 +73,9 @@ def wait(call: HookCall, client: Client, note: Callable[[str], None]) -> int:
         try:
             why = make_node_client(client).call(WaitRequest(), LONGEST_S).why
         except SotbusError as error:
-            if not isinstance(error, NeedsNode) and not error.outcome_unknown and is_recorded:
+            if getattr(error, "no_session", False) and is_contained(client):
+                _register_again(call, client)
+            elif not isinstance(error, NeedsNode) and not error.outcome_unknown and is_recorded:
                 noted = _note_once(note, noted, error)
         if why == "woken":
             _announce(call, client, note)
@@ -112,6 +116,17 @@ def _take_over(call: HookCall, client: Client) -> bool:
     with OwnRecordEditor(client) as record:
         record.watcher = os.getpid()
     return True
+
+
+def _register_again(call: HookCall, client: Client) -> None:
+    """Register a session in a container with a node that does not know it. Errors are ignored.
+
+    The node finds any other session by its record.
+    """
+    with suppress(SotbusError, OSError):
+        with OwnRecordEditor(client) as record:
+            record.pending = True
+        session.report("wait", call, client)
 
 
 def _keep_live(client: Client) -> None:

@@ -10,7 +10,8 @@ import threading
 from contextlib import suppress
 
 from sotbus.machine import system
-from sotbus.machine.processes import ProcessId, is_alive, pid_namespace, start_ticks
+from sotbus.machine.namespaces import outer_pid
+from sotbus.machine.processes import INITIAL_PID_NAMESPACE, ProcessId, is_alive, pid_namespace, start_ticks
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -24,6 +25,9 @@ PIDFD_SHARE = 8
 
 Polling a pidfd takes a twentieth of the time of reading /proc.
 """
+
+MAX_LOCATED = 4096
+"""Maximum number of processes of other pid namespaces whose pids in this one are remembered."""
 
 
 def has_ended(pidfd: int) -> bool:
@@ -85,20 +89,66 @@ class Processes:
         self._by_fd: dict[int, tuple[int, str]] = {}
         self._epoll: select.epoll | None = None
         self._version = 0
+        self._located: dict[tuple[int, int, str], int] = {}
+        self._seen_namespaces: set[str] = set()
 
     def __repr__(self) -> str:
         return f"<Processes of pid namespace {self.pidns or '?'}>"
 
-    def named(self, pid: int, start: int) -> ProcessId:
-        """Return the full identity of a local process, by adding this machine's boot ID and our pid namespace."""
-        return ProcessId(pid, start, self.pidns, self.boot)
+    def named(self, pid: int, start: int, pidns: str = "") -> ProcessId:
+        """Return the full identity of a process of this boot. Its pid namespace is ours, unless one is given."""
+        return ProcessId(pid, start, pidns or self.pidns, self.boot)
 
     def runs(self, process: ProcessId) -> bool:
         """Return whether a process is running now. The kernel is asked each time.
 
-        Return False for a process of another boot or pid namespace, which cannot be checked.
+        Return False for a process of another boot, or of a pid namespace that is not visible from here.
         """
-        return (process.pidns, process.boot) == (self.pidns, self.boot) and self.is_alive(process.pid, process.start)
+        if process.boot != self.boot:
+            return False
+        if process.pidns == self.pidns:
+            return self.is_alive(process.pid, process.start)
+        return self.is_alive_elsewhere(process) is True
+
+    def is_contained(self, process: ProcessId | None) -> bool:
+        """Check whether a process is in another pid namespace. The paths and pids that it names mean nothing here."""
+        return process is not None and process.pidns != self.pidns
+
+    def locate(self, process: ProcessId) -> int:
+        """Return a process's pid in this namespace, or 0 if it was not found. The process may have exited since.
+
+        *Errors*: OSError if the search for a process of another namespace failed.
+        """
+        if process.pidns == self.pidns:
+            return process.pid
+        key = process.pid, process.start, process.pidns
+        if (pid := self._located.get(key)) is None:
+            if len(self._located) >= MAX_LOCATED:
+                self._located.clear()
+            pid = self._located[key] = outer_pid(process, self.proc) if process.pidns else 0
+            if pid:
+                self.note_namespace(process.pidns)
+        return pid
+
+    def note_namespace(self, pidns: str) -> None:
+        """Record that this host's node has seen the processes of a namespace, so that one it cannot find has exited.
+
+        The namespace is either below this one, or it is the container in which the node ran until its restart. That
+        cannot be said of the initial namespace, which never ends.
+        """
+        if pidns not in ("", INITIAL_PID_NAMESPACE):
+            self._seen_namespaces.add(pidns)
+
+    def is_alive_elsewhere(self, process: ProcessId) -> bool | None:
+        """Check whether a process of another pid namespace is running. Return None if that cannot be known."""
+        try:
+            pid = self.locate(process)
+        except OSError:
+            return None
+        if pid:
+            return self.is_alive(pid, process.start)
+        is_visible = self.pidns == INITIAL_PID_NAMESPACE or process.pidns in self._seen_namespaces
+        return False if is_visible and process.pidns else None
 
     def is_alive(self, pid: object, start: object) -> bool:
         """Return whether the process with this pid and start time is running.

@@ -65,8 +65,9 @@ class ProcessId(tuple[int, int, str, str]):
         return self[3]
 
     def matches(self, other: ProcessId) -> bool:
-        """Return whether two identities have the same PID and start time, ignoring the namespace and boot ID."""
-        return self.pid > 0 and self.pid == other.pid and self.start == other.start
+        """Return whether two identities have the same PID, start time and, if both know it, PID namespace."""
+        is_same_namespace = self.pidns == other.pidns or not (self.pidns and other.pidns)
+        return self.pid > 0 and self.pid == other.pid and self.start == other.start and is_same_namespace
 
 
 class Process:

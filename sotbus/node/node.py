@@ -242,6 +242,7 @@ class Node:
                         await self.notifier.tell(self.notifier.stopping, "draining")
                         while self.service.under_way:
                             await trio.sleep(0.02)
+                    await self.heartbeat.withdraw()
                     front.cancel_scope.cancel()
             background.cancel_scope.cancel()
         self.log.info("stopped", node=setup.name, up_s=round(trio.current_time() - self.started_at, 1))

@@ -405,6 +405,7 @@ class Caller:
     :param process: the calling process, for a client of ``agent.sock``.
     :param sender: the caller's identity, for an HTTP client.
     :param disconnected: returns once the caller has closed its connection.
+    :param pid: the pid of a client of either socket, or 0. ``host`` is the host name that it has given.
     """
 
     kind: str
@@ -414,6 +415,8 @@ class Caller:
     process: CallingProcess | None = None
     sender: Sender | None = None
     disconnected: Callable[[], Awaitable[object]] = trio.sleep_forever
+    pid: int = 0
+    host: str = ""
 
 
 Handler = Callable[[S, R, Caller, float], Awaitable[dict[str, Any] | None]]

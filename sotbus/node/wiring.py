@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from sotbus.comm.mailbox.state_folder import FOLDERS, StateMail, announce_state, find_state_folder
+from sotbus.comm.session import node_presence
 from sotbus.comm.session.budget import pause_reason
 from sotbus.comm.settings import Settings
 from sotbus.errors import SotbusError
@@ -115,7 +116,7 @@ class AddressParts:
         self.children = Children(self.instances, store, time.time)
         harnesses = [harness for _, harness in setup.plugins.harnesses()]
         register(map(make_harness_kind, harnesses))
-        self._activity = Activity(harnesses, setup.environ, setup.box.proc, budget=config.wake_budget)
+        self._activity = Activity(harnesses, setup.environ, processes, budget=config.wake_budget)
         self.recipients = LocalRecipients(
             setup.own.user,
             setup.own.host,
@@ -198,6 +199,7 @@ class AddressParts:
         elif has_run and self._store.is_new:
             log.warning("store rebuilt", count=len(self.instances.sessions), reason=LOST)
         announce_state(client, state)
+        node_presence.announce(client)
 
     def open(
         self, router: Router, folder: FolderWriter, make_workers: Callable[[], Workers], log: EventLog
@@ -279,7 +281,7 @@ class AddressParts:
             InboxService(auth, self.person, receipts.index.clients[SERVICE]),
             self.pauses,
             self.notifications,
-            RecipientNotes(router, mail, self._activity),
+            RecipientNotes(router, mail, self._activity, self.wakes),
             HeldService(auth, self.held, receipts, returns, router.nodes),
         )
 

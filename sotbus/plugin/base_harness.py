@@ -90,6 +90,9 @@ class BaseHarness:
     If they cannot, ``sotbus doctor`` accepts that idle sessions get their mail only by polling.
     """
 
+    needs_waker = False
+    """Whether an idle session is woken by the plugin's waker, and not by a hook. That cannot reach a container."""
+
     foreground_s = 0.0
     """Seconds after which the agent, by default, moves a running command to the background; 0 if it never does.
 

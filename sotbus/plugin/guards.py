@@ -346,7 +346,7 @@ class GuardedHarness(_Guard[Harness], BaseHarness):
     """
 
     name, words, wake_words, usage, daemon_argument, server_argument, subagent_variable = map(_attribute, [str] * 7)
-    parkable, one_process_each, ends_every_turn, has_watcher, meta_argument = map(_attribute, [bool] * 5)
+    parkable, one_process_each, ends_every_turn, has_watcher, needs_waker, meta_argument = map(_attribute, [bool] * 6)
     programs, packages, variables, identity_variables, settings_variables = map(_attribute, [_texts] * 5)
     events, foreground_s = _attribute(dict), _attribute(float)
 

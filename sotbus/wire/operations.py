@@ -223,6 +223,14 @@ class SyncRequest(Request[Result], op="sync"):
     key: str
 
 
+class ProcessRequest(Request[results.ProcessState], op="process"):
+    """A request to check whether a process of this host runs, from a caller that cannot see its PID namespace."""
+
+    pid: int
+    start: int
+    pidns: str
+
+
 class ReleaseRequest(Request[Result], op="release"):
     """A request to end the caller's session permanently.
 

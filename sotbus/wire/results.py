@@ -244,6 +244,12 @@ class Registered(Result):
     address: str
 
 
+class ProcessState(Result):
+    """Whether a process is running. ``runs`` is None if the node cannot see its PID namespace."""
+
+    runs: bool | None = None
+
+
 class Bound(Result):
     address: str = ""
 
@@ -268,12 +274,14 @@ class Addressed(Result):
 class RecipientNote(Result):
     """The recipient of a message as it was just after the send. ``name`` is empty if it has only an ID.
 
-    ``paused`` is the reason for its pause, if it is paused: ``budget`` or ``manual``. ``note`` says it all in words.
+    ``paused`` is the reason for its pause, if it is paused: ``budget`` or ``manual``. ``unwakeable`` is the reason
+    why nothing can wake it, if it is an agent and that is so. ``note`` says it all in words.
     """
 
     name: str
     state: str
     paused: str = ""
+    unwakeable: str = ""
     note: str = ""
 
 

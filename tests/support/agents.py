@@ -7,7 +7,7 @@ import json
 import os
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -57,7 +57,8 @@ with Wire(sys.argv[1]) as wire:
 class Agent:
     """A harness under a name of its own, with a folder to work in."""
 
-    def __init__(self, nodes: NodeWorld, harness: str, folder: str) -> None:
+    def __init__(self, nodes: NodeWorld, harness: str, folder: str, inside: Sequence[str] = ()) -> None:
+        """:param inside: the words that start the harness in a container."""
         self._nodes = nodes
         self.folder = nodes.base / folder
         self.folder.mkdir(exist_ok=True)
@@ -69,7 +70,7 @@ class Agent:
             script.write_text(HARNESS)
         environ = nodes.environ({"PYTHONPATH": os.pathsep.join(sys.path)})
         self.process = fork_server.Popen(
-            [str(program), str(script)], env=environ, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+            [*inside, str(program), str(script)], env=environ, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
         )
 
     def run(self, *words: str, **env: str) -> tuple[int, str, str]:

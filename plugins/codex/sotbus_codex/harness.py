@@ -36,6 +36,7 @@ class Codex(BaseHarness):
     variables = VARIABLES
     daemon_argument = "app-server"
     ends_every_turn = True
+    needs_waker = True
     identity_variables = ("CODEX_TOOL_CALL_ID",)
     settings_variables = ("CODEX_HOME",)
     events: Mapping[str, str] = {

@@ -33,6 +33,9 @@ if TYPE_CHECKING:
         def is_alive(self, pid: int, start: int, /) -> bool:
             """Check whether a process with this PID and start time (in clock ticks) runs in this PID namespace."""
 
+        def is_alive_elsewhere(self, process: ProcessId, /) -> bool | None:
+            """Check whether a process of this host runs in another PID namespace. Return None if that is unknown."""
+
 
 LIVE_S = 600
 """How long a handle stays live after its ``last_seen``, in seconds."""
@@ -221,7 +224,7 @@ class Entry:
         """Check whether the session's process runs on the observer's box.
 
         Return True if it runs, False if it has exited, and None if that cannot be known: the entry is of another host
-        or PID namespace, or records no process.
+        or of a PID namespace that the observer cannot see, or records no process.
         """
         process = self.process if self.is_on(observer.host) else None
         if process is None:
@@ -229,7 +232,7 @@ class Entry:
         if process.pidns == observer.pidns:
             return observer.is_alive(process.pid, process.start)
         if process.pidns and observer.pidns:
-            return None
+            return observer.is_alive_elsewhere(process)
         # One namespace is unknown. A match of both PID and start tick is no accident, but a miss proves nothing.
         return observer.is_alive(process.pid, process.start) or None
 
@@ -266,7 +269,7 @@ class Entry:
         outdated: an agent's ``/clear`` changes the ID, and a full disk can prevent the entry's update. Return None if
         the entry has nothing to compare with.
 
-        :param process: compared by PID and start tick.
+        :param process: compared by :meth:`ProcessId.matches`.
         :param conversation: the session's conversation in that process; ``""`` if the process runs only one. Without
             this argument, a process that several conversations share is not compared, because the process alone does
             not identify the session.
@@ -276,7 +279,7 @@ class Entry:
         if instance and instance == self.instance:
             return True
         if process is not None and self.process is not None and (conversation is not None or not self.is_conversation):
-            return self.has_process(process.pid, process.start) and conversation in (None, self.conversation)
+            return self.process.matches(process) and conversation in (None, self.conversation)
         return False if instance and self.instance else None
 
 

@@ -14,6 +14,7 @@ import os
 import time
 
 from sotbus.comm.folder import make_folders
+from sotbus.comm.session import node_presence
 from sotbus.errors import ConfigError, NeedsNode, SotbusError
 from sotbus.files import open_regular, read_to_end
 from sotbus.machine import NO_NODE, harnesses, system
@@ -155,10 +156,24 @@ def refusal(client: Client) -> tuple[str, str] | None:
         return None
     if launch := (record := read_record(path)).get("node"):
         return None if record.get("unit") else wrong_place(launch, client)
+    if node_presence.is_contained(client):
+        return node_presence.why_out_of_reach(client)
     if others := hosts_set_up(os.path.dirname(path)):
         cause = f"sotbus is set up on {', '.join(others[:3])}, but not on {host}, which shares the home folder"
         return cause, pool_remedy(others[0], host)
     return None
+
+
+def uses_host_node(client: Client) -> bool:
+    """Check whether the caller is in a container whose node runs outside it, and is managed there.
+
+    A restarted container that has a node of its own does not count, although that node last ran in another namespace.
+    """
+    path = client.settings.setup_record
+    try:
+        return node_presence.is_contained(client) and (is_up(client) or not (path and read_record(path).get("node")))
+    except RECORD_ERRORS:
+        return False
 
 
 def _not_started(client: Client) -> tuple[str, str]:

@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from sotbus.comm.session.record import Record
     from sotbus.comm.settings import Settings, Topology
     from sotbus.machine.box import Box
+    from sotbus.machine.processes import ProcessId
 
 
 def _make_registry(context: Context) -> Registry:
@@ -108,11 +109,17 @@ class Client(Context):
             session.subagent = subagent
         elif kind := harnesses.named(session.harness):
             session.subagent = kind.subagent(self.environ)
+        session.find_elsewhere = self._find_elsewhere
         if session.conversation and session.shared.pid and not session.guarded and self._is_fork(session):
             session.become_fork()
         elif session.guarded and session.harness and self._is_script(session):
             session.become_script()
         return session
+
+    def _find_elsewhere(self, session: Session, process: ProcessId) -> bool | None:
+        from sotbus.comm.session.elsewhere import is_alive_elsewhere
+
+        return is_alive_elsewhere(self, session, process)
 
     def _parent_of(self, session: Session) -> str:
         """Return the ID of the parent conversation if the session is a subagent in the same process, else ``""``."""

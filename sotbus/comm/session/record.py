@@ -184,10 +184,11 @@ class Records:
     """
 
     def __init__(self, folder: Folder, box: Box, host: str = "") -> None:
-        self.root = f"{folder.state}/sessions/{host or box.declared_host}"
+        self.root = folder.records(host or box.declared_host)
         self.current = f"{self.root}/current"
         self.by_id = f"{self.root}/by-id"
         self._box = box
+        self._pidns: str | None = None
 
     def path(self, key: str) -> str:
         """Return the path of a session's record file, given its :attr:`Session.key`."""
@@ -202,9 +203,9 @@ class Records:
         return f"{self.by_id}/{instance}.json"
 
     def live(self) -> Iterator[Record]:
-        """Iterate over the records of the running sessions."""
+        """Iterate over the records of the running sessions that are visible from this PID namespace."""
         found = map(read, paths_in(self.current))
-        return (record for record in found if record is not None and not record.ended and self._runs(record))
+        return (record for record in found if record is not None and not record.ended and self.runs(record))
 
     def note_takeover(self, handle: str, taker: str, wait_s: float) -> None:
         """Mark a handle as lost in the record files of the sessions that held it before. Best effort.
@@ -235,20 +236,29 @@ class Records:
         A record that is named after ``$SOT_COMM_SELF_FILE`` or a session ID may be used again by a later process. It is
         removed only if its process has exited and it was last written before ``before_s`` (seconds since the epoch).
         """
-        here = pid_namespace(os.getpid(), self._box.proc) or ""
         for path in paths_in(self.current) + (paths_in(self.by_id) if before_s else []):
             record = read(path) or Record()
-            is_obsolete = record.pidns == here and f"-{record.pid}-{record.start}" in os.path.basename(path)
+            runs = self.runs(record)
+            is_obsolete = runs is not None and f"-{record.pid}-{record.start}" in os.path.basename(path)
             try:
                 is_over = is_obsolete and record.ended and record.since < time.time() - ENDED_KEPT_S
-                if is_over or ((is_obsolete or os.stat(path).st_mtime < before_s) and not self._runs(record)):
+                if is_over or ((is_obsolete or os.stat(path).st_mtime < before_s) and not runs):
                     os.unlink(path)
                     remove_quietly(f"{path}.lock")
             except OSError:
                 continue
 
-    def _runs(self, record: Record) -> bool:
-        return is_alive(record.pid, record.start, self._box.proc)
+    def runs(self, record: Record) -> bool | None:
+        """Check whether a record's process is running. Return None if it is in a PID namespace that is not visible."""
+        if self._pidns is None:
+            self._pidns = pid_namespace(os.getpid(), self._box.proc) or ""
+        if not (record.pid and record.pidns and self._pidns) or record.pidns == self._pidns:
+            return is_alive(record.pid, record.start, self._box.proc)
+        if record.boot and self._box.boot_id and record.boot != self._box.boot_id:
+            return False
+        from sotbus.machine.namespaces import is_alive_inside
+
+        return is_alive_inside(record.process, self._pidns, self._box.proc)
 
 
 def paths_in(folder: str) -> list[str]:
@@ -400,16 +410,19 @@ def describe_process(client: RecordOwner, record: Record) -> None:
     record.shared = bool(client.bus_name or (process.pid and not session.process.pid))
 
 
-def own_conversation(client: RecordOwner) -> str:
-    """Return the agent program's ID for the calling conversation, or ``""`` if the program provides none."""
-    session = client.session
+def own_conversation(client: RecordOwner, session: Session | None = None) -> str:
+    """Return the agent program's ID for the calling conversation, or ``""`` if the program provides none.
+
+    :param session: the calling session, if the client is still identifying it.
+    """
+    session = session or client.session
     return session.conversation or ("" if session.shared.pid else named_in(session.harness, client.environ))
 
 
-def harness_instance(client: RecordOwner) -> str:
-    """Return the session ID that corresponds to the agent program's conversation ID, or ``""`` if there is none."""
-    conversation = own_conversation(client)
-    return conversation and conversation_uuid(client.session.harness, conversation)
+def harness_instance(client: RecordOwner, session: Session | None = None) -> str:
+    """Return the session ID that corresponds to :func:`own_conversation`, or ``""`` if there is none."""
+    conversation = own_conversation(client, session)
+    return conversation and conversation_uuid((session or client.session).harness, conversation)
 
 
 def is_current(client: RecordOwner, record: Record) -> bool:
@@ -444,7 +457,7 @@ def choose_id(client: RecordOwner, agents: dict[str, Any]) -> str:
     entries, process = [entry for _, entry in Entry.items(agents)], session.running_in
     for entry in entries:
         kept = entry.instance
-        if named and kept.partition("~")[0] == named and entry.has_process(process.pid, process.start):
+        if named and kept.partition("~")[0] == named and entry.process and entry.process.matches(process):
             return kept
         if not named and kept and session.is_process_of(entry):
             return kept

@@ -16,6 +16,7 @@ from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session import autostart
 from sotbus.comm.session import join as membership
 from sotbus.comm.session.autostart import make_node_client
+from sotbus.comm.session.node_presence import is_contained
 from sotbus.comm.session.record import (
     OwnRecordEditor,
     Records,
@@ -23,6 +24,7 @@ from sotbus.comm.session.record import (
     describe_process,
     harness_instance,
     is_current,
+    load_own_record,
     own_conversation,
     own_record_path,
     paths_in,
@@ -138,8 +140,9 @@ def _registration(client: Client, handle: str, conversation: str) -> RegisterReq
 def register(client: Client, handle: str) -> None:
     """Write the record file of a session that has just joined, and register the session with the node if it is running.
 
-    A node that starts later finds the session through the file. If the session has no label (the name in its address)
-    yet, the handle becomes its label. On failure, warn instead of raising: the session can still use its handle.
+    A node that starts later finds the session through the file, unless the session is in a container. That one stays
+    pending until it has reached the node. If the session has no label (the name in its address) yet, the handle becomes
+    its label. On failure, warn instead of raising: the session can still use its handle.
     """
     has_node = has_socket(client)
     needs_record = has_node or client.session.harness or client.bus_name or client.edited
@@ -148,11 +151,10 @@ def register(client: Client, handle: str) -> None:
     try:
         with OwnRecordEditor(client) as record:
             instance = choose_id(client, client.registry.agents())
-            record.pending = has_node
+            record.pending = True
             try:
-                if has_node:
-                    instance = _ask_for_id(client, handle, instance)
-                    record.pending = False
+                assigned = _ask_for_id(client, handle, instance) if has_node else ""
+                instance, record.pending = assigned or instance, not assigned and is_contained(client)
             finally:
                 _store_id(client, record, instance, handle, own_conversation(client))
     except (SotbusError, OSError) as error:
@@ -162,13 +164,28 @@ def register(client: Client, handle: str) -> None:
 def _ask_for_id(client: Client, handle: str, proposed: str) -> str:
     """Register the session with the node, and return the session ID that the node assigns.
 
-    Return ``proposed`` if no node is running. *Errors*: Refused.
+    Return ``""`` if no node is running. *Errors*: Refused.
     """
     conversation = harness_instance(client) or proposed.partition("~")[0]
     try:
         return make_node_client(client).call(_registration(client, handle, conversation), WAIT_S).id
     except NeedsNode:
-        return proposed
+        return ""
+
+
+def why_no_address(client: Client, handle: str) -> str:
+    """Return why a session that has joined has no address, followed by "; " and the remedy, or ``""`` if it has one.
+
+    A registration that failed only for the moment does not count, because the next hook repeats it.
+    """
+    record = load_own_record(client)
+    if record.pending and has_socket(client):
+        try:
+            _ask_for_id(client, handle, record.instance)
+        except SotbusError as error:
+            if error.code == "op_denied":
+                return f"{shown(str(error))}; {shown(error.hint)}"
+    return autostart.why_no_node(client)
 
 
 def sync(client: Client) -> None:

@@ -21,12 +21,20 @@ from sotbus.comm.session.self_file import NOPANE, TEMP_BYTES, find_row_id, row_l
 from sotbus.errors import BadRequest, FolderError, GateRefused
 from sotbus.machine import PROC, harnesses
 from sotbus.machine.box import MAX_LEAF_BYTES, host_problem
-from sotbus.machine.processes import Ancestry, ProcessId, ancestry, is_alive, pid_namespace, start_ticks
+from sotbus.machine.processes import (
+    INITIAL_PID_NAMESPACE,
+    Ancestry,
+    ProcessId,
+    ancestry,
+    is_alive,
+    pid_namespace,
+    start_ticks,
+)
 from sotbus.wire.message import shown, to_valid_unicode
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Callable, Mapping, Sequence
     from typing import Any
 
     from sotbus.comm.folder import Folder
@@ -110,9 +118,20 @@ def _is_checkout(folder: str) -> bool:
     return os.path.isfile(git) or os.path.lexists(git + "/HEAD")
 
 
-def agent_key(harness: str, pid: int, start: str, conversation: str) -> str:
-    """Return the :attr:`Session.key` of an agent's session, from its process and its conversation in that process."""
-    return "-".join(filter(None, (harness, str(pid), start, conversation)))
+def agent_key(harness: str, pid: int, start: str, conversation: str, mark: str = "") -> str:
+    """Return the :attr:`Session.key` of an agent's session, from its process and its conversation in that process.
+
+    :param mark: the result of :func:`namespace_mark`, which a conversation's key does not need.
+    """
+    return "-".join(filter(None, (harness, str(pid), start, conversation or mark)))
+
+
+def namespace_mark(pidns: str) -> str:
+    """Return the text that marks the files of a session in a container, or ``""`` outside of containers.
+
+    Two containers that start together give their agents the same pid and the same start time.
+    """
+    return "" if pidns in ("", INITIAL_PID_NAMESPACE) else f"ns{pidns}"
 
 
 class Session:
@@ -132,6 +151,7 @@ class Session:
         ``""``.
     :param is_apart: true for a job, and for a process that has only inherited an agent's variables. It must not take
         over the handle that was last joined on this machine, so ``shared_path`` is ignored.
+    :param mark: the :func:`namespace_mark` in the names of the session's files.
     """
 
     def __init__(
@@ -148,6 +168,7 @@ class Session:
         shared: tuple[int, str] = (0, ""),
         retired: str = "",
         is_apart: bool = False,
+        mark: str = "",
     ) -> None:
         self.own_path = own_path
         self._leaf = to_valid_unicode(os.path.basename(own_path))
@@ -168,10 +189,12 @@ class Session:
         self.retired = retired
         self.subagent = ""
         """The ID of the calling subagent, if the agent program provides it; else ``""``."""
+        self.find_elsewhere: Callable[[Session, ProcessId], bool | None] = lambda *_: None
+        """The function behind :meth:`is_alive_elsewhere`. The client sets it, since it may have to ask the node."""
         self._agent_key = ""
         if harness and not self.guarded:
             pid, start = process if process[0] else shared
-            self._agent_key = agent_key(harness, pid, start, conversation)
+            self._agent_key = agent_key(harness, pid, start, conversation, mark)
 
     @property
     def host(self) -> str:
@@ -188,6 +211,10 @@ class Session:
         :meth:`Entry.is_alive` calls this to test the process that a registry entry names.
         """
         return is_alive(pid, start, self.box.proc)
+
+    def is_alive_elsewhere(self, process: ProcessId) -> bool | None:
+        """Check whether a process of this host runs in another PID namespace. Return None if that is unknown."""
+        return self.find_elsewhere(self, process)
 
     @property
     def running_in(self) -> ProcessId:
@@ -435,7 +462,7 @@ def session_here(folder: Folder, box: Box, environ: Mapping[str, str], root: str
     name = harness.harness if harness else ""
     base = f"{folder.selves}/{box.declared_host}__"
 
-    def make_session(own: str, nopane: str | None, row: str, retired: str = "") -> Session:
+    def make_session(own: str, nopane: str | None, row: str, retired: str = "", mark: str = "") -> Session:
         return Session(
             own,
             nopane,
@@ -448,6 +475,7 @@ def session_here(folder: Folder, box: Box, environ: Mapping[str, str], root: str
             shared=shared,
             retired=retired,
             is_apart=is_apart,
+            mark=mark,
         )
 
     if pin:
@@ -464,8 +492,17 @@ def session_here(folder: Folder, box: Box, environ: Mapping[str, str], root: str
         return make_session(
             f"{base}sotbus-{name}-thread-{conversation}{ending}" if conversation else "", nopane, "", retired
         )
+    mark = "" if key else namespace_mark(pid_namespace(os.getpid(), box.proc) or "")
     key = key or _session_key(environ, ancestors, session_leader, box.proc)
-    return make_session(f"{base}sotbus-{key}{ending}" if key else nopane, nopane, "")
+    if mark and _has_unmarked_files(folder, box, key, f"{base}sotbus-{key}{ending}"):
+        mark = ""
+    leaf = f"{key}-{mark}" if mark else key
+    return make_session(f"{base}sotbus-{leaf}{ending}" if key else nopane, nopane, "", mark=mark)
+
+
+def _has_unmarked_files(folder: Folder, box: Box, key: str, own_path: str) -> bool:
+    """Check whether a session joined under a release whose file names had no :func:`namespace_mark`."""
+    return os.path.lexists(own_path) or os.path.lexists(f"{folder.records(box.declared_host)}/current/{key}.json")
 
 
 def _has_inherited_conversation(environ: Mapping[str, str]) -> bool:

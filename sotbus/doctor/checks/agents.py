@@ -15,7 +15,7 @@ from sotbus.comm.settings import Settings
 from sotbus.doctor.check import Check, NotChecked, fault, ok, some, warning
 from sotbus.machine import system
 from sotbus.machine.installation import install_hint
-from sotbus.machine.processes import environ_at_start
+from sotbus.machine.processes import environ_at_start, pid_namespace
 from sotbus.node.wake.activity import SUSPENDED
 from sotbus.plugin.harnesses import harness_named, is_configured, sessions_in_all_profiles
 
@@ -120,7 +120,12 @@ def _ask_node(place: Place) -> dict[str, WakeCheck]:
 
 def _record_problems(place: Place, record: Record, rows: Mapping[str, object]) -> Iterator[Problem]:
     name, entry = _name(record.handle, record.instance), Entry.find_or_empty(place.agents, record.handle)
-    if record.instance not in rows:
+    if record.instance not in rows and record.pidns not in ("", pid_namespace(os.getpid(), place.box.proc)):
+        yield (
+            f"{name} runs in a container that has not reached the node, so it has no address and nothing wakes it",
+            "run 'sotbus doctor' in that container, and see docs/containers.md",
+        )
+    elif record.instance not in rows:
         yield (
             f"the node does not know {name}",
             f"see {place.folder.state}/hooks.log, then run 'sotbus join' in that session",

@@ -127,6 +127,7 @@ class AgentService:
         """
 
         def work() -> RegisteredSession:
+            self._auth.check_container(caller)
             family = self._auth.family(caller)
             process, harness = self._auth.subject(family, request.pid, request.start)
             must_name = is_shared(harness)  # unlike a program that only gives such a harness's name
@@ -153,6 +154,13 @@ class AgentService:
         self._router.view.changed()
         self._wakes.changed(*await in_thread(partial(self._reconciler.sync, request.key), bound_s, self._threads))
 
+    async def check_process(self, request: ops.ProcessRequest, _: Caller, bound_s: float) -> results.ProcessState:
+        """Report whether a process of this host is running, for a caller that cannot see its PID namespace."""
+        processes = self._recipients.instances.processes
+        process = processes.named(request.pid, request.start, request.pidns)
+        check = processes.is_alive_elsewhere if processes.is_contained(process) else processes.runs
+        return results.ProcessState(runs=await in_thread(partial(check, process), bound_s, self._threads))
+
     async def check_wakes(self, _: ops.WakesRequest, __: Caller, bound_s: float) -> results.Wakes:
         """Report, for each live agent, anything that prevents it from being woken or reading its mail."""
         with trio.move_on_after(bound_s):
@@ -163,7 +171,7 @@ class AgentService:
         """Pause or resume sessions. Any process of this user may ask, since it could edit their records itself."""
         if bool(request.address) == request.everyone:
             raise BadRequest("pause: give either 'address' or 'everyone'")
-        await in_thread(partial(self._auth.family, caller), bound_s, self._threads)
+        await in_thread(partial(self._auth.check_on_host, caller), bound_s, self._threads)
         deadline = trio.current_time() + bound_s
         instance = await self._router.own_session(request.address, deadline) if request.address else ""
         sessions = await in_thread(partial(self._pauses.change, request.action, instance), bound_s, self._threads)
@@ -253,10 +261,11 @@ class AgentService:
 
         def work() -> results.Services:
             if request.action == "register" and request.token:
-                self._auth.family(caller)  # allows any process of this user that the node can inspect
+                self._auth.check_on_host(caller)
                 registered, token = services.register_token(request.name)
                 return results.Services(address=f"{registered.name}@{node}", token=token)
             if request.action == "register":
+                self._auth.check_container(caller)
                 process, _ = self._auth.subject(self._auth.family(caller), request.pid, request.start)
                 return results.Services(address=f"{services.register(request.name, process).name}@{node}")
             if request.action == "release":
@@ -422,13 +431,13 @@ class AgentService:
         such a process could read the mailbox files itself.
         """
         deadline = trio.current_time() + bound_s
-        await in_thread(partial(self._auth.family, caller), bound_s, self._threads)
+        await in_thread(partial(self._auth.check_on_host, caller), bound_s, self._threads)
         return await self.overview.history(request.address, deadline)
 
     async def feed(self, _: ops.FeedRequest, caller: Caller, bound_s: float) -> results.History:
         """Return the latest messages of this box, to the same callers as :meth:`history`."""
         deadline = trio.current_time() + bound_s
-        await in_thread(partial(self._auth.family, caller), bound_s, self._threads)
+        await in_thread(partial(self._auth.check_on_host, caller), bound_s, self._threads)
         return await self.overview.feed(deadline)
 
     async def _canonical(self, typed: str, bound_s: float) -> str:

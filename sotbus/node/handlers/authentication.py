@@ -4,6 +4,9 @@ The kernel reports which process connected. The node searches that process and t
 is registered as a session or service. Some agent programs run several conversations in one process. The conversation is
 then identified by an environment variable that the agent program set for the client. A client can choose the name
 that it sends under only by sending anonymously.
+
+A client in a container is identified in the same way, by its ancestors within the container. It may act as its own
+session, but is refused the requests that concern the whole host (docs/adr/0020-containers.md).
 """
 
 from __future__ import annotations
@@ -24,6 +27,7 @@ from sotbus.comm.session.session import SHARED_PID
 from sotbus.errors import BadRequest, Refused, SotbusError
 from sotbus.label import USER, clean_script_name
 from sotbus.machine.harnesses import is_shared
+from sotbus.machine.namespaces import has_folder, inner_pid
 from sotbus.machine.processes import Ancestry, Process, ancestry, environ_at_start, pid_namespace, read_process
 from sotbus.node.sessions.directory import own_entry, session_label
 from sotbus.node.values import SAID, TOOL, Sender, anonymous, in_thread
@@ -48,6 +52,9 @@ T = TypeVar("T")
 
 INSPECT_THREADS = 8
 """Maximum number of threads that inspect processes."""
+
+ELSEWHERE = "its process is in another pid namespace"
+UNREADABLE = "cannot inspect its process or one of its ancestors"
 
 
 class Unattested(SotbusError):
@@ -77,6 +84,8 @@ class ProcessChain:
     ``harnesses`` lists the processes in the chain that are agent programs, such as Claude Code. ``said`` is the ID of
     the conversation that the caller claims to act for. In a Python program that has opened several :class:`sotbus.Bus`
     objects, ``said`` is instead the ``@handle`` of the calling one.
+
+    ``chain`` has the pids by which the node can inspect the processes. ``ids`` has those of their own PID namespace.
     """
 
     chain: tuple[Process, ...]
@@ -89,6 +98,11 @@ class ProcessChain:
         return self.ids[0]
 
     @property
+    def pid(self) -> int:
+        """The caller's pid in the node's PID namespace."""
+        return self.chain[0].pid
+
+    @property
     def session(self) -> tuple[ProcessId, ...]:
         """The processes of the caller's own session: the caller and its ancestors up to the nearest agent program.
 
@@ -97,8 +111,9 @@ class ProcessChain:
         """
         if self.harnesses:
             return self.ids[: self.chain.index(self.harnesses[0]) + 1]
-        session = _unix_session_id(self.caller.pid)
-        return self.ids[:1] + tuple(takewhile(lambda member: _unix_session_id(member.pid) == session, self.ids[1:]))
+        session = _unix_session_id(self.pid)
+        members = takewhile(lambda member: _unix_session_id(member.pid) == session, self.chain[1:])
+        return self.ids[: 1 + len(list(members))]
 
     def below(self, process: ProcessId) -> list[int]:
         """Return the pids on the path from the ancestor ``process`` down to the caller, in that order.
@@ -107,7 +122,7 @@ class ProcessChain:
         caller's pid.
         """
         at = self.ids.index(process) if process in self.ids else 0
-        return [member.pid for member in reversed(self.ids[: max(1, at)])]
+        return [member.pid for member in reversed(self.chain[: max(1, at)])]
 
 
 def _unix_session_id(pid: int) -> int:
@@ -123,24 +138,42 @@ def read_process_chain(pid: int, processes: Processes, said: str = "") -> Proces
 
     :param said: the conversation ID or ``@handle`` that the process claims to act for, or ``""``.
 
-    *Errors*: :class:`Unattested` if any of the processes cannot be inspected, or if the process is in another pid
-    namespace. The latter is :class:`NoSession`, unless the node sees an agent program among the ancestors.
+    The chain of a process in a container ends with the container's outermost process.
+
+    *Errors*: :class:`NoSession` if the process is not visible. :class:`Unattested` if any of the processes cannot be
+    inspected, or if the process is in the sandbox of an agent that runs outside it.
     """
-    elsewhere = "its process is in another pid namespace"
     if pid == 0:
-        raise NoSession(elsewhere)
+        raise NoSession(ELSEWHERE)
     try:
         own = read_process(pid, processes.proc)
     except OSError:
         own = None
     above = ancestry(pid, processes.proc)
     if own is None or not above.readable:
-        raise Unattested("cannot inspect its process or one of its ancestors")
+        raise Unattested(UNREADABLE)
     chain = (own, *above.chain)
-    if (pid_namespace(pid, processes.proc) or "") != processes.pidns:
-        raise (Unattested if any(member.harness for member in chain) else NoSession)(elsewhere)
-    ids = tuple(processes.named(member.pid, int(member.start)) for member in chain)
+    if (pidns := pid_namespace(pid, processes.proc) or "") == processes.pidns:
+        ids = tuple(processes.named(member.pid, int(member.start)) for member in chain)
+    else:
+        ids = _identify_contained(chain, pidns, processes)
+        chain = chain[: len(ids)]
     return ProcessChain(chain, ids, tuple(Ancestry(list(chain), readable=True, complete=True).layers()), said)
+
+
+def _identify_contained(chain: tuple[Process, ...], pidns: str, processes: Processes) -> tuple[ProcessId, ...]:
+    """Identify those of a caller and its ancestors that are in the caller's PID namespace. *Errors*: Unattested."""
+    inside = list(takewhile(lambda member: pid_namespace(member.pid, processes.proc) == pidns, chain))
+    if any(member.harness for member in chain) and not any(member.harness for member in inside):
+        raise Unattested(ELSEWHERE)
+    if not inside:
+        raise NoSession(ELSEWHERE)
+    try:
+        return tuple(
+            processes.named(inner_pid(member.pid, processes.proc), int(member.start), pidns) for member in inside
+        )
+    except OSError as error:
+        raise Unattested(UNREADABLE) from error
 
 
 class Callers:
@@ -178,8 +211,8 @@ class Callers:
 
     def _runs_several(self, family: ProcessChain, agent: Process) -> bool:
         """Check whether the caller's agent process runs several conversations, by its kind or by its own word."""
-        environ = environ_at_start(family.caller.pid, self.processes.proc)
-        return is_shared(agent.harness) or environ.get(SHARED_PID) == str(agent.pid)
+        environ, own_pid = environ_at_start(family.pid, self.processes.proc), family.ids[family.chain.index(agent)].pid
+        return is_shared(agent.harness) or environ.get(SHARED_PID) == str(own_pid)
 
     def session(self, family: ProcessChain) -> RegisteredSession | None:
         """Return the session that a calling process runs in, or None.
@@ -331,7 +364,7 @@ class Authenticator:
         """
         held_by = self._recipients.services.all_held_by
         near = [process for process in family.session if not session or process != session.process]
-        running = environ_at_start(family.caller.pid, self.callers.processes.proc).get(SERVICE_VARIABLE, "").lower()
+        running = environ_at_start(family.pid, self.callers.processes.proc).get(SERVICE_VARIABLE, "").lower()
         return [name for process in family.ids for name in held_by(process) if process in near or name == running]
 
     async def sender(self, caller: Caller, bound_s: float, child: str = "", tool: str = "") -> Sender:
@@ -407,22 +440,53 @@ class Authenticator:
         process.family = family
         return family
 
+    def check_on_host(self, caller: Caller) -> None:
+        """Check that the caller is a process of the node's own PID namespace, which may act for the user.
+
+        *Errors*: as for :meth:`family`; for a caller in a container, Unattested if it is an agent, else NoSession.
+        """
+        family = self.family(caller)
+        if self.callers.processes.is_contained(family.caller):
+            refusal = Unattested(ELSEWHERE) if family.harnesses else NoSession(ELSEWHERE)
+            refusal.args, refusal.hint = (f"this request is refused: {ELSEWHERE}",), "run the command on the host"
+            raise refusal
+
+    def check_container(self, caller: Caller) -> None:
+        """Check that a caller in a container could read the mail that is sent to its address.
+
+        It finds its mailboxes by the host's name, and reads them directly. *Errors*: Unattested, Refused.
+        """
+        family, processes = self.family(caller), self.callers.processes
+        if not processes.is_contained(family.caller):
+            return
+        folder = self._mail.clients[INSTANCE].folder.root
+        if caller.host != processes.host:
+            problem = f"its host name is {quoted(caller.host)}, and the node's is {processes.host}"
+            remedy = f"set SOT_SELF_HOST={processes.host} in it"
+        elif not has_folder(family.pid, folder, processes.proc):
+            problem, remedy = f"{folder} is not mounted in it", "mount that folder at the same path"
+        else:
+            return
+        raise Refused(
+            f"this container could not read its mail: {problem}", "op_denied", hint=f"{remedy}; see docs/containers.md"
+        )
+
     def subject(self, family: ProcessChain, pid: int, start: int) -> tuple[ProcessId, str]:
         """Return the process that a request asks to register, and its agent program's name (``""`` if none).
 
-        ``pid`` and ``start`` identify the process. A ``pid`` of 0 selects the nearest agent program among the caller
-        and its ancestors, or the caller itself if there is no agent program.
+        ``pid`` and ``start`` identify the process in the caller's PID namespace. A ``pid`` of 0 selects the nearest
+        agent program among the caller and its ancestors, or the caller itself if there is no agent program.
 
         *Errors*: Refused if the process is neither in the caller's session nor a descendant of the caller.
         """
         processes = self.callers.processes
         if not pid:
             pid, start = family.session[-1][:2] if family.harnesses else family.caller[:2]
-        process = processes.named(pid, start)
+        process = processes.named(pid, start, family.caller.pidns)
         if process in family.session:
             return process, family.chain[family.ids.index(process)].harness
-        with suppress(Unattested):
-            below = read_process_chain(pid, processes)
+        with suppress(Unattested, OSError):
+            below = read_process_chain(processes.locate(process), processes)
             if below.caller == process and family.caller in below.ids:
                 return process, below.chain[0].harness
         raise Refused(

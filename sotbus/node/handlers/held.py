@@ -51,7 +51,7 @@ class HeldService:
 
     async def list_mail(self, request: HeldRequest, caller: Caller, bound_s: float) -> results.HeldPage:
         """Return one page of the held mail, oldest first. The last page ends with the recent returns."""
-        await in_thread(partial(self._auth.family, caller), bound_s, self._threads)
+        await in_thread(partial(self._auth.check_on_host, caller), bound_s, self._threads)
         whys = {(queue.peer, queue.node): queue.why for queue in self.mail.queues}
 
         def read() -> tuple[list[results.HeldEntry], int]:
@@ -73,7 +73,7 @@ class HeldService:
         """
         if bool(request.id) == request.everything:
             raise BadRequest("cancel_held: give either 'id' or 'everything'")
-        await in_thread(partial(self._auth.family, caller), bound_s, self._threads)
+        await in_thread(partial(self._auth.check_on_host, caller), bound_s, self._threads)
         for queue in list(self.mail.queues):
             if not self._is_selected(request.node, queue.node):
                 continue

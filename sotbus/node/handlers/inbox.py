@@ -90,7 +90,7 @@ class InboxService:
         return await send(ordinary, replace(caller, sender=sender), bound_s)
 
     def _authenticate(self, caller: Caller) -> Sender:
-        self._auth.family(caller)
+        self._auth.check_on_host(caller)
         return self._person.sender
 
     def _unread(self) -> reader.Snapshot:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
@@ -120,7 +121,7 @@ class JobService:
         deadline = trio.current_time() + bound_s
 
         def work() -> tuple[list[TrackedJob], dict[int, Notice]]:
-            self._auth.family(caller)
+            self._auth.check_on_host(caller)
             jobs = self._table.page(max(0, min(request.skip, 1 << 31)), PAGE + 1)
             return jobs, self._notices.find([job.notice for job in jobs[:PAGE] if job.notice])
 
@@ -139,7 +140,7 @@ class JobService:
         """Return a job with the facts that the caller needs to cancel it."""
 
         def work() -> results.FoundJob:
-            self._auth.family(caller)  # a pid means nothing to a caller in another namespace
+            self._auth.check_on_host(caller)  # a pid means nothing to a caller in another namespace
             job = self._table.get(request.id)
             is_here = job.process is not None and self._auth.callers.processes.runs(job.process)
             pid, start = job.process[:2] if job.process is not None and is_here else (0, 0)
@@ -151,7 +152,7 @@ class JobService:
         """Stop tracking a job, and remove it from the list. The job itself is not affected."""
 
         def work() -> TrackedJob:
-            self._auth.family(caller)
+            self._auth.check_on_host(caller)
             return self._table.forget(request.id)
 
         return self._entry(await in_thread(work, bound_s, self._threads))
@@ -160,12 +161,11 @@ class JobService:
         """Identify the process that a caller names by its pid. *Errors*: BadRequest, NotFound, Unattested."""
 
         def work() -> tuple[ProcessId, JobStatus]:
-            try:
-                self._auth.family(caller)
-            except NoSession as error:
-                why = "the caller is in another pid namespace than the node, which cannot track its processes"
-                raise BadRequest(why, hint="end the command with: sotbus send --from NAME TARGET TEXT") from error
-            return self._local.find_process(typed)
+            with suppress(NoSession):  # the caller is not even visible
+                if not self._auth.callers.processes.is_contained(self._auth.family(caller).caller):
+                    return self._local.find_process(typed)
+            why = "the caller is in another pid namespace than the node, which cannot track its processes"
+            raise BadRequest(why, hint="end the command with: sotbus send --from NAME TARGET TEXT")
 
         return await in_thread(work, bound_s, self._threads)
 

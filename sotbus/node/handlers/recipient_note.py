@@ -10,8 +10,8 @@ import trio
 
 from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session.budget import pause_reason
-from sotbus.comm.session.recipient_note import state_note
-from sotbus.comm.session.record import WORKING
+from sotbus.comm.session.recipient_note import state_note, why_unwakeable
+from sotbus.comm.session.record import IDLE, WORKING
 from sotbus.errors import SotbusError
 from sotbus.label import clean
 from sotbus.node.handlers.overview_rows import UP
@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from sotbus.node.send.routing import Router
     from sotbus.node.values import Dispatch, Outgoing, Sender
     from sotbus.node.wake.activity import Activity
+    from sotbus.node.wake.loop import WakeLoop
     from sotbus.node.wake.mail import SessionMail
     from sotbus.resolve.directory import RegisteredSession
     from sotbus.wire.results import SendResult
@@ -44,11 +45,12 @@ UNNAMED = "the recipient"
 class RecipientNotes:
     """The lookup of what a message's recipient is doing. Use it in the trio thread."""
 
-    def __init__(self, router: Router, mail: SessionMail, activity: Activity) -> None:
+    def __init__(self, router: Router, mail: SessionMail, activity: Activity, wakes: WakeLoop) -> None:
         self._router = router
         self._instances = router.recipients.instances
         self._mail = mail
         self._activity = activity
+        self._wakes = wakes
         self._threads = trio.CapacityLimiter(THREADS)
 
     async def add_to(self, result: SendResult, new: Outgoing, sent: Dispatch) -> None:
@@ -63,12 +65,22 @@ class RecipientNotes:
             with suppress(SotbusError, OSError), trio.move_on_at(min(new.deadline, trio.current_time() + LOOK_S)):
                 agents = (await self._router.snapshot(new.deadline)).agents
                 found = await in_thread(partial(self._local, sent, agents), LOOK_S, self._threads)
+                if found is not None and found.state in (IDLE, "done") and (agent := self._live_agent(sent, agents)):
+                    found["unwakeable"] = await self._wakes.why_unwakeable(agent)
         if found is None:
             return
         name, state, pause = (clean(text) or "" for text in (found.name, found.state, found.paused))  # from a peer
+        unwakeable = found.unwakeable if sent.node == HERE else clean(found.unwakeable) or ""
         where = "" if sent.node == HERE else f" on {self._router.nodes.selector(sent.address.rpartition('@')[2])}"
-        note = state_note(name + where if name else UNNAMED, state, pause, by_person=new.sender.proof == PERSON)
-        result["recipient"] = RecipientNote(name=name, state=state, paused=pause, note=note)
+        by_person = new.sender.proof == PERSON
+        note = state_note(name + where if name else UNNAMED, state, pause, by_person=by_person, unwakeable=unwakeable)
+        result["recipient"] = RecipientNote(name=name, state=state, paused=pause, unwakeable=unwakeable, note=note)
+
+    def _live_agent(self, sent: Dispatch, agents: Mapping[str, Any]) -> RegisteredSession | None:
+        """Return the running agent that has got a message, or None if the recipient is anything else."""
+        instance = Entry.find_or_empty(agents, sent.mailbox).instance if sent.kind == HANDLE else sent.mailbox
+        session = self._instances.find_live(instance) if sent.kind in (HANDLE, INSTANCE) else None
+        return session if session is not None and session.harness else None
 
     def _local(self, sent: Dispatch, agents: Mapping[str, Any]) -> RecipientNote | None:
         if sent.kind == SERVICE:
@@ -81,8 +93,10 @@ class RecipientNotes:
             return RecipientNote(name=next((child.name for child in named), ""), state=WORKING)
         if sent.kind == HANDLE:
             entry = Entry.find_or_empty(agents, sent.mailbox)
-            if (session := self._session(entry.instance)) is None:
-                return RecipientNote(name=sent.mailbox, state=declared_state(entry))
+            session = self._session(entry.instance)
+            if session is None or not entry.is_on(self._router.host):
+                unwakeable = why_unwakeable(self._mail.clients[HANDLE], entry)
+                return RecipientNote(name=sent.mailbox, state=declared_state(entry), unwakeable=unwakeable)
             return self._describe(sent.mailbox, session, entry, sent)
         if sent.kind == INSTANCE and (session := self._session(sent.mailbox)) is not None:
             name = session_label(session, agents) or (session.handle if sent.waits else "")

@@ -215,7 +215,7 @@ class NodeService:
         self._log.info("notice", client=caller.name)
         return {"receivers": []}
 
-    async def row(self, request: ops.RowRequest, _: Caller, bound_s: float) -> results.Row:
+    async def row(self, request: ops.RowRequest, caller: Caller, bound_s: float) -> results.Row:
         """Start monitoring the process of a local session, so that its handle stays live while the process runs.
 
         Return the ID by which later requests name this session. The sot-comm protocol calls the monitored session a
@@ -223,12 +223,12 @@ class NodeService:
 
         *Durability*: the process and its ID are synced to disk before the response.
 
-        *Errors*: BadRequest; Refused if no such process runs on this machine, or with ``persist_failed`` if the ID
-        cannot be saved; MountHung after ``bound_s`` seconds.
+        *Errors*: BadRequest; Refused if no such process runs in the caller's and the node's PID namespace, or with
+        ``persist_failed`` if the ID cannot be saved; MountHung after ``bound_s`` seconds.
 
         *Cancellation*: the ID may have been assigned. Repeating the request returns the same ID.
         """
-        give = partial(self._rows.give, request.pid, request.start)
+        give = partial(self._rows.give, request.pid, request.start, caller.pid)
         return results.Row(workspace_id=await in_thread(give, bound_s, self._saving))
 
     async def status(self, _: ops.StatusRequest, __: Caller, ___: float) -> results.Status:
@@ -313,6 +313,7 @@ OPERATIONS: dict[str, Operation[NodeService, Any]] = {
         _of_agents(ops.WakesRequest, CLIENTS, AgentService.check_wakes),
         _of_agents(ops.RegisterRequest, AGENTS, AgentService.register),
         _of_agents(ops.SyncRequest, AGENTS, AgentService.sync),
+        _of_agents(ops.ProcessRequest, AGENTS, AgentService.check_process),
         _of_agents(ops.ReleaseRequest, AGENTS, AgentService.release),
         _of_agents(ops.EndProbeRequest, AGENTS, AgentService.end_probe),
         _of_agents(ops.ServiceRequest, AGENTS, AgentService.service),

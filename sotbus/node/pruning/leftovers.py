@@ -16,7 +16,7 @@ from sotbus.comm.session import old_rows
 from sotbus.comm.session import record as records
 from sotbus.comm.session.record import Records
 from sotbus.config.loader import cache_folder
-from sotbus.machine.processes import is_alive, pid_namespace
+from sotbus.machine.processes import is_alive
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -56,13 +56,9 @@ class Leftovers:
         self._old_records: list[str] = []
         for _, entry in Entry.items(agents):
             self.in_use |= {entry.instance, entry.slot, entry.conversation}
-        pidns = pid_namespace(os.getpid(), client.box.proc) or ""
         for path in records.paths_in(self.records.current):
             record = records.read(path) or records.Record()
-            is_hidden = bool(record.pid) and record.pidns != pidns and record.boot == client.box.boot_id
-            if self.is_recent(path) or (
-                not record.ended and (is_hidden or is_alive(record.pid, record.start, client.box.proc))
-            ):
+            if self.is_recent(path) or (not record.ended and self.records.runs(record) is not False):
                 self.in_use |= {
                     record.instance,
                     record.former,

@@ -72,6 +72,8 @@ class Instances:
         with self._mutex:
             for row in self._store.read(f"SELECT {_COLUMNS} FROM instances ORDER BY seen"):
                 self._put(None, _from_row(row))
+            for session in self.running():
+                self.processes.note_namespace(session.process.pidns if session.process else "")
 
     def running(self) -> list[RegisteredSession]:
         """Return the sessions that are recorded as having a process.
@@ -213,12 +215,14 @@ class Instances:
     def _has_exited(self, process: ProcessId) -> bool:
         """Check whether a process has certainly exited.
 
-        Return False if that is unknown: the process is in another pid namespace, or no file descriptor is free.
+        Return False if that is unknown: the process's pid namespace is not visible, or no file descriptor is free.
         """
         processes = self.processes
         if process.boot != processes.boot:
             return bool(process.boot and processes.boot)
-        if process.pidns != processes.pidns or processes.runs(process):
+        if process.pidns != processes.pidns:
+            return processes.is_alive_elsewhere(process) is False
+        if processes.runs(process):
             return False
         try:
             return start_ticks(process.pid, processes.proc) != str(process.start)

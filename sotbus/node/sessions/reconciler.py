@@ -18,7 +18,8 @@ from sotbus.comm.session.record import Record, Records
 from sotbus.errors import BadRequest, Busy, SotbusError
 from sotbus.files import file_version
 from sotbus.label import clean
-from sotbus.machine.processes import ProcessId
+from sotbus.machine import harnesses
+from sotbus.machine.processes import ProcessId, read_process
 from sotbus.node.sessions import legacy
 from sotbus.node.sessions.directory import parse_instance
 from sotbus.resolve.directory import RegisteredSession
@@ -86,7 +87,14 @@ class Reconciler:
         if self.cached(session) is None:
             with suppress(SotbusError):  # the next pass tries again
                 self.run()
-        return records.read(path) if (path := self.path(session)) else None
+        record = records.read(path) if (path := self.path(session)) else None
+        return record and self._without_foreign_paths(record, session.process)
+
+    def _without_foreign_paths(self, record: Record, process: ProcessId | None) -> Record:
+        """Remove the paths from the record of a session in a container, so that the node never opens them."""
+        if self._processes.is_contained(process):
+            record.transcript = record.gate = ""
+        return record
 
     def path(self, session: RegisteredSession) -> str:
         """Return the path of a session's record file, or ``""`` if none is known. No I/O."""
@@ -189,7 +197,7 @@ class Reconciler:
         recorded = {instance for instance, _ in self._latest}
         for handle, entry in Entry.items(agents):
             if entry.instance not in recorded and (process := entry.process) and entry.is_alive(self._processes):
-                here = self._processes.named(process.pid, process.start)
+                here = self._processes.named(process.pid, process.start, process.pidns)
                 self._apply(legacy.build_record(handle, entry, here, self._client.clock()))
         legacy.park_departed_conversations(self._instances, agents, recorded)
 
@@ -198,6 +206,7 @@ class Reconciler:
             version, record = file_version(path), records.read(path)
             if record is not None:
                 key = record.instance, _process(record)
+                record = self._without_foreign_paths(record, key[1])
                 before, self._latest[key] = self._latest.get(key), (path, record)
                 self._joined[key] = tuple(dict.fromkeys((*self._joined.get(key, ()), *record.handles.values())))
                 self.version += 1
@@ -208,7 +217,7 @@ class Reconciler:
 
     def _apply(self, record: Record) -> None:
         instance, process = parse_instance(record.instance), _process(record)
-        if instance is None or not record.pid or record.pidns != self._processes.pidns:
+        if instance is None or not record.pid or not self._is_credible(record):
             return
         is_other_name = record.shared or not UUID.fullmatch(record.conversation)
         native = record.native or record.conversation
@@ -229,6 +238,24 @@ class Reconciler:
         for session in self._instances.run_by(process):
             if session.instance == instance and self._instances.is_live(session):
                 self._apply_subagents(session, record)
+
+    def _is_credible(self, record: Record) -> bool:
+        """Check whether a record may describe a session to the node. Containers can write these files too.
+
+        A session in a container counts only after it has registered through the socket, where the kernel names its
+        process. A record that names an agent program must not introduce a running process that is no agent.
+        """
+        process = _process(record)
+        known = self._instances.run_by(process)
+        if self._processes.is_contained(process):
+            return any(str(session.instance) == record.instance for session in known)
+        if known or not harnesses.named(record.harness) or not self._processes.runs(process):
+            return True
+        try:
+            found = read_process(process.pid, self._processes.proc)
+        except OSError:
+            return True
+        return found is None or bool(found.harness)
 
     def _apply_subagents(self, session: RegisteredSession, record: Record) -> None:
         children, parent = self._children, session.instance

@@ -17,6 +17,7 @@ import math
 import os
 import threading
 import time
+from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
@@ -25,11 +26,12 @@ import trio
 from sotbus.comm.registry import handles
 from sotbus.comm.registry.entry import Entry
 from sotbus.comm.registry.registry import RegistryFile
+from sotbus.comm.session import node_presence
 from sotbus.comm.session.join import has_moved, moved_rows, superseded
 from sotbus.errors import BadHandle, FolderError, Refused, SotbusError
 from sotbus.files import is_there
 from sotbus.machine.process_watch import Processes
-from sotbus.machine.processes import is_alive
+from sotbus.machine.processes import is_alive, pid_namespace
 from sotbus.node.store.database import StoreError
 from sotbus.node.store.store import Store, WatchedRow
 from sotbus.runtime.threads import run_in_thread
@@ -101,8 +103,7 @@ class Rows:
     def load(self) -> None:
         """Load from the store the sessions whose processes the node monitors, and drop those that are not running.
 
-        A session is also dropped if its process is from an earlier boot, or is in another pid namespace, where this
-        node cannot check it.
+        A session is also dropped if its process is from an earlier boot, or this node cannot see it.
 
         *Errors*: StoreError.
         """
@@ -111,13 +112,17 @@ class Rows:
             here = self._kept if self._processes.boot else ()  # without a boot ID, a reboot cannot be ruled out
             self._rows = {row.workspace_id: row for row in here if self._runs(row)}
 
-    def give(self, pid: int, start: int) -> str:
+    def give(self, pid: int, start: int, caller: int = 0) -> str:
         """Start monitoring a session's process, and return the workspace ID that the node assigns to it.
 
         If the process is already monitored, return its existing ID.
 
+        :param caller: the pid of the process that asks. One in a container must not name a process of the host.
+
         *Errors*: :class:`Refused` if the process is not running on this box, or if saving fails (``persist_failed``).
         """
+        if caller and pid_namespace(caller, self._box.proc) not in (None, self._processes.pidns):
+            raise Refused("a caller in another PID namespace cannot name a process by its pid", "bad_request")
         if not is_alive(pid, start, self._box.proc):
             raise Refused(f"no process with pid {pid} and start time {start} is running on this box", "bad_request")
         process = self._processes.named(pid, start)
@@ -199,7 +204,7 @@ class Rows:
         """
         for _, entry in Entry.items(agents):
             if entry.workspace_id == workspace_id and (process := entry.process) and entry.is_alive(self._processes):
-                return WatchedRow(workspace_id, self._processes.named(process.pid, process.start))
+                return WatchedRow(workspace_id, self._processes.named(process.pid, process.start, process.pidns))
         return None
 
     def _keep(self, rows: Iterable[WatchedRow]) -> None:
@@ -336,10 +341,21 @@ class Heartbeat:
         due = began >= self._stamped_at + STAMP_S or abs(clock_s - self._stamped_clock_s) >= STAMP_S
         if not due and (held is self._stamped or held == self._stamped):
             return
+        if due:
+            await self._report(node_presence.announce)
         if held:
             await run_in_thread(lambda: self._stamp(held), self._limiter)
         self._stamped, self._stamped_at, self._stamped_clock_s = held, began, clock_s
         self.passes += 1
+
+    async def withdraw(self) -> None:
+        """Report in the comm folder that this node has stopped, unless the folder hangs."""
+        with trio.move_on_after(LOCK_S, shield=True):
+            await self._report(node_presence.withdraw)
+
+    async def _report(self, write: Callable[[Client], None]) -> None:
+        with suppress(SotbusError, OSError):  # the report only informs notes and greetings
+            await run_in_thread(lambda: write(self._client), self._limiter)
 
     def _held(self) -> frozenset[str]:
         began = time.thread_time()

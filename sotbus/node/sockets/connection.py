@@ -199,6 +199,7 @@ class Connection:
                 return  # the client counts the message as FAILED
             wire.requests[op if op in OPERATIONS and kind in OPERATIONS[op].callers else "unknown"] += 1
             caller = Caller(kind, self.name, bound_s, bound_s, self.process, disconnected=self.disconnected)
+            caller.pid, caller.host = self._stream.peer.pid, str(self.hello.get("host", ""))
             payload = await wire.service.respond(op, frame.payload, caller, elapsed_s() - since)
             try:
                 response = frame.response(payload)

@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, NamedTuple
 from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session.budget import pause_reason
 from sotbus.comm.session.record import BLOCKED, IDLE, WORKING
-from sotbus.machine import PROC
 from sotbus.machine.processes import environ_at_start, is_stopped
 from sotbus.wire import message
 
@@ -21,6 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
     from sotbus.comm.session.record import Record
+    from sotbus.machine.process_watch import Processes
     from sotbus.plugin.base_harness import BaseHarness
     from sotbus.plugin.protocols import HarnessSession
     from sotbus.resolve.directory import RegisteredSession
@@ -74,14 +74,14 @@ class Activity:
         self,
         harnesses: Sequence[BaseHarness],
         environ: Mapping[str, str],
-        proc: str = PROC,
+        processes: Processes,
         clock: Callable[[], float] = time.time,
         budget: int = 0,
     ) -> None:
         self.budget = budget
         self._harnesses = harnesses
         self._environ = environ
-        self._proc = proc
+        self._processes = processes
         self._clock = clock
 
     def hold(self, session: RegisteredSession, record: Record | None, entry: Entry | None) -> Hold | None:
@@ -153,17 +153,18 @@ class Activity:
     def shown(self, session: RegisteredSession) -> HarnessSession | None:
         """Return what the agent program's own files say about one session, or None if they do not list it."""
         harness = next((harness for harness in self._harnesses if harness.name == session.harness), None)
-        if harness is None:
+        if harness is None or self._processes.is_contained(session.process):
             return None
         pid = session.process.pid if session.process else 0
-        for shown in harness.sessions_of(environ_at_start(pid, self._proc) or self._environ, pid):
+        for shown in harness.sessions_of(environ_at_start(pid, self._processes.proc) or self._environ, pid):
             is_named = shown.conversation.lower() in (session.instance.uuid, session.native.lower())
             if is_named or harness.one_process_each:
                 return shown
         return None
 
     def _is_suspended(self, session: RegisteredSession) -> bool:
-        return session.process is not None and is_stopped(session.process.pid, self._proc)
+        pid = self._processes.locate(session.process) if session.process else 0
+        return bool(pid) and is_stopped(pid, self._processes.proc)
 
     def _harness_status(self, session: RegisteredSession, record: Record | None) -> tuple[bool | None, str]:
         """Return whether the agent program's own files show a session as busy, or None if they do not say.

@@ -20,6 +20,7 @@ import trio
 
 from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session.budget import PAUSE_REASONS, how_to_resume, pause_reason
+from sotbus.comm.session.recipient_note import NO_WATCHER
 from sotbus.comm.session.record import BLOCKED, WORKING
 from sotbus.errors import PluginError, SotbusError
 from sotbus.machine import PROC
@@ -27,7 +28,7 @@ from sotbus.machine.processes import environ_at_start
 from sotbus.node.wake.activity import BUSY, PAUSED, REASONS, SUSPENDED, Hold
 from sotbus.node.wake.mail import holds, request_notice
 from sotbus.node.wake.retries import SELDOM_S, SOON_S, Retries, Retry
-from sotbus.node.wake.wakers import wake_key, watcher_key
+from sotbus.node.wake.wakers import RETURN_S, wake_key, watcher_key
 from sotbus.plugin.protocols import WakeOutcome
 from sotbus.resolve.local import HERE
 from sotbus.runtime.threads import run_in_thread
@@ -49,7 +50,7 @@ if TYPE_CHECKING:
     from sotbus.resolve.directory import RegisteredSession
 
 
-PID = "/pid"
+PID, START = "/pid", "/start"
 
 LOOK_S = 2.0
 """Seconds between the wake loop's full passes, which find mail that inotify misses, and sessions due for a retry."""
@@ -104,9 +105,9 @@ BUSY_HINTS = {
 class Wake:
     """The record of one wake of a session.
 
-    :param totals: each mailbox's line count at the time, by mailbox name. One extra entry, under the key ``PID``, holds
-        the pid of the woken process, so that the wake can be disregarded if the conversation is resumed in another
-        process.
+    :param totals: each mailbox's line count at the time, by mailbox name. The extra entries ``PID`` and ``START``
+        identify the woken process, so that the wake can be disregarded if the conversation is resumed in another one.
+        The pid is not enough, since a restarted container gives out the same pids.
     :param at: the time of the wake, in seconds since the epoch.
     :param is_repeat: whether this was the second wake for the same unread mail.
     :param by: the name of the waker that has typed a prompt into the session's terminal and has yet to press Enter. It
@@ -212,6 +213,7 @@ class WakeLoop:
         self._log = log
         self._proc = proc
         self._clock = clock
+        self._began_at = clock()
         self._threads = trio.CapacityLimiter(4)
         self._due = trio.CancelScope()  # cancelled to start the next pass
         self._pause_s = 0.0
@@ -329,8 +331,8 @@ class WakeLoop:
 
     async def _wake(self, session: RegisteredSession, key: str) -> Retry | None:
         """Wake a session if a wake is due. Return when to consider it again, or None if only new mail matters."""
-        last, pid = self._records.of(key), session.process.pid if session.process else 0
-        if last is not None and last.totals.get(PID, pid) != pid:
+        last, process = self._records.of(key), dict(zip((PID, START), (session.process or (0, 0))[:2], strict=True))
+        if last is not None and any(last.totals.get(name, value) != value for name, value in process.items()):
             last = None  # the conversation was resumed
         agents = await self._agents()
         waiting, hold, environ = await run_in_thread(partial(self._decide, session, last, agents), self._threads)
@@ -345,12 +347,12 @@ class WakeLoop:
         if hold is not None:
             self._refused(key, hold.why)
             return self._retry(session, waiting, SOON_S if hold.is_polled else SELDOM_S, hold.until, hold.file)
-        totals = {**waiting.totals, PID: pid}
+        totals = {**waiting.totals, **process}
         is_again = last is not None and not waiting.is_new
         owed_to = last.by if last is not None and is_again and self._clock() - last.at < AGAIN_S else ""
         is_repeat = last is not None and is_again and (last.is_repeat or not owed_to)
         why, outcome = NO_WAKER, WakeOutcome.REFUSED
-        wakers = (pair for pair in self._wakers if owed_to in ("", pair[0]))  # who began a wake must finish it
+        wakers = (pair for pair in self._wakers_for(session) if owed_to in ("", pair[0]))  # who began must finish
         for tried, (name, waker) in enumerate(wakers):
             if tried and await self._waiting(session, last, agents) is None:  # read meanwhile
                 return self._retry(session, waiting, SOON_S)
@@ -379,6 +381,15 @@ class WakeLoop:
         refused_s = self._refused(key, why)
         is_unreachable = outcome is WakeOutcome.REFUSED and not owed_to
         return self._retry(session, waiting, min(max(SOON_S, refused_s), UNREACHABLE_S) if is_unreachable else SOON_S)
+
+    def _wakers_for(self, session: RegisteredSession) -> Sequence[tuple[str, Waker]]:
+        """Return the wakers that may act on a session. One in a container is woken only through its own hook.
+
+        The others would run programs on the host, or type into its terminals, as the session's environment directs.
+        """
+        if self._instances.processes.is_contained(session.process):
+            return [(name, waker) for name, waker in self._wakers if waker is self.watchers]
+        return self._wakers
 
     def _retry(
         self,
@@ -428,8 +439,9 @@ class WakeLoop:
         return Verdict(waiting, hold)
 
     def _environ(self, session: RegisteredSession) -> Mapping[str, str]:
-        """Return a session's environment, or nothing if its process has other conversations too. This may block."""
-        if session.process is None or (session.shared and session.harness):
+        """Return a session's environment, or nothing if it shares its process or is in a container. This may block."""
+        is_shared = session.shared and session.harness
+        if session.process is None or is_shared or self._instances.processes.is_contained(session.process):
             return {}
         return environ_at_start(session.process.pid, self._proc)
 
@@ -465,7 +477,8 @@ class WakeLoop:
             find_hold = partial(self._activity.hold, session, record, Entry.find(agents, session.handle))
             hold, name = await run_in_thread(find_hold, self._threads), str(session.instance)
             busy = hold.why if hold else ""
-            row = WakeCheck(id=name, handle=session.handle, harness=session.harness, pid=session.process.pid, busy=busy)
+            pid = self._instances.processes.locate(session.process)
+            row = WakeCheck(id=name, handle=session.handle, harness=session.harness, pid=pid, busy=busy)
             found.append(row)
             if pause := pause_reason(record, self._activity.budget):
                 row.update(paused=pause)
@@ -515,13 +528,26 @@ class WakeLoop:
                 self._obstacles[key] = trio.current_time(), problem, hint
         return f"not woken: {problem}", hint
 
+    async def why_unwakeable(self, session: RegisteredSession) -> str:
+        """Return why nothing can wake an idle agent, or ``""`` if something can or may soon."""
+        record, key, now = self._mail.last_record(session), wake_key(session), self._clock()
+        if (last := self._records.of(key)) is not None and now - last.at < AGAIN_S:
+            return ""
+        if record and record.watcher and now - max(record.active_at, self._began_at) < RETURN_S:
+            return ""
+        try:
+            waker = await self._first_waker(session, record.transcript if record else "")
+        except SotbusError as error:
+            return str(error)
+        return "" if waker or self.watchers.has_just_woken(session) else NO_WATCHER
+
     async def _first_waker(self, session: RegisteredSession, transcript: str) -> str:
         """Return the name of the first waker that could reach a session, or ``""``.
 
         *Errors*: SotbusError from a waker that applies to the session but cannot wake it.
         """
         environ = await run_in_thread(partial(self._environ, session), self._threads)
-        for name, waker in self._wakers:
+        for name, waker in self._wakers_for(session):
             facts = waker.facts(environ)
             recipient = {**_describe(session, facts), "transcript": transcript}
             reaches = await waker.check(recipient) if hasattr(waker, "check") else True

@@ -259,7 +259,7 @@ def _describe(session: RegisteredSession) -> Record:
     record.instance, record.harness = str(session.instance), session.harness
     record.handles = record.left = {session.cwd: session.handle}  # the handle counts only if the registry agrees
     if session.process:
-        record.pid, record.start = session.process[:2]
+        record.pid, record.start, record.pidns = session.process[:3]
     record.native = session.conversation if session.shared else ""
     return record
 
@@ -276,9 +276,8 @@ def request_notice(record: Record, waiting: Waiting) -> None:
     The hook that runs after each tool call checks for mail only once the modification time of the file ``record.gate``
     has passed. So this function sets that time to the past. Errors are ignored.
     """
-    if record.gate and any(
-        name != READS and total > record.told.get(name, 0) for name, total in waiting.totals.items()
-    ):
+    is_gate = os.path.basename(record.gate).startswith("hook-")  # a container can write to any record
+    if is_gate and any(name != READS and total > record.told.get(name, 0) for name, total in waiting.totals.items()):
         past_s = time.time() - 60
         with suppress(OSError, ValueError):
             os.utime(record.gate, (past_s, past_s), follow_symlinks=False)

@@ -7,6 +7,7 @@ notification.
 
 from __future__ import annotations
 
+import math
 import os
 import signal
 import subprocess
@@ -15,6 +16,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from sotbus.comm.session.session import namespace_mark
 from sotbus.errors import SotbusError
 from sotbus.node.send.admission import RateLimited, Rates
 from sotbus.plugin.protocols import WakeOutcome
@@ -29,6 +31,9 @@ if TYPE_CHECKING:
 
 WOKEN, REPLACED, ENDED = "woken", "replaced", "ended"
 """Reasons for ending a watcher's wait: mail arrived, a newer watcher replaced it, or the session or node ended."""
+
+RETURN_S = 10.0
+"""Seconds that a watcher may need to reach the node, after a wake, the end of a turn or the start of the node."""
 
 COMMAND_TIMEOUT_S = 10.0
 """Seconds that the user's wake command may run before it is killed, together with its process group."""
@@ -57,6 +62,7 @@ class Watchers:
 
     def __init__(self) -> None:
         self._waiting: dict[str, _Watcher] = {}
+        self._woken_at: dict[str, float] = {}
 
     def __repr__(self) -> str:
         return f"<Watchers, {len(self._waiting)}>"
@@ -95,7 +101,12 @@ class Watchers:
         if not await self.check(recipient):
             return WakeOutcome.REFUSED
         self._end(recipient["watcher"], WOKEN)
+        self._woken_at[recipient["watcher"]] = trio.current_time()
         return WakeOutcome.WOKEN
+
+    def has_just_woken(self, session: RegisteredSession) -> bool:
+        """Check whether a session lacks a watcher only because that has just woken it."""
+        return trio.current_time() - self._woken_at.get(watcher_key(session), -math.inf) < RETURN_S
 
     async def check(self, recipient: Mapping[str, str]) -> bool:
         await trio.lowlevel.checkpoint()
@@ -104,6 +115,7 @@ class Watchers:
 
     def end_without(self, is_live: Callable[[RegisteredSession], bool]) -> None:
         """End each pending :meth:`wait` whose ``sotbus hook wait`` process has exited, or whose session is not live."""
+        self._woken_at = {key: at for key, at in self._woken_at.items() if trio.current_time() - at < RETURN_S}
         for key, watcher in tuple(self._waiting.items()):
             if not (watcher.runs() and is_live(watcher.session)):
                 self._end(key, ENDED)
@@ -127,7 +139,8 @@ def watcher_key(session: RegisteredSession) -> str:
     The key normally names only the agent's process, because a watcher serves whichever conversation that process has
     open. If the process runs several sessions at once, each has its own watcher, and the key includes the session's ID.
     """
-    process = f"{session.process.pid}-{session.process.start}" if session.process else ""
+    found = session.process
+    process = "-".join(filter(None, (str(found.pid), str(found.start), namespace_mark(found.pidns)))) if found else ""
     return f"{process}-{session.instance}" if session.shared else process
 
 

@@ -100,7 +100,7 @@ def test_a_resume_leaves_its_former_name_to_another_project(desk):
 def test_a_pinned_script_is_not_the_agent_that_runs_it(desk, harness):
     session, pin = getattr(desk, harness)(U), {"SOT_COMM_SELF_FILE": str(desk.nodes.base / "pin")}
     script = '"$@" join --name nightly && "$@" send sender done; exit $?'
-    assert session.agent.command("sh", "-c", script, "sh", *OWN, **pin, **{session.variable: U})[::2] == (0, "")
+    assert session.agent.command("sh", "-c", script, "sh", *OWN, **pin, **{session.variable: U})[0] == 0
     assert desk.nodes.lines("sender")[0]["from"] == "nightly"
     desk.send("project-vm", "by name")
     session.expect_wake()

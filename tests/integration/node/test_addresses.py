@@ -292,7 +292,7 @@ def test_a_caller_in_another_pid_namespace_may_list_and_sends_anonymously(bench:
         return subprocess.run([*inside, *words], env=environ, cwd=base, capture_output=True, text=True, check=False)
 
     assert run("resolve", U).returncode == 0
-    assert "its process is in another pid namespace" in run("mutes").stderr
+    assert "the caller is not in a session" in run("mutes").stderr
     assert run("send", U, "whose?").returncode == 0
     assert [line["from"] for line in bench.mailbox("instance", U)] == [f"script · anon@{NODE}"]
     status, out, _ = bench.agents[0].command(*inside, "send", U, "from a sandbox")

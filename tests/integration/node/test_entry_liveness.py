@@ -32,14 +32,13 @@ BOX = Box.here({})
 
 def make_registry(process: ProcessId, spelling: str = "complete") -> dict[str, Any]:
     """Return a registry in which an agent in this process has the handle ``api``."""
-    fields: dict[str, Any] = {"host": BOX.declared_host, "harness": "claude", "instance": U}
+    fields: dict[str, Any] = {"host": BOX.declared_host, "harness": "agent", "instance": U}
     fields |= {"pid": process.pid, "start": process.start, "pidns": process.pidns}
     changes: dict[str, dict[str, Any]] = {
         "complete": {},
         "host in another case": {"host": BOX.declared_host.swapcase()},
         "start as text": {"start": str(process.start)},
         "no namespace": {"pidns": None},
-        "another namespace": {"pidns": "1"},
         "another host": {"host": "elsewhere"},
         "invalid pid": {"pid": [process.pid]},
     }
@@ -67,7 +66,6 @@ def has_ended(node: Node, agents: dict[str, Any]) -> bool:
         ("host in another case", True, True),
         ("start as text", True, True),
         ("no namespace", True, False),
-        ("another namespace", False, False),
         ("another host", False, False),
         ("invalid pid", False, False),
     ],

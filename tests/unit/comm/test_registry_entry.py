@@ -28,6 +28,9 @@ class Observer:
     def is_alive(self, pid, start):
         return (pid, start) == (7, 70)
 
+    def is_alive_elsewhere(self, process):
+        return None
+
 
 def test_values_that_are_not_objects_are_not_entries():
     agents = {"null": None, "five": 5, "list": [], "empty": {}}

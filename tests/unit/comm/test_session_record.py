@@ -34,7 +34,8 @@ def test_a_full_disk_allows_updates_but_no_new_record(tmp_path, monkeypatch, cod
         store(tmp_path / "two.json")
 
 
-def test_cleanup_keeps_the_records_that_can_still_be_used(tmp_path):
+def test_cleanup_keeps_the_records_that_can_still_be_used(tmp_path, monkeypatch):
+    monkeypatch.setattr("sotbus.machine.namespaces.INITIAL_PID_NAMESPACE", "not visible from here")
     box = records.Records(Folder(str(tmp_path)), Box("box", "box", None, None))
     pid, start = os.getpid(), int(start_ticks(os.getpid()))
     alive = {"pid": pid, "start": start, "pidns": pid_namespace(pid)}

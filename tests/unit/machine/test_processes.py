@@ -405,7 +405,7 @@ def test_an_inherited_claude_session_id_is_never_a_key(world: World, proc: Proc)
     assert key_of(client_in(world, proc, environ)).startswith("vm__sotbus-job-4026532000-")
     proc.add(1000, LEADER, "claude")
     proc.below(1000, OTHER_NAMESPACE)
-    assert key_of(client_in(world, proc, environ)) == "vm__sotbus-claude-1000-10000"
+    assert key_of(client_in(world, proc, environ)) == "vm__sotbus-claude-1000-10000-ns4026532000"
 
 
 def test_the_harness_is_recorded_and_lends_its_conversation_id_only_when_it_is_claude(world: World, proc: Proc) -> None:
@@ -880,3 +880,22 @@ def test_a_pin_or_row_that_all_conversations_inherit_is_kept_by_the_one_that_joi
     assert join.join(client(TWO), repin=True).handle == "proj-vm"
     with pytest.raises(GateRefused):
         client(ONE).identity()
+
+
+def test_containers_with_equal_pids_and_start_times_have_different_sessions(world: World, proc: Proc) -> None:
+    proc.add(1000, LEADER, "claude")
+    keys = set()
+    for namespace in (OTHER_NAMESPACE, "pid:[4026532001]"):
+        proc.below(1000, namespace)
+        session = client_in(world, proc, {}).session
+        keys |= {session.key, session.own_path}
+    assert len(keys) == 4
+
+
+def test_a_session_in_a_container_keeps_the_files_that_an_older_release_gave_it(world: World, proc: Proc) -> None:
+    proc.add(1000, LEADER, "claude")
+    proc.below(1000, OTHER_NAMESPACE)
+    record = Path(world.folder.records("vm"), "current/claude-1000-10000.json")
+    record.parent.mkdir(parents=True)
+    record.write_text("{}")
+    assert key_of(client_in(world, proc, {})) == "vm__sotbus-claude-1000-10000"

@@ -10,6 +10,8 @@ import trio
 from sotbus.address import Instance, Name
 from sotbus.comm.session.record import BLOCKED, IDLE, WORKING, Record
 from sotbus.errors import SotbusError
+from sotbus.machine.box import Box
+from sotbus.machine.process_watch import Processes
 from sotbus.node.notify.dialogs import BLOCKED_S, PASS_S, RECHECK_S, Dialog, DialogWatch
 from sotbus.node.notify.notifications import GAP_S, GATHER_S, RETRY_S, Notifications
 from sotbus.node.values import Dispatch, Outgoing, Sender
@@ -173,7 +175,9 @@ class Agents:
         self.record, self.now, self.waiting, self.reads, self.is_running = Record(), 1e9, False, 0, True
         self.reported = []
         harness = SimpleNamespace(name="claude", one_process_each=True, sessions_of=self._read)
-        self._watch = DialogWatch(self, lambda _: self.record, Activity([harness], {}), lambda: self.now)
+        self._watch = DialogWatch(
+            self, lambda _: self.record, Activity([harness], {}, Processes(Box.here({}))), lambda: self.now
+        )
 
     def running(self):
         return self.sessions

@@ -14,6 +14,8 @@ import trio.testing
 
 from sotbus.address import Instance
 from sotbus.errors import PluginError, SotbusError
+from sotbus.machine.box import Box
+from sotbus.machine.process_watch import Processes
 from sotbus.machine.processes import ProcessId
 from sotbus.node.store.store import Store
 from sotbus.node.wake import loop as wake_loop
@@ -60,6 +62,7 @@ class Session:
         self.clients = {"handle": SimpleNamespace(folder=SimpleNamespace(inbox=str))}
         self.looks = 0
         self.charged = []
+        self.processes = Processes(Box("vm", "vm", None, None, proc=str(state)))
 
     def is_live(self, _: object) -> bool:
         return True
@@ -103,7 +106,7 @@ class Session:
         self._seen = 0
         own = cast("Any", self)
         harness = SimpleNamespace(name="claude", sessions_of=lambda *_: self.shown)
-        activity = Activity([harness], {}, str(self._state), trio.current_time)
+        activity = Activity([harness], {}, self.processes, trio.current_time)
         loop = WakeLoop(
             own, own, own, records, Watchers(), list(self._wakers.items()), self.agents, activity,
             self.charged.append, own,
