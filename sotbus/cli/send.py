@@ -196,10 +196,10 @@ def _through_node(client: Client, given: Namespace, to: str, text: str, notes: l
         sent = _send_as_script(client, given, to, text)
     if to.startswith("@") and given.sender is None and not given.child and to[1:] == _own_handle(client):
         _note_own_handle(given, to)
-    elif sent.recipient is not None and (sent.recipient.unwakeable or _wants_state(client, given)):
+    elif sent.recipient is not None:
         notes.append(sent.recipient.note)
     if given.json:
-        return dumps({name: value for name, value in sent.items() if name != "recipient"})
+        return dumps(sent)
     if _is_for_handle(given, to):
         return f"filed -> {to}"
     if sent.unreachable:
@@ -264,7 +264,10 @@ def send_request(client: Client, given: Namespace, to: str, text: str, sender: s
         describe=_takes_notes(given),
         hold=not given.no_hold,
     )
-    return make_node_client(client).send(request.replace(to="", re=to) if given.subcommand == "reply" else request)
+    sent = make_node_client(client).send(request.replace(to="", re=to) if given.subcommand == "reply" else request)
+    if sent.recipient is not None and not (sent.recipient.unwakeable or _wants_state(client, given)):
+        del sent["recipient"]
+    return sent
 
 
 def _check_recipients(client: Client, given: Namespace) -> None:

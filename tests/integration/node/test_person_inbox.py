@@ -234,7 +234,7 @@ def test_a_service_that_has_the_name_keeps_it_and_doctor_says_so(nodes):
     assert "sotbus setup" in human(nodes, status=1)
     with (nodes.config / "sotbus/vm.toml").open("a") as config:
         config.write(INBOX)
-    assert "restart the node" in check(nodes)["remedy"]
+    assert "sotbus node restart" in check(nodes)["remedy"]
     place.node.end()
     nodes.serve()
     place.send("human", "for the service")
