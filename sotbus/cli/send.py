@@ -199,7 +199,7 @@ def _through_node(client: Client, given: Namespace, to: str, text: str, notes: l
     elif sent.recipient is not None:
         notes.append(sent.recipient.note)
     if given.json:
-        return dumps(sent)
+        return dumps({name: value for name, value in sent.items() if name != "recipient"})
     if _is_for_handle(given, to):
         return f"filed -> {to}"
     if sent.unreachable:

@@ -28,6 +28,8 @@ def unattended(command):
         return f"{command} --yes --address 127.0.0.1 --no-listen"
     if command == "sotbus setup":
         return f"{command} --yes"
+    if command.startswith("sotbus ask api-desk"):
+        return f"{command} 2>/dev/null"  # a note that no hook waits: the stand-in starts its watcher only later
     if command == "sotbus jobs":
         return f"{command} && : >~/listed"
     return command.replace("sleep 20", "until [ -e ~/listed ]; do sleep 0.05; done")

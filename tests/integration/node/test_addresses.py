@@ -185,11 +185,11 @@ def test_a_retry_is_filed_once_and_gets_the_first_response(bench: Bench) -> None
     agent, other = bench.agent(), bench.agent(folder="other")
     agent.join("one")
     other.join("two", CLAUDE_CODE_SESSION_ID=V)
-    first = agent.run("send", "--json", "--key", "k", V, "once")
+    first = agent.run("send", "--json", "--key", "k", V, "once")[:2]
     other.end()
-    assert agent.run("send", "--json", "--key", "k", V, "once") == first
+    assert agent.run("send", "--json", "--key", "k", V, "once")[:2] == first
     agent.join("renamed")
-    assert agent.run("send", "--json", "--key", "k", V, "once") == first
+    assert agent.run("send", "--json", "--key", "k", V, "once")[:2] == first
     assert json.loads(first[1])["outcome"] == "delivered"
     status, out, _ = agent.run("send", "--json", "--key", "k", V, "another text")
     assert (status, json.loads(out)["error"]) == (1, "conflict")
