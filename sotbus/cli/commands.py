@@ -462,15 +462,25 @@ def _read_comm_join(parser: Parser, words: list[str]) -> Namespace:
 # The commands
 
 
+@_checked
+def _host_patterns(text: str) -> str:
+    import re
+
+    if not all(re.fullmatch(r"[\w.*?\[\]!-]{1,255}", pattern, re.ASCII) for pattern in text.split(",")):
+        raise ValueError(f"{text!r} is not a pattern of host names; expected a form such as 'login*' or 'ln[1-4],head'")
+    return text
+
+
 @command(EVERYDAY, "setup", "connect your coding agents and start the node")
 def _setup(parser: Parser) -> None:
-    from argparse import BooleanOptionalAction
+    from argparse import SUPPRESS, BooleanOptionalAction
 
     parser.describe(
         "Connect your coding agents to sotbus, and keep the node running. Shows its plan and asks before it changes "
         "anything. Run it again after you upgrade or move sotbus, or install another agent.",
         "  sotbus setup\n"
         "  sotbus setup --yes --no-permissions\n"
+        "  sotbus setup --pool 'login*'\n"
         "  sotbus setup --remove\n\n"
         "exit status: 0 success, 1 declined or failed, 2 usage error",
     )
@@ -486,6 +496,11 @@ def _setup(parser: Parser) -> None:
     parser.add(
         "--state", "store the node's state in this folder, which must be on a local disk", "directory", metavar="DIR"
     )
+    pool = parser.add_mutually_exclusive_group()
+    about = "give a node to every host that shares this home and matches, such as 'login*'; later runs keep this"
+    parser.add("--pool", about, type=_host_patterns, metavar="PATTERN", group=pool)
+    parser.add("--no-pool", "end the login pool", action="store_const", const="", dest="pool", group=pool)
+    parser.flag("--enrol", SUPPRESS)
 
 
 @command(EVERYDAY, "membership", "take a handle for this session")

@@ -15,9 +15,9 @@ from sotbus.cli.watchdog import watchdog
 from sotbus.errors import SotbusError, UsageError
 from sotbus.link import ssh
 from sotbus.link.config_edit import DEFAULT
-from sotbus.link.local import LocalBox
 from sotbus.link.pairing import Pairing
 from sotbus.link.planning import Options
+from sotbus.link.pool import open_box
 
 NOT_FOR = {
     "invite": ("peer", "roaming", "remote_command", "replace", "nickname", "allow", "view", "via"),
@@ -70,5 +70,5 @@ def _pairing(given: Namespace) -> Iterator[Pairing]:
             raise SotbusError("Nothing was changed.")
 
     _prepare()
-    with ExitStack() as stack, closing(LocalBox(this_box())) as local:
+    with ExitStack() as stack, closing(open_box(this_box())) as local:
         yield Pairing(local, stack, lambda line: output.answer(output.shown(line)), confirm)

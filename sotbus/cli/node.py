@@ -9,7 +9,7 @@ from sotbus.cli import output
 from sotbus.cli.bridge import own_node
 from sotbus.cli.context import this_box
 from sotbus.client.connection import RESTART_HINT, NoDaemonError, version_problem
-from sotbus.comm.session.autostart import start_hint, wrong_place
+from sotbus.comm.session.autostart import caller_refusal, start_hint
 from sotbus.config.loader import setup_record
 from sotbus.errors import NeedsNode, SotbusError, UsageError
 from sotbus.machine import NO_NODE, system
@@ -57,8 +57,15 @@ def _control(action: str, box: Box) -> int:
 
     if action == "restart" and not system.may_run_node():
         raise SotbusError(NO_NODE)
-    node = NodeControl(box)
     watchdog.stop()  # stopping and starting have their own deadlines
+    node = NodeControl(box)
+    if action == "restart" and not node.record.node:
+        from sotbus.link.pool import ensure_enrolled
+
+        ensure_enrolled(box)
+        if (node := NodeControl(box)).is_recorded:
+            output.out(f"Joined the login pool, and started the node (pid {node.pid()}).")
+            return 0
     if action == "restart" and not node.is_recorded:
         raise SotbusError(
             "no node is set up for this config and comm folder; nothing was stopped",
@@ -68,7 +75,7 @@ def _control(action: str, box: Box) -> int:
         from sotbus.node.config import read
 
         read(node.record.node["environ"], None, [])
-        if not node.record.unit and (refused := wrong_place(node.record.node, node.client)):
+        if not node.record.unit and (refused := caller_refusal(node.client)):
             raise SotbusError(f"{refused[0]}; nothing was stopped", hint=refused[1])
     pid = node.stop()
     output.out(f"Stopped the node (pid {pid})." if pid else "No node was running.")

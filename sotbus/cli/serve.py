@@ -33,6 +33,7 @@ def run_serve(given: Namespace) -> int:
     from sotbus.node.config import read
 
     warnings: list[SotbusError] = []
+    _prepare_pool(warnings)
     setup = read(os.environ, None, warnings)
     for warning in warnings:
         output.report(warning, "warning: ")
@@ -47,6 +48,21 @@ def run_serve(given: Namespace) -> int:
         if status:
             lock.note_failure()
     return status
+
+
+def _prepare_pool(warnings: list[SotbusError]) -> None:
+    from sotbus.comm.session.pool import card_path
+    from sotbus.config.loader import config_folder
+    from sotbus.machine.box import Box
+
+    box = Box.here(os.environ)
+    if os.path.lexists(card_path(config_folder(os.environ), box.declared_host)):
+        from sotbus.link.pool import prepare_start
+
+        try:
+            prepare_start(box)
+        except (SotbusError, OSError, ValueError) as error:
+            warnings.append(SotbusError(f"cannot update this host's entry in the login pool: {error}"))
 
 
 def _serve(setup: Setup, sink: Sink | None, level: str, notifier: Notifier) -> int:

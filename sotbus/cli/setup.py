@@ -15,6 +15,7 @@ from sotbus.config.documents import ManualEditError
 from sotbus.doctor.check import FAULT, OK
 from sotbus.doctor.prove import round_trip
 from sotbus.errors import EX_FAILED, SotbusError, UsageError
+from sotbus.link import pool, pool_steps
 from sotbus.setup import agent_steps, node_steps, trial_steps
 from sotbus.setup.control import NodeControl
 from sotbus.setup.plan import SetupPlan
@@ -24,8 +25,12 @@ AGAIN = "fix that and run this command again; finished steps are kept"
 
 
 def run_setup(given: Namespace) -> int:
-    if given.remove and (given.permissions, given.systemd, given.state) != (None, None, None):
+    if given.remove and (given.permissions, given.systemd, given.state, given.pool) != (None, None, None, None):
         raise UsageError("sotbus setup: --remove can only be combined with --yes")
+    if given.enrol:
+        watchdog.stop()
+        pool.enrol_on_demand(this_box())
+        return 0
     node, plan = NodeControl(this_box()), SetupPlan()
     record = node.record
     node.client.folder.check_owner()
@@ -33,6 +38,7 @@ def run_setup(given: Namespace) -> int:
     is_guest = uses_host_node(node.client)
     if given.remove:
         if not is_guest:
+            pool_steps.remove(plan, node)
             node_steps.remove(plan, node)
             trial_steps.remove(plan, node)
         agent_steps.remove(plan, record)
@@ -40,13 +46,16 @@ def run_setup(given: Namespace) -> int:
         record.permissions = record.permissions if given.permissions is None else given.permissions
         record.systemd = record.systemd if given.systemd is None else given.systemd
         agents = agent_steps.find_agents(plan)
+        what = f"create the config file, the comm folder {node.client.folder.root} and ~/.local/bin/sotd, if missing"
+        joins_pool = not is_guest and pool_steps.is_guest(node, given.pool)
         if is_guest:
             plan.notes.append("This container uses its host's node, so only its agents were set up.")
-        else:
-            root = node.client.folder.root
-            plan.add("init", f"create the config file, the comm folder {root} and ~/.local/bin/sotd, if missing", _init)
+        elif not joins_pool:
+            plan.add("init", what, _init)
         if has_node := not is_guest and trial_steps.install(plan, node):
-            node_steps.install(plan, node, [agent.name for agent in agents], given.state)
+            pool_steps.install(plan, node, [agent.name for agent in agents], given.state, given.pool)
+        if joins_pool:  # only now does its config name the hub
+            plan.add("init", what, _init)
         agent_steps.install(plan, record, agents)
         if has_node:
             what = "send a message and a reply through the node, between two temporary sessions"

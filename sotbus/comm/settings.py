@@ -11,7 +11,7 @@ from sotbus.wire.message import MAX_TEXT_BYTES
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping
     from typing import Any
 
     from sotbus.machine.box import Box
@@ -153,6 +153,9 @@ class Settings:
     ``setup_record`` is the path of the file in which ``sotbus setup`` records what it did. ``autostart_config`` is the
     config file's path if commands may start the node on demand, and otherwise None. ``wake_text``, ``wake_budget`` and
     ``human_inbox`` are the config keys of those names.
+
+    ``may_enrol`` says whether the client may give its host a node in a login pool. The host then gets a config file,
+    and ``reread`` updates the client from it.
     """
 
     def __init__(
@@ -189,6 +192,8 @@ class Settings:
         self.wake_text = wake_text
         self.wake_budget = wake_budget
         self.human_inbox = human_inbox
+        self.may_enrol = False
+        self.reread: Callable[[], None] = lambda: None
 
     @classmethod
     def of(cls, environ: Mapping[str, str], max_text_bytes: int = MAX_TEXT_BYTES, **configured: Any) -> Settings:

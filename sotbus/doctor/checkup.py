@@ -20,6 +20,7 @@ from sotbus.doctor.checks import mail as mail_checks
 from sotbus.doctor.checks import node as node_checks
 from sotbus.doctor.checks import node_start
 from sotbus.doctor.checks import notifications as notification_checks
+from sotbus.doctor.checks import pool as pool_checks
 from sotbus.doctor.checks import registry as registry_checks
 from sotbus.doctor.checks import self_files as self_checks
 from sotbus.doctor.checks.access import unreadable
@@ -57,6 +58,7 @@ def all_checks() -> Sequence[tuple[str, Callable[[Place], Check]]]:
         ("record", lock_checks.record),
         ("record-manager", lock_checks.record_manager),
         ("node", node_checks.node),
+        ("login-pool", pool_checks.login_pool),
         ("link-clocks", node_checks.link_clocks),
         ("held-mail", node_checks.held_mail),
         ("linger", node_start.linger),

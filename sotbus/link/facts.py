@@ -24,6 +24,7 @@ OLDER = {
     "needs_own_folder": False,
     "folder_obstacle": "",
     "knows_via": False,
+    "in_pool": False,
 }
 """The values of the facts that older releases do not send."""
 
@@ -46,6 +47,7 @@ class Facts:
     :param needs_own_folder: whether a spoke would take its comm folder for another box's, as it is on no local disk.
     :param folder_obstacle: why the box must not declare that folder its own; ``""`` if it may.
     :param knows_via: whether the box's release can link over other transports than the default one.
+    :param in_pool: whether the box is a host of a login pool.
 
     *Errors*: ValueError or BadRequest for an invalid value.
     """
@@ -67,6 +69,7 @@ class Facts:
     needs_own_folder: bool = False
     folder_obstacle: str = ""
     knows_via: bool = True
+    in_pool: bool = False
 
     def __post_init__(self) -> None:
         peers.split_node_name(self.name, self.user)

@@ -27,19 +27,29 @@ def obstacle(box: Box, config: str, config_folder: str, record: ManagerRecord | 
     own = os.path.join(config_folder, f"{box.declared_host}.toml")
     if config != own and mounts.of_mount(box.mount_of(config)).network:
         return f"other boxes may read {config}"
-    others = [
-        path
-        for path in sorted(glob.glob(os.path.join(glob.escape(config_folder), "*.toml")))
-        if path not in (own, config) and os.path.basename(path) != loader.COMMON_LEAF
-        if not path.endswith(".peers.toml")
-    ]
-    for path in others:
+    if owner := find_owner(config_folder, own, config):
+        return f"{owner} owns it"
+    # If that machine's config is here, it has made no claim.
+    if record and record.writer != box.machine_id and not (can_file and _other_configs(config_folder, own, config)):
+        return "another machine set it up"
+    return ""
+
+
+def find_owner(config_folder: str, *own: str) -> str:
+    """Return the other host whose config claims the comm folder, or ``""``. ``own`` are this box's config files."""
+    for path in _other_configs(config_folder, *own):
         host = os.path.basename(path).removesuffix(".toml")
         with suppress(ConfigError):
             settings = loader.load(path)
             if settings.own_folder or (settings.hub or "").lower() == host.lower():
-                return f"{host} owns it"
-    # If that machine's config is here, it has made no claim.
-    if record and record.writer != box.machine_id and not (can_file and others):
-        return "another machine set it up"
+                return host
     return ""
+
+
+def _other_configs(config_folder: str, *own: str) -> list[str]:
+    return [
+        path
+        for path in sorted(glob.glob(os.path.join(glob.escape(config_folder), "*.toml")))
+        if path not in own and os.path.basename(path) != loader.COMMON_LEAF
+        if not path.endswith(".peers.toml")
+    ]

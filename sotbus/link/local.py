@@ -18,8 +18,10 @@ from sotbus.comm.lock import gate
 from sotbus.comm.lock.flock import LockTimeoutError
 from sotbus.comm.lock.managers import acquire
 from sotbus.comm.session import autostart
+from sotbus.comm.session.pool import card_path, members
 from sotbus.comm.settings import HUB, PEER
 from sotbus.config import documents, key_file, loader, peers, peers_edit
+from sotbus.config.pool_cards import read_card
 from sotbus.errors import ConfigError, SotbusError
 from sotbus.files import read_whole
 from sotbus.link import config_edit, endpoints, folder_owner, probes, transports
@@ -75,6 +77,7 @@ class LocalBox:
             )
         self._peers = peers.peers_file(folder, host)
         self._key_file = key_file.key_path(self.node.config.node_key_file, folder, host)
+        self._card = card_path(folder, host)
         self._memo = own.removesuffix(".toml") + ".links.json"
         self._probes, self._undo, self._lock = ExitStack(), ExitStack(), ExitStack()
         self._was_set_up = self.node.is_recorded
@@ -84,6 +87,10 @@ class LocalBox:
     @property
     def memo(self) -> Memo:
         return Memo.load(self._memo)
+
+    @property
+    def _in_pool(self) -> bool:
+        return os.path.lexists(self._card)
 
     @property
     def _listen(self) -> str:
@@ -119,6 +126,7 @@ class LocalBox:
                 can_file=can_file,
                 needs_own_folder=needs_own,
                 folder_obstacle=obstacle,
+                in_pool=self._in_pool,
                 new_settings="" if self._was_set_up else "\n".join(defaults.describe(defaults.find_missing(self.node))),
             ).to_json()
         except ValueError as error:
@@ -268,15 +276,49 @@ class LocalBox:
         memo.save(self._memo)
         self.node.reload()
 
+    def enter_pool(self, first: str, listen: str) -> None:
+        """Write the key and the settings with which this box links to the other hosts of a login pool.
+
+        :param first: the host that is the pool's hub.
+        :param listen: the address to listen on, or ``""``.
+        """
+        self._begin()
+        self._save_key()
+        if not os.path.lexists(self._config):
+            documents.write(self._config, documents.read(self._common))
+        memo = self.memo
+        memo.added = sorted({*memo.added, *documents.edit(self._config, partial(config_edit.add, first, listen))})
+        memo.added = [setting for setting in memo.added if setting != COPIED]  # the node's record names this file
+        memo.save(self._memo)
+
+    def leave_pool(self, names: Sequence[str]) -> None:
+        """Remove these nodes, and the settings that are then unused, once the hosts that leave have no cards."""
+        self._begin()
+        self._remove(names)
+
+    def require_unlinkable(self, name: str) -> None:
+        """Check that the link with a node is not one that the login pool would make again."""
+        folder = loader.config_folder(os.environ)
+        cards = (read_card(folder, host) for host in (members(folder) if self._in_pool else ()))
+        if any(card and card.is_called(name) for card in cards):
+            raise SotbusError(
+                f"{name} is linked through the login pool; nothing was changed",
+                hint="run 'sotbus setup --pool' with a pattern that leaves a host out, or 'sotbus setup --no-pool'",
+            )
+
     def remove(self, name: str) -> None:
         """Remove the node ``name`` from the peers file.
 
         Also remove each config setting that ``sotbus link`` added, unless a remaining peer needs it.
         """
         self._begin()
-        memo, rest = self.memo, [peer for peer in peers.read(self._peers) if not peer.is_called(name)]
+        self._remove([name])
+
+    def _remove(self, nodes: Sequence[str]) -> None:
+        memo, rest = self.memo, [peer for peer in peers.read(self._peers) if not any(map(peer.is_called, nodes))]
         self._remove_unused(memo, rest)
-        peers_edit.remove(self._peers, name)
+        for name in nodes:
+            peers_edit.remove(self._peers, name)
         if not documents.read(self._peers).strip():
             remove_quietly(self._peers)
         names = {peer.name for peer in rest}
@@ -294,9 +336,11 @@ class LocalBox:
             config_edit.FOLDER: any(peer.role == HUB for peer in entries),
             COPIED: bool(entries),
         }
+        if self._in_pool:
+            needed |= dict.fromkeys((config_edit.PLUGIN, config_edit.HUB_HOST, config_edit.LISTEN), True)
         unused = {setting for setting in memo.added if not needed.get(setting)}
         # Remove the listen address even if the user set it: a node does not listen without peers.
-        if self._listen and not by_default:
+        if self._listen and not (by_default or self._in_pool):
             unused.add(config_edit.LISTEN)
         if unused and not os.path.lexists(self._config):
             documents.write(self._config, documents.read(self._common))

@@ -300,6 +300,7 @@ class Pairing:
         """
         here, new_names = self.here, self.local.new_names()
         entry = selection.select(here.facts.peers, node, self.local.memo.ssh, new_names)
+        self.local.require_unlinkable(entry.name)
         if destination is not None:
             ways = [[destination, command]] if destination else []
         elif entry.same_user or entry.name in self.local.memo.ssh:

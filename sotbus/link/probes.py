@@ -26,6 +26,8 @@ nodes are stopped.
 CONNECT_S = 3.0
 """How long to wait for a name lookup and a connection; a firewall may drop packets without an answer."""
 
+LAST_PORT = FIRST_PORT + PORTS - 1
+
 MARK = ".link-probe."
 
 
@@ -48,9 +50,12 @@ def wildcard() -> str:
     return "::" if system.has_global_ipv6() and socket.has_dualstack_ipv6() else "*"
 
 
-def free_listen(port: int = 0) -> str:
-    """Return a wildcard listen address with ``port``, or with a free default port if it is 0. *Errors*: SotbusError."""
-    reason, host = "", wildcard()
+def free_listen(port: int = 0, host: str = "") -> str:
+    """Return a listen address with ``port``, or with a free default port if it is 0. *Errors*: SotbusError.
+
+    :param host: the IP address to listen on; by default a wildcard.
+    """
+    reason, host = "", host or wildcard()
     for candidate in [port] if port else (FIRST_PORT + (os.geteuid() + step) % PORTS for step in range(PORTS)):
         try:
             bind(listen := endpoints.join(host, candidate)).close()

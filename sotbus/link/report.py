@@ -18,6 +18,13 @@ def describe(box: Facts, change: Change, title: str) -> Iterator[str]:
         yield f"  {topic:<8} {text}"
 
 
+def interfaces(listen: str) -> str:
+    """Name the interfaces on which a listen address accepts connections."""
+    host = endpoints.split(listen)[0]
+    where = "all interfaces" if host in endpoints.ALL_INTERFACES else host
+    return f"{where} (IPv4 and IPv6)" if host == "::" else where
+
+
 def _rows(box: Facts, change: Change) -> Iterator[tuple[str, str]]:
     entry = change.entry
     nickname = f', nicknamed "{entry.nickname}"' if entry.nickname else ""
@@ -45,9 +52,7 @@ def _rows(box: Facts, change: Change) -> Iterator[tuple[str, str]]:
     if entry.address:
         yield "dial", entry.address
     if change.listen:
-        host, port = endpoints.split(change.listen)
-        where = "all interfaces" if host in endpoints.ALL_INTERFACES else host
-        where += " (IPv4 and IPv6)" if host == "::" else ""
+        where, port = interfaces(change.listen), endpoints.split(change.listen)[1]
         yield "port", f"{'keep' if box.listen else 'open'} TCP port {port} on {where}, for trusted keys only"
     else:
         yield "port", "no new port opened" if box.listen else "no port opened"

@@ -21,6 +21,7 @@ from typing import IO, Any
 
 from sotbus.errors import EX_USAGE, BadRequest, SotbusError
 from sotbus.link.local import LocalBox
+from sotbus.link.pool import open_box
 from sotbus.link.side import Side
 from sotbus.machine import ssh_command
 from sotbus.machine.box import Box
@@ -212,7 +213,7 @@ def serve(box: Box) -> None:
         for line in sys.stdin.buffer:
             try:
                 name, *values = json.loads(line)
-                local = local or LocalBox(box)
+                local = local or open_box(box)
                 result = getattr(local, name)(*values)
             except (SotbusError, OSError, ValueError, TypeError, AttributeError) as error:
                 _answer(error=str(error), hint=getattr(error, "hint", ""))

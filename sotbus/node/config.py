@@ -12,6 +12,7 @@ from sotbus.client.node import SOCKET, NodeClient
 from sotbus.comm.lock import gate
 from sotbus.comm.lock.holder import name_in_record
 from sotbus.comm.session.client import Client
+from sotbus.comm.session.pool import card_path
 from sotbus.config import loader as configuration
 from sotbus.config.key_file import key_path
 from sotbus.config.peers import Peer, peers_file
@@ -42,6 +43,7 @@ class Setup:
     :param own: the node's name and identity.
     :param make_client: creates a comm folder client; each thread needs its own.
     :param troubles: the errors of plugins that were skipped.
+    :param in_pool: whether this host is enrolled in a login pool.
     """
 
     environ: Mapping[str, str]
@@ -56,6 +58,7 @@ class Setup:
     socket: str
     store: str
     troubles: list[SotbusError]
+    in_pool: bool = False
 
     @property
     def name(self) -> str:
@@ -76,6 +79,7 @@ class Setup:
             topology=client.topology,
             lock_managers=client.box.lock_managers,
             identity=self.own.identity,
+            awaits_peers=self.in_pool,
         )
 
     def read_peers(self) -> tuple[Peer, ...]:
@@ -135,6 +139,7 @@ def read(
         socket,
         os.path.join(state, DATABASE),
         troubles,
+        os.path.lexists(card_path(configuration.config_folder(environ), box.declared_host)),
     )
 
 

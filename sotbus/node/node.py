@@ -26,6 +26,7 @@ from sotbus.node.filing.writer import FolderWriter, Workers, WriterStatistics
 from sotbus.node.handlers.inbound import NodeInbound
 from sotbus.node.handlers.table import NodeService
 from sotbus.node.peers.links import OFFER_MORE_S, Links
+from sotbus.node.peers.pool import PoolFollower
 from sotbus.node.peers.reloading import Reloading
 from sotbus.node.peers.status import link_statistics, link_statuses
 from sotbus.node.process import release_free_pages
@@ -209,6 +210,7 @@ class Node:
                     standstill.run,
                     sockets.connections.run,
                     self.reloading.run,
+                    PoolFollower(setup, self.log, self.reloading.request, self._ending.set).run,
                     self.addresses.run,
                     self.addresses.reconcile,
                     self.addresses.take_up_messages,

@@ -45,7 +45,32 @@ def assemble(
     cache = configuration.cache_folder(environ)
     box.lock_managers = resolve(config.plugins, lambda error: notify(str(error)), cache, box.declared_host)
     harnesses.configure(config.plugins, cache, box.declared_host, lambda error: notify(str(error)))
-    settings = Settings.of(
+    settings = _settings(box, environ, config)
+    folder = Folder.of(environ, config.comm_home, config.trust_owner)
+    topology = Topology.of(environ, config.hub, config.own_folder).at(folder.root, box)
+
+    def has_others() -> bool:
+        from sotbus.config.peers import peers_file
+
+        folder = configuration.config_folder(environ)
+        return topology.configured or os.path.lexists(peers_file(folder, box.declared_host))
+
+    def reread() -> None:
+        if (path := configuration.find(environ, box.declared_host)) != config.path:
+            new = assemble(box, environ, configuration.load(path, cache), notify, Client)
+            vars(settings).update(vars(new.settings), reread=lambda: None)
+            for name in Topology.__slots__:
+                setattr(topology, name, getattr(new.topology, name))
+
+    # A program may pass a config file that the environment does not select.
+    own = configuration.host_file(environ, box.declared_host)
+    settings.may_enrol = config.path in (None, own, f"{os.path.dirname(own)}/{configuration.COMMON_LEAF}")
+    settings.reread = reread
+    return kind(folder, box, environ, settings=settings, notify=notify, topology=topology, has_others=has_others)
+
+
+def _settings(box: Box, environ: Mapping[str, str], config: configuration.Config) -> Settings:
+    return Settings.of(
         environ,
         max_text_bytes=config.max_text_bytes,
         lock_wait_s=config.lock_wait_s,
@@ -62,13 +87,3 @@ def assemble(
         wake_budget=config.wake_budget,
         human_inbox=config.human_inbox,
     )
-    folder = Folder.of(environ, config.comm_home, config.trust_owner)
-    topology = Topology.of(environ, config.hub, config.own_folder).at(folder.root, box)
-
-    def has_others() -> bool:
-        from sotbus.config.peers import peers_file
-
-        folder = configuration.config_folder(environ)
-        return topology.configured or os.path.lexists(peers_file(folder, box.declared_host))
-
-    return kind(folder, box, environ, settings=settings, notify=notify, topology=topology, has_others=has_others)

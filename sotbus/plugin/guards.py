@@ -265,6 +265,14 @@ class GuardedScheduler(_Guard[Scheduler]):
     def interval_s(self) -> float:
         return self._ask("interval_s", lambda: float(self.inner.interval_s), self.FALLBACK_INTERVAL_S)
 
+    @property
+    def job_variables(self) -> Sequence[str]:
+        return self._ask("job_variables", lambda: [str(name) for name in getattr(self.inner, "job_variables", ())], [])
+
+    @property
+    def job_cgroups(self) -> Sequence[str]:
+        return self._ask("job_cgroups", lambda: [str(part) for part in getattr(self.inner, "job_cgroups", ())], [])
+
     def detect(self, environ: Mapping[str, str]) -> Mapping[str, str] | None:
         def settings() -> dict[str, str] | None:
             found = self.inner.detect(environ)

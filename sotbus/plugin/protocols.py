@@ -81,6 +81,8 @@ class BoxFacts:
 
     The host in that name may differ from the box's host.
     """
+    awaits_peers: bool = False
+    """Whether peers are added while the node runs, as in a login pool. It may then listen before it has any."""
 
     @property
     def name(self) -> str:
@@ -452,6 +454,9 @@ class Scheduler(Protocol):
 
     :meth:`find`, :meth:`query` and :meth:`cancel` may block, and must have a timeout. The node calls the first two in
     worker threads, perhaps at the same time. They raise :class:`SotbusError` if the batch system gives no valid answer.
+
+    Two optional attributes keep a login pool from starting a node inside a job. ``job_variables`` lists environment
+    variables that are set only there, and ``job_cgroups`` lists texts that occur in the path of a job's control group.
     """
 
     @property

@@ -12,6 +12,7 @@ from sotbus.config.loader import Config
 from sotbus.errors import PluginError, SotbusError
 from sotbus.package import BUNDLED_PLUGINS, bundled_plugins
 from sotbus.plugin.entry_points import GROUP, entry_points
+from sotbus.plugin.guards import GuardedScheduler
 from sotbus.plugin.manager import Plugins
 from sotbus.setup.plan import SetupPlan
 from sotbus.setup.record import SetupRecord
@@ -68,7 +69,21 @@ def undo(document: Any, record: SetupRecord) -> None:
                 documents.discard(document, ("plugin", name, key))
 
 
+def job_signs(plan: SetupPlan, config: Config) -> dict[str, list[str]]:
+    """Return the ``job_variables`` and ``job_cgroups`` of all installed schedulers, whether or not they are in use."""
+    schedulers = [scheduler for _, scheduler in _schedulers(plan, config)]
+    return {
+        "job_variables": [name for scheduler in schedulers for name in scheduler.job_variables],
+        "job_cgroups": [part for scheduler in schedulers for part in scheduler.job_cgroups],
+    }
+
+
 def _detect(plan: SetupPlan, config: Config) -> dict[str, Mapping[str, str]]:
+    found = {name: scheduler.detect(os.environ) for name, scheduler in _schedulers(plan, config)}
+    return {name: settings for name, settings in found.items() if settings is not None}
+
+
+def _schedulers(plan: SetupPlan, config: Config) -> list[tuple[str, GuardedScheduler]]:
     def report(error: SotbusError) -> None:
         plan.notes.append(f"A batch system was skipped: {error}")
 
@@ -80,5 +95,4 @@ def _detect(plan: SetupPlan, config: Config) -> dict[str, Mapping[str, str]]:
         except PluginError:
             continue  # a broken plugin has no effect unless it is configured, and then the node reports it
     plugins.read_settings(config)
-    found = {name: scheduler.detect(os.environ) for name, scheduler in plugins.schedulers()}
-    return {name: settings for name, settings in found.items() if settings is not None}
+    return plugins.schedulers()

@@ -24,7 +24,7 @@ from sotbus.plugin.harnesses import is_configured
 from sotbus.plugin.manager import Plugins
 from sotbus.setup import batch_systems, defaults, launch, systemd
 from sotbus.setup.control import NodeControl
-from sotbus.setup.plan import SetupPlan
+from sotbus.setup.plan import SetupPlan, SetupStep
 
 USER_FOLDERS = ("/var/lib/sotbus", "/local", "/localhome", "/var/local")
 """Where administrators usually give each user a folder on the local disk."""
@@ -35,10 +35,18 @@ STATE_FALLBACK = "/var/tmp"
 LINGER_NOTE = "To keep the node running while you are logged out: loginctl enable-linger"
 
 
-def install(plan: SetupPlan, node: NodeControl, harnesses: Sequence[str], state: str | None) -> None:
+def install(
+    plan: SetupPlan,
+    node: NodeControl,
+    harnesses: Sequence[str],
+    state: str | None,
+    *,
+    before_start: SetupStep | None = None,
+) -> None:
     """Add the steps that configure and start the node. *Errors*: SotbusError.
 
     :param state: the state folder that the user asked for.
+    :param before_start: a step that changes the config further.
     """
     if os.environ.get("SOT_SOCKET"):
         raise ConfigError(
@@ -66,6 +74,8 @@ def install(plan: SetupPlan, node: NodeControl, harnesses: Sequence[str], state:
         copy = f", a new copy of {node.config.path} for this host" if node.config.path not in (None, path) else ""
         configure = partial(_configure, node, shared, keys, added, plugins, tables)
         plan.add("config", f"in {path}{copy}:", configure, details)
+    if before_start:
+        plan.steps.append(before_start)
     if not unit:
         how = "in the background; hooks and commands restart it when needed"
     else:
@@ -182,7 +192,7 @@ def _new_state(plan: SetupPlan, node: NodeControl, environ: Mapping[str, str], w
                 hint=f"run 'sotbus node stop', move that folder to {wanted}, and try again",
             )
     elif not node.config.node_state and network_mount(current, mounts):
-        wanted = _propose_state(own_user(node.config, node.box.declared_host), mounts)
+        wanted = propose_state(own_user(node.config, node.box.declared_host), mounts)
         if os.path.dirname(wanted) == STATE_FALLBACK:
             plan.notes.append(
                 f"Your home is on a network mount, so the node keeps its mail in {wanted}. If this system deletes old "
@@ -261,7 +271,7 @@ def _run(node: NodeControl, environ: Mapping[str, str], unit: str) -> str:
     return f"{'up to date' if is_current else 'restarted' if pid else 'started'} (pid {node.pid()})"
 
 
-def _propose_state(user: str, mountinfo: str | None) -> str:
+def propose_state(user: str, mountinfo: str | None) -> str:
     """Choose a state folder on a local disk. *Errors*: ConfigError if there is none."""
     uid = os.geteuid()
     own = [path for base in USER_FOLDERS if os.path.isdir(path := f"{base}/{user}") and os.stat(path).st_uid == uid]

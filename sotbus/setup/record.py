@@ -29,6 +29,8 @@ class SetupRecord:
     :param rules: the permission rules added, by agent program and settings file.
     :param permissions: False if the user declined the permission rules.
     :param systemd: False if the user declined the systemd unit.
+    :param pool: the stamp of the login pool when this host last enrolled in it.
+    :param enrolled: whether the pool set this host up, and so keeps its config and removes it in the end.
     """
 
     path: str
@@ -45,6 +47,8 @@ class SetupRecord:
     rules: dict[str, dict[str, list[str]]] = field(default_factory=dict)
     permissions: bool = True
     systemd: bool = True
+    pool: str = ""
+    enrolled: bool = False
 
     @classmethod
     def load(cls, path: str) -> SetupRecord:

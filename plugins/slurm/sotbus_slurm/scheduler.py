@@ -30,6 +30,11 @@ class SlurmScheduler:
 
     name = "slurm"
 
+    job_variables = ("SLURM_JOB_ID", "SLURM_JOBID")
+
+    job_cgroups = ("/slurm/uid_", "slurmstepd.scope/")
+    """The paths with cgroups v1 and v2. They also show a login that pam_slurm_adopt has moved into a job."""
+
     def __init__(self, settings: SlurmSettings) -> None:
         self.interval_s = settings.interval_s
         self._programs = programs.SlurmPrograms(settings)

@@ -60,6 +60,7 @@ class ZmqTransport:
     :param own_key: this node's key pair; None only if it has neither peers nor a listener.
     :param peers: the allow-list, which gives each peer's name, key and optional address.
     :param max_in_flight: maximum number of pending requests to one peer; further ones raise :class:`BusyError`.
+    :param awaits_peers: allow a listener without peers, because a reload will add them.
 
     *Errors*: :class:`BadRequest` if peers conflict with each other or with this node, or for a listener without a key
     or without peers.
@@ -73,7 +74,9 @@ class ZmqTransport:
         settings: Settings | None = None,
         *,
         max_in_flight: int = MAX_IN_FLIGHT,
+        awaits_peers: bool = False,
     ) -> None:
+        self._awaits_peers = awaits_peers
         self.name = own_name
         self.settings = settings or Settings()
         self._key = own_key
@@ -98,7 +101,7 @@ class ZmqTransport:
         *Errors*: :class:`BadRequest` for invalid peers or an unusable key file.
         """
         settings = box.settings if isinstance(box.settings, Settings) else Settings()
-        return cls(box.name, _load_key(box, settings), box.peers, settings)
+        return cls(box.name, _load_key(box, settings), box.peers, settings, awaits_peers=box.awaits_peers)
 
     def prepare(self, box: BoxFacts) -> Callable[[], None]:
         """Prepare a config reload: read the key file again, and validate the new list of peers, ``box.peers``.
@@ -331,7 +334,7 @@ class ZmqTransport:
             return
         if self._key is None:
             raise BadRequest(f"cannot listen on {self.settings.listen}: this node has no key", hint=NEW_KEY_HINT)
-        if not len(self._book):
+        if not (len(self._book) or self._awaits_peers):
             raise BadRequest(
                 f"cannot listen on {self.settings.listen}: this node has no peers",
                 hint="add a peer with 'sotbus keys trust', or remove listen from [plugin.zmq]",

@@ -15,10 +15,11 @@ import time
 
 from sotbus.comm.folder import make_folders
 from sotbus.comm.session import node_presence
+from sotbus.comm.session.pool import HOST_VARIABLES, LoginPool, read_pool
 from sotbus.errors import ConfigError, NeedsNode, SotbusError
 from sotbus.files import open_regular, read_to_end
 from sotbus.machine import NO_NODE, harnesses, system
-from sotbus.machine.runtime_folder import find_node_sockets, find_own_lock_sockets
+from sotbus.machine.runtime_folder import find_node_sockets, find_own_lock_sockets, make_private_folder, runtime_folder
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -38,6 +39,13 @@ RECORD_ENDING = ".setup.json"
 
 RECORD_ERRORS = (SotbusError, OSError, ValueError, LookupError, TypeError, AttributeError)
 """The errors from reading and using a record that may have any content."""
+
+OTHER_SETTINGS = "the node was set up for another config, comm folder or socket"
+
+NOT_YET = ("the node has not started", "if that lasts, run 'sotbus doctor'")
+
+FAILURE, FAILURE_BYTES = "failure", 2000
+"""The file in which a failed enrolment leaves its cause and its remedy, on two lines; and how much of it is shown."""
 
 START_S = 10.0
 """Seconds after which clients stop waiting for a node that is still starting."""
@@ -117,10 +125,25 @@ def ensure_node(client: Client, wait_s: float) -> bool:
     - if the caller uses a different config file or comm folder (``~/.sot-comm``) than ``sotbus setup`` did;
     - if the caller is in a sandbox that ``sotbus setup`` was not in, where the node could not see the host's agents.
 
+    A host of a login pool is enrolled first, which also starts its node. Nothing starts there from inside a batch job.
+
     :param wait_s: how long to wait for a starting node, in seconds; 0 starts it without waiting.
     """
-    config, path = client.settings.autostart_config, client.settings.setup_record
-    if config is None or path is None or not system.may_run_node():
+    path, deadline = client.settings.setup_record, time.monotonic() + wait_s
+    if path is None or not system.may_run_node():
+        return False
+    try:
+        if pool := _own_pool(client):
+            if barrier(pool, client):
+                return is_up(client)
+            is_due = read_record(path).get("pool") != pool.stamp and not is_stopped(path)
+            is_running = is_due and start(enrolment(pool, client), client, wait_s)
+            client.settings.reread()
+            if is_running:
+                return True
+    except RECORD_ERRORS:
+        pass  # a node that is set up can start without the pool
+    if (config := client.settings.autostart_config) is None:
         return False
     try:
         if is_up(client):
@@ -128,9 +151,42 @@ def ensure_node(client: Client, wait_s: float) -> bool:
         launch = read_record(path)["node"]
         if is_stopped(path) or not serves(launch, client, config) or wrong_place(launch, client):
             return False
-        return start(launch, client, wait_s)
+        return start(launch, client, max(0.0, deadline - time.monotonic()))
     except RECORD_ERRORS:
         return False
+
+
+def _own_pool(client: Client) -> LoginPool | None:
+    """Return the login pool, if the client belongs to one and may enrol its host. *Errors*: ConfigError."""
+    path = client.settings.setup_record
+    pool = read_pool(os.path.dirname(path)) if path and client.settings.may_enrol else None
+    return pool if pool and is_in(pool, client) else None
+
+
+def is_in(pool: LoginPool, client: Client) -> bool:
+    """Check that the client's host matches the pool's pattern, and that it uses the pool's config and comm folder."""
+    own = (client.settings.setup_record or "").removesuffix(RECORD_ENDING) + ".toml"
+    launch = {"environ": pool.node["environ"] | {"SOTBUS_CONFIG": own}}
+    return serves(launch, client, client.environ.get("SOTBUS_CONFIG") or own) and pool.admits(client.box.declared_host)
+
+
+def barrier(pool: LoginPool, client: Client) -> tuple[str, str] | None:
+    """Return the cause and the remedy if a process on a pool's host must not start the node, or else None."""
+    if sign := pool.job_sign(client.environ):
+        return (
+            f"this process is part of a batch job ({sign}), and does not start a node there",
+            f"run 'sotbus node restart' on {client.box.declared_host} outside the job",
+        )
+    return wrong_place(pool.node, client)
+
+
+def enrolment(pool: LoginPool, client: Client) -> dict[str, Any]:
+    """Return the launch with which :func:`start` enrols this host in a pool. *Errors*: FolderError.
+
+    Its lock and its log are in the runtime folder, the only one that is known to be local to this host.
+    """
+    make_private_folder(folder := runtime_folder(client.environ))
+    return pool.node | {"state": f"{folder}/pool", "arguments": ["setup", "--enrol"], "renewed": HOST_VARIABLES}
 
 
 def why_no_node(client: Client) -> str:
@@ -154,10 +210,17 @@ def refusal(client: Client) -> tuple[str, str] | None:
     path, host = client.settings.setup_record, client.box.declared_host
     if path is None:
         return None
-    if launch := (record := read_record(path)).get("node"):
+    record, pool = read_record(path), read_pool(os.path.dirname(path))
+    if pool and is_in(pool, client):
+        return barrier(pool, client) or (None if record.get("pool") == pool.stamp else _failed_enrolment(client))
+    if launch := record.get("node"):
         return None if record.get("unit") else wrong_place(launch, client)
     if node_presence.is_contained(client):
         return node_presence.why_out_of_reach(client)
+    if pool and not pool.admits(host):
+        return f"{host} has no node, because it is not in the login pool '{pool.hosts}'", outside_remedy(pool, host)
+    if pool:
+        return OTHER_SETTINGS, "run 'sotbus doctor'"
     if others := hosts_set_up(os.path.dirname(path)):
         cause = f"sotbus is set up on {', '.join(others[:3])}, but not on {host}, which shares the home folder"
         return cause, pool_remedy(others[0], host)
@@ -176,16 +239,34 @@ def uses_host_node(client: Client) -> bool:
         return False
 
 
+def caller_refusal(client: Client) -> tuple[str, str] | None:
+    """Return the cause and the remedy if the caller is in a sandbox or job where no node may start, or else None."""
+    if pool := _own_pool(client):
+        return barrier(pool, client)
+    return wrong_place(read_record(client.settings.setup_record or "").get("node", {}), client)
+
+
+def _failed_enrolment(client: Client) -> tuple[str, str] | None:
+    try:
+        with open(f"{runtime_folder(client.environ)}/pool/{FAILURE}", encoding="utf-8", errors="replace") as file:
+            cause, _, remedy = file.read(FAILURE_BYTES).partition("\n")
+    except OSError:
+        return None
+    return f"{client.box.declared_host} could not join the login pool: {cause}", remedy or "run 'sotbus setup' there"
+
+
 def _not_started(client: Client) -> tuple[str, str]:
     path, config = client.settings.setup_record, client.settings.autostart_config
     launch = read_record(path).get("node") if path else None
     if not (path and launch):
+        if path and read_pool(os.path.dirname(path)):
+            return NOT_YET
         return f"sotbus is not set up on {client.box.declared_host}", "run 'sotbus setup'"
     if is_stopped(path):
         return "the node was stopped with 'sotbus node stop'", "run 'sotbus node restart'"
     if config and not serves(launch, client, config):
-        return "the node was set up for another config, comm folder or socket", "run 'sotbus doctor'"
-    return "the node has not started", "if that lasts, run 'sotbus doctor'"
+        return OTHER_SETTINGS, "run 'sotbus doctor'"
+    return NOT_YET
 
 
 def wrong_place(launch: Mapping[str, Any], client: Client) -> tuple[str, str] | None:
@@ -211,6 +292,11 @@ def hosts_set_up(config_folder: str) -> list[str]:
     except OSError:
         return []
     return sorted(name.removesuffix(RECORD_ENDING) for name in names if name.endswith(RECORD_ENDING))
+
+
+def outside_remedy(pool: LoginPool, host: str) -> str:
+    """Return the advice for a host that does not match a pool's pattern."""
+    return f"use a host of the pool, or if {host} is a login host, run: sotbus setup --pool '{pool.hosts},{host}'"
 
 
 def pool_remedy(first: str, other: str) -> str:
@@ -346,7 +432,14 @@ def _spawn(launch: Mapping[str, Any], lock: int, caller: Mapping[str, str]) -> N
     log = open_log(path)
     try:
         subprocess.run(
-            ["/bin/sh", "-c", DETACH, "sh", *launch["command"], "serve", "--detached", path],
+            [
+                "/bin/sh",
+                "-c",
+                DETACH,
+                "sh",
+                *launch["command"],
+                *launch.get("arguments", ("serve", "--detached", path)),
+            ],
             stdin=lock,
             stdout=subprocess.DEVNULL,
             stderr=log,

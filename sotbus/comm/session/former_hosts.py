@@ -10,6 +10,7 @@ import os
 from sotbus.comm.folder import read_file
 from sotbus.comm.lock.boots import PREFIX, Boots
 from sotbus.comm.registry.entry import PROCESS_FIELDS, Entry
+from sotbus.comm.session.pool import card_path
 from sotbus.files import is_there
 from sotbus.machine import mounts
 from sotbus.machine.processes import pid_namespace
@@ -48,6 +49,8 @@ def former_hosts(folder: Folder, box: Box, config_folder: str, agents: dict[str,
     - On any mount, the file ``state/box.<host>.<machine-id>``, if this machine wrote it and a clone did not (see
       :mod:`sotbus.comm.lock.boots`).
 
+    The hosts of a login pool are left out, since diskless ones may have the same machine ID.
+
     :param agents: the registry's entries.
     """
     own_pids = pid_namespace(os.getpid(), box.proc) or ""
@@ -68,7 +71,7 @@ def former_hosts(folder: Folder, box: Box, config_folder: str, agents: dict[str,
             host = name.removeprefix(PREFIX).removesuffix(end)
             if name == f"{PREFIX}{host}{end}" and boots.is_own(f"{folder.state}/{name}", host in live):
                 found.add(host)
-    return sorted(found - {box.declared_host, ""})
+    return sorted(host for host in found - {box.declared_host, ""} if not is_there(card_path(config_folder, host)))
 
 
 def move(folder: Folder, registry: Registry, box: Box, config_folder: str, old: str, bound_s: float) -> Iterator[str]:

@@ -11,6 +11,7 @@ from contextlib import closing
 from sotbus.client.node import SOCKET
 from sotbus.comm.mailbox.state_folder import find_state_folder
 from sotbus.comm.session import autostart
+from sotbus.comm.session.pool import read_pool
 from sotbus.config.loader import config_folder, setup_record
 from sotbus.doctor.check import Check, NotChecked, fault, ok, warning
 from sotbus.doctor.place import Place
@@ -57,6 +58,8 @@ def obstacle(place: Place, *, is_needed: bool) -> Check | None:
         return fault(f"the node cannot start, because {shlex.join(launch['command'])} fails: {failure}", SETUP)
     if refused := autostart.refusal(client):
         return (fault if is_needed or launch else warning)(f"no node is running: {refused[0]}", refused[1])
+    if not record.node and read_pool(config_folder(place.environ)):
+        return ok("no node is running yet; the first agent on this host of the login pool starts one")
     is_used = is_needed or launch or find_state_folder(client)[1]
     is_default = {"state": not config.node_state, "socket": not (config.node_socket or config.node_agent_socket)}
     found = None

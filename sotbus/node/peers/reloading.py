@@ -41,6 +41,9 @@ class Reloading:
         self._done = done
         self._thread = trio.CapacityLimiter(1)
 
+    def request(self) -> None:
+        self.wanted.set()
+
     async def run(self) -> None:
         """Reload until cancelled; a request that comes during a reload causes one more after it."""
         while True:

@@ -1,0 +1,50 @@
+"""The cards through which the nodes of a login pool learn each other's keys (docs/adr/0021-login-pools.md).
+
+A card is a peers file with one entry: the one that the other hosts should have for its writer. Each host writes only
+its own card and its own peers file, so hosts that enrol at once need no lock between them.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from sotbus.comm.session.pool import card_path, members
+from sotbus.comm.settings import HUB
+from sotbus.config import peers, peers_edit
+from sotbus.config.peers import Peer
+from sotbus.errors import ConfigError
+
+
+def read_card(config_folder: str, host: str) -> Peer | None:
+    """Return the entry on a host's card, or None if the host is not enrolled. *Errors*: ConfigError."""
+    return next(iter(peers.read(card_path(config_folder, host))), None)
+
+
+def trust_members(config_folder: str, host: str) -> None:
+    """Copy the cards that concern ``host`` to its peers file: the first host's, or on that host all the others.
+
+    An existing entry keeps its rights, its nickname and its transport.
+
+    *Errors*: OSError; ConfigError for the first unusable card, after the others were copied.
+    """
+    path, own = peers.peers_file(config_folder, host), read_card(config_folder, host)
+    known, problems = peers.read(path), []
+    for member in members(config_folder) if own else ():
+        try:
+            card = read_card(config_folder, member)
+            if own and card and (card.role == HUB) != (own.role == HUB):
+                old = next((peer for peer in known if peer.is_called(card.name)), None)
+                if (new := _updated(old, card)) != old:
+                    peers_edit.put(path, new)
+        except ConfigError as error:
+            problems.append(error)
+    if problems:
+        raise problems[0]
+
+
+def _updated(old: Peer | None, card: Peer) -> Peer:
+    if old is None or not old.is_federated or old.role != card.role:
+        return card
+    if old.via:
+        return replace(old, view=False)
+    return replace(old, view=False, public_key=card.public_key, address=card.address or old.address)

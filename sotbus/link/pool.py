@@ -1,0 +1,293 @@
+"""A host's part in a login pool: enrolling it, keeping its card current, and removing it (docs/login-pools.md)."""
+
+from __future__ import annotations
+
+import errno
+import os
+import signal
+import stat
+import subprocess
+from collections.abc import Collection
+from contextlib import closing, suppress
+from typing import Any
+
+import tomlkit
+
+from sotbus.comm.folder import remove_quietly
+from sotbus.comm.lock import gate
+from sotbus.comm.lock.managers import is_fallback
+from sotbus.comm.session import autostart
+from sotbus.comm.session.pool import LoginPool, card_path, cards_folder, members, read_pool
+from sotbus.comm.settings import GUEST, HUB
+from sotbus.config import documents, key_file, loader, peers
+from sotbus.config.node_name import own_user
+from sotbus.config.peers import Peer
+from sotbus.config.pool_cards import read_card, trust_members
+from sotbus.errors import ConfigError, SotbusError
+from sotbus.label import HUMAN
+from sotbus.link import config_edit, endpoints, planning, probes
+from sotbus.link.facts import write_peers
+from sotbus.link.local import LocalBox
+from sotbus.machine import installation
+from sotbus.machine.box import Box
+from sotbus.machine.runtime_folder import runtime_folder
+from sotbus.node.preflight import why_not_makeable
+from sotbus.node.store.database import make_folder, network_mount
+from sotbus.plugin.manager import Plugins
+from sotbus.plugin.own_node import OwnNode
+from sotbus.setup import node_steps, systemd
+from sotbus.setup.control import START_S, NodeControl
+from sotbus.setup.plan import SetupPlan
+
+HOST_KEYS = (
+    ("box",),
+    ("topology",),
+    ("http", "listen"),
+    *(("node", key) for key in ("state", "socket", "agent_socket", "key_file", "autostart")),
+)
+"""The settings that concern one host, and are not copied from the first host. Nor are transports, which may listen."""
+
+HEADER = """\
+# Written for the login pool from {first}.toml. Edit that file, then run 'sotbus setup'.
+# Only [box], [topology], transports, http.listen and the paths in [node] are kept from this one.
+"""
+
+
+def config_folder() -> str:
+    return loader.config_folder(os.environ)
+
+
+def ensure_enrolled(box: Box) -> None:
+    """Enrol this host as a hook would, if it belongs to a pool and has no node yet. *Errors*: SotbusError, OSError."""
+    node, pool = NodeControl(box), read_pool(config_folder())
+    if node.record.node or pool is None or not autostart.is_in(pool, node.client):
+        return
+    if not autostart.barrier(pool, node.client):
+        autostart.start(autostart.enrolment(pool, node.client), node.client, START_S, force=True)
+    if not autostart.is_up(node.client):
+        cause, remedy = autostart.refusal(node.client) or autostart.NOT_YET
+        raise SotbusError(cause, hint=remedy)
+
+
+def open_box(box: Box) -> LocalBox:
+    """Return this box for linking. A pool's host is enrolled first, so that a link goes to the pool's hub."""
+    ensure_enrolled(box)
+    return LocalBox(box)
+
+
+def enrol_on_demand(box: Box) -> None:
+    """Enrol this host for :func:`sotbus.comm.session.autostart.start`, which passes its lock as standard input.
+
+    *Errors*: SotbusError, OSError. The error is also left where ``why_no_node`` finds it.
+    """
+    failure = f"{runtime_folder(os.environ)}/pool/{autostart.FAILURE}"
+    signal.pthread_sigmask(signal.SIG_SETMASK, ())  # the mask is inherited from whoever started this process
+    try:
+        node, pool = NodeControl(box), read_pool(config_folder())
+        if pool is None or not autostart.is_in(pool, node.client):
+            raise ConfigError(f"{box.declared_host} is not in a login pool", hint="run 'sotbus setup --pool PATTERN'")
+        if refused := autostart.barrier(pool, node.client):
+            raise SotbusError(refused[0], hint=refused[1])
+        enrol(node, pool)
+    except (SotbusError, OSError) as error:
+        with suppress(OSError), open(failure, "w", encoding="utf-8", errors="replace") as file:
+            file.write(f"{' '.join(str(error).splitlines())}\n{getattr(error, 'hint', '')}")
+        raise
+    remove_quietly(failure)
+    if stat.S_ISREG(os.fstat(0).st_mode):
+        with suppress(OSError):
+            os.ftruncate(0, 0)  # an empty lock file means success
+
+
+def enrol(node: NodeControl, pool: LoginPool, state: str | None = None) -> list[str]:
+    """Give this host its config, key, card and running node, or bring them up to date. Return notes for the user.
+
+    :param state: the state folder that the user asked for.
+
+    *Errors*: SotbusError, OSError. Another call completes the work.
+    """
+    record, host = node.record, node.box.declared_host
+    if host != pool.first:
+        _check_guest(node, pool)
+        if record.enrolled or not (record.node or os.path.lexists(loader.host_file(os.environ, host))):
+            record.enrolled = True
+            record.systemd = record.systemd if record.node else pool.systemd
+            record.save()
+            _copy_config(node, pool, needs_state=not state)
+    connect(node, pool.first, listen_address(node) if host == pool.first else "")
+    if not node.box.machine_id:
+        subprocess.run([*installation.command(), "init"], stdin=subprocess.DEVNULL, capture_output=True, check=False)
+        node.reload()
+    plan = SetupPlan()
+    node_steps.install(plan, node, pool.agents, state)
+    for step in plan.steps:
+        step.apply()
+    record.pool = pool.stamp
+    record.save()
+    return plan.notes
+
+
+def _check_guest(node: NodeControl, pool: LoginPool) -> None:
+    host, folder, hub = node.box.declared_host, node.client.folder, node.config.hub or pool.first
+    if hub.lower() != pool.first.lower():
+        raise ConfigError(
+            f"{host} already has the hub {hub}, so it cannot join the pool of {pool.first}",
+            hint=f"remove its links with 'sotbus unlink' on {host}, or leave it out of the pattern",
+        )
+    identity = gate.own_identity(folder, node.box)
+    if identity and is_fallback(identity) and gate.allows(gate.read(folder), identity):
+        raise ConfigError(
+            f"{host} has the machine ID of {pool.first}, and their locks on {folder.root} may not exclude each other",
+            hint="give each host its own /etc/machine-id, or use a file system whose locks are shared "
+            "(docs/shared-folders.md)",
+        )
+
+
+def _copy_config(node: NodeControl, pool: LoginPool, *, needs_state: bool) -> None:
+    """Write this host's config: the first host's settings, and those of its own that concern only itself."""
+    host, source = node.box.declared_host, loader.host_file(os.environ, pool.first)
+    path, first = loader.host_file(os.environ, host), loader.load(source)
+    own, new = documents.load(path), documents.load(source)
+    transports = _transports({*first.plugins, *own.get("plugins", ())}, host)
+    for keys in (*HOST_KEYS, *(("plugin", name) for name in transports)):
+        documents.discard(new, keys)
+        if (value := _value(own, keys)) is not None:
+            documents.put(new, keys, value)
+    new["plugins"] = [name for name in first.plugins if name not in transports]
+    new["plugins"] += [name for name in own.get("plugins", ()) if name in transports]
+    if "@" not in (inbox := first.human_inbox or HUMAN):  # one inbox, wherever the person logs in next
+        new.setdefault("human", {})["inbox"] = f"{inbox}@{OwnNode.of(first, pool.first).name}"
+    if needs_state and not _value(new, ("node", "state")):
+        make_folder(state := _choose_state(node, first))
+        documents.put(new, ("node", "state"), state)
+    if new != own:
+        documents.write(path, HEADER.format(first=pool.first) + tomlkit.dumps(new))
+    node.reload()
+
+
+def _transports(names: Collection[str], host: str) -> list[str]:
+    return list(Plugins.load(sorted(names), lambda _: None).addresses(host))
+
+
+def _value(document: Any, keys: tuple[str, ...]) -> object:
+    for key in keys:
+        document = document.get(key) if isinstance(document, dict) else None
+    return document
+
+
+def _choose_state(node: NodeControl, first: loader.Config) -> str:
+    """Choose a state folder beside the path that the first host uses, or else where setup would propose one.
+
+    Its name ends with the host, in case the folder above it is shared after all.
+    """
+    host, mounts = node.box.declared_host, node.box.mountinfo()
+    if first.node_state:
+        path = f"{first.node_state.rstrip('/')}-{host}"
+        if not network_mount(path, mounts) and (os.path.isdir(path) or not why_not_makeable(path)):
+            return path
+    return f"{node_steps.propose_state(own_user(first, host), mounts)}-{host}"
+
+
+def _configured_listen(node: NodeControl) -> str:
+    return str(node.config.plugin_tables.get(config_edit.DEFAULT, {}).get("listen", ""))
+
+
+def listen_address(node: NodeControl) -> str:
+    """Return the address on which the first host listens: the configured one, or one with a free port."""
+    return _configured_listen(node) or probes.free_listen()
+
+
+def can_move(listen: str) -> bool:
+    """Return whether a node may leave this port for another. One outside the default range was the user's choice."""
+    return endpoints.split(listen)[1] - probes.FIRST_PORT in range(probes.PORTS)
+
+
+def connect(node: NodeControl, first: str, listen: str) -> None:
+    """Write this host's key, link settings and card, and trust the other hosts. *Errors*: SotbusError, OSError."""
+    with closing(LocalBox(node.box)) as local:
+        local.enter_pool(first, listen)
+        local.commit()
+    node.reload()
+    _write_card(node)
+    trust_members(config_folder(), node.box.declared_host)
+
+
+def _write_card(node: NodeControl) -> None:
+    host, folder = node.box.declared_host, config_folder()
+    own, role = OwnNode.of(node.config, host), HUB if node.client.topology.names(host) else GUEST
+    key = key_file.load_key_pair(key_file.key_path(node.config.node_key_file, folder, host)).public
+    address = None
+    if role == HUB:
+        bound, port = endpoints.split(_configured_listen(node))
+        address = endpoints.join(os.uname().nodename if bound in endpoints.ALL_INTERFACES else bound, port)
+    rights = {"allow": planning.GRANTS[role], "same_user": True, "default_route": role == HUB, "hold": planning.HOLD}
+    text = write_peers([Peer(own.user, own.host, key, role, address, view=False, **rights)])  # type: ignore[arg-type]
+    if text != documents.read(card_path(folder, host)):
+        documents.write(card_path(folder, host), text)
+
+
+def prepare_start(box: Box) -> None:
+    """Before an enrolled host's node starts, leave a port that another program has taken, and update the card.
+
+    *Errors*: SotbusError, OSError, ValueError.
+    """
+    node = NodeControl(box)
+    if not node.is_recorded or node.pid():
+        return
+    listen = _configured_listen(node)
+    if listen and node.client.topology.names(box.declared_host) and can_move(listen) and _is_taken(listen):
+        moved = probes.free_listen(host=endpoints.split(listen)[0])
+        documents.edit(node.config.path or "", lambda config: config_edit.add("", moved, config))
+        node.reload()
+    _write_card(node)
+
+
+def _is_taken(listen: str) -> bool:
+    try:
+        probes.bind(listen).close()
+    except OSError as error:
+        return error.errno == errno.EADDRINUSE
+    return False
+
+
+def dismiss(node: NodeControl, hosts: Collection[str]) -> None:
+    """Take hosts out of the pool by editing their files in the shared home. *Errors*: SotbusError, OSError.
+
+    A host that the pool set up loses its setup, and its node then stops by itself. Any other host, and this one, loses
+    only its links in the pool. No mail is deleted.
+    """
+    folder, everyone = config_folder(), members(config_folder())
+    names = {}
+    for host in everyone:
+        with suppress(ConfigError):
+            names[host] = card.name if (card := read_card(folder, host)) else ""
+    for host in everyone:
+        is_here = host == node.box.declared_host
+        with closing(LocalBox(node.box if is_here else Box(host, host, None, None))) as local:
+            record = node.record if is_here else local.node.record
+            if host in hosts and record.enrolled and not is_here:
+                _delete_setup(host, record.unit)
+                continue
+            if host in hosts:
+                remove_quietly(card_path(folder, host))
+                record.pool, record.enrolled = "", False
+                record.save()
+            local.leave_pool([name for other, name in names.items() if other in hosts or host in hosts])
+            local.commit()
+    with suppress(OSError):
+        os.utime(cards_folder(folder))  # the remaining nodes reload their peers when the folder changes
+        os.rmdir(cards_folder(folder))
+    node.reload()
+
+
+def _delete_setup(host: str, unit: str) -> None:
+    folder, record = config_folder(), loader.setup_record(os.environ, host)
+    if unit:
+        systemd.remove(unit)
+    own, trusted = loader.host_file(os.environ, host), peers.peers_file(folder, host)
+    memo = own.removesuffix(".toml") + ".links.json"
+    locks = (f"{path}.lock" for path in (trusted, memo))
+    for path in (record, autostart.stop_marker(record), own, trusted, memo, *locks):
+        remove_quietly(path)
+    remove_quietly(key_file.key_path(None, folder, host))
+    remove_quietly(card_path(folder, host))  # last: its node then checks whether the record is gone too

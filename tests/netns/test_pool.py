@@ -1,0 +1,179 @@
+"""Login pools: hosts with one home, ordinary users, and a laptop behind a jump host."""
+
+import json
+import subprocess
+import sys
+
+import pytest
+from netns.boxes import wait_until
+from support.pool_agent import agent_command
+
+pytestmark = pytest.mark.lab
+
+FIRST, SECOND, THIRD, OUTSIDE = "gpu", "node1", "desk", "lab"
+
+POOL = "sotbus setup --yes --pool 'gpu,node*,d?sk'"
+
+
+def hosts(network, *names):
+    return [network.shell(name, nfs_home=True) for name in names]
+
+
+def start_agent(shell, handle, *, wait=True, work=":", environ=""):
+    shell.run(f"mkdir -p ~/{handle}; (cd ~/{handle}; {environ} {agent_command(handle, work)} >log 2>&1 &)")
+    return greeting(shell, handle) if wait else ""
+
+
+def greeting(shell, handle):
+    log = shell.home / handle / "log"
+    wait_until(lambda: log.exists() and "started" in log.read_text(), f"the start of {handle}", 60)
+    return log.read_text()
+
+
+def check(shell, name):
+    return next(found for found in json.loads(shell.run("sotbus doctor --json", None)) if found["name"] == name)
+
+
+def wait_for_link(shell, host):
+    wait_until(lambda: f"ann.{host}: up" in shell.run(f"sotbus peers ann.{host}", None), f"the link to {host}", 60)
+
+
+def node_pid(shell):
+    output = shell.run("sotbus node --json", None)
+    return json.loads(output)["pid"] if output.startswith("{") else None
+
+
+def crash(shell):
+    shell.run(f"kill -KILL {node_pid(shell)}")
+    wait_until(lambda: not node_pid(shell), "the end of the node")
+
+
+def clone_machine_id(original, *others):
+    """Make hosts look diskless: one machine ID, but each its own boot."""
+    for number, shell in enumerate(others):
+        box = shell.box
+        (box.base / "machine-id").write_text((original.box.base / "machine-id").read_text())
+        (box.base / "boot").write_text(f"{number:08}-0000-4000-8000-000000000000\n")
+        mount = ["mount", "-n", "--bind", "/run/box/boot", "/proc/sys/kernel/random/boot_id"]
+        subprocess.run(["nsenter", "--target", str(box.pid), "--mount", *mount], check=True)
+
+
+def test_hosts_enrol_at_once_and_outlive_the_first_host_and_its_port(network):
+    first, second, third = hosts(network, FIRST, SECOND, THIRD)
+    clone_machine_id(first, second, third)
+    plan = first.run(POOL.replace("--yes", ""), 2)
+    assert "gpu is their hub: open TCP port 7710 on all interfaces" in plan
+    assert first.box.open_ports() == set()
+    first.run(POOL)
+    assert "the first agent on this host" in check(second, "node")["text"]
+
+    for shell, handle in ((second, "two"), (third, "three")):
+        start_agent(shell, handle, wait=False)
+    assert "two@ann.node1" in greeting(second, "two")
+    assert "three@ann.desk" in greeting(third, "three")
+    first.run("sotbus join --name one")
+    for to in ("two", "@three", "two@node1"):
+        assert "answer of" in first.run(f"sotbus ask --wait 60s {to} question")
+    assert "answer of three" in second.run("sotbus join --name me && sotbus ask --wait 60s three@desk question")
+    assert [shell.box.open_ports() for shell in (first, second, third)] == [{7710}, set(), set()]
+    assert len({shell.files()[f"{shell.box.name}.key"] for shell in (first, second, third)}) == 3
+    assert "node.db" in second.run("ls /var/tmp/sotbus-state-1000-node1")
+    second.run("sotbus send human 'for the person'")
+    assert "for the person" in first.run("sotbus human")
+    for shell in (first, second):
+        assert "with the hub gpu; enrolled: desk, gpu, node1" in shell.run("sotbus doctor")
+
+    third.run("sotbus node stop")
+    assert "answer of two" in first.run("sotbus ask --wait 60s two question")
+    assert "not connected now: desk" in first.run("sotbus doctor")
+    crash(first)
+    assert "answer of two" in second.run("sotbus ask --wait 60s two question")
+    assert second.run("sotbus send one@gpu later").startswith("held")
+    assert "sotbus node restart' on gpu" in check(second, "login-pool")["remedy"]
+
+    squatter = "import socket, time; s = socket.create_server(('', 7710)); time.sleep(600)"
+    network.shell(FIRST, "bob").run(f'{sys.executable} -c "{squatter}" >/dev/null 2>&1 &')
+    wait_until(lambda: first.box.open_ports() == {7710}, "the other user's program")
+    assert "later" in first.run("sotbus poll --wait 60")
+    assert first.box.open_ports() == {7710, 7711}
+
+
+def test_only_matching_hosts_outside_jobs_get_a_node_until_the_pool_ends(network):
+    first, second, third, outside = hosts(network, FIRST, SECOND, THIRD, OUTSIDE)
+    assert "does not match this host, gpu" in first.run("sotbus setup --yes --pool 'login*'", 1)
+    assert "not a pattern of host names" in first.run("sotbus setup --yes --pool 'a b'", 2)
+    third.run("sotbus setup --yes")
+    before = third.config.read_text()
+    first.run(POOL)
+    assert "not in the login pool" in outside.run("sotbus recipients", 1)
+    assert "SLURM_JOB_ID is set" in second.run("export SLURM_JOB_ID=7; sotbus join; sotbus recipients", 1)
+    assert "part of a batch job" in second.run("sotbus node restart", 1)
+    assert "part of a batch job" in check(second, "node")["text"]
+    assert not [name for name in second.files() if name.startswith((SECOND, OUTSIDE))]
+    second.run("unset SLURM_JOB_ID; sotbus recipients")
+    third.run("sotbus join")  # its node was running before the pool
+    for host in (SECOND, THIRD):
+        wait_for_link(first, host)
+    assert "linked through the login pool" in first.run("sotbus unlink node1 --yes", 1)
+
+    first.run("sed -i 's/^budget = 30/budget = 7/' ~/.config/sotbus/gpu.toml")
+    assert "'gpu,node*,d?sk'" in second.run("sotbus setup --yes").replace('"', "'")
+    assert "budget = 7" in second.config.read_text()
+
+    first.run("sotbus setup --yes --pool gpu,desk")
+    wait_until(lambda: not node_pid(second), "the end of the second node")
+    assert not [path for path in second.folder.iterdir() if path.name.startswith(SECOND)]
+    assert list(first.peers()) == ["ann.desk"]
+    assert "node.db" in second.run("ls /var/tmp/sotbus-state-1000-node1")
+
+    assert "desk keeps the node" in first.run("sotbus setup --yes --no-pool")
+    assert (first.peers(), third.peers(), first.settings(), first.box.open_ports()) == ({}, {}, (None, None), set())
+    assert third.config.read_text() == before
+    assert node_pid(third)
+
+    first.run(POOL)
+    second.run("sotbus node restart")
+    first.run("sotbus setup --yes --remove")
+    wait_until(lambda: not node_pid(second), "the end of the second node")
+    assert not list(first.folder.glob("pool*"))
+    assert first.box.open_ports() == set()
+
+
+@pytest.mark.parametrize("links_first", [True, False])
+def test_a_laptop_reaches_every_host_and_gets_an_answer_after_its_sleep(network, links_first):
+    first, second = hosts(network, FIRST, SECOND)
+    laptop = network.shell("laptop")
+    network.box(OUTSIDE)
+    for shell in (first, second):
+        shell.box.filter(f"ip saddr {laptop.box.address} reject")
+    laptop.run("cp ~/.ssh/config ~/.ssh/common")
+
+    def lead_to(host):
+        laptop.write(".ssh/config", f"Host cluster\n HostName {host}\n ProxyJump {OUTSIDE}\nMatch all\nInclude common")
+
+    if links_first:
+        lead_to(FIRST)
+        laptop.run("sotbus link cluster --via ssh --roaming --yes")
+        assert "run this command on gpu" in second.run(POOL, 1)
+        first.run(POOL)
+        lead_to(SECOND)
+    else:
+        first.run(POOL)
+        lead_to(SECOND)
+        assert "Linked ann.laptop and ann.gpu" in laptop.run("sotbus link cluster --via ssh --roaming --yes")
+    start_agent(second, "trainer", work="until [ -e ~/gate ]; do sleep 0.1; done")
+    crash(first)  # as after a reboot: the laptop's next login starts it, through the second host
+    wait_until(lambda: "@node1 " in laptop.run("sotbus recipients", None), "the agent in the list", 60)
+    laptop.run("sotbus join --name me")
+    targets = ("trainer@node1", "trainer@gpu")  # the hub also answers for every handle of the pool
+    for to in targets:
+        assert laptop.run(f"sotbus send {to} train").startswith("delivered")
+
+    laptop.run("sotbus node stop")
+    second.run("touch ~/gate")
+    log = second.home / "trainer/log"
+    wait_until(lambda: log.read_text().count("held ->") == len(targets), "the held answers", 60)
+    laptop.run("sotbus node restart")
+    wait_until(lambda: laptop.run("sotbus log").count("answer of trainer") == len(targets), "the answers", 60)
+    laptop.run("sotbus unlink gpu --yes")
+    assert first.settings() == (FIRST, "tcp://*:7710")
