@@ -16,6 +16,7 @@ from sotbus.doctor.check import FAULT, OK
 from sotbus.doctor.prove import round_trip
 from sotbus.errors import EX_FAILED, SotbusError, UsageError
 from sotbus.link import pool, pool_steps
+from sotbus.machine import system
 from sotbus.setup import agent_steps, node_steps, trial_steps
 from sotbus.setup.control import NodeControl
 from sotbus.setup.plan import SetupPlan
@@ -27,6 +28,8 @@ AGAIN = "fix that and run this command again; finished steps are kept"
 def run_setup(given: Namespace) -> int:
     if given.remove and (given.permissions, given.systemd, given.state, given.pool) != (None, None, None, None):
         raise UsageError("sotbus setup: --remove can only be combined with --yes")
+    if given.pool and not system.SHARES_FOLDERS:
+        raise UsageError("sotbus setup: --pool needs Linux hosts", hint="run it on the cluster, and link this machine")
     if given.enrol:
         watchdog.stop()
         pool.enrol_on_demand(this_box())

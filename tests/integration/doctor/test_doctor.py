@@ -139,7 +139,16 @@ def test_a_healthy_folder_passes_every_check_in_order(seeded: World) -> None:
     assert {name: check.text for name, check in checks.items() if check.status == FAULT} == {}
     skipped = {name for name, check in checks.items() if check.status == SKIPPED}
     lock_checks = {"registry-lock-holder", "registry-lock-age"}
-    assert skipped == {"held-mail", "hooks", "identity", "link-clocks", "linger", "nfs-recovery", *lock_checks}
+    assert skipped == {
+        "held-mail",
+        "hooks",
+        "identity",
+        "link-clocks",
+        "linger",
+        "login-pool",
+        "nfs-recovery",
+        *lock_checks,
+    }
     assert all((check.remedy != "") == (check.status == FAULT) for check in checks.values())
 
 
@@ -737,7 +746,7 @@ def test_doctor_exits_1_and_prints_a_fault_last_with_its_remedy(seeded: World) -
     assert lines[0] == f"{seeded.home} on vm"
     assert [line.split()[:2] for line in lines[-5:-1:2]] == [["fault", "registry-entries"], ["fault", "torn-tail"]]
     assert lines[-2].split()[0] == "->"
-    assert lines[-1] == "2 faults in 35 checks, 8 skipped"
+    assert lines[-1] == "2 faults in 35 checks, 9 skipped"
     columns = {line.index(line.split()[1]) for line in lines[1:-1] if not line.split()[0].startswith("->")}
     assert len(columns) == 1
     assert "\x1b" not in done.stdout
