@@ -40,9 +40,10 @@ def state_note(name: str, state: str, pause: str = "", *, by_person: bool = Fals
             "it; do not send it again"
         )
     if unwakeable:
+        when = "once its turn has ended, " if state in (records.WORKING, records.BLOCKED) else ""
         return (
-            f"{name} is {MEANINGS.get(state, state)}, and nothing can wake it: {unwakeable}. Your message is stored, "
-            "and is read when the session is next active; do not send it again"
+            f"{name} is {MEANINGS.get(state, state)}, and {when}nothing can wake it: {unwakeable}. Your message is "
+            "stored, and is read when the session is next active; do not send it again"
         )
     return f"{name} is {MEANINGS.get(state, state)}"
 
