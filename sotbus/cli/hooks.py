@@ -15,13 +15,16 @@ from sotbus.errors import EX_FAILED, SotbusError, UsageError
 from sotbus.hook.presence import last_event
 from sotbus.plugin.harnesses import installers
 from sotbus.plugin.installer import Installer
-from sotbus.setup import agent_steps
+from sotbus.setup import agent_steps, libraries
 from sotbus.setup.plan import SetupPlan
 from sotbus.setup.record import SetupRecord
 from sotbus.text import quoted
 
 
 def run_hooks(given: Namespace) -> int:
+    plan = SetupPlan()
+    if given.action == "install":
+        libraries.install(plan)
     known = known_installers()
     watchdog.pause()  # the agent's program and the user may take long
     if given.harness is None:
@@ -34,7 +37,7 @@ def run_hooks(given: Namespace) -> int:
     installer = chosen(known, given.harness)
     if given.action == "status":
         return _status([installer])
-    return _install(installer, sure=given.yes) if given.action == "install" else _remove(installer)
+    return _install(plan, installer, sure=given.yes) if given.action == "install" else _remove(installer)
 
 
 def known_installers() -> dict[str, Installer]:
@@ -57,7 +60,7 @@ def chosen(known: Mapping[str, Installer], name: str) -> Installer:
     return known[name]
 
 
-def _install(installer: Installer, *, sure: bool) -> int:
+def _install(plan: SetupPlan, installer: Installer, *, sure: bool) -> int:
     """Install an agent's hooks in each of its profiles (settings folders).
 
     The changes are shown first. The user is asked to confirm them, unless ``sure`` is true.
@@ -77,7 +80,6 @@ def _install(installer: Installer, *, sure: bool) -> int:
         output.err(f"{title} {installer.version()} does not support plugins. Add this to {manual[0]}:")
         output.out(manual[1])
         return EX_FAILED
-    plan = SetupPlan()
     for profile in agent_steps.profiles(installer, _record()):
         agent_steps.connect(plan, profile)
     changes = [line for step in plan.steps for line in (step.description, *step.details)]

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import shlex
 import shutil
-import sys
 from argparse import Namespace
 from collections.abc import Mapping
 
@@ -350,7 +349,7 @@ def write_shim(environ: Mapping[str, str]) -> None:
         also = f"; remove {path}, which sotbus installed" if _is_ours(path) else ""
         output.answer(f"sotd     skipped: {output.shown(theirs)} belongs to another program{also}")
         return
-    sotbus_command = f"{shlex.quote(sys.executable)} -P -m sotbus"
+    sotbus_command = f"{shlex.quote(installation.python())} -P -m sotbus"
     try:
         make_folders(os.path.dirname(path))
         write_file(path, SHIM.format(mark=MARK, sotbus=sotbus_command), 0o755)

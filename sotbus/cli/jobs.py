@@ -14,6 +14,7 @@ from sotbus.comm.session.job_identity import job_environment
 from sotbus.errors import SotbusError, UsageError
 from sotbus.jobs import control
 from sotbus.lean_json import dumps
+from sotbus.machine.installation import without_launcher
 from sotbus.machine.processes import environ_at_start
 from sotbus.text import ago, duration
 from sotbus.wire.operations import ForgetJobRequest
@@ -52,7 +53,7 @@ def run_run(given: Namespace) -> int:
 
 def _job_environ(client: Client) -> dict[str, str]:
     """Return a job's environment, without the locale that Python itself sets in place of the C locale (PEP 538)."""
-    environ = job_environment(client)
+    environ = without_launcher(job_environment(client))
     original = environ_at_start(os.getpid(), client.box.proc)
     if original and environ.get("LC_CTYPE") in ("C.UTF-8", "C.utf8", "UTF-8"):
         del environ["LC_CTYPE"]

@@ -17,6 +17,7 @@ from sotbus.comm.session.session import find_project
 from sotbus.comm.session.spawn import Spawn, Spawned
 from sotbus.errors import SotbusError, UsageError
 from sotbus.machine import harnesses, terminals
+from sotbus.machine.installation import without_launcher
 from sotbus.wire.operations import StatusRequest
 
 START_S = 1.0
@@ -65,7 +66,10 @@ def _start(client: Client, spawn: Spawn, program: str, command: list[str], folde
     agent = harnesses.named(harnesses.recognise_harness(command[:1]))
     if agent:
         command = list(agent.harness.spawn_command(command, has_task=has_task, has_node=_has_node(client)))
-    environ = without_identity(client.environ) | {"SOT_COMM_SELF_FILE": spawn.self_file, "PWD": folder}
+    environ = without_launcher(without_identity(client.environ)) | {
+        "SOT_COMM_SELF_FILE": spawn.self_file,
+        "PWD": folder,
+    }
     terminal: terminals.NewTerminal
     if environ.get("TMUX"):
         terminal = terminals.TmuxWindow(spawn.handle)

@@ -9,7 +9,6 @@ import shlex
 import signal
 import socket
 import subprocess
-import sys
 from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -77,7 +76,7 @@ def start(client: Client, command: JobCommand) -> Job:
     with ours, ours.makefile("rb") as answers:
         ours.settimeout(START_S)
         with theirs:
-            script = [sys.executable, system.SCRIPT_OPTIONS, supervisor.__file__]
+            script = [installation.python(), system.SCRIPT_OPTIONS, supervisor.__file__]
             quiet = subprocess.DEVNULL  # an agent waits until its command's output is closed
             subprocess.run(script, stdin=theirs.fileno(), stdout=quiet, stderr=quiet, env=command.environ, check=False)
         if not (pid := _answer(answers)):

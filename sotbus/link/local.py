@@ -33,7 +33,7 @@ from sotbus.machine.terminals import wait_until
 from sotbus.node.config import read as read_node_setup
 from sotbus.plugin.own_node import OwnNode
 from sotbus.plugin.protocols import THEN
-from sotbus.setup import defaults, node_steps, systemd
+from sotbus.setup import defaults, libraries, node_steps, systemd
 from sotbus.setup.control import NodeControl
 from sotbus.setup.plan import SetupPlan
 from sotbus.wire.operations import PeersRequest, StatusRequest
@@ -361,6 +361,7 @@ class LocalBox:
             stops = self.node.record.unit and not os.path.isfile(f"{LINGER}/{user}")
             return [node_steps.LINGER_NOTE] if stops else []
         plan = SetupPlan()
+        libraries.install(plan)
         node_steps.install(plan, self.node, [], None)
         for step in plan.steps:
             step.apply()

@@ -6,11 +6,68 @@ import os
 import shlex
 import sys
 
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+LAUNCHERS = ".local/share/sotbus/bin"
+"""The folder in the home with the scripts that :mod:`sotbus.setup.libraries` writes. ssh commands look there too."""
+
+LIBRARY_PATH, ADDED_LIBRARIES = "LD_LIBRARY_PATH", "SOTBUS_LIBRARY_PATH"
+"""The variable that a launcher extends, and the one in which it says what it has put first."""
+
+_planned: bool | None = None
+
 
 def command() -> list[str]:
-    """Return the command line that runs this installation, regardless of ``PATH`` and the working directory."""
+    """Return the command line that runs this installation, regardless of the environment and the working directory."""
+    return [launcher_path("sotbus")] if _has_launchers() else launched()["sotbus"]
+
+
+def python() -> str:
+    """Return the program that runs this installation's Python, regardless of the environment."""
+    return launcher_path("sotbus-python") if _has_launchers() else sys.executable
+
+
+def launched() -> dict[str, list[str]]:
+    """Return the command that each launcher runs, by the launcher's name."""
     script = os.path.join(os.path.dirname(sys.executable), "sotbus")
-    return [script] if os.access(script, os.X_OK) else [sys.executable, "-P", "-m", "sotbus"]
+    direct = [script] if os.access(script, os.X_OK) else [sys.executable, "-P", "-m", "sotbus"]
+    return {"sotbus-python": [sys.executable], "sotbus": direct}
+
+
+def launcher_path(name: str) -> str:
+    return os.path.join(os.path.expanduser("~"), LAUNCHERS, name)
+
+
+def launcher_mark() -> str:
+    """Return the comment line that shows that a launcher is for this installation."""
+    return f"# Written by sotbus setup for {sys.prefix!a}"
+
+
+def use_launchers(is_used: bool) -> None:
+    """Make this process use the launchers, or not, whether or not they exist. Setup plans before it writes them."""
+    global _planned
+    _planned = is_used
+
+
+def _has_launchers() -> bool:
+    if _planned is not None:
+        return _planned
+    try:
+        with open(launcher_path("sotbus"), "rb") as file:
+            return f"\n{launcher_mark()}\n".encode() in file.read(8192)
+    except OSError:
+        return False
+
+
+def without_launcher(environ: Mapping[str, str]) -> dict[str, str]:
+    """Return an environment as it was before a launcher changed it, for a program that the user asked to run."""
+    restored = dict(environ)
+    if added := restored.pop(ADDED_LIBRARIES, ""):
+        rest = f"{restored.pop(LIBRARY_PATH, '')}:".removeprefix(f"{added}:").removesuffix(":")
+        restored |= {LIBRARY_PATH: rest} if rest else {}
+    return restored
 
 
 def install_hint(extra: str) -> str:

@@ -6,6 +6,8 @@ import re
 import subprocess
 from collections.abc import Sequence
 
+from sotbus.machine.installation import LAUNCHERS
+
 OPTIONS = (
     "-T",
     "-a",
@@ -29,13 +31,15 @@ SSH_FAILED, NOT_FOUND = 255, (126, 127)
 """Exit statuses of ssh(1) and of a shell."""
 
 _FIND = (
-    'for p in sotbus "$HOME/.local/bin/sotbus"; do command -v "$p" >/dev/null && exec "$p" "$@"; done; '
+    f'for p in "$HOME/{LAUNCHERS}/sotbus" sotbus "$HOME/.local/bin/sotbus"; do '
+    '"$p" --version </dev/null >/dev/null 2>&1 && exec "$p" "$@"; done; '
     """eval "$(echo 'exec /bin/sh -c "echo; echo sotbus_begin=; export -p; echo sotbus_end="' | "${SHELL:-sh}" -l | """
     """sed -n '/^sotbus_begin=$/,$p; /^sotbus_end=$/q')"; """
-    'exec sotbus "$@"'
+    'PATH=$PATH:$HOME/.local/bin; exec sotbus "$@"'
 )
-"""A script that runs sotbus from the PATH, from ``~/.local/bin``, or with the environment of a login shell.
+"""A script that runs sotbus by its launcher, from the PATH, from ``~/.local/bin``, or in a login shell's environment.
 
+Each is tried first, because its Python may need a variable that only a login shell sets.
 The login shell gets its command on standard input, because tcsh accepts no ``-c`` beside ``-l``, and a profile may
 replace the shell with another. The two markers separate the environment from whatever the profile prints.
 """

@@ -11,7 +11,6 @@ import shutil
 import signal
 import socket
 import subprocess
-import sys
 import tempfile
 import time
 from abc import ABC, abstractmethod
@@ -21,7 +20,7 @@ from itertools import chain, count
 from pathlib import Path
 
 from sotbus.errors import SotbusError
-from sotbus.machine import launcher, system
+from sotbus.machine import installation, launcher, system
 from sotbus.machine.process_watch import send_signal
 from sotbus.machine.processes import is_alive, start_ticks
 
@@ -84,7 +83,7 @@ class NewTerminal(ExitStack, ABC):
         listener = self.enter_context(socket.socket(socket.AF_UNIX))
         listener.bind(str(self._scratch / "socket"))
         listener.listen()
-        self._open([sys.executable, "-I", "-S", launcher.__file__, listener.getsockname()])
+        self._open([installation.python(), "-I", "-S", launcher.__file__, listener.getsockname()])
 
         def has_connected() -> bool:
             return bool(select.select([listener], [], [], 0)[0])

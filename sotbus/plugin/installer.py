@@ -119,6 +119,8 @@ class Installer:
         """sotbus's own folder for this agent. It exists while the agent is connected."""
         self.command = installation.command()
         """The arguments that run this installation of sotbus."""
+        self.python = installation.python()
+        """The program that runs this installation's Python, even without the user's environment."""
         self.mcp_command = [*self.command, "mcp"] if find_spec("mcp") else None
         """The command line that starts the MCP server; None if sotbus was installed without its ``mcp`` extra."""
 

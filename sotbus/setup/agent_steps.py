@@ -184,7 +184,10 @@ def _link_command(plan: SetupPlan, record: SetupRecord) -> None:
     found = shutil.which("sotbus")
     if links and found in (None, link) and os.path.dirname(link) in os.get_exec_path():
         return
-    if found is None or not os.path.samefile(found, script):
+    if found and script == installation.launcher_path("sotbus") and os.path.realpath(found) != os.path.realpath(script):
+        path = f'export PATH={shlex.quote(os.path.dirname(script))}:"$PATH"'
+        plan.notes.append(f"To run sotbus in a shell without this Python's module, add to your shell profile: {path}")
+    elif found is None or not os.path.samefile(found, script):
         folder = os.path.dirname(link if links or os.path.realpath(link) == os.path.realpath(script) else script)
         problem = f"Another sotbus comes first on your PATH: {found}" if found else "sotbus is not on your PATH"
         plan.notes.append(f'{problem}. Add to your shell profile: export PATH={shlex.quote(folder)}:"$PATH"')

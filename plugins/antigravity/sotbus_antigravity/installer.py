@@ -6,7 +6,6 @@ import json
 import os
 import shlex
 import shutil
-import sys
 from collections.abc import Mapping, Sequence
 from importlib import resources
 from typing import Any
@@ -60,7 +59,7 @@ class AntigravityInstaller(Installer):
         """
         run = f'"$python" {system.SCRIPT_OPTIONS} "$relay" "$0" "$PPID" "$@"'
         script = f"python=$1 relay=$2; shift 2; {run} 2>/dev/null || echo {{}}"
-        words = ["sh", "-c", script, hook, sys.executable, self._relay, *self.command]
+        words = ["sh", "-c", script, hook, self.python, self._relay, *self.command]
         return f"exec env {self._variable}= {shlex.join(words)}"
 
     def mcp_settings(self, command: Sequence[str]) -> str:
