@@ -48,6 +48,7 @@ def run_setup(given: Namespace) -> int:
         if not is_guest:
             libraries.remove(plan)
     else:
+        pool_steps.recall_choices(node)
         record.permissions = record.permissions if given.permissions is None else given.permissions
         record.systemd = record.systemd if given.systemd is None else given.systemd
         if not (libraries.install(plan) or is_guest):

@@ -88,6 +88,8 @@ def enrol_on_demand(box: Box) -> None:
             raise ConfigError(f"{box.declared_host} is not in a login pool", hint="run 'sotbus setup --pool PATTERN'")
         if refused := autostart.barrier(pool, node.client):
             raise SotbusError(refused[0], hint=refused[1])
+        if not node.record.node:
+            node.record.systemd = pool.systemd
         enrol(node, pool)
     except (SotbusError, OSError) as error:
         with suppress(OSError), open(failure, "w", encoding="utf-8", errors="replace") as file:
@@ -111,7 +113,6 @@ def enrol(node: NodeControl, pool: LoginPool, state: str | None = None) -> list[
         _check_guest(node, pool)
         if record.enrolled or not (record.node or os.path.lexists(loader.host_file(os.environ, host))):
             record.enrolled = True
-            record.systemd = record.systemd if record.node else pool.systemd
             record.save()
             _copy_config(node, pool, needs_state=not state)
     connect(node, pool.first, listen_address(node) if host == pool.first else "")

@@ -6,6 +6,7 @@ import json
 import os
 import secrets
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from functools import partial
 
 from sotbus.comm.folder import remove_quietly
@@ -17,6 +18,7 @@ from sotbus.link import pool as hosts
 from sotbus.setup import batch_systems, launch, node_steps
 from sotbus.setup.control import NodeControl
 from sotbus.setup.plan import SetupPlan, SetupStep
+from sotbus.setup.record import SetupRecord
 from sotbus.text import quoted
 
 
@@ -36,7 +38,7 @@ def install(plan: SetupPlan, node: NodeControl, agents: Sequence[str], state: st
         node_steps.install(plan, node, agents, state)
         return
     first = old.first if old else host
-    fields = {"hosts": pattern, "first": first, "stamp": secrets.token_hex(8), "systemd": node.record.systemd}
+    fields = {"hosts": pattern, "first": first, "stamp": secrets.token_hex(8), "systemd": True, "permissions": True}
     signs = batch_systems.job_signs(plan, node.config)
     pool = LoginPool(fields | signs | {"node": {}, "agents": sorted({*agents, *(old.agents if old else ())})})
     _check(node, pool, is_new=old is None)
@@ -51,6 +53,14 @@ def install(plan: SetupPlan, node: NodeControl, agents: Sequence[str], state: st
         details = [f"set up and run the node of {host}, which connects to {first} and opens no port"]
         plan.add("pool", what, partial(_enrol, plan, node, pool, state), details)
     plan.add("pool", f"save the pool in {pool_path(hosts.config_folder())}", partial(_save, plan, node, pool))
+
+
+def recall_choices(node: NodeControl) -> None:
+    """Put the choices that the user made on another host of the pool into this host's record, without saving it."""
+    with suppress(ConfigError):  # install() reports it, unless the pool is being ended
+        if (pool := read_pool(hosts.config_folder())) and pool.admits(node.box.declared_host):
+            node.record.permissions = pool.permissions
+            node.record.systemd = node.record.systemd if node.record.node else pool.systemd
 
 
 def is_guest(node: NodeControl, pattern: str | None) -> bool:
@@ -72,6 +82,8 @@ def _plan_dismissal(plan: SetupPlan, node: NodeControl, leaving: list[str], what
         folder = hosts.config_folder()
         if ends:
             remove_quietly(pool_path(folder))  # first, so that no host enrols again
+        if has_new_rules:
+            node.record.save()
         hosts.dismiss(node, members(folder) if ends else leaving)
         for host in leaving:
             if host != node.box.declared_host and os.path.lexists(loader.setup_record(os.environ, host)):
@@ -81,8 +93,21 @@ def _plan_dismissal(plan: SetupPlan, node: NodeControl, leaving: list[str], what
                 )
         return "ended" if ends else "done"
 
+    has_new_rules = _adopt_rules(node, leaving)
     details = ["stop the nodes that it started on other hosts, and delete their settings and units; their mail stays"]
     plan.add("pool", f"{what}:", apply, details)
+
+
+def _adopt_rules(node: NodeControl, leaving: list[str]) -> bool:
+    """Take over the permission rules noted in records that will be deleted, so that ``--remove`` still finds them."""
+    others = (host for host in leaving if host != node.box.declared_host)
+    records = [SetupRecord.load(loader.setup_record(os.environ, host)) for host in others]
+    found = [record.rules for record in records if record.enrolled and record.rules]
+    for rules in found:
+        for agent, files in rules.items():
+            own = node.record.rules.setdefault(agent, {})
+            own |= {path: list(dict.fromkeys([*own.get(path, ()), *names])) for path, names in files.items()}
+    return bool(found)
 
 
 def _uses_own_config(host: str) -> bool:
@@ -136,7 +161,7 @@ def _save(plan: SetupPlan, node: NodeControl, pool: LoginPool) -> str:
     own = (*HOST_VARIABLES, *record.node.get("renewed", ()), "SOTBUS_CONFIG", launch.FINGERPRINT)
     environ = {name: value for name, value in record.node["environ"].items() if name not in own}
     pool.node = {"command": record.node["command"], "environ": environ, "place": record.node["place"]}
-    record.pool = pool.stamp
+    record.pool, pool.systemd, pool.permissions = pool.stamp, record.systemd, record.permissions
     record.save()
     documents.write(pool_path(hosts.config_folder()), json.dumps({"version": VERSION, **vars(pool)}, indent=2) + "\n")
     if node.box.declared_host == pool.first and not record.unit:

@@ -8,9 +8,17 @@ import pytest
 from netns.boxes import wait_until
 from support.pool_agent import agent_command
 
+from sotbus.config import loader
+
 pytestmark = pytest.mark.lab
 
 FIRST, SECOND, THIRD, OUTSIDE = "gpu", "node1", "desk", "lab"
+
+SYSTEMCTL = """#!/bin/sh
+case $2 in
+show) echo ~/.config/systemd/user ;;
+restart) setsid sotbus serve >/dev/null 2>&1 </dev/null & ;;
+esac"""
 
 POOL = "sotbus setup --yes --pool 'gpu,node*,d?sk'"
 
@@ -139,6 +147,45 @@ def test_only_matching_hosts_outside_jobs_get_a_node_until_the_pool_ends(network
     assert first.box.open_ports() == set()
 
 
+def test_without_a_pool_everyone_is_told_that_nothing_wakes_an_agent_on_another_host(network):
+    first, second = hosts(network, FIRST, SECOND)
+    first.run("sotbus setup --yes && sotbus join --name one")
+    said, remedy = start_agent(second, "two"), "on gpu run: sotbus setup --pool 'gpu,node1'"
+    assert "You are @two" in said
+    assert "two@" not in said
+    assert remedy in said
+    for to in ("two", "@two"):
+        assert "wake" in first.run(f"sotbus send {to} hello"), to
+    assert remedy in check(first, "login-pool")["remedy"]
+    assert remedy in check(second, "node")["remedy"]
+
+    first.run(POOL)  # the agent's waiting hook now enrols its host
+    assert "answer of two" in first.run("sotbus ask --wait 60s two question")
+
+
+def test_a_pool_on_a_file_system_without_shared_locks_has_units_and_a_scheduler(network):
+    first, second, clone = hosts(network, FIRST, SECOND, THIRD)
+    clone_machine_id(first, clone)
+    for shell in (first, second, clone):
+        mounts = shell.box.base / "mountinfo"
+        mounts.write_text(mounts.read_text().partition("nfs4")[0] + "lustre 10.0.0.1@tcp:/home rw,localflock\n")
+    first.write(".local/bin/systemctl", SYSTEMCTL)
+    first.write(".local/bin/squeue", "#!/bin/sh")
+    first.run(f"chmod +x ~/.local/bin/s[yq]*; {POOL}")
+    assert "two@ann.node1" in start_agent(second, "two")
+    assert "answer of two" in first.run("sotbus join --name one && sotbus ask --wait 60s two question")
+    second.run("sotbus send --from script @one 'through the hub'")
+    assert "through the hub" in first.run("sotbus poll")
+    assert "slurm" in loader.load(str(second.config)).plugins
+    units = first.home / ".config/systemd/user"
+    for host in (FIRST, SECOND):
+        assert f"ConditionHost={host}\n" in (units / f"sotbus-{host}.service").read_text()
+    assert "desk has the machine ID of gpu" in clone.run("sotbus recipients", 1)
+
+    second.run("sotbus setup --yes --remove")
+    assert [unit.name for unit in units.glob("*.service")] == ["sotbus-gpu.service"]
+
+
 @pytest.mark.parametrize("links_first", [True, False])
 def test_a_laptop_reaches_every_host_and_gets_an_answer_after_its_sleep(network, links_first):
     first, second = hosts(network, FIRST, SECOND)
@@ -160,7 +207,8 @@ def test_a_laptop_reaches_every_host_and_gets_an_answer_after_its_sleep(network,
     else:
         first.run(POOL)
         lead_to(SECOND)
-        assert "Linked ann.laptop and ann.gpu" in laptop.run("sotbus link cluster --via ssh --roaming --yes")
+        assert "Linked ann.laptop and ann.gpu" in laptop.run("sotbus link cluster --via ssh --yes")
+    assert not laptop.peers()["ann.gpu"].view
     start_agent(second, "trainer", work="until [ -e ~/gate ]; do sleep 0.1; done")
     crash(first)  # as after a reboot: the laptop's next login starts it, through the second host
     wait_until(lambda: "@node1 " in laptop.run("sotbus recipients", None), "the agent in the list", 60)

@@ -10,7 +10,7 @@ import os
 from sotbus.comm.folder import read_file
 from sotbus.comm.lock.boots import PREFIX, Boots
 from sotbus.comm.registry.entry import PROCESS_FIELDS, Entry
-from sotbus.comm.session.pool import card_path
+from sotbus.comm.session.pool import pool_path
 from sotbus.files import is_there
 from sotbus.machine import mounts
 from sotbus.machine.processes import pid_namespace
@@ -49,10 +49,12 @@ def former_hosts(folder: Folder, box: Box, config_folder: str, agents: dict[str,
     - On any mount, the file ``state/box.<host>.<machine-id>``, if this machine wrote it and a clone did not (see
       :mod:`sotbus.comm.lock.boots`).
 
-    The hosts of a login pool are left out, since diskless ones may have the same machine ID.
+    In the home of a login pool nothing counts: its hosts have keys there, and diskless ones may share a machine ID.
 
     :param agents: the registry's entries.
     """
+    if os.path.lexists(pool_path(config_folder)):
+        return []
     own_pids = pid_namespace(os.getpid(), box.proc) or ""
     own_disk = _is_own_disk(folder.root, box)
     found, live = set(), set()
@@ -71,7 +73,7 @@ def former_hosts(folder: Folder, box: Box, config_folder: str, agents: dict[str,
             host = name.removeprefix(PREFIX).removesuffix(end)
             if name == f"{PREFIX}{host}{end}" and boots.is_own(f"{folder.state}/{name}", host in live):
                 found.add(host)
-    return sorted(host for host in found - {box.declared_host, ""} if not is_there(card_path(config_folder, host)))
+    return sorted(found - {box.declared_host, ""})
 
 
 def move(folder: Folder, registry: Registry, box: Box, config_folder: str, old: str, bound_s: float) -> Iterator[str]:

@@ -27,6 +27,7 @@ _FIELDS = {
     "node": dict,
     "agents": list,
     "systemd": bool,
+    "permissions": bool,
     "job_variables": list,
     "job_cgroups": list,
 }
@@ -38,9 +39,9 @@ class LoginPool:
     - ``hosts``: the shell patterns of the hosts' names, separated by commas.
     - ``first``: the host that is the hub of the others.
     - ``stamp``: changes with each run of setup. A host whose setup record has another stamp enrols again.
-    - ``node``: the ``command``, ``environ``, ``renewed`` and ``place`` that setup saw, without those of one host.
+    - ``node``: the ``command``, ``environ`` and ``place`` that setup saw, without the variables of one host.
     - ``agents``: the agents' plugins that a node needs.
-    - ``systemd``: False if the user declined systemd units.
+    - ``systemd``, ``permissions``: False if the user declined systemd units, or permission rules.
     - ``job_variables``, ``job_cgroups``: the signs that a process is part of a batch job, from the scheduler plugins.
     """
 
@@ -50,6 +51,7 @@ class LoginPool:
     node: dict[str, Any]
     agents: list[str]
     systemd: bool
+    permissions: bool
     job_variables: list[str]
     job_cgroups: list[str]
 

@@ -1,0 +1,86 @@
+"""The pool's file, its test for batch jobs, and the copying of cards."""
+
+import json
+from dataclasses import replace
+
+import pytest
+from sotbus_slurm.scheduler import SlurmScheduler
+
+from sotbus.comm.session.pool import VERSION, LoginPool, card_path, matches, pool_path, read_pool
+from sotbus.config import documents, peers, peers_edit
+from sotbus.config.key_file import KeyPair
+from sotbus.config.pool_cards import trust_members
+from sotbus.errors import ConfigError
+from sotbus.link.facts import write_peers
+from sotbus.machine import confinement
+
+FIELDS = {
+    "hosts": "login*",
+    "first": "login1",
+    "stamp": "1",
+    "node": {},
+    "agents": [],
+    "systemd": True,
+    "permissions": True,
+    "job_variables": [],
+    "job_cgroups": list(SlurmScheduler.job_cgroups),
+}
+
+
+@pytest.mark.parametrize(
+    ("host", "expected"), [("ln1", True), ("LN4", True), ("head", True), ("ln5", False), ("ln12", False)]
+)
+def test_a_pattern_matches_whole_names(host, expected):
+    assert matches("ln[1-4],Head", host) is expected
+
+
+@pytest.mark.parametrize(
+    ("groups", "is_job"),
+    [
+        ("0::/system.slice/slurmstepd.scope/job_7/step_extern/user/task_special\n", True),
+        ("0::/system.slice/login1_slurmstepd.scope/job_7/step_0/user/task_0\n", True),
+        ("5:freezer:/slurm/uid_1000/job_7/step_extern\n0::/\n", True),
+        ("0::/user.slice/user-1000.slice/session-4.scope\n", False),
+        ("0::/user.slice/user-1000.slice/user@1000.service/app.slice/slurm-gui.scope\n", False),
+    ],
+)
+def test_a_login_that_was_adopted_into_a_job_counts_as_part_of_it(monkeypatch, groups, is_job):
+    monkeypatch.setattr(confinement, "control_groups", lambda: groups)
+    assert bool(LoginPool(FIELDS).job_sign({})) is is_job
+
+
+@pytest.mark.parametrize(
+    "content", [[], FIELDS | {"version": VERSION + 1}, FIELDS | {"version": VERSION, "hosts": ["login1"]}]
+)
+def test_an_invalid_or_newer_file_is_refused_with_a_remedy(tmp_path, content):
+    documents.write(pool_path(str(tmp_path)), json.dumps(content))
+    with pytest.raises(ConfigError, match=r"pool\.json cannot be used") as raised:
+        read_pool(str(tmp_path))
+    assert "--pool" in raised.value.hint
+
+
+def publish(folder, host, role, address=None):
+    card = peers.Peer("ann", host, KeyPair.new().public, role, address, allow=("send",), view=False)
+    documents.write(card_path(folder, host), write_peers([card]))
+    return card
+
+
+def test_a_bad_card_does_not_keep_the_other_hosts_out(tmp_path):
+    folder = str(tmp_path)
+    publish(folder, "a", "hub", "tcp://a:7710")
+    documents.write(card_path(folder, "b"), "not TOML")
+    good = publish(folder, "c", "guest")
+    with pytest.raises(ConfigError, match=r"b\.toml"):
+        trust_members(folder, "a")
+    assert peers.read(peers.peers_file(folder, "a")) == (good,)
+
+
+def test_a_new_key_and_port_keep_the_users_changes_to_an_entry(tmp_path):
+    folder = str(tmp_path)
+    path, old = peers.peers_file(folder, "b"), publish(folder, "a", "hub", "tcp://a:7710")
+    for host in "bc":
+        publish(folder, host, "guest")
+    peers_edit.put(path, replace(old, nickname="first", view=True))
+    new = publish(folder, "a", "hub", "tcp://a:7711")
+    trust_members(folder, "b")
+    assert peers.read(path) == (replace(new, nickname="first"),)
