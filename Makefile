@@ -12,7 +12,7 @@ KILL_TESTS := tests/faults/test_kill.py $(wildcard tests/faults/test_kill_*.py)
 
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: demo test slow compat faults kills other-faults lab slurm soak harness bench bench-tiny spec-map versions docs plugin-index pictures lint types clean
+.PHONY: demo test slow compat faults kills other-faults lab slurm macos soak harness bench bench-tiny spec-map versions docs plugin-index pictures lint types clean
 
 demo: $(VENV)/.run        ## sessions ask, wake and reply, on one node and across two; a job wakes its session
 	@$(BIN)/python demo/demo.py
@@ -39,6 +39,9 @@ lab: $(VENV)/.dev         ## many boxes in a guest kernel
 
 slurm: $(VENV)/.dev       ## jobs on real Slurm, in private namespaces; it mostly waits
 	$(PYTEST) -q -n 3 --dist loadfile tests/slurm
+
+macos: $(VENV)/.compiled  ## integration tests with the macOS back end, on a simulated Mac; MORE=--all runs them all
+	$(BIN)/python tests/on_macos.py -q -n $(WORKERS) --dist worksteal $(MORE)
 
 soak: $(VENV)/.dev        ## a million messages among three nodes with faults, then 200 power cuts; MESSAGES=, CUTS=, SEED=
 	@$(BIN)/python -m compileall -q sotbus plugins tests/lab tests/support  # a guest cannot cache bytecode

@@ -8,6 +8,7 @@ import pytest
 from netns.boxes import wait_until
 from netns.ssh_boxes import PASSWORD
 from netns.test_link import exchange_mail
+from support.macos import MacPython
 from support.paths import ROOT
 
 from sotbus.config import loader
@@ -234,3 +235,30 @@ def test_the_transport_of_the_plugin_tutorial_links_boxes(network):
     desk.run("sotbus join --name web && sotbus send trainer@gpu hello")
     assert "hello" in gpu.run("sotbus poll")
     assert "gpu: up" in desk.run("sotbus peers")
+
+
+def test_a_mac_links_after_its_self_test_and_gets_the_mail_of_a_night_asleep(site):
+    laptop, login = site.laptop, site.login
+    mac = MacPython(laptop.box.base / "mac", seen_at="/run/box/mac")
+    laptop.run("ln -sf /run/box/mac/bin/sotbus ~/.local/bin/sotbus")
+    assert "until 'sotbus setup' passes its self-test" in laptop.run("sotbus link cluster --yes", 1)
+    assert "experimental on macOS" in laptop.run("sotbus setup --yes")
+    site.link()
+    assert laptop.settings()[0] == LOGIN
+    exchange_mail(laptop, login, "{host}@{host}")
+    login.run("sotbus send @laptop 'by handle'")
+    assert "by handle" in laptop.run("sotbus poll --wait 30")
+    assert "no faults" in laptop.run("sotbus doctor")
+    login.run("sotbus node restart")
+    site.restart()
+    site.wait_for(": up")
+
+    pid = json.loads(laptop.run("sotbus node --json"))["pid"]
+    laptop.run(f"kill -STOP {pid}")
+    wait_until(lambda: ": down" in login.run("sotbus peers"), "the closed lid, on the login node")
+    assert login.run("sotbus send laptop@laptop 'while you slept'").startswith("held")
+    mac.sleep(8 * 3600)
+    laptop.run(f"kill -CONT {pid}")
+    assert "while you slept" in laptop.run("sotbus poll --wait 60")
+    laptop.run("sotbus unlink cluster --yes")
+    assert laptop.peers() == login.peers() == {}

@@ -264,6 +264,6 @@ def _describe_running(place: Place) -> str:
         return f"a daemon is running but does not report its status: {view.strange}"
     elsewhere = place.named_folder is not None and not view.serves(place.named_folder.root)
     what = f"running for another comm folder, {view.comm_folder}" if elsewhere else "running"
-    what += " (experimental on macOS)" if system.IS_EXPERIMENTAL else ""
     up = sum(link.up for link in view.links)
-    return f"{what}, {up} of {counted(len(view.links), 'link')} up" if view.links else f"{what}, no links"
+    links = f"{up} of {counted(len(view.links), 'link')} up" if view.links else "no links"
+    return f"{what}, {links}{' (experimental on macOS)' if system.IS_EXPERIMENTAL else ''}"

@@ -51,7 +51,7 @@ def test_setup_starts_the_node_after_its_self_test_and_agents_are_woken(mac, job
     """
     output = job(script, "claude")
     assert ("Your address is cl@" in output, "watcher: 2" in output) == (True, True), output
-    assert "running (experimental on macOS)" in mac.run("doctor")
+    assert "running, no links (experimental on macOS)" in mac.run("doctor")
 
     pid = node_pid(mac)
     assert "up to date" in mac.run("setup", "--yes")

@@ -6,6 +6,7 @@ import json
 import shutil
 import subprocess
 import sys
+import tempfile
 from collections.abc import AsyncIterator, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -34,8 +35,10 @@ fi
 
 
 @contextmanager
-def session(folder: Path, program: str = "/bin/sh", **environ: str) -> Iterator[dict[str, str]]:
+def session(folder: Path, program: str = "", **environ: str) -> Iterator[dict[str, str]]:
     """The recipient of a running process."""
+    if not program:  # macOS hides the environment of /bin/sh itself
+        program = shutil.copy("/bin/sh", f"{tempfile.mkdtemp(dir=folder)}/agent")
     pipe = subprocess.PIPE
     with subprocess.Popen([program, "-c", "echo; read _"], cwd=folder, env=environ, stdin=pipe, stdout=pipe) as process:
         process.stdout.readline()
