@@ -77,12 +77,13 @@ def misplaced(place: Place) -> Check | None:
     try:
         with closing(place.node_client.connect(PROGRAM_WAIT_S)) as connection:
             pid = peer_credentials(connection.sock).pid
-    except (SotbusError, OSError):
+        client = place.client
+    except (SotbusError, OSError, NotChecked):
         return None
     theirs = pid_namespace(pid, place.box.proc) if pid else None  # 0: the node is outside this process's namespace
     if theirs not in (None, pid_namespace(os.getpid(), place.box.proc)):
         where = "another PID namespace"
-    elif not pid or (record := _record(place)).unit or autostart.wrong_place(record.node, place.client):
+    elif not pid or (record := _record(place)).unit or autostart.wrong_place(record.node, client):
         return None
     else:
         where = confinement.difference(record.node.get("place", {}), confinement.describe(pid))
