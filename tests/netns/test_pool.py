@@ -218,10 +218,11 @@ def test_a_laptop_reaches_every_host_and_gets_an_answer_after_its_sleep(network,
         assert laptop.run(f"sotbus send {to} train").startswith("delivered")
 
     laptop.run("sotbus node stop")
-    second.run("touch ~/gate")
+    second.run("touch ~/gate; sotbus run --to human@laptop -- echo 'loss 0.1'")
     log = second.home / "trainer/log"
     wait_until(lambda: log.read_text().count("held ->") == len(targets), "the held answers", 60)
     laptop.run("sotbus node restart")
     wait_until(lambda: laptop.run("sotbus log").count("answer of trainer") == len(targets), "the answers", 60)
+    wait_until(lambda: "loss 0.1" in laptop.run("sotbus human"), "the job's result", 60)
     laptop.run("sotbus unlink gpu --yes")
     assert first.settings() == (FIRST, "tcp://*:7710")
