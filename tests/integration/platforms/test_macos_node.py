@@ -122,3 +122,10 @@ def test_the_node_raises_its_limit_of_open_files_and_needs_a_token_for_http(mac)
     assert psutil.Process(node_pid(mac)).rlimit(resource.RLIMIT_NOFILE)[0] >= 1024
     mac.write(mac.config, mac.config.read_text() + '[http]\nlisten = "127.0.0.1:7700"\n')
     assert "requires a token, because this system does not tell" in mac.run("serve", "--check", status=1)
+
+
+def test_no_agent_is_told_an_address_while_the_node_is_stopped(mac, job):
+    mac.run("setup", "--yes")
+    mac.run("node", "stop")
+    greeting = job(f"{START}; :", "claude")
+    assert ("You are @cl " in greeting, "cl@" in greeting) == (True, False), greeting
