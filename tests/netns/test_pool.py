@@ -86,6 +86,8 @@ def test_hosts_enrol_at_once_and_outlive_the_first_host_and_its_port(network):
     assert [shell.box.open_ports() for shell in (first, second, third)] == [{7710}, set(), set()]
     assert len({shell.files()[f"{shell.box.name}.key"] for shell in (first, second, third)}) == 3
     assert "node.db" in second.run("ls /var/tmp/sotbus-state-1000-node1")
+    assert {"one", "two", "three"} <= {line.split()[0] for line in second.run("sotbus recipients").splitlines()}
+    assert second.run("sotbus top --once").count("\n@two ") == 1
     second.run("sotbus send human 'for the person'")
     assert "for the person" in first.run("sotbus human")
     for shell in (first, second):
@@ -155,7 +157,7 @@ def test_without_a_pool_everyone_is_told_that_nothing_wakes_an_agent_on_another_
     assert "two@" not in said
     assert remedy in said
     for to in ("two", "@two"):
-        assert "wake" in first.run(f"sotbus send {to} hello"), to
+        assert "nothing can wake it: no node runs on node1" in first.run(f"sotbus send {to} hello"), to
     assert remedy in check(first, "login-pool")["remedy"]
     assert remedy in check(second, "node")["remedy"]
 
@@ -211,7 +213,10 @@ def test_a_laptop_reaches_every_host_and_gets_an_answer_after_its_sleep(network,
     assert not laptop.peers()["ann.gpu"].view
     start_agent(second, "trainer", work="until [ -e ~/gate ]; do sleep 0.1; done")
     crash(first)  # as after a reboot: the laptop's next login starts it, through the second host
-    wait_until(lambda: "@node1 " in laptop.run("sotbus recipients", None), "the agent in the list", 60)
+    wait_until(lambda: "@ann.node1" in laptop.run("sotbus recipients --json", None), "the list", 60)
+    assert [line.split()[0] for line in laptop.run("sotbus recipients").splitlines() if "trainer" in line] == [
+        "trainer@gpu"
+    ]
     laptop.run("sotbus join --name me")
     targets = ("trainer@node1", "trainer@gpu")  # the hub also answers for every handle of the pool
     for to in targets:

@@ -298,11 +298,10 @@ def with_remote(local: Iterable[Session], listed: Iterable[Listed], box_of: Call
             others.append(row)
     by_id, shared = {row.id: row for row in sessions.values()}, set()
     for row in local:
-        if row.kind == HANDLE:
-            shared.add((row.handle, row.id))
-            if (holder := by_id.get(row.id)) is not None:  # a peer supplies only the state, never the address
-                row["state"] = holder.state
-                sessions.pop(holder.address, None)
+        shared.add((row.handle, row.id))
+        if row.kind == HANDLE and (holder := by_id.get(row.id)) is not None:
+            row["state"] = holder.state  # a peer supplies only the state, never the address
+            sessions.pop(holder.address, None)
         yield row
     for row in others:
         if row.kind != HANDLE:

@@ -81,7 +81,8 @@ class Roster:
         is_whole = here in nodes and not wanted.name and wanted.status in ("", LIVE)
         is_whole &= all(node in found and found[node].answer.status == OK for node in links.in_view)
         selectors = {node: view.selector(node) for node in nodes}
-        folder_nodes = (here, links.hub) if snapshot.guest and links.hub else (here,)
+        host = (snapshot.guest and links.hub) or ""
+        folder_nodes = (here, host, view.spokes.hub)
 
         def add_details() -> None:
             own = [listed for listed in page.recipients if listed.address.partition("@")[2] == here]
@@ -89,7 +90,7 @@ class Roster:
             self._sessions.with_states(own, snapshot.agents)
             self._recipients.confirm_labels(own_rows, snapshot.agents, self._router.is_live)
             shortest = ShortestAddresses(
-                rows, here, links.in_view, is_whole, folder_nodes, selectors.__getitem__, self._expand
+                rows, here, links.in_view, is_whole, folder_nodes, selectors.__getitem__, self._expand, host
             )
             shortest.add_to(page.recipients)
             _fit(page)

@@ -35,10 +35,11 @@ class ShortestAddresses:
     :param here: this node's name.
     :param view: the other nodes on which an address without ``@node`` is looked up.
     :param is_whole: whether ``rows`` has every live recipient of this node and of the view.
-    :param folder_nodes: the nodes that share this node's comm folder, whose handles may belong to another node's
-        session. Any other peer could claim a session for a handle of its own, and so divert that session's mail.
+    :param folder_nodes: the nodes whose handles may belong to another node's session: those that share this node's comm
+        folder, and the user's own hub. Any other peer could claim a session for a handle, and so divert its mail.
     :param selector: returns the shortest text that selects a node after the ``@``.
     :param expand: returns the inbox's full address for a bare name of the person's inbox, and any other name unchanged.
+    :param folder_hub: the node that lists the handles of this node's comm folder, if that is another node.
     """
 
     def __init__(
@@ -50,7 +51,9 @@ class ShortestAddresses:
         folder_nodes: Container[str],
         selector: Callable[[str], str],
         expand: Callable[[str], str] = str,
+        folder_hub: str = "",
     ) -> None:
+        self._folder_hub = folder_hub
         self._expand = expand
         self._here, self._view, self._is_whole, self._selector = here, view, is_whole, selector
         self._uses = Counter(_name(row).lower() for row in rows if _node(row) == here or _node(row) in view)
@@ -79,6 +82,9 @@ class ShortestAddresses:
         return min(names, key=len) if names else self._address(row)
 
     def _address(self, row: Listed) -> str:
+        is_mounted = row.kind == HANDLE and _node(row) == self._folder_hub
+        if is_mounted and not self._view and not self._uses[_name(row).lower()]:
+            return self._at(_name(row), self._here, is_unique=True)  # this works even while that node is down
         is_unique = self._is_whole and row.live and self._uses[_name(row).lower()] == 1
         return self._at(_name(row), _node(row), is_unique)
 
