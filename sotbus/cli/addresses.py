@@ -14,7 +14,6 @@ from sotbus.comm.session.record import OwnRecordEditor
 from sotbus.config.key import NAME_CHARACTERS
 from sotbus.errors import EX_FAILED, SotbusError, UsageError
 from sotbus.lean_json import dumps
-from sotbus.machine.installation import without_launcher
 from sotbus.machine.processes import start_ticks
 from sotbus.wire import message
 from sotbus.wire.listing import ALL, INBOX, LIVE, recipient_status
@@ -84,6 +83,8 @@ def run_service(given: Namespace) -> int:
         )
     answer = node.call(ServiceRequest("register", given.name, pid, start))
     if given.action == "run":
+        from sotbus.machine.installation import without_launcher
+
         return _exec(given.command, {**without_launcher(os.environ), SERVICE_VARIABLE: given.name})
     with OwnRecordEditor(client) as record:
         record.services[given.name.lower()] = read_claim(find_state_folder(client)[0], given.name) or ""

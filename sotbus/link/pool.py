@@ -6,7 +6,6 @@ import errno
 import os
 import signal
 import stat
-import subprocess
 from collections.abc import Collection
 from contextlib import closing, suppress
 from typing import Any
@@ -28,7 +27,6 @@ from sotbus.label import HUMAN
 from sotbus.link import config_edit, endpoints, planning, probes
 from sotbus.link.facts import write_peers
 from sotbus.link.local import LocalBox
-from sotbus.machine import installation
 from sotbus.machine.box import Box
 from sotbus.machine.runtime_folder import runtime_folder
 from sotbus.node.preflight import why_not_makeable
@@ -112,13 +110,8 @@ def enrol(node: NodeControl, pool: LoginPool, state: str | None = None) -> list[
     if host != pool.first:
         _check_guest(node, pool)
         if record.enrolled or not (record.node or os.path.lexists(loader.host_file(os.environ, host))):
-            record.enrolled = True
-            record.save()
             _copy_config(node, pool, needs_state=not state)
     connect(node, pool.first, listen_address(node) if host == pool.first else "")
-    if not node.box.machine_id:
-        subprocess.run([*installation.command(), "init"], stdin=subprocess.DEVNULL, capture_output=True, check=False)
-        node.reload()
     plan = SetupPlan()
     node_steps.install(plan, node, pool.agents, state)
     for step in plan.steps:
@@ -161,6 +154,10 @@ def _copy_config(node: NodeControl, pool: LoginPool, *, needs_state: bool) -> No
     if needs_state and not _value(new, ("node", "state")):
         make_folder(state := _choose_state(node, first))
         documents.put(new, ("node", "state"), state)
+    if not node.box.machine_id:
+        documents.put(new, ("box", "machine_id"), os.urandom(16).hex())
+    node.record.enrolled = True
+    node.record.save()
     if new != own:
         documents.write(path, HEADER.format(first=pool.first) + tomlkit.dumps(new))
     node.reload()

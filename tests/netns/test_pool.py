@@ -112,6 +112,7 @@ def test_only_matching_hosts_outside_jobs_get_a_node_until_the_pool_ends(network
     first, second, third, outside = hosts(network, FIRST, SECOND, THIRD, OUTSIDE)
     assert "does not match this host, gpu" in first.run("sotbus setup --yes --pool 'login*'", 1)
     assert "not a pattern of host names" in first.run("sotbus setup --yes --pool 'a b'", 2)
+    (second.box.base / "machine-id").write_text("")
     third.run("sotbus setup --yes")
     before = third.config.read_text()
     first.run(POOL)
@@ -121,6 +122,7 @@ def test_only_matching_hosts_outside_jobs_get_a_node_until_the_pool_ends(network
     assert "part of a batch job" in check(second, "node")["text"]
     assert not [name for name in second.files() if name.startswith((SECOND, OUTSIDE))]
     second.run("unset SLURM_JOB_ID; sotbus recipients")
+    assert check(second, "machine-id")["status"] == "ok"
     third.run("sotbus join")  # its node was running before the pool
     for host in (SECOND, THIRD):
         wait_for_link(first, host)
