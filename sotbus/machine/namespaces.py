@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 
-from sotbus.machine import PROC
+from sotbus.machine import PROC, system
 from sotbus.machine.processes import INITIAL_PID_NAMESPACE, ProcessId, is_alive, pid_namespace, stat_fields
 
 
@@ -21,9 +21,9 @@ def inner_pid(pid: int, proc: str = PROC) -> int:
 def outer_pid(process: ProcessId, proc: str = PROC) -> int:
     """Return the pid that a process of another namespace has in this one, or 0 if it is not visible or has exited.
 
-    This reads the status of every process. *Errors*: OSError if the search failed.
+    This searches all of this user's processes. *Errors*: OSError if the search failed.
     """
-    for pid in (int(name) for name in os.listdir(proc) if name.isdigit()):
+    for pid in system.own_pids(proc) if process.pidns != INITIAL_PID_NAMESPACE else ():
         try:
             is_same_age = (stat_fields(pid, proc) or [])[19:20] == [str(process.start)]
             if is_same_age and pid_namespace(pid, proc) == process.pidns and inner_pid(pid, proc) == process.pid:
