@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import re
 import signal
 import stat
 from collections.abc import Collection
@@ -267,6 +268,8 @@ def dismiss(node: NodeControl, hosts: Collection[str]) -> None:
                 _delete_setup(host, record.unit)
                 continue
             if host in hosts:
+                if record.enrolled:
+                    _stop_following(host, names.values())
                 remove_quietly(card_path(folder, host))
                 record.pool, record.enrolled = "", False
                 record.save()
@@ -276,6 +279,19 @@ def dismiss(node: NodeControl, hosts: Collection[str]) -> None:
         os.utime(cards_folder(folder))  # the remaining nodes reload their peers when the folder changes
         os.rmdir(cards_folder(folder))
     node.reload()
+
+
+def _stop_following(host: str, nodes: Collection[str]) -> None:
+    """Make the config that the pool wrote for a host its own: remove the header, and move the inbox to that host."""
+
+    def change(config: Any) -> None:
+        name, _, node = str(_value(config, ("human", "inbox")) or "").partition("@")
+        if node and node in nodes:
+            config["human"]["inbox"] = name
+
+    path = loader.host_file(os.environ, host)
+    header = re.escape(HEADER).replace(re.escape("{first}"), r"\S+")
+    documents.write(path, documents.edit_toml(re.sub(header, "", documents.read(path) or ""), change)[0])
 
 
 def _delete_setup(host: str, unit: str) -> None:

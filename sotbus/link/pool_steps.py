@@ -15,6 +15,8 @@ from sotbus.config import documents, loader
 from sotbus.errors import ConfigError
 from sotbus.link import endpoints, folder_owner, probes, report
 from sotbus.link import pool as hosts
+from sotbus.machine import system
+from sotbus.node.store.database import network_mount
 from sotbus.setup import batch_systems, launch, node_steps
 from sotbus.setup.control import NodeControl
 from sotbus.setup.plan import SetupPlan, SetupStep
@@ -36,6 +38,10 @@ def install(plan: SetupPlan, node: NodeControl, agents: Sequence[str], state: st
             plan.notes.append(f"{host} is not in the login pool {quoted(old.hosts)}, so its node is not linked.")
     if not pattern:
         node_steps.install(plan, node, agents, state)
+        if pattern is None and not (old or node.record.node) and _is_home_shared(node):
+            plan.notes.append(
+                "If other login hosts share this home, 'sotbus setup --pool PATTERN' gives their agents a node too."
+            )
         return
     first = old.first if old else host
     fields = {"hosts": pattern, "first": first, "stamp": secrets.token_hex(8), "systemd": True, "permissions": True}
@@ -53,6 +59,10 @@ def install(plan: SetupPlan, node: NodeControl, agents: Sequence[str], state: st
         details = [f"set up and run the node of {host}, which connects to {first} and opens no port"]
         plan.add("pool", what, partial(_enrol, plan, node, pool, state), details)
     plan.add("pool", f"save the pool in {pool_path(hosts.config_folder())}", partial(_save, plan, node, pool))
+
+
+def _is_home_shared(node: NodeControl) -> bool:
+    return system.SHARES_FOLDERS and network_mount(hosts.config_folder(), node.box.mountinfo()) is not None
 
 
 def recall_choices(node: NodeControl) -> None:
@@ -95,6 +105,8 @@ def _plan_dismissal(plan: SetupPlan, node: NodeControl, leaving: list[str], what
 
     has_new_rules = _adopt_rules(node, leaving)
     details = ["stop the nodes that it started on other hosts, and delete their settings and units; their mail stays"]
+    if node.record.enrolled and node.box.declared_host in leaving:
+        details.append(f"{node.box.declared_host}, where you run this, keeps them, and gets an inbox of its own")
     plan.add("pool", f"{what}:", apply, details)
 
 

@@ -38,7 +38,7 @@ def find_missing(node: NodeControl) -> dict[str, object]:
 def describe(settings: Mapping[str, object]) -> list[str]:
     """Describe these settings as lines of a plan."""
     purposes = {
-        "wake.text": "a wake shows short mail at once",
+        "wake.text": "a wake shows short mail from your sessions at once",
         "wake.budget": "pause an agent after this many wakes in a row without you",
         INBOX: "your own address" + ("" if settings.get(INBOX) == HUMAN else f"; {HUMAN} is taken"),
     }

@@ -144,6 +144,14 @@ def test_only_matching_hosts_outside_jobs_get_a_node_until_the_pool_ends(network
     assert node_pid(third)
 
     first.run(POOL)
+    assert "@HANDLE" in outside.run("SLURM_JOB_ID=7 sotbus send --from job human done", 1)
+    second.run("sotbus node restart")
+    assert "gets an inbox of its own" in second.run("sotbus setup --yes --no-pool")
+    assert "login pool" not in second.config.read_text()
+    assert "delivered -> human@ann.node1" in second.run("sotbus send --from me human hello")
+    second.run("sotbus setup --yes --remove; rm ~/.config/sotbus/node1.*")
+
+    first.run(POOL)
     second.run("sotbus node restart")
     first.run("sotbus setup --yes --remove")
     wait_until(lambda: not node_pid(second), "the end of the second node")

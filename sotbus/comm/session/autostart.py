@@ -47,6 +47,8 @@ NOT_YET = ("the node has not started", "if that lasts, run 'sotbus doctor'")
 FAILURE, FAILURE_BYTES = "failure", 2000
 """The file in which a failed enrolment leaves its cause and its remedy, on two lines; and how much of it is shown."""
 
+IN_JOB = "a job can send to an agent's @HANDLE, or be started with 'sotbus run --to human' to report its end to you"
+
 START_S = 10.0
 """Seconds after which clients stop waiting for a node that is still starting."""
 
@@ -218,7 +220,8 @@ def refusal(client: Client) -> tuple[str, str] | None:
     if node_presence.is_contained(client):
         return node_presence.why_out_of_reach(client)
     if pool and not pool.admits(host):
-        return f"{host} has no node, because it is not in the login pool '{pool.hosts}'", outside_remedy(pool, host)
+        remedy = IN_JOB if pool.job_sign(client.environ) else outside_remedy(pool, host)
+        return f"{host} has no node, because it is not in the login pool '{pool.hosts}'", remedy
     if pool:
         return OTHER_SETTINGS, "run 'sotbus doctor'"
     if others := hosts_set_up(os.path.dirname(path)):

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from sotbus.comm.mailbox.state_folder import FOLDERS, find_state_folder
 from sotbus.comm.registry.entry import Entry
+from sotbus.comm.session.autostart import refusal
 from sotbus.comm.session.budget import PAUSE_REASONS, how_to_resume
 from sotbus.comm.session.client import Client
 from sotbus.comm.session.record import Record, Records
@@ -65,7 +66,8 @@ def agents(place: Place) -> Check:
         names = some([_name(record.handle, record.instance) for record in hooked])
         if not system.may_run_node():
             return ok(f"{names} must poll: without the experimental node, nothing wakes an idle agent on macOS")
-        return fault(f"no node is running, so nothing wakes {names}", "run 'sotbus setup' or 'sotbus node restart'")
+        _, remedy = refusal(place.client) or ("", "run 'sotbus setup' or 'sotbus node restart'")
+        return fault(f"no node is running, so nothing wakes {names}", remedy)
     rows = _ask_node(place) if place.node.status is not None and place.node.serves(place.folder.root) else {}
     problems = [problem for record in hooked for problem in _record_problems(place, record, rows)]
     problems += [problem for row in rows.values() for problem in _wake_problems(place, row)]

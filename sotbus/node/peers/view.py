@@ -109,7 +109,7 @@ class View:
         if nodes:
             return None if nodes[0] == self._own.name else remote(Address(address.recipient, nodes[0]), nodes[0])
         if forwarding:
-            raise UnknownNode(f"unknown node {address.node}")
+            raise UnknownNode(f"unknown node {address.node}", hint="run 'sotbus recipients' to list addresses")
         if route is None:
             raise self.unknown(address.node)
         return remote(address, route)
