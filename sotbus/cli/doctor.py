@@ -39,7 +39,7 @@ def run_doctor(given: Namespace) -> int:
         raise UsageError("sotbus doctor: --wait requires --peer")
     place = place_here()
     watchdog.stop()  # checks and probes have their own time limits, and waiting for the other box takes long
-    checks = list(checkup.run(place))
+    checks = list(checkup.run(place, checkup.checks_for(place)))
     verdict = ""
     with signals.raised():
         if given.probe or given.peer:

@@ -31,6 +31,9 @@ from sotbus.runtime.daemon_thread import start_daemon_thread
 CHECK_BOUND_S = 20.0
 """Time limit of one check. Checks wait only briefly, so exceeding it suggests a hung mount."""
 
+CHOICE_BOUND_S = 3.0
+"""Time limit for finding out whether doctor runs in a container."""
+
 CONTAINER_CHECKS = (
     ("config", box_checks.config),
     ("hooks", hook_checks.hooks),
@@ -89,6 +92,16 @@ def all_checks() -> Sequence[tuple[str, Callable[[Place], Check]]]:
     )
 
 
+def checks_for(place: Place) -> Sequence[tuple[str, Callable[[Place], Check]]]:
+    """Return the checks that apply to a place. If its comm folder hangs, these are all. *Errors*: NoThread."""
+    answer: queue.SimpleQueue[bool] = queue.SimpleQueue()
+    start_daemon_thread(lambda: answer.put(container_checks.is_container(place)), "sotbus-doctor")
+    try:
+        return CONTAINER_CHECKS if answer.get(timeout=CHOICE_BOUND_S) else all_checks()
+    except queue.Empty:
+        return all_checks()
+
+
 def examine(name: str, check: Callable[[Any], Check], subject: Any) -> Check:
     """Call ``check(subject)``, and return the result with its name set to ``name``.
 
@@ -121,8 +134,7 @@ def run(
 
     *Errors*: NoThread.
     """
-    if checks is None:
-        checks = CONTAINER_CHECKS if container_checks.is_container(subject) else all_checks()
+    checks = all_checks() if checks is None else checks
     done: queue.SimpleQueue[Check] = queue.SimpleQueue()
 
     def work() -> None:

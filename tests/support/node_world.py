@@ -33,11 +33,11 @@ class NodeProcess:
 
     def __init__(self, box: NodeWorld, words: tuple[str, ...], env: Mapping[str, str]) -> None:
         self._notify = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
-        name = box.runtime / f"notify-{time.monotonic_ns()}"
+        name = box.runtime / f"notify-{time.time_ns()}"
         self._notify.bind(str(name))
         self._notify.setblocking(False)
         self.said: list[str] = []
-        self.log = box.runtime / f"log-{time.monotonic_ns()}"
+        self.log = box.runtime / f"log-{time.time_ns()}"
         command, environ = (
             [*box.node_program, "serve", *words],
             {**box.environ(env), "NOTIFY_SOCKET": str(name)},

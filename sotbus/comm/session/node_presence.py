@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import os
 
-from sotbus.comm.folder import make_folders, open_regular, replace_file
+from sotbus.comm.folder import make_folder, open_regular, replace_file
 from sotbus.machine.processes import INITIAL_PID_NAMESPACE, pid_namespace
 
 TYPE_CHECKING = False
@@ -62,7 +62,7 @@ def announce(context: Context) -> None:
     """Report that this process is the host's running node. Repeat it every minute. *Errors*: OSError."""
     host, pidns = context.box.declared_host, pid_namespace(os.getpid(), context.box.proc) or ""
     if NodePresence(context, host).pidns != pidns:
-        make_folders(context.folder.state)
+        make_folder(context.folder.state)
         replace_file(_path(context, host), pidns.encode())
     _set_time(context, context.clock())
 

@@ -21,7 +21,7 @@ def is_container(place: Place) -> bool:
     """Check whether doctor runs in a container whose comm folder belongs to a node outside of it."""
     try:
         return uses_host_node(place.client)
-    except (NotChecked, SotbusError):
+    except (NotChecked, SotbusError, OSError):
         return False
 
 

@@ -193,8 +193,7 @@ def test_the_tasks_of_an_array_are_neither_their_agent_nor_one_session(bench):
     ]
     assert [array.wait() for array in arrays] == [0] * len(groups)
     names = [f"task{number}" for number in range(1, 101)]
-    expected = [(sender, name) for name in names for sender in (name, f"{name} · anon@{NODE}")]
-    assert senders(nodes.lines("boss")) == sorted(expected)
+    assert senders(nodes.lines("boss")) == sorted([(name, name) for name in names] * 2)
     assert len({entry["instance"] for entry in nodes.registry()["agents"].values()}) == 101
 
 

@@ -14,13 +14,16 @@ from support.mcp_client import CLIENT, use
 from support.subagents import Parent
 from support.world import ENTRY, until
 
+from sotbus.comm.session.recipient_note import NO_WATCHER, state_note
+
 pytestmark = pytest.mark.slow  # each starts servers, whose SDK takes a second to import
 
 
 def test_two_agents_write_to_each_other(one: Parent, two: Parent) -> None:
     (sent,) = use(one, ("send", {"to": V, "text": "may I?", "expires": "2h"}))
     assert (sent["outcome"], sent["to"]["address"]) == ("delivered", f"{V}@{NODE}")
-    assert sent["recipient"] == {"name": "two", "state": "idle", "paused": "", "note": "two is idle"}
+    note = state_note("two", "idle", unwakeable=NO_WATCHER)
+    assert sent["recipient"] == {"name": "two", "state": "idle", "paused": "", "unwakeable": NO_WATCHER, "note": note}
     one.run("pause", "one")
     inbox, again, reply, ack = use(
         two,

@@ -26,7 +26,7 @@ class Watcher:
     """A hook of a session that waits in the background, as its harness starts it."""
 
     def __init__(self, session: Parent, folder: Path) -> None:
-        self._ended = folder / f"watcher-{time.monotonic_ns()}"
+        self._ended = folder / f"watcher-{time.time_ns()}"
         self._errors = self._ended.with_suffix(".err")
         words, conversation = ("hook", "wait", "--harness", "claude"), session.conversation
         session.leave(self._ended, self._errors, *words, CLAUDE_CODE_SESSION_ID=conversation)
