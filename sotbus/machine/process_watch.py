@@ -121,14 +121,17 @@ class Processes:
         """
         if process.pidns == self.pidns:
             return process.pid
-        key = process.pid, process.start, process.pidns
-        if (pid := self._located.get(key)) is None:
-            if len(self._located) >= MAX_LOCATED:
-                self._located.clear()
-            pid = self._located[key] = outer_pid(process, self.proc) if process.pidns else 0
-            if pid:
-                self.note_namespace(process.pidns)
+        if (pid := self._located.get(process[:3])) is None:
+            self.note_located(process, pid := outer_pid(process, self.proc) if process.pidns else 0)
         return pid
+
+    def note_located(self, process: ProcessId, pid: int) -> None:
+        """Remember the pid that a process of another namespace has here, or 0, so that it is not searched for."""
+        if len(self._located) >= MAX_LOCATED:
+            self._located.clear()
+        self._located[process[:3]] = pid
+        if pid:
+            self.note_namespace(process.pidns)
 
     def note_namespace(self, pidns: str) -> None:
         """Record that this host's node has seen the processes of a namespace, so that one it cannot find has exited.

@@ -93,7 +93,7 @@ def test_commands_ask_for_a_restart_of_an_old_node(release, machine):
     for command, expected in statuses.items():
         api.begin(f"sotbus {command}")
         status, out, errors = api.result()
-        assert (status, "restart the node" in out + errors) == (expected, True), out + errors
+        assert (status, "sotbus node restart" in out + errors) == (expected, True), out + errors
         assert not command.startswith("run") or "nothing was started" in errors
     api("node", "stop")
     assert machine.node.wait(WAIT_S) == 0

@@ -46,7 +46,7 @@ def main() -> None:
         while True:
             draw(text, os.get_terminal_size().columns)
             if "changing" in sys.argv:
-                print(f"\x1b7\x1b[1;1H{time.time_ns()}\x1b8", end="", flush=True)
+                print(f"\x1b7\x1b[1;1H{time.monotonic_ns()}\x1b8", end="", flush=True)
                 time.sleep(0.05)
                 continue
             keys = os.read(0, 1024)

@@ -168,12 +168,14 @@ def _identify_contained(chain: tuple[Process, ...], pidns: str, processes: Proce
         raise Unattested(ELSEWHERE)
     if not inside:
         raise NoSession(ELSEWHERE)
-    try:
-        return tuple(
-            processes.named(inner_pid(member.pid, processes.proc), int(member.start), pidns) for member in inside
-        )
-    except OSError as error:
-        raise Unattested(UNREADABLE) from error
+    ids = []
+    for member in inside:
+        try:
+            ids.append(processes.named(inner_pid(member.pid, processes.proc), int(member.start), pidns))
+        except OSError as error:
+            raise Unattested(UNREADABLE) from error
+        processes.note_located(ids[-1], member.pid)
+    return tuple(ids)
 
 
 class Callers:

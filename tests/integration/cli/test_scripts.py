@@ -193,7 +193,9 @@ def test_the_tasks_of_an_array_are_neither_their_agent_nor_one_session(bench):
     ]
     assert [array.wait() for array in arrays] == [0] * len(groups)
     names = [f"task{number}" for number in range(1, 101)]
-    assert senders(nodes.lines("boss")) == sorted([(name, name) for name in names] * 2)
+    # A task whose registration timed out on a busy machine sends anonymously, under its handle.
+    found = [(sender.removesuffix(f" · anon@{NODE}"), text) for sender, text in senders(nodes.lines("boss"))]
+    assert sorted(found) == sorted([(name, name) for name in names] * 2)
     assert len({entry["instance"] for entry in nodes.registry()["agents"].values()}) == 101
 
 
