@@ -91,7 +91,8 @@ def loop_is_paused(box):
         def is_woken():
             return any(request.thread == agent.id for request in box.model.pending)
 
-        wait_until(lambda: is_woken() or box.overview(agent)["state"] == "paused", "a wake or a pause")
+        # Not by its state, which is "paused" as soon as the last wake has been charged.
+        wait_until(lambda: is_woken() or box.json("node")["not_woken"].get(agent.id) == "paused", "a wake or a pause")
         return is_woken()
 
     while next_turn(agent := agents[len(sent) % 2]):
