@@ -14,8 +14,6 @@ import os
 import time
 
 from sotbus.comm.folder import make_folders
-from sotbus.comm.session import node_presence
-from sotbus.comm.session.pool import HOST_VARIABLES, LoginPool, read_pool
 from sotbus.errors import ConfigError, NeedsNode, SotbusError
 from sotbus.files import open_regular, read_to_end
 from sotbus.machine import NO_NODE, harnesses, system
@@ -28,6 +26,7 @@ if TYPE_CHECKING:
 
     from sotbus.client.node import NodeClient
     from sotbus.comm.session.client import Client
+    from sotbus.comm.session.pool import LoginPool
 
 RECORD_VERSION = 1
 """The format version of the file in which ``sotbus setup`` records what it did.
@@ -158,10 +157,16 @@ def ensure_node(client: Client, wait_s: float) -> bool:
         return False
 
 
+def _read_pool(record_path: str) -> LoginPool | None:
+    from sotbus.comm.session.pool import read_pool  # a send to a running node needs no pool
+
+    return read_pool(os.path.dirname(record_path))
+
+
 def _own_pool(client: Client) -> LoginPool | None:
     """Return the login pool, if the client belongs to one and may enrol its host. *Errors*: ConfigError."""
     path = client.settings.setup_record
-    pool = read_pool(os.path.dirname(path)) if path and client.settings.may_enrol else None
+    pool = _read_pool(path) if path and client.settings.may_enrol else None
     return pool if pool and is_in(pool, client) else None
 
 
@@ -187,6 +192,8 @@ def enrolment(pool: LoginPool, client: Client) -> dict[str, Any]:
 
     Its lock and its log are in the runtime folder, the only one that is known to be local to this host.
     """
+    from sotbus.comm.session.pool import HOST_VARIABLES
+
     make_private_folder(folder := runtime_folder(client.environ))
     return pool.node | {"state": f"{folder}/pool", "arguments": ["setup", "--enrol"], "renewed": HOST_VARIABLES}
 
@@ -209,10 +216,12 @@ def refusal(client: Client) -> tuple[str, str] | None:
 
     *Errors*: ``RECORD_ERRORS``.
     """
+    from sotbus.comm.session import node_presence
+
     path, host = client.settings.setup_record, client.box.declared_host
     if path is None:
         return None
-    record, pool = read_record(path), read_pool(os.path.dirname(path))
+    record, pool = read_record(path), _read_pool(path)
     if pool and is_in(pool, client):
         return barrier(pool, client) or (None if record.get("pool") == pool.stamp else _failed_enrolment(client))
     if launch := record.get("node"):
@@ -235,6 +244,8 @@ def uses_host_node(client: Client) -> bool:
 
     A restarted container that has a node of its own does not count, although that node last ran in another namespace.
     """
+    from sotbus.comm.session import node_presence
+
     path = client.settings.setup_record
     try:
         return node_presence.is_contained(client) and (is_up(client) or not (path and read_record(path).get("node")))
@@ -262,7 +273,7 @@ def _not_started(client: Client) -> tuple[str, str]:
     path, config = client.settings.setup_record, client.settings.autostart_config
     launch = read_record(path).get("node") if path else None
     if not (path and launch):
-        if path and read_pool(os.path.dirname(path)):
+        if path and _read_pool(path):
             return NOT_YET
         return f"sotbus is not set up on {client.box.declared_host}", "run 'sotbus setup'"
     if is_stopped(path):
