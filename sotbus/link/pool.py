@@ -219,8 +219,19 @@ def _write_card(node: NodeControl) -> None:
     if role == HUB:
         bound, port = endpoints.split(_configured_listen(node))
         address = endpoints.join(os.uname().nodename if bound in endpoints.ALL_INTERFACES else bound, port)
-    rights = {"allow": planning.GRANTS[role], "same_user": True, "default_route": role == HUB, "hold": planning.HOLD}
-    text = write_peers([Peer(own.user, own.host, key, role, address, view=False, **rights)])  # type: ignore[arg-type]
+    card = Peer(
+        own.user,
+        own.host,
+        key,
+        role,
+        address,
+        allow=planning.GRANTS[role],
+        same_user=True,
+        view=False,
+        default_route=role == HUB,
+        hold=planning.HOLD,
+    )
+    text = write_peers([card])
     if text != documents.read(card_path(folder, host)):
         documents.write(card_path(folder, host), text)
 

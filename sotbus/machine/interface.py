@@ -55,7 +55,7 @@ class System(Protocol):
     """Whether :meth:`tcp_peer_uid` can ever tell."""
 
     MACHINE_ID_SOURCE: str
-    """Where :meth:`machine_id` comes from, for the user."""
+    """The source of :meth:`machine_id`, as it is named in messages."""
 
     INITIAL_PID_NAMESPACE: str
     """The name of the pid namespace outside all containers."""

@@ -74,7 +74,7 @@ def _folder(environ: Mapping[str, str]) -> str:
 
 
 def _pid_domain() -> str:
-    """What Claude Code writes as ``pidDomain`` here: on Linux the machine and the pid namespace."""
+    """Return the ``pidDomain`` that Claude Code writes here. On Linux it names the machine and the pid namespace."""
     if system.NAME != "linux":
         return system.NAME
     try:
