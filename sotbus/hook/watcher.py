@@ -59,7 +59,7 @@ def wait(call: HookCall, client: Client, note: Callable[[str], None]) -> int:
         )
         return 0
     call.restart()
-    is_recorded, noted, stamp_at = False, "", 0.0
+    is_recorded, noted, stamp_at, register_at = False, "", 0.0, 0.0
     while is_alive(harnesses[0].pid, harnesses[0].start):
         if is_recorded and ((record := load_own_record(client)).ended or record.watcher not in (0, os.getpid())):
             return 0
@@ -74,7 +74,9 @@ def wait(call: HookCall, client: Client, note: Callable[[str], None]) -> int:
             why = make_node_client(client).call(WaitRequest(), LONGEST_S).why
         except SotbusError as error:
             if getattr(error, "no_session", False) and is_contained(client):
-                _register_again(call, client)
+                if time.monotonic() >= register_at:  # seldom, since each refusal is logged
+                    register_at = time.monotonic() + REFRESH_EVERY_S
+                    _register_again(call, client)
             elif not isinstance(error, NeedsNode) and not error.outcome_unknown and is_recorded:
                 noted = _note_once(note, noted, error)
         if why == "woken":

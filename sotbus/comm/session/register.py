@@ -55,6 +55,8 @@ UNSUPPORTED_CODES = ("unknown_op", "unknown_workspace")
 NODE_WAIT_S = 8.0
 """Seconds that a join waits for the node to start. It is well within the deadline of the session-start hook."""
 
+DOCTOR_HINT = "run 'sotbus doctor'"
+
 MAX_PREDECESSORS = 16
 """Maximum number of earlier conversations that a record names, for a node that was down while they were cleared."""
 
@@ -184,7 +186,7 @@ def why_no_address(client: Client, handle: str) -> str:
             _ask_for_id(client, handle, record.instance)
         except SotbusError as error:
             if error.code == "op_denied":
-                return f"{shown(str(error))}; {shown(error.hint)}"
+                return shown(f"{error}; {error.hint or DOCTOR_HINT}")
     return autostart.why_no_node(client)
 
 
