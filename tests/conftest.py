@@ -19,6 +19,8 @@ from support.world import World
 
 __all__ = ["bench", "federation", "nodes", "one", "push_server", "two"]
 
+pytest_plugins = ["support.timeouts"]
+
 
 def pytest_configure(config):
     settings.register_profile("seeded", derandomize=True, deadline=None, suppress_health_check=[HealthCheck.too_slow])
