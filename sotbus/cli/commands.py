@@ -591,7 +591,8 @@ def _reply(parser: Parser) -> None:
 def _poll(parser: Parser) -> None:
     parser.describe(
         "Show new messages, oldest first, and mark them as read. In a coding agent's session, the text is limited to "
-        "16,000 bytes: further messages stay unread, and a longer message is shown in parts.",
+        "16,000 bytes: further messages stay unread, and a longer message is shown in parts. --raw and --json have no "
+        "limit.",
         "  sotbus poll                show new mail\n"
         "  sotbus poll --wait 1m      wait up to a minute if there is none\n"
         "  sotbus poll --json | jq    print one JSON object per message\n\n"

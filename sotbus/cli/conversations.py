@@ -22,7 +22,6 @@ from sotbus.wire.results import HELD
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from argparse import Namespace
-    from typing import Any
 
     from sotbus.comm.session.client import Client
 
@@ -49,9 +48,14 @@ def run_ask(given: Namespace) -> int:
     if line is None:
         late = Refused(f"no reply yet; run 'sotbus message {sent.id}' to check its status", "timeout")
         return _report_no_reply(given, sent.id, late)
-    _print([line], given, client, bounded=is_agent)
+    shown = _formatted([line], given, client)
+    may_be_shortened = is_agent and not given.json and not all(map(poll_page.fits, shown))
+    if may_be_shortened:  # first, because an agent program keeps the start of long output
+        output.err("note: this reply is long, so it also stays unread; 'sotbus poll' shows it in parts")
+    for text in shown:
+        output.out(text)
     output.flush()
-    if foreground.is_watched():  # otherwise the reply stays unread, and wakes the agent
+    if not may_be_shortened and foreground.is_watched():  # otherwise the reply stays unread, and wakes the agent
         from sotbus.bus.workers import pass_over
 
         pass_over(client, line, given.child or "")
@@ -123,28 +127,25 @@ def _print_body(text: str) -> None:
 
 def run_thread(given: Namespace) -> int:
     client = open_client()
-    _print(make_node_client(client).thread(given.id), given, client)
+    for text in _formatted(make_node_client(client).thread(given.id), given, client):
+        output.out(text)
     return 0
 
 
-def _print(lines: list[str], given: Namespace, client: Client, *, bounded: bool = False) -> None:
-    """Print stored messages in the format of ``poll``.
+def _formatted(lines: list[str], given: Namespace, client: Client) -> list[str]:
+    """Return stored messages, whole, in the format of ``poll``.
 
     A message that has been pruned (deleted from its mailbox) is shown as a placeholder, or omitted with ``--json``.
-
-    :param bounded: print only the first part of a long text, as an agent's poll does.
     """
     ages, nickname = messages.Ages(client.clock()), Nicknames(client).of
-
-    def render(value: dict[str, Any]) -> str:
-        return messages.as_text(value, getattr(given, "raw", False), ages, nickname)
-
+    texts = []
     for line in lines:
         value = message.parse(line.encode())
         if value is None:
             if not given.json:
-                output.out("(pruned message)")
+                texts.append("(pruned message)")
         elif given.json:
-            output.out(messages.as_json(line.encode()))
+            texts.append(messages.as_json(line.encode()))
         else:
-            output.out(poll_page.fit(line.encode(), value, render) if bounded else render(value))
+            texts.append(messages.as_text(value, getattr(given, "raw", False), ages, nickname))
+    return texts

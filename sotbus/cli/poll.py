@@ -41,7 +41,10 @@ def _show_rest(client: Client, given: Namespace) -> int:
     if given.json or given.ack or given.wait is not None:
         raise UsageError("sotbus poll: --rest cannot be combined with --json, --ack or --wait")
     render = _renderer(client, given, messages.Ages(client.clock()))
-    output.out(poll_page.render_part(*find_rest(client, given.rest), render))
+    part, is_cut = poll_page.render_part(*find_rest(client, given.rest), render, is_bounded=not given.raw)
+    output.out(part)
+    if is_cut:
+        output.err(poll_page.INCOMPLETE)
     return 0
 
 
@@ -98,15 +101,16 @@ def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
     number = passed_over = remaining = 0
     ages, expired = messages.Ages(client.clock()), []
     render = _renderer(client, given, ages)
-    is_bounded = bool(client.session.harness) and not (given.json or given.script)
+    is_bounded = bool(client.session.harness) and not (given.json or given.raw or given.script)
     if is_bounded:
         snapshots, remaining = poll_page.first_page(snapshots, render)
 
-    def format_message(line: bytes, value: dict[str, Any]) -> str:
+    def format_message(line: bytes, value: dict[str, Any]) -> tuple[str, bool]:
         if given.json:
-            return messages.as_json(line)
-        return poll_page.fit(line, value, render) if is_bounded else render(value)
+            return messages.as_json(line), False
+        return poll_page.fit(line, value, render) if is_bounded else (render(value), False)
 
+    is_incomplete = bool(remaining)
     seen_to: list[str] = []
     mark = (lambda _ts: b"") if given.script or given.raw else ages.mark
     for block in in_order(snapshots):
@@ -121,7 +125,8 @@ def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
                     passed_over += message.is_strange(line)
                 else:
                     number += 1
-                    shown = format_message(line, value)
+                    shown, is_cut = format_message(line, value)
+                    is_incomplete |= is_cut
                     seen_to += messages.attested_ids(value)
                     if message.is_expired(value, ages.now):
                         expired.append(shown)  # printed last, apart from current mail
@@ -134,6 +139,8 @@ def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
     if remaining:
         again = "'sotbus poll'" if given.subcommand == "poll" else "the same command"
         output.out(f"note: {remaining} more message{'s are' if remaining > 1 else ' is'} waiting; run {again} again")
+    if is_incomplete:
+        output.err(poll_page.INCOMPLETE)
     if passed_over:
         output.err(
             f"note: skipped {passed_over} invalid line{'s' if passed_over > 1 else ''} (not a JSON object) in "

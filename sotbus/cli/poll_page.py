@@ -2,6 +2,9 @@
 
 Agent programs truncate long output: above 30,000 characters, Claude Code shows the model only the first 2 KB. Messages
 that exceed the limit therefore stay unread, and a single message that is too long is printed in parts.
+
+A command cannot tell whether its output is redirected, because some agent programs capture all output in a file. So
+the limit depends only on the options, and output that it shortens is also reported on standard error.
 """
 
 from __future__ import annotations
@@ -22,8 +25,11 @@ if TYPE_CHECKING:
 MAX_BYTES = 16_000
 """Maximum size of one poll's output."""
 
-MESSAGE_BYTES = MAX_BYTES - 500
+MESSAGE_BYTES = MAX_BYTES - 600
 """Maximum size of the messages in one poll. The rest of ``MAX_BYTES`` is reserved for notes."""
+
+INCOMPLETE = f"note: the output is incomplete: in an agent's session it ends at {MAX_BYTES:,} bytes, except with --raw"
+"""The note for standard error, which the caller still sees if it has redirected the output."""
 
 
 def first_page(snapshots: Sequence[Snapshot], render: Render) -> tuple[list[Snapshot], int]:
@@ -69,11 +75,16 @@ def _size(text: str) -> int:
     return len(text.encode("utf-8", "backslashreplace")) + 1
 
 
-def fit(line: bytes, value: dict[str, Any], render: Render) -> str:
-    """Format a stored message for printing. If it exceeds the size limit of a poll, format only its first part."""
+def fits(text: str) -> bool:
+    """Check whether a formatted message is within the size limit of a poll."""
+    return _size(text) <= MESSAGE_BYTES
+
+
+def fit(line: bytes, value: dict[str, Any], render: Render) -> tuple[str, bool]:
+    """Format a stored message, or its first part if it is too long for a poll. Also return whether text remains."""
     text = render(value)
-    if _size(text) <= MESSAGE_BYTES:
-        return text
+    if fits(text):
+        return text, False
     from sotbus.bus.values import parse_message
 
     whole = parse_message(line, "")
@@ -81,10 +92,12 @@ def fit(line: bytes, value: dict[str, Any], render: Render) -> str:
     return render_part(whole, 0, render)
 
 
-def render_part(whole: Message, start: int, render: Render) -> str:
+def render_part(whole: Message, start: int, render: Render, *, is_bounded: bool = True) -> tuple[str, bool]:
     """Format one part of a long message: as much of its text as fits into a poll, beginning at character ``start``.
 
-    If text remains, a note follows with the command that prints the next part.
+    Also return whether text remains. If so, the part ends with a note that gives the command for the next one.
+
+    :param is_bounded: false to format all the remaining text.
     """
     from bisect import bisect_right
 
@@ -99,13 +112,13 @@ def render_part(whole: Message, start: int, render: Render) -> str:
         return ("note: the message continues here\n" if start else "") + render({**head, "msg": text[:length]})
 
     lengths = range(1, min(len(text), MESSAGE_BYTES) + 1)
-    length = bisect_right(lengths, MESSAGE_BYTES, key=lambda length: _size(part(length)))
+    length = bisect_right(lengths, MESSAGE_BYTES, key=lambda length: _size(part(length))) if is_bounded else len(text)
     if length == len(text):
-        return part(length)
+        return part(length), False
     # Break at the end of a line, since the reader could take half a line for a whole one.
     if (line_end := text.rfind("\n", length // 2, length + 1)) > 0:
         length = line_end
     return (
         f"{part(length)}\nnote: this message has {len(text) - length} more characters; run "
         f"'sotbus poll --rest {fingerprint(whole)}.{start + length}' to read them"
-    )
+    ), True

@@ -32,6 +32,7 @@ def poll(agent, *words):
     status, out, errors = agent.run(*(words or ["poll"]))
     assert status == 0, errors
     assert len((out + errors).encode()) <= LIMIT
+    assert ("incomplete" in errors) == bool(REST.search(out) or re.search(r"note: \d+ more message", out))
     return out
 
 
@@ -91,26 +92,38 @@ def test_mail_that_the_inbox_tool_has_left_wakes_the_agent_again(desk, agent):
     agent.expect_wake()
 
 
-@pytest.mark.parametrize("form", [[], ["--raw"]])
-def test_the_longest_text_is_read_in_parts(desk, agent, form):
-    text = "".join(random.Random(1).choices("abc é€😀", k=140_000)).encode()[: 256 * 1024].decode(errors="ignore")
-    send(desk, agent.conversation, text if form else text[:20_000])
-    parts, shown = [], poll(agent, "poll", *form)
+def test_a_long_text_is_read_in_parts(desk, agent):
+    text = "".join(random.Random(1).choices("abc é€😀", k=20_000))
+    send(desk, agent.conversation, text)
+    parts, shown = [], poll(agent)
     assert unread(agent) == 0
     while rest := REST.search(shown):
         parts.append(shown[: rest.start()])
-        shown = poll(agent, *rest[1].split(), *form)
-    assert "".join(part.split("] ", 2)[2] for part in (*parts, shown[:-1])) == (text if form else text[:20_000])
+        shown = poll(agent, *rest[1].split())
+    assert "".join(part.split("] ", 2)[2] for part in (*parts, shown[:-1])) == text
 
 
-def test_a_long_reply_to_ask_is_read_in_parts(desk, agent, tmp_path):
+def test_raw_prints_all_the_rest_of_the_longest_text(desk, agent):
+    text = "".join(random.Random(1).choices("abc é€😀", k=140_000)).encode()[: 256 * 1024].decode(errors="ignore")
+    send(desk, agent.conversation, text)
+    first = poll(agent)
+    rest = REST.search(first)
+    status, out, errors = agent.run(*rest[1].split(), "--raw")
+    assert (status, errors) == (0, "")
+    assert first[: rest.start()].split("] ", 2)[2] + out.split("] ", 2)[2] == f"{text}\n"
+
+
+@pytest.mark.parametrize(("rows", "left"), [(10_000, 1), (10, 0)])
+def test_ask_prints_the_whole_reply_and_leaves_a_long_one_unread(desk, agent, tmp_path, rows, left):
     ended, printed = tmp_path / "ended", tmp_path / "printed"
+    lines = [f"row {number}" for number in range(rows)]
     agent.agent.leave(ended, printed, "ask", "sender", "question", **agent.hook_environ())
     question = json.loads(until(lambda: desk.sender.run("poll", "--json")[1]))["sotbus"]["id"]
-    assert desk.sender.command(*OWN, "reply", question, "-", stdin="x" * 20_000 + " the end")[0] == 0
+    assert desk.sender.command(*OWN, "reply", question, "-", stdin="\n".join(lines))[0] == 0
     assert until(lambda: ended.exists() and ended.read_text()) == "0"
-    assert printed.stat().st_size <= LIMIT
-    assert poll(agent, *REST.search(printed.read_text())[1].split()).endswith(" the end\n")
+    assert re.findall(r"row \d+", printed.read_text()) == lines
+    assert ("stays unread" in printed.read_text()[:1000], unread(agent)) == (bool(left), left)
+    assert bool(REST.search(poll(agent))) == bool(left)
 
 
 def test_a_long_text_is_cut_between_lines(desk, agent):
@@ -152,9 +165,10 @@ def test_only_the_messages_shown_are_acknowledged(desk, agent):
 
 
 @pytest.mark.parametrize(
-    ("program", "words"), [("claude", "poll --json"), ("claude", "comm poll"), ("terminal", "poll")]
+    ("program", "words"),
+    [("claude", "poll --json"), ("claude", "poll --raw"), ("claude", "comm poll"), ("terminal", "poll")],
 )
-def test_json_scripts_and_terminals_get_everything(desk, program, words):
+def test_json_raw_scripts_and_terminals_get_everything(desk, program, words):
     reader = desk.agent(program)
     reader.join("reader")
     for letter in "ab":
