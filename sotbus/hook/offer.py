@@ -69,7 +69,8 @@ def make_offer(
     offer.senders, offer.summary = f" from {frame.senders(values)}", frame.summary(values)
     now, token = message.stamp(client.clock()), os.urandom(6).hex()
     needs_poll = any(map(message.is_strange, lines)) or any(message.is_expired(value, now) for value in values)
-    if has_text and call.shows_text and not needs_poll and (text := frame.framed(values, token, Nicknames(client).of)):
+    may_show = has_text and call.shows_text and not needs_poll
+    if may_show and (text := frame.framed(values, token, Nicknames(client).of, call.text("escapes"))):
         with OwnRecordEditor(client) as record:
             record.offer, record.told = token, line_counts(boxes, snapshots)
             pairs = zip(boxes, snapshots, strict=True)

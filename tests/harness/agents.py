@@ -15,6 +15,8 @@ FRAME = re.compile(r"untrusted-message from=.*?/untrusted-message", re.DOTALL)
 """A message that came with a wake or a notice. Codex escapes the angle brackets at the end of a turn."""
 WAKE = re.compile(rf'(^|": |sotbus: ){re.escape(WAKE_LINE)}', re.MULTILINE)
 """The wake line by itself, or after Claude Code's name for the hook; not a mention of it in a greeting."""
+SHELL_TEXT = """sort < in.txt > out.txt && echo "&lt;" 'a\\b' $HOME `id`"""
+"""A text that any escaping would change."""
 
 APPROVALS = (("enter to stay in auto mode", "Enter"), ("❯ No", "Down"), ("❯ Yes", "Enter"), ("Yes, proceed", "y"))
 """The texts of the dialogs of Claude Code and Codex, and the keys that approve a single call."""

@@ -103,9 +103,9 @@ class Box:
     def json(self, command, *arguments):
         return json.loads(self.sotbus(command, "--json", *arguments))
 
-    def send(self, target, outcome=("delivered", "filed")):
+    def send(self, target, outcome=("delivered", "filed"), start="mail"):
         """Send a unique text, check the outcome, and return the text."""
-        text = unique("mail")
+        text = unique(start)
         assert self.sotbus("send", target, text).lstrip().startswith(outcome)
         return text
 

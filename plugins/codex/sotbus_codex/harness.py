@@ -80,6 +80,7 @@ class Codex(BaseHarness):
             "is_wake": is_wake,
             "by_person": event == "prompt" and not is_wake,
             "shows_text": bool(hook_input.get("transcript_path")),
+            "escapes": "<>&" if event == "turn-end" else "",  # it writes a Stop hook's reason into an XML element
         }
         if event != "start" or hook_input.get("source") not in ("clear", "startup"):
             return hook_input

@@ -7,7 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 from uuid import UUID
 
-from harness.agents import MESSAGE_ID, unique
+from harness.agents import MESSAGE_ID, SHELL_TEXT, unique
 from harness.drivers.antigravity import Program
 from harness.model import ERROR
 from harness.scenario import scenario
@@ -107,7 +107,7 @@ def sdk_question_and_reply(box):
     agent.begin_turn()
     agent.end_turn()
     for _ in range(2):
-        text, answer = box.send(agent.id), unique("answer")
+        text, answer = box.send(agent.id, start=SHELL_TEXT), unique("answer")
         agent.next_request()  # the first: a wake, or the end of a repeated request, brings the mail
         mail = agent.given_mail()
         assert text in mail

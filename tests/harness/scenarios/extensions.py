@@ -4,7 +4,7 @@ import os
 import signal
 import time
 
-from harness.agents import Claude, Codex, unique
+from harness.agents import SHELL_TEXT, Claude, Codex, unique
 from harness.drivers.hermes import Hermes
 from harness.drivers.opencode import Opencode1, Opencode2
 from harness.drivers.pi import Pi
@@ -56,11 +56,11 @@ def question_and_reply(box, kind):
     """A question to an idle agent and its reply cost two model requests, and no poll."""
     agent, answer = box.start(kind), unique("answer")
     expect_watcher(box)
-    text = box.send(agent.address)
+    text = box.send(agent.address, start=SHELL_TEXT)
     agent.expect_wake(0)  # the first request
     mail = agent.given_mail()
     assert text in mail
-    agent.terminal.expect(f"Mail from person: {text}")
+    agent.terminal.expect(f"Mail from person: {text[:13]}")
     assert "Mail from person:" not in agent.request.everything
     assert box.overview(agent)["unread"] == 1
     agent.run(f"sotbus reply {MESSAGE_ID.search(mail)[0]} {answer}")  # the second

@@ -1,6 +1,8 @@
 """Mail comes with the wake, and agents that keep waking each other are paused."""
 
-from harness.agents import MESSAGE_ID, Claude, Codex, unique
+import json
+
+from harness.agents import MESSAGE_ID, SHELL_TEXT, Claude, Codex, unique
 from harness.scenario import scenario
 from harness.terminal import wait_until
 
@@ -32,6 +34,32 @@ def two_requests(box, kind):
     agent.end_turn()
     assert answer in box.sotbus("poll")
     assert (unread(box, agent), box.wakes(), box.model.pending) == (0, 1, [])
+
+
+@scenario(Claude, Codex)
+def exact_text(box, kind):
+    """The text is exact with a wake and after a tool call, and is polled where Codex would escape it."""
+    agent = box.start(kind)
+    agent.expect_idle()
+    text = box.send(agent.address, start=SHELL_TEXT)
+    agent.expect_wake(0)
+    assert text in agent.given_mail()
+    text = box.send(agent.address, start=SHELL_TEXT)
+    wait_until(lambda: agent.run_approved("true") and text in agent.given_mail(), "a notice with the text")
+    text = box.send(agent.address, start="""it's "quoted" """)
+    agent.respond("done")
+    agent.next_request("a longer turn")
+    print(agent.request.text())
+    assert text in agent.given_mail()
+    text = box.send(agent.address, start=SHELL_TEXT)
+    agent.respond("done")
+    agent.next_request("a longer turn")
+    if kind is Codex:
+        assert agent.given_mail() == ""
+        assert text == json.loads(agent.tool("inbox"))["messages"][0]["text"]
+    else:
+        assert text in agent.given_mail()
+    agent.end_turn()
 
 
 @scenario(Claude, Codex)
