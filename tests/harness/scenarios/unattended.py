@@ -49,14 +49,13 @@ def exact_text(box, kind):
     text = box.send(agent.address, start="""it's "quoted" """)
     agent.respond("done")
     agent.next_request("a longer turn")
-    print(agent.request.text())
     assert text in agent.given_mail()
     text = box.send(agent.address, start=SHELL_TEXT)
     agent.respond("done")
     agent.next_request("a longer turn")
     if kind is Codex:
         assert agent.given_mail() == ""
-        assert text == json.loads(agent.tool("inbox"))["messages"][0]["text"]
+        assert text == json.loads(agent.tool("inbox").splitlines()[-1])["messages"][0]["text"]
     else:
         assert text in agent.given_mail()
     agent.end_turn()
