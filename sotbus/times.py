@@ -23,7 +23,7 @@ UNITS = {
     }.items()
     for name in names.split()
 }
-"""The length in seconds of each unit of a duration. Units are lower case: other programs read ``1M`` as a month."""
+"""The length in seconds of each unit of a duration."""
 
 MAX_WHOLE_S = 10**9 * DAY_S
 """The longest duration that can be sent to a node, which stores it in 64 bits."""
@@ -35,6 +35,9 @@ LAST_S = 253402300799
 """The latest supported Unix time, the end of the year 9999. Timestamps have four digits for the year."""
 
 _PART = r"(\d+(?:\.\d+)?|\.\d+) *([a-z]+) *"
+_CLOCK = r"(?:(\d+)-)?(\d+):(\d\d):(\d\d)"
+"""A duration as Slurm and ps(1) print it: ``[DAYS-]HOURS:MINUTES:SECONDS``."""
+
 _DATE = r"(\d{4}-\d\d-\d\d|(?:19|20)\d{6})(?:[T ](\d[\d:.,]*) ?(Z|[+-][\d:]+)?)?"
 _DATE_LIKE = r"\d{10,}|\d+\.\d+|0\d{5}|([0-3]\d[0-3]\d)?20[23]\d|20[23]\d(0[1-9]|1[0-2])"
 """Bare numbers that are rejected as a point in time, because they look more like a date than like seconds ago.
@@ -44,17 +47,39 @@ Examples are a Unix time, 5.1, 050127, 05012027, 2027 and 202701.
 
 
 def duration_s(text: str, bare_s: int = 1) -> float:
-    """Parse a positive duration into seconds: ``90``, ``0.5``, ``10m``, ``1h30m``, ``2 days``. *Errors*: ValueError.
+    """Parse a positive duration into seconds: ``90``, ``0.5``, ``10m``, ``1h30m``, ``2 days``, ``01:30:00``.
 
     :param bare_s: the unit of a bare number, in seconds.
+
+    *Errors*: ValueError.
     """
     try:
         length_s = float(text) * bare_s
     except ValueError:
-        length_s = sum(float(number) * UNITS.get(unit, math.nan) for number, unit in _parts(text))
+        length_s = sum(float(number) * UNITS.get(unit, math.nan) for number, unit in _parts(with_plain_units(text)))
     if not 0 < length_s < math.inf:
-        raise ValueError(f"{quoted(text)} is not a positive duration, such as 90s, 10m, 1h30m or 3d")
+        raise ValueError(f"{quoted(text)} is not a positive duration, such as 90s, 10m, 1h30m, 3d or 01:30:00")
     return length_s
+
+
+def with_plain_units(text: str) -> str:
+    """Rewrite a duration with units in lower case, the form that every release reads. It is not validated.
+
+    *Errors*: ValueError if it is ambiguous.
+    """
+    lower = text.lower()
+    if len(text) > MAX_LENGTH or (lower == text and ":" not in text):
+        return text
+    import re
+
+    if clock := re.fullmatch(_CLOCK, text.strip()):
+        return "".join(f"{int(n)}{unit}" for n, unit in zip(clock.groups("0"), "dhms", strict=True) if int(n))
+    if short := re.fullmatch(r"(\d+):(\d\d)", text.strip()):
+        first, second = map(int, short.groups())
+        raise ValueError(f"{quoted(text)} is ambiguous; write {first}h{second}m or {first}m{second}s")
+    if re.search(r"[\d ]M(?![A-Za-z])", text) and not re.search(r"[\d ][hs]", lower):  # unlike 1H30M
+        raise ValueError(f"{quoted(text)} is ambiguous; write m for minutes, or d for days if M means months")
+    return lower
 
 
 def _parts(text: str) -> list[tuple[str, str]]:
@@ -99,6 +124,8 @@ def time_s(text: str, now_s: float) -> float:
         found_s = float(word[1:])
     elif re.fullmatch(_DATE_LIKE, word):
         raise ValueError(f"{quoted(text)} is ambiguous; add the unit s for seconds ago, or give {examples}")
+    elif re.fullmatch(_CLOCK, word):
+        raise ValueError(f"{quoted(text)} is ambiguous; add ' ago' for a duration, or give {examples}")
     else:
         try:
             found_s = now_s - duration_s(word.removesuffix(" ago"))

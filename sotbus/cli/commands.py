@@ -464,11 +464,9 @@ def _read_comm_join(parser: Parser, words: list[str]) -> Namespace:
 
 @_checked
 def _host_patterns(text: str) -> str:
-    import re
+    from sotbus.link.host_lists import to_shell_patterns
 
-    if not all(re.fullmatch(r"[\w.*?\[\]!-]{1,255}", pattern, re.ASCII) for pattern in text.split(",")):
-        raise ValueError(f"{text!r} is not a pattern of host names; expected a form such as 'login*' or 'ln[1-4],head'")
-    return text
+    return to_shell_patterns(text)
 
 
 @command(EVERYDAY, "setup", "connect your coding agents and start the node")
@@ -497,7 +495,7 @@ def _setup(parser: Parser) -> None:
         "--state", "store the node's state in this folder, which must be on a local disk", "directory", metavar="DIR"
     )
     pool = parser.add_mutually_exclusive_group()
-    about = "give a node to every host that shares this home and matches, such as 'login*'; later runs keep this"
+    about = "give a node to each matching host with this home, such as 'login*' or 'ln[1-12]'; later runs keep this"
     parser.add("--pool", about, type=_host_patterns, metavar="PATTERN", group=pool)
     parser.add("--no-pool", "end the login pool", action="store_const", const="", dest="pool", group=pool)
     parser.flag("--enrol", SUPPRESS)
@@ -1334,7 +1332,7 @@ def _keys(parser: Parser) -> None:
     trust.flag("--replace", "replace the key of a node that is already trusted")
     trust.flag("--remove", "remove the node from the peers file")
     # A key may begin with a hyphen.
-    trust.read = lambda _, words: trust.parse(
+    trust.read = lambda _, words: trust.parse_intermixed(
         [LITERAL + word if word[:1] == "-" and peers.is_public_key(word) else word for word in words]
     )
 

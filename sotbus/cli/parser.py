@@ -31,7 +31,7 @@ class Parser(BaseParser, argparse.ArgumentParser):
 
     def __init__(self, *, allow_abbrev: bool = False, **settings: Any) -> None:
         super().__init__(formatter_class=Formatter, allow_abbrev=allow_abbrev, **settings)
-        self.read = Parser.parse
+        self.read = Parser.parse_intermixed
         self.add(
             "--config", "read this config file", "file", metavar="FILE", type=self._file, default=argparse.SUPPRESS
         )
@@ -48,6 +48,27 @@ class Parser(BaseParser, argparse.ArgumentParser):
         if extra:
             self.error(f"unrecognized arguments: {' '.join(extra)}")
         return given
+
+    def parse_intermixed(self, words: list[str]) -> argparse.Namespace:
+        """Parse words as :meth:`parse` does, but also accept options between the positional arguments.
+
+        argparse accepts some of these lines, depending on its version. Its own method for them mishandles ``--``.
+        """
+        if self._subparsers is not None:
+            return self.parse(words)
+        return self.try_parse(words) or self.parse(self._options_first(words))
+
+    def _options_first(self, words: list[str]) -> list[str]:
+        """Move the options to the front, except those after ``--`` or after the name of a program to run."""
+        names = [action.dest for action in self._get_positional_actions()]
+        before_program = names.index("command") if "command" in names else len(words)
+        options, rest = self.split_options(words)
+        others: list[str] = []
+        while rest and rest[0] != "--" and len(others) < before_program:
+            others.append(rest[0])
+            more, rest = self.split_options(rest[1:])
+            options += more
+        return [*options, *others, *rest]
 
     def note(self, text: str) -> None:
         output.err(f"note: {text}")

@@ -30,7 +30,7 @@ from sotbus.config.loader import peers_file as peers_file
 from sotbus.config.table import Problem, TableReader, parse, quoted, shown
 from sotbus.errors import BadRequest, ConfigError
 from sotbus.files import open_regular, read_to_end
-from sotbus.times import DAY_S, duration_s
+from sotbus.times import DAY_S, duration_s, with_plain_units
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -140,6 +140,8 @@ def _is_target(name: str) -> bool:
 
 def _hold(value: Any) -> str:
     with suppress(ValueError):
+        if isinstance(value, str):
+            value = with_plain_units(value)  # older releases read the file that this value is written to
         has_unit = isinstance(value, str) and value[-1:].isalpha()
         if value == NO_HOLD or (has_unit and duration_s(value) <= MAX_HOLD_DAYS * DAY_S):
             return str(value)

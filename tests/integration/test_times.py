@@ -7,6 +7,7 @@ import time
 import pytest
 
 from sotbus import times
+from sotbus.cli import commands
 from sotbus.wire import message, surface
 
 NOW = 1799164800  # 2027-01-05T16:00:00Z
@@ -24,6 +25,8 @@ def central_europe():
 DURATIONS = {
     "90": 90, "0.5": 0.5, "1e3": 1000, "500ms": 0.5, "10m": 600, "10min": 600, "1h30m": 5400, "1h 30m": 5400,
     "1.5h": 5400, "2 days": 172800, "1w": 604800, " 5s\n": 5,
+    "1H": 3600, "1H30M": 5400, "2 Days": 172800, "5MIN": 300, "01:30:00": 5400, "48:00:05": 172805,
+    "2-12:00:00": 216000,
 }  # fmt: skip
 
 
@@ -33,11 +36,22 @@ def test_duration(text, seconds):
 
 
 @pytest.mark.parametrize(
-    "text", ["", "0", "0s", "-5", "-5m", "nan", "inf", "1h30", "1M", "1 month", "1,5h", "1:30", "m"]
+    "text", ["", "0", "0s", "-5", "-5m", "nan", "inf", "1h30", "1 month", "1,5h", "00:00:00", "1:2:3:4", "m"]
 )
 def test_invalid_duration(text):
     with pytest.raises(ValueError, match="such as 90s"):
         times.duration_s(text)
+
+
+@pytest.mark.parametrize(("text", "remedy"), [("1:30", "1h30m or 1m30s"), ("1M", "m for minutes"), ("1M2D", "months")])
+def test_an_ambiguous_duration_is_not_guessed(text, remedy):
+    with pytest.raises(ValueError, match=f"ambiguous.*{remedy}"):
+        times.duration_s(text)
+
+
+@pytest.mark.parametrize(("text", "written"), [("7D", "7d"), ("1-01:30:00", "1d1h30m"), ("2 days", "2 days")])
+def test_the_time_to_hold_mail_is_written_in_a_form_that_every_release_reads(text, written):
+    assert commands.parse(["keys", "trust", "ann.gpu", "--hold", text]).hold == written
 
 
 def test_a_bare_number_has_the_unit_of_its_option():
@@ -46,7 +60,7 @@ def test_a_bare_number_has_the_unit_of_its_option():
 
 def test_http_and_mcp_take_a_duration_as_text_or_as_a_number():
     argument = surface.Argument("", surface.DURATION)
-    assert [argument.read("send", "expires", value) for value in ("1h30m", 60, 0.5)] == [5400, 60, 1]
+    assert [argument.read("send", "expires", value) for value in ("1H30m", 60, 0.5)] == [5400, 60, 1]
 
 
 def test_whole_seconds_never_round_to_zero_which_means_no_limit():
@@ -70,6 +84,8 @@ TIMES = {
     "yesterday": "2027-01-03T23:00:00Z",
     "@1799164801": "2027-01-05T16:00:01Z",
     "1h30m ago": "2027-01-05T14:30:00Z",
+    "01:30:00 ago": "2027-01-05T14:30:00Z",
+    "1H": "2027-01-05T15:00:00Z",
     "3600": "2027-01-05T15:00:00Z",
     "31536000": "2026-01-05T16:00:00Z",
     "999999999d": "1970-01-01T00:00:00Z",
@@ -96,6 +112,7 @@ def test_time(central_europe, text, stamp):
         "01052027",
         "2027",
         "202701",
+        "17:00:00",
         "",
     ],
 )

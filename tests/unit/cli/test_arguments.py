@@ -123,6 +123,46 @@ def test_a_misplaced_target_or_a_missing_text_is_explained(line, problem, exampl
     assert f"'{example}'" in hint
 
 
+@pytest.mark.parametrize(
+    ("line", "usual"),
+    [
+        ("jobs cancel --json 2", "jobs --json cancel 2"),
+        ("jobs cancel 1 --json 2", "jobs --json cancel 1 2"),
+        ("held cancel --json A B", "held --json cancel A B"),
+        ("service register --token guard", "service register guard --token"),
+        ("service run --token guard -- prog --token", "service --token run guard -- prog --token"),
+        (f"keys trust a.b --role hub {'A' * 40}", f"keys trust --role hub a.b {'A' * 40}"),
+        ("config check a --config f b", "config check --config f a b"),
+        ("human reply --json 3 yes", "human --json reply 3 yes"),
+        ("ack ID --as child seen", "ack --as child ID seen"),
+    ],
+)
+def test_options_may_stand_between_positional_arguments(line, usual):
+    assert parsed(line) == parsed(usual)
+
+
+def test_an_option_is_not_taken_out_of_a_text_or_a_programs_arguments():
+    assert parsed("status working on --json output")["summary"] == ["on", "--json", "output"]
+    with pytest.raises(UsageError):
+        parsed("service run guard prog --token abc")
+
+
+AFTER_TEXT = {"--config", "--id", "--key", "--as", "--expires", "--quiet", "--no-hold", "--json"}
+
+
+@pytest.mark.parametrize(
+    ("name", "more"), [("send", {"--expect", "--from"}), ("reply", {"--expect"}), ("ask", {"--wait"})]
+)
+def test_the_options_after_a_text_are_those_of_0_3_0(name, more):
+    """A new option must stay text there, or it would take words out of the messages of existing scripts."""
+    recognised = set()
+    for option, action in commands.whole_tree()[1][name]._option_string_actions.items():
+        if option != "--broadcast":  # it replaces the target
+            value = "" if action.nargs == 0 else "5"
+            recognised |= {option} if parsed(f"{name} @b 'x y' {option} {value}")["text"] == "x y" else set()
+    assert recognised == AFTER_TEXT | more
+
+
 INVALID = {
     0: ["hook", "hook start --harness claude --config"],
     1: [

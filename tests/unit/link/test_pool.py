@@ -6,12 +6,14 @@ from dataclasses import replace
 import pytest
 from sotbus_slurm.scheduler import SlurmScheduler
 
+from sotbus.cli import commands
 from sotbus.comm.session.pool import VERSION, LoginPool, card_path, matches, pool_path, read_pool
 from sotbus.config import documents, peers, peers_edit
 from sotbus.config.key_file import KeyPair
 from sotbus.config.pool_cards import trust_members
-from sotbus.errors import ConfigError
+from sotbus.errors import ConfigError, UsageError
 from sotbus.link.facts import write_peers
+from sotbus.link.host_lists import to_shell_patterns
 from sotbus.machine import confinement
 
 FIELDS = {
@@ -32,6 +34,53 @@ FIELDS = {
 )
 def test_a_pattern_matches_whole_names(host, expected):
     assert matches("ln[1-4],Head", host) is expected
+
+
+# The output of 'scontrol show hostnames' in Slurm 22.05.
+HOST_LISTS = {
+    "login[1-12]": "login1 login2 login3 login4 login5 login6 login7 login8 login9 login10 login11 login12",
+    "login[01-04]": "login01 login02 login03 login04",
+    "login[1,3]": "login1 login3",
+    "a[8-011]": "a8 a9 a10 a11",
+    "a[08-11]": "a08 a09 a10 a11",
+    "a[001-3]": "a001 a002 a003",
+    "a[1-2]b[3,05]": "a1b3 a1b05 a2b3 a2b05",
+    "a[1-2,04],b": "a1 a2 a04 b",
+}
+
+
+@pytest.mark.parametrize(("text", "hosts"), HOST_LISTS.items())
+def test_a_host_list_becomes_shell_patterns_for_the_same_hosts(text, hosts):
+    patterns = commands.parse(["setup", "--pool", text]).pool
+    numbers = {str(number).zfill(width) for number in range(130) for width in (1, 2, 3)}
+    names = {start + number for start in ("login", "a", "a1b", "a2b", "a3b") for number in numbers} | {"a", "b"}
+    assert {name for name in names if matches(patterns, name)} == set(hosts.split())
+    assert to_shell_patterns(patterns) == patterns
+
+
+@pytest.mark.parametrize("text", ["login[12]", "ln[1-4],head", "login*", "n[0-35-9]", "n[13-5]?", "n[!1-3]", "n[a-c]"])
+def test_a_shell_pattern_keeps_its_meaning(text):
+    assert to_shell_patterns(text) == text
+
+
+@pytest.mark.parametrize(
+    ("text", "problem"),
+    [
+        ("login[", "unmatched bracket"),
+        ("login]", "unmatched bracket"),
+        ("login[4-1]", "rising range"),
+        ("login[04-01]", "rising range"),
+        ("login[1,,2]", "not a number"),
+        ("login[a,b]", "not a number"),
+        ("n[1-999999999]", "too many"),
+        ("r[1-999]n[1-999]", "too many"),
+        ("a b", "not a pattern"),
+        ("a,", "not a pattern"),
+    ],
+)
+def test_an_invalid_pattern_is_explained(text, problem):
+    with pytest.raises(UsageError, match=problem):
+        commands.parse(["setup", "--pool", text])
 
 
 @pytest.mark.parametrize(
