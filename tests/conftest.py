@@ -39,6 +39,17 @@ def pytest_collection():
         gc.enable()
 
 
+@pytest.hookimpl(tryfirst=True)  # before -m selects
+def pytest_collection_modifyitems(items):
+    """Mark each case of a ``slow_variants`` test as slow, except the first."""
+    seen = set()
+    for item in items:
+        if item.get_closest_marker("slow_variants"):
+            if (test := (item.parent, item.originalname)) in seen:
+                item.add_marker(pytest.mark.slow)
+            seen.add(test)
+
+
 @pytest.fixture(autouse=True)
 def usual_umask() -> Iterator[None]:
     """Every test begins with the umask that most people have; a command run in this process sets its own."""

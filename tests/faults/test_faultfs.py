@@ -122,6 +122,7 @@ def test_rename_replaces_a_file_that_is_open(faultfs: MountedFaultFS) -> None:
 # Faults
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("op", "call"),
     [

@@ -90,6 +90,7 @@ def test_each_state_between_two_calls_is_seen(tmp_path: Path) -> None:
     assert [point.answered for point in points] == [None] * 6 + ["filed"]
 
 
+@pytest.mark.slow
 def test_the_call_at_whose_entry_the_kill_arrives_is_not_executed(tmp_path: Path) -> None:
     for _ in range(50):  # it never is, not just mostly
         points, states = run(tmp_path, lambda: os.mkdir(tmp_path / "made"))
@@ -140,6 +141,7 @@ def runs(pid: str) -> bool:
         return False
 
 
+@pytest.mark.slow
 def test_a_process_started_by_the_operation_dies_with_it(tmp_path: Path) -> None:
     def operation() -> None:
         with subprocess.Popen([sys.executable, "-c", "print(flush=True); input()"], stdin=-1, stdout=-1) as process:
@@ -215,6 +217,7 @@ def many_calls(folder: Path) -> None:
     (folder / "b").unlink()
 
 
+@pytest.mark.slow
 def test_strace_sees_the_same_calls(tmp_path: Path) -> None:
     """Another tracer agrees about the calls, their names and their order."""
     require_tool("strace", "strace")

@@ -157,6 +157,7 @@ def test_a_turn_that_ends_without_mail_does_not_write_the_registry(cold: Cold) -
     assert [call for call in calls if "registry.json.tmp" in call] == synced(calls) == []
 
 
+@pytest.mark.slow
 def test_a_backlog_that_has_held_a_turn_is_not_read_again(desk: Desk, cold: Cold) -> None:
     line = message.encode("sender", "project-vm", "sender", "x" * 1000, message.stamp())
     desk.nodes.inbox("project-vm").write_bytes(line * 1000)
@@ -173,6 +174,7 @@ def test_a_send_syncs_its_line_once_and_through_the_node_nothing(cold: Cold) -> 
     assert synced(cold.calls("send", "sender", "x")) == []
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("words", [("send", "@sender", "x"), ("send", "sender", "x"), ("poll",), TURN_END])
 def test_a_module_costs_few_system_calls(cold: Cold, words: tuple[str, ...]) -> None:
     compileall.compile_dir(PACKAGE, quiet=2)

@@ -37,6 +37,7 @@ def test_quoted_text_is_always_short(character: str, count: int) -> None:
     assert len(bounded(character * count)) <= MAX_QUOTED + len("...")
 
 
+@pytest.mark.slow
 def test_a_non_string_value_is_truncated_too() -> None:
     deep: list[object] = []
     for _ in range(100_000):

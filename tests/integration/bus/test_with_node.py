@@ -57,6 +57,7 @@ def test_the_asyncio_example_survives_a_question_whose_sender_has_ended(served, 
     assert capsys.readouterr().out.partition("\n")[2] == printed
 
 
+@pytest.mark.slow
 def test_mail_to_the_name_of_an_exited_script_waits_for_its_next_run(served):
     def run_worker():
         code = """from sotbus.sync import open_bus

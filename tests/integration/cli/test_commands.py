@@ -498,6 +498,7 @@ def test_a_relative_comm_folder_is_refused(world: World, words: list[str]) -> No
     assert not (world.project("a") / "comm").exists()
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     "words",
     [["join", "--name", "new"], ["status", "working"], ["status", "idle", "--json"], ["leave"], ["init"],

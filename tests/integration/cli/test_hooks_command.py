@@ -133,6 +133,7 @@ def test_the_shell_skips_a_stamp_that_is_not_due_by_itself(tmp_path: Path) -> No
     assert presence.is_due()
 
 
+@pytest.mark.slow_variants
 def test_doctor_finds_hooks_that_no_longer_run(home: Home) -> None:
     def found() -> dict[str, str]:
         done = home.world.run("doctor", "--json", cwd=home.world.base, env=home.environ())

@@ -147,6 +147,7 @@ def test_no_line_exceeds_the_bound(desk, agent, stored):
     assert poll(agent).endswith("] next\n")
 
 
+@pytest.mark.slow
 def test_several_mailboxes_are_shown_once_each_in_order_with_expired_mail_last_on_its_page(desk, agent):
     stored = [line(f"m{number} " + "x" * 700) for number in range(50)]
     stored[1] = line("m1 ", sotbus={"exp": "2026-01-01T00:00:01Z"})
@@ -178,6 +179,7 @@ def test_json_raw_scripts_and_terminals_get_everything(desk, program, words):
     assert "b" * 20_000 in shown
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("words", [["nonsense"], ["0" * 16 + ".1"], ["0" * 16 + ".1", "--ack"]])
 def test_an_invalid_part_is_refused_and_reads_nothing(desk, agent, words):
     send(desk, agent.conversation, "hello")

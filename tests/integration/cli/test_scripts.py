@@ -75,6 +75,7 @@ def senders(lines):
     return sorted((line["from"], line["msg"]) for line in lines)
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("harness", ["claude", "codex"])
 def test_a_background_command_wakes_its_agent(desk, harness):
     agent = getattr(desk, harness)(conversation(1))
@@ -97,6 +98,7 @@ def test_a_background_command_wakes_its_agent(desk, harness):
         assert f"[{sender}] done" in agent.run("poll")[1]
 
 
+@pytest.mark.slow
 def test_own_mail_wakes_unless_it_is_for_the_own_handle(desk):
     agent = desk.claude(conversation(1))
     handle = agent.whoami()["handle"]

@@ -50,6 +50,7 @@ def set_up_and_crash(home):
     home.record.with_suffix(".stopped").unlink()
 
 
+@pytest.mark.slow
 def test_a_sandbox_does_not_start_the_node_but_a_login_with_its_own_mounts_does(home):
     set_up_and_crash(home)
     for kind, sandbox in SANDBOXES.items():
@@ -60,6 +61,7 @@ def test_a_sandbox_does_not_start_the_node_but_a_login_with_its_own_mounts_does(
     assert len(home.nodes()) == 1
 
 
+@pytest.mark.slow
 def test_a_restarted_container_starts_its_node_but_a_sandbox_in_it_does_not(home):
     assert "Done." in inside(home, CONTAINER, "sotbus setup --yes")
     assert not home.nodes()
@@ -67,6 +69,7 @@ def test_a_restarted_container_starts_its_node_but_a_sandbox_in_it_does_not(home
     assert "links     none" in inside(home, CONTAINER, "sotbus recipients; sotbus node")
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("kind", ["PID", "mount"])
 def test_doctor_names_a_node_in_a_sandbox_and_a_restart_moves_it(home, kind):
     set_up_and_crash(home)

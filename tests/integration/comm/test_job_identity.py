@@ -70,6 +70,7 @@ def test_a_command_of_run_is_a_job(bench, agent):
     assert bench.nodes.lines(agent.handle)[-1]["from"] == f"script · anon@{NODE}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("host", ["vm", "gpu1"])
 def test_a_job_cannot_use_the_handle_of_its_closed_agent(bench, agent, host):
     nodes, handle = bench.nodes, agent.handle
@@ -96,6 +97,7 @@ def test_a_job_cannot_use_the_handle_of_its_closed_agent(bench, agent, host):
     assert (shared.read_text(), nodes.registry()["agents"][handle]["instance"]) == before
 
 
+@pytest.mark.slow
 def test_an_agent_that_a_job_starts_is_its_own_session(bench, agent):
     env = {"SOTBUS_JOB": environment(agent)["SOTBUS_JOB"], "CLAUDE_CODE_SESSION_ID": V}
     assert agent.run("leave", CLAUDE_CODE_SESSION_ID=U)[0] == 0

@@ -22,6 +22,7 @@ pytestmark = pytest.mark.filterwarnings("ignore:This process .* is multi-threade
 FORK = multiprocessing.get_context("fork")
 
 
+@pytest.mark.slow_variants
 @pytest.mark.spec("S66")
 @pytest.mark.parametrize("machines", [1, 2])
 def test_of_20_processes_exactly_one_creates_the_record(machines: int, folder: Folder) -> None:

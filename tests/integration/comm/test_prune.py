@@ -111,6 +111,7 @@ def poller(others: Others, kind: str) -> subprocess.Popen[bytes]:
     return others.foreign("poll", "a-vm") if kind == "foreign" else others.start("a", "comm", "poll")
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("kind", ["sotbus", "foreign"])
 def test_a_poll_in_another_process_survives_the_rename(world: World, others: Others, kind: str) -> None:
     """It has read its batch and shows it; the pipe is full, so it has not come to its cursor when the rename comes."""
@@ -130,6 +131,7 @@ def test_a_poll_in_another_process_survives_the_rename(world: World, others: Oth
     assert answer(poller(others, kind)) == "No new messages.\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["sotbus", "foreign"])
 def test_a_poll_that_waits_for_the_lock_meanwhile_reads_the_new_inbox(
     world: World, others: Others, monkeypatch: pytest.MonkeyPatch, kind: str

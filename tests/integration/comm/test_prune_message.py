@@ -55,6 +55,7 @@ def test_only_its_session_prunes_what_a_subagent_has_read(bench, one, two):
     assert (out.count("\n"), out.endswith("] still unread\n"), errors) == (1, True, "")
 
 
+@pytest.mark.slow
 def test_a_message_that_stays_readable_is_a_failure(bench, one, two):
     def failure(message_id):
         status, out, errors = prune(two, message_id)

@@ -210,6 +210,7 @@ def test_a_terminal_that_has_not_joined_can_give_a_task(boss):
     assert list(entries(boss.world)) == ["api-vm"]
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("has_joined", [True, False])
 def test_the_reply_to_a_task_reaches_the_spawner(served_boss, has_joined):
     boss = served_boss

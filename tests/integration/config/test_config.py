@@ -389,6 +389,7 @@ NOTHING = [
 ]
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(data=ANY | st.lists(st.sampled_from(NOTHING), max_size=12).map(b"".join))
 def test_a_file_judged_keyless_is_valid_toml_without_keys(data: bytes) -> None:
@@ -407,6 +408,7 @@ def keys_of(value: Any, path: tuple[str, ...] = ()) -> set[tuple[str, ...]]:
     return {path}.union(*(keys_of(one, (*path, key)) for key, one in inner))
 
 
+@pytest.mark.slow
 @settings(max_examples=200, deadline=None)
 @given(text=DOCUMENTS)
 def test_every_key_that_the_parser_finds_has_the_line_that_it_is_on(text: str) -> None:

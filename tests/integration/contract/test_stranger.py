@@ -98,6 +98,7 @@ def test_the_third_party_package_imports_only_sotbus_api() -> None:
         assert "sotbus.testing" not in path.read_text(), path
 
 
+@pytest.mark.slow
 def test_the_third_party_lock_manager_is_asked_only_where_sot_comm_specifies_none(target: Path, tmp_path: Path) -> None:
     done = run(target, "-c", LOADED, cwd=tmp_path)
     assert done.returncode == 0, done.stderr

@@ -80,6 +80,7 @@ def test_a_sandbox_without_the_mcp_extra_is_a_fault(desk):
     assert (check["status"], "[mcp]" in check["remedy"]) == ("fault", True)
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("server", "age_s", "status"),
     [("plugin:sotbus:sotbus", 60, "fault"), ("plugin:sotbus:sotbus", 16 * 60, "ok"), ("another", 60, "ok")],
@@ -145,6 +146,7 @@ def test_mail_for_a_codex_without_a_prompt_says_so(desk, open_codex):
     assert NEEDS_PROMPT in hint(desk, "@project-vm")
 
 
+@pytest.mark.slow
 def test_each_conversation_accounts_for_one_terminal(desk, open_codex):
     open_codex()
     second = open_codex()

@@ -122,6 +122,7 @@ def test_a_failed_unit_is_a_fault(box, result, status):
     assert doctor(box, env=stand_in(box, "systemctl", f"echo {result}"))["status"] == status
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("loginctl", "level"),
     [

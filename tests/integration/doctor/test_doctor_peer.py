@@ -267,6 +267,7 @@ def test_another_version_of_sotbus_is_named(shared: World, monkeypatch: pytest.M
     assert "install the same version of sotbus on both boxes" in verdict
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("error", "text"),
     [(OSError(errno.EIO, "Input/output error"), "Input/output error"), (RuntimeError("boom"), "RuntimeError: boom")],
@@ -503,6 +504,7 @@ def started(world: World, host: str, *words: str) -> Iterator[subprocess.Popen[b
             process.kill()
 
 
+@pytest.mark.slow
 def test_the_command_on_two_boxes_says_the_same_and_ends_with_the_verdict(joined: World) -> None:
     with started(joined, "box-a", "--probe", "--peer") as a, started(joined, "box-b", "--peer", "--json") as b:
         shown, told = a.communicate(timeout=120)

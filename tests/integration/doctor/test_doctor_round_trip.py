@@ -83,6 +83,7 @@ def test_the_round_trip_leaves_nothing_and_wakes_nobody(box):
     assert (box.state()["woken"], box.state()["not_woken"], woken.exists()) == ({}, {}, False)
 
 
+@pytest.mark.slow
 def test_the_index_does_not_bring_the_mailboxes_back(box):
     box.node_program = program(box, "from sotbus.node import wiring\nwiring.SAVED_EVERY_S = 0.01")
     box.serve()
@@ -91,6 +92,7 @@ def test_the_index_does_not_bring_the_mailboxes_back(box):
     assert traces(box) == before
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("is_own_process", [False, True])
 def test_the_callers_identity_and_unread_mail_are_untouched(box, is_own_process):
     box.serve()
@@ -131,6 +133,7 @@ def test_without_a_node_it_is_skipped_and_starts_none(box):
     assert not box.socket.exists()
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     "older",
     [
@@ -172,6 +175,7 @@ def test_a_bug_in_the_node_is_a_fault_and_leaves_nothing(box, step, bug):
     assert traces(box) == before
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
 def test_a_signal_ends_doctor_after_the_sessions_are_removed(box, number):
     box.serve()
@@ -180,6 +184,7 @@ def test_a_signal_ends_doctor_after_the_sessions_are_removed(box, number):
     assert traces(box) == before
 
 
+@pytest.mark.slow
 def test_the_node_removes_the_sessions_of_a_killed_doctor(box):
     node = box.serve()
     before = traces(box)
@@ -190,6 +195,7 @@ def test_the_node_removes_the_sessions_of_a_killed_doctor(box):
     until(lambda: traces(box) == before)
 
 
+@pytest.mark.slow
 def test_a_real_session_with_the_probes_label_keeps_its_mail(box):
     box.serve()
     address = box.command("register", "--label", "sotbus:probe").stdout.strip()

@@ -27,6 +27,7 @@ def star(federation):
     return hub, left, right
 
 
+@pytest.mark.slow
 @pytest.mark.spec("X18", "X33", "X42", "X43", "X45")
 def test_a_conversation_crosses_a_link_by_every_form_of_address(pair):
     a, b = pair
@@ -52,6 +53,7 @@ def test_a_hub_and_a_spoke_converse_by_handle(star):
     converse(second, "@first", first)
 
 
+@pytest.mark.slow
 def test_each_box_that_files_an_offer_can_reply(star):
     hub, *spokes = star
     asker, holders = hub.agent("asker"), [spoke.agent("twin") for spoke in spokes]
@@ -62,6 +64,7 @@ def test_each_box_that_files_an_offer_can_reply(star):
     assert [line["msg"] for line in asker.mail()] == [holder.id for holder in holders]
 
 
+@pytest.mark.slow
 def test_a_refusal_by_another_node_does_not_use_up_the_id(pair):
     sender, _ = pair[0].agent("sender"), pair[1].agent("worker")
     assert sender.send("nobody@beta", "text", "--id", "m1")["error"] == "not_found"
@@ -115,6 +118,7 @@ def test_ask_waits_for_a_reply_from_another_node(star, tmp_path):
     assert (tmp_path / "out").read_text().endswith(f"[worker · {worker.address}] yes\n")
 
 
+@pytest.mark.slow
 @pytest.mark.spec("X12")
 def test_mail_shows_the_readers_nickname_as_it_is_now_and_stores_the_name(pair):
     a, b = pair
@@ -127,6 +131,7 @@ def test_mail_shows_the_readers_nickname_as_it_is_now_and_stores_the_name(pair):
     assert json.loads(reader.ok("log", "--json"))["message"]["sotbus"]["origin"]["node"] == "ann.alpha"
 
 
+@pytest.mark.slow
 @pytest.mark.spec("X36", "X38")
 def test_a_host_with_two_users_is_ambiguous_and_lists_both(federation):
     ann, bob = federation.site("ann.lab"), federation.site("bob.lab")
@@ -144,6 +149,7 @@ def test_a_host_with_two_users_is_ambiguous_and_lists_both(federation):
     assert sender.run("recipients", "--node", "lab")[2] == "ann.lab: ok\nbob.lab: ok\n"
 
 
+@pytest.mark.slow
 def test_an_entry_without_allow_changes_no_result(federation):
     a, b = federation.site("ann.alpha"), federation.site("bob.beta")
     federation.link(a, b, allow=None)
@@ -239,12 +245,14 @@ def test_namesakes_on_different_nodes_share_no_mute_rate_key_or_id(federation):
     assert guards[0].send(reader.address)["outcome"] == "delivered"
 
 
+@pytest.mark.slow
 def test_mail_from_a_namesake_is_unread(pair):
     here, there = (site.service("guard") for site in pair)
     here.send("guard@beta")
     assert there.run("unread")[1].split()[0] == "1"
 
 
+@pytest.mark.slow
 def test_a_mute_also_stops_attested_mail_for_a_handle_from_another_box(star):
     _, left, right = star
     noisy, reader = left.agent("noisy"), right.agent("reader")
@@ -259,6 +267,7 @@ def test_a_mute_also_stops_attested_mail_for_a_handle_from_another_box(star):
     assert right.texts() == []
 
 
+@pytest.mark.slow
 def test_a_reply_finds_its_way_after_every_node_was_killed(star, federation):
     _, left, right = star
     asker, worker = left.agent("asker"), right.agent("worker")
@@ -306,6 +315,7 @@ def test_scripts_of_another_node_are_not_limited_like_http_senders(federation):
     assert worker.ok("poll").count("[task · anon@ann.alpha] done") == 2
 
 
+@pytest.mark.slow
 def test_http_lists_each_nodes_status_and_keeps_a_reply_for_an_anonymous_sender(federation):
     a, b, c = (federation.site(name) for name in ("ann.alpha", "bob.beta", "cy.gamma"))
     federation.link(a, b)

@@ -80,6 +80,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.slow
 def test_http_mcp_and_python_hold_mail_unless_told_not_to(federation):
     desk, laptop = linked(federation, "[http]\nsocket = true\n")
     writer, reader = desk.agent("writer"), laptop.agent("reader")
@@ -104,6 +105,7 @@ def test_http_mcp_and_python_hold_mail_unless_told_not_to(federation):
     assert found == [(text, True) for text in ("text", "text", "sync", "ask", "asyncio")]
 
 
+@pytest.mark.slow
 def test_doctor_warns_of_mail_that_has_waited_for_a_day(federation):
     desk, laptop = linked(federation)
     stop(laptop, desk)
@@ -119,6 +121,7 @@ def test_doctor_warns_of_mail_that_has_waited_for_a_day(federation):
     assert ("the oldest written 1d ago" in check()["text"], "sotbus held" in check()["remedy"]) == (True, True)
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("hold", [None, "off"])
 def test_an_entry_without_hold_fails_at_once(federation, hold):
     desk, laptop = linked(federation, hold=hold)
@@ -126,6 +129,7 @@ def test_an_entry_without_hold_fails_at_once(federation, hold):
     assert desk.agent("writer").send("reader@laptop")["error"] == "unavailable"
 
 
+@pytest.mark.slow
 def test_a_hub_holds_only_its_own_mail_and_a_spoke_retries_through_it(federation):
     desk, hub, laptop = behind_a_hub(federation)
     writer, reader, service = desk.agent("writer"), laptop.agent("reader"), laptop.agent()
@@ -146,6 +150,7 @@ def test_a_hub_holds_only_its_own_mail_and_a_spoke_retries_through_it(federation
     assert [(line["msg"], "held_s" in line["sotbus"]) for line in reader.mail()] == [("one", True), ("two", True)]
 
 
+@pytest.mark.slow
 def test_each_message_that_cannot_be_delivered_gets_one_notice_with_the_reason(federation):
     desk, laptop = linked(federation)
     writer, reader, muting = desk.agent("writer"), laptop.agent("reader"), laptop.agent("muting")
@@ -177,6 +182,7 @@ def test_each_message_that_cannot_be_delivered_gets_one_notice_with_the_reason(f
     assert (texts(reader), texts(writer)) == (["kept"], [])
 
 
+@pytest.mark.slow
 def test_ask_waits_while_its_question_is_held_and_stops_when_it_is_returned(federation):
     desk, laptop = linked(federation)
     asker, mistaken, reader = desk.agent("asker"), desk.agent("mistaken"), laptop.agent("reader")
@@ -192,6 +198,7 @@ def test_ask_waits_while_its_question_is_held_and_stops_when_it_is_returned(fede
         assert returned.result(20)["error"] == "returned"
 
 
+@pytest.mark.slow
 def test_an_expectation_that_runs_out_says_that_the_message_is_still_held(federation):
     desk, laptop = linked(federation)
     writer = desk.agent("writer")
@@ -218,6 +225,7 @@ def test_the_limits_refuse_new_mail_and_cancelling_makes_room(federation):
     assert desk.command("human").stdout.count("Its text was:\n    x\n") == 2
 
 
+@pytest.mark.slow
 def test_the_person_sees_when_held_mail_was_written(federation):
     desk, laptop = linked(federation, '[human]\ninbox = "human@laptop"\n', '[human]\ninbox = "human"\n')
     stop(laptop, desk)
@@ -227,6 +235,7 @@ def test_the_person_sees_when_held_mail_was_written(federation):
     assert ", written 20" in laptop.command("human").stdout
 
 
+@pytest.mark.slow
 def test_a_full_mailbox_delays_only_its_own_mail(federation):
     desk, laptop = linked(federation, far_config="[mail]\nmax_unread = 2\n")
     writer, slow, other = desk.agent("writer"), laptop.agent(), laptop.agent()
@@ -255,6 +264,7 @@ def hold_backlog(desk, laptop, count):
     return reader, [str(number) for number in range(count)]
 
 
+@pytest.mark.slow
 def test_a_backlog_wakes_once_when_all_of_it_has_arrived(federation, tmp_path):
     wakes, command = tmp_path / "wakes", tmp_path / "wake"
     desk, laptop = linked(federation, far_config=f'[wake]\ncommand = "{command}"\n')
@@ -265,6 +275,7 @@ def test_a_backlog_wakes_once_when_all_of_it_has_arrived(federation, tmp_path):
     assert texts(reader) == sent
 
 
+@pytest.mark.slow
 def test_mail_over_the_rate_limit_stays_held(federation):
     desk, laptop = linked(federation, far_config="[limits]\nsender_per_min = 1\n")
     reader, sent = hold_backlog(desk, laptop, 2)
@@ -272,6 +283,7 @@ def test_mail_over_the_rate_limit_stays_held(federation):
     assert (texts(reader), held(desk, "returned")) == (sent[:1], [])
 
 
+@pytest.mark.slow
 def test_a_backlog_longer_than_the_rate_limit_arrives_whole(federation):
     desk, laptop = linked(federation, far_config="[limits]\nsender_per_min = 60\n")
     reader, sent = hold_backlog(desk, laptop, 62)
@@ -292,6 +304,7 @@ def test_a_send_that_gets_no_answer_is_held_and_filed_once(federation):
     assert (texts(reader), texts(writer)) == (["as it fell asleep"], [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("route", [linked, behind_a_hub])
 def test_an_attempt_that_a_node_may_have_forgotten_is_asked_about_and_never_repeated(federation, route):
     desk, *_, laptop = sites = route(federation)
@@ -316,6 +329,7 @@ def test_an_attempt_that_a_node_may_have_forgotten_is_asked_about_and_never_repe
     assert writer.json("message", arrived)["state"] == "shown"
 
 
+@pytest.mark.slow
 def test_held_mail_and_its_key_outlive_the_memory_of_ids_and_the_pruning_of_its_sender(federation):
     desk, laptop = linked(federation)
     writer, reader = desk.agent(), laptop.agent("reader")
@@ -340,6 +354,7 @@ def test_held_mail_and_its_key_outlive_the_memory_of_ids_and_the_pruning_of_its_
     assert texts(reader) == ["last words"]
 
 
+@pytest.mark.slow
 def test_a_job_notice_follows_when_the_link_returns(federation):
     desk, laptop = linked(federation)
     owner, reader = desk.agent("owner"), laptop.agent("reader")

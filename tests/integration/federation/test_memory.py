@@ -3,6 +3,7 @@
 import os
 
 import psutil
+import pytest
 from support.federation import federation
 from support.raw_client import Wire
 
@@ -13,6 +14,7 @@ __all__ = ["federation"]
 SENDS, TEXT = 40, "x" * 250_000
 
 
+@pytest.mark.slow
 def test_refused_mail_does_not_wait_for_the_garbage_collector(federation):
     hub, east, west = map(federation.site, ("ann.hub", "ann.east", "ann.west"))
     east.more_config = hub.more_config = "[limits]\nsender_per_min = 1000000\n"

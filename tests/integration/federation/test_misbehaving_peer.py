@@ -135,6 +135,7 @@ def test_only_the_recorded_node_and_recipient_can_reply_acknowledge_or_ask(scene
     assert sorted(scene.ann.texts()) == ["text", "true"]
 
 
+@pytest.mark.slow
 def test_a_peer_cannot_take_a_message_id(scene):
     def work():
         seen = scene.bob.agent("worker").send(scene.reader.address, "first")["id"]

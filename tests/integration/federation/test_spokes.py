@@ -47,6 +47,7 @@ def test_another_spoke_is_listed_with_addresses_that_work_and_named_when_missing
     assert "ann.right: sessions not listed" in me.ok("top", "--once")
 
 
+@pytest.mark.slow
 def test_the_rights_of_both_links_limit_the_list(federation, star):
     hub, left, right = star
     stranger = federation.site("bob.right")

@@ -101,6 +101,7 @@ def test_a_session_joins_at_its_start_and_leaves_at_its_end(session: Session) ->
     assert session.hook("end", reason="other") == ""
 
 
+@pytest.mark.slow
 def test_a_session_joins_under_another_handle_where_its_name_is_taken(session: Session) -> None:
     """A session inherits the name of the one that started it."""
     other = Session(session.world, "c", V)
@@ -239,6 +240,7 @@ def test_a_shorter_last_event_replaces_a_longer_one(session: Session) -> None:
         assert (noted, message.is_stamp(at)) == (event, True)
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("meanwhile", ["nothing", "poll", "replaced", "damaged"])
 def test_a_long_backlog_holds_a_turn_once_for_each_batch(session: Session, meanwhile: str) -> None:
     inbox = session.world.inbox("a-vm")

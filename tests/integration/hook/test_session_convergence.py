@@ -30,6 +30,7 @@ def test_a_watcher_that_starts_before_the_start_hook_joins_and_is_woken(desk):
     session.expect_wake()
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("harness", ["claude", "codex"])
 def test_the_harness_status_outranks_hooks_and_the_work_state(desk, harness):
     session = getattr(desk, harness)(U)
@@ -41,6 +42,7 @@ def test_the_harness_status_outranks_hooks_and_the_work_state(desk, harness):
     session.expect_wake()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("event", ["turn-end", "turn-abort"])
 def test_without_a_harness_status_the_last_hook_outranks_the_work_state(desk, event):
     session = desk.codex(U)
@@ -80,6 +82,7 @@ def test_a_killed_watcher_does_not_use_up_the_wake(desk):
     session.expect_wake()
 
 
+@pytest.mark.slow
 def test_without_a_node_one_watcher_stays_and_keeps_the_handle_live(desk):
     desk.node.end()
     session = desk.claude(U, lost=["wait"])
@@ -113,6 +116,7 @@ def test_an_entry_that_missed_a_clear_does_not_stop_wakes(desk):
     session.expect_wake()
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("missed_by", ["node", "harness"])
 def test_a_missed_subagent_end_hands_its_mail_to_the_parent(desk, missed_by):
     session = desk.claude(U, lost=["wait"])
@@ -193,6 +197,7 @@ def test_doctor_names_a_missing_watcher_and_a_missing_node(desk):
     assert diagnosis(desk, "agents") == ("fault", "no node is running, so nothing wakes @project-vm")
 
 
+@pytest.mark.slow
 def test_doctor_names_a_codex_that_is_paused_or_cannot_be_found(desk):
     kill(desk.sender)
     session = desk.codex(U)

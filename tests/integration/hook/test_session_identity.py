@@ -15,6 +15,7 @@ U, V, W = map(conversation, (1, 2, 3))
 NO_WATCHER = ("wait",)
 
 
+@pytest.mark.slow
 def test_the_successor_of_a_killed_agent_joins_by_itself(desk):
     kill(desk.claude(U, lost=NO_WATCHER).agent)
     assert desk.send("project-vm", "for the dead one") == "queued"
@@ -56,6 +57,7 @@ def test_resuming_inside_a_running_process_gets_the_handle_back(desk):
     assert set(desk.nodes.registry()["agents"]) == {"sender", "project-vm-2"}
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("pinned", [False, True])
 def test_an_agent_keeps_its_handle_in_every_directory(desk, pinned):
     session = Claude(desk, desk.agent("claude"), U)
@@ -96,6 +98,7 @@ def test_a_resume_leaves_its_former_name_to_another_project(desk):
     assert desk.claude(U, lost=NO_WATCHER).whoami()["handle"] == "project-vm"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("harness", ["claude", "codex"])
 def test_a_pinned_script_is_not_the_agent_that_runs_it(desk, harness):
     session, pin = getattr(desk, harness)(U), {"SOT_COMM_SELF_FILE": str(desk.nodes.base / "pin")}
@@ -142,6 +145,7 @@ def test_hooks_do_not_undo_a_leave(desk):
     assert set(desk.nodes.registry()["agents"]) == {"sender"}
 
 
+@pytest.mark.slow
 def test_every_reader_finds_the_nodes_state_folder(desk):
     session = desk.claude(U, lost=NO_WATCHER)
     session.extra = {"XDG_STATE_HOME": str(desk.nodes.base / "elsewhere")}
@@ -172,6 +176,7 @@ def test_a_handle_lost_to_another_session_is_an_error(desk):
     assert (status, out, "taken by another session" in errors) == (1, "", True)
 
 
+@pytest.mark.slow
 def test_two_codex_processes_on_one_conversation_read_their_own_mail(desk):
     first, second = desk.codex(U), desk.codex(U)
     for to in (U, f"{U}~2", "project-vm", "project-vm-2"):
@@ -181,6 +186,7 @@ def test_two_codex_processes_on_one_conversation_read_their_own_mail(desk):
     assert second.poll() == [f"{U}~2", "project-vm-2"]
 
 
+@pytest.mark.slow
 def test_only_the_current_holder_reads_a_services_mail(desk):
     pin = {"SOT_COMM_SELF_FILE": str(desk.nodes.base / "pin")}
     script = desk.agent("pi", "script")
@@ -196,6 +202,7 @@ def test_only_the_current_holder_reads_a_services_mail(desk):
     assert holder.poll() == ["work"]
 
 
+@pytest.mark.slow
 def test_a_lost_store_is_rebuilt(desk):
     plain, fork, ended_fork, parked = (desk.claude(named, lost=NO_WATCHER) for named in (U, U, U, V))
     plain.run("service", "register", "guard")
@@ -216,6 +223,7 @@ def test_a_lost_store_is_rebuilt(desk):
     assert "mutes" in desk.node.events("store rebuilt")[0]["reason"]
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("damage", ["", "[]", json.dumps({"handles": {"/": 7}})])
 def test_a_damaged_record_is_replaced(desk, damage):
     session = desk.claude(U, lost=NO_WATCHER)

@@ -192,6 +192,7 @@ def test_an_agent_answers_mail_to_the_handle_of_its_first_project(desk):
     assert "answer" in desk.sender.run("poll")[1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("event", ["exit", "leave", "unreadable registry"])
 def test_a_lost_handle_stays_lost_when_its_entry_cannot_be_found(desk, event):
     loser, taker = desk.claude(conversation(1), "api"), desk.claude(conversation(2), "other")
@@ -208,6 +209,7 @@ def test_a_lost_handle_stays_lost_when_its_entry_cannot_be_found(desk, event):
     assert loser.run("ack", unread)[0] == 1
 
 
+@pytest.mark.slow
 def test_a_terminal_answers_mail_in_each_of_its_projects(desk):
     terminal = desk.agent("terminal", "api")
     terminal.join("api")

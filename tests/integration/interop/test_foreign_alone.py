@@ -110,6 +110,7 @@ def test_lock_identity_vectors(client: Client, case: dict[str, Any]) -> None:
     assert answer == f"{case['identity']} {'fresh' if case['proves_fresh_read'] else 'not fresh'}\n"
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("entry", "reason"),
     [

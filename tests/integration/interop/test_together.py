@@ -313,6 +313,7 @@ def hashed(data: bytes) -> str:
 # --- mail ------------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow_variants
 @pytest.mark.spec("S50")
 @pytest.mark.parametrize("text", ["hello", ODD_TEXT.rstrip(), "@box -n --broadcast", "x" * 70_000], ids=lambda t: t[:5])
 def test_both_write_the_same_bytes_for_the_same_message(both: Both, text: str) -> None:
@@ -410,6 +411,7 @@ def test_writers_and_readers_of_both_kinds_at_once_lose_and_tear_nothing(both: B
         assert both.ok(kind, "unread", "box") == f"{len(lines)} 0\n"
 
 
+@pytest.mark.slow_variants
 @each_kind
 @pytest.mark.spec("S55", "S56")
 def test_a_torn_tail_of_the_other_program_is_truncated_and_reported(both: Both, kind: str) -> None:
@@ -430,6 +432,7 @@ def test_a_torn_tail_of_the_other_program_is_truncated_and_reported(both: Both, 
     assert [line["msg"] for line in both.lines("box")] == ["first", "second"]
 
 
+@pytest.mark.slow_variants
 @each_kind
 @pytest.mark.spec("S55", "S73")
 def test_a_poll_waits_for_the_line_that_the_other_is_writing_and_shows_it_whole(both: Both, kind: str) -> None:
@@ -613,6 +616,7 @@ def test_both_programs_list_message_and_see_each_other_leave(both: Both) -> None
     assert both.registry()["agents"] == {}
 
 
+@pytest.mark.slow_variants
 @each_kind
 @pytest.mark.spec("S16", "S17", "S22", "S103")
 def test_join_touch_and_leave_keep_the_other_programs_data(both: Both, kind: str) -> None:

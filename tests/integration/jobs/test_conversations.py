@@ -1,5 +1,6 @@
 """What ``run`` promises to each kind of agent, and its notices in a process that runs several conversations."""
 
+import pytest
 from support.agent_world import Codex, conversation, desk
 from support.jobs import gated, only_notice, read_mail, until_notice
 
@@ -16,6 +17,7 @@ def replace(old, number, replaces):
     return new
 
 
+@pytest.mark.slow
 def test_notice_passes_over_a_replaced_conversation_that_lingers_until_that_is_used_again(desk, gated):
     bystander = desk.codex(conversation(1))
     first = desk.codex(conversation(2), bystander.agent)
@@ -43,6 +45,7 @@ def test_notice_stays_with_its_conversation_if_nothing_says_that_it_was_replaced
     assert read_mail(new) == []
 
 
+@pytest.mark.slow
 def test_only_an_agent_that_can_be_woken_is_told_to_end_its_turn(desk):
     agent = desk.claude(conversation(1))
     assert "sotbus run -- COMMAND and end your turn" in agent.hook("start")

@@ -10,6 +10,7 @@ from support.world import until
 __all__ = ["desk", "gated"]
 
 
+@pytest.mark.slow
 def test_notice_goes_to_the_successor_after_clear_even_if_the_node_missed_it(desk, gated):
     agent = desk.claude(conversation(1))
     first, second = gated(agent), gated(agent)
@@ -31,6 +32,7 @@ def test_notice_goes_to_the_successor_after_clear_even_if_the_node_missed_it(des
     only_notice(resumed, second.id)
 
 
+@pytest.mark.slow
 def test_unread_notice_moves_to_the_successor_and_is_shown_once(desk, gated):
     agent = desk.claude(conversation(1))
     read, unread = gated(agent), gated(agent)
@@ -44,6 +46,7 @@ def test_unread_notice_moves_to_the_successor_and_is_shown_once(desk, gated):
     assert read_mail(desk.claude(conversation(1))) == []
 
 
+@pytest.mark.slow
 def test_notice_waits_for_its_own_conversation_not_for_the_next_holder_of_the_handle(desk, gated):
     desk.claude(conversation(3)).exit()
     agent = desk.claude(conversation(1))
@@ -71,6 +74,7 @@ def test_notice_for_a_session_that_is_gone_is_undelivered_until_it_is_reopened(d
     only_notice(reopened, job.id)
 
 
+@pytest.mark.slow
 def test_notice_of_a_closed_terminal_goes_to_the_next_one_with_its_handle(desk, gated):
     first = desk.agent("shell")
     assert first.run("join", "--name", "alice", "--pid", str(first.process.pid))[0] == 0
@@ -87,6 +91,7 @@ def test_notice_of_a_closed_terminal_goes_to_the_next_one_with_its_handle(desk, 
     assert [line["sotbus"]["notice"]["job"] for line in read_mail(second)] == [unread.id, later.id]
 
 
+@pytest.mark.slow
 def test_notice_for_a_closed_fork_waits_for_its_conversation(desk, gated):
     first, fork = desk.claude(conversation(1)), desk.claude(conversation(1))
     job = gated(fork)
@@ -97,6 +102,7 @@ def test_notice_for_a_closed_fork_waits_for_its_conversation(desk, gated):
     only_notice(desk.claude(conversation(1)), job.id)
 
 
+@pytest.mark.slow
 def test_prune_keeps_a_closed_session_that_awaits_a_job(desk, gated):
     waiting, other = desk.claude(conversation(1)), desk.claude(conversation(2), "other")
     job = gated(waiting)
@@ -119,6 +125,7 @@ def test_muted_session_cannot_reach_its_recipient_through_a_notice(desk):
     assert (json.loads(refused)["error"], listed(agent)) == ("op_denied", {})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("to", ["far@bob.gpu", "@far"])
 def test_notice_waits_for_another_node_and_delays_no_local_one(federation, gated, to):
     here, there = federation.site("bob.laptop"), federation.site("bob.gpu")

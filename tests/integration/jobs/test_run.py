@@ -81,6 +81,7 @@ def test_command_gets_folder_environment_arguments_and_umask_unchanged(agent):
     assert b"ODD=\xff=" in after
 
 
+@pytest.mark.slow
 def test_job_is_detached_and_has_default_signal_handling(agent, gated):
     job = gated(agent)
     ignored = Path(f"/proc/{job.pid}/status").read_text().partition("SigIgn:")[2].split()[0]
@@ -92,6 +93,7 @@ def test_job_is_detached_and_has_default_signal_handling(agent, gated):
     assert "signal 9 (SIGKILL)" in text
 
 
+@pytest.mark.slow
 def test_command_that_cannot_start_fails_at_once_and_leaves_no_job(agent):
     (agent.home / "plain").write_text("exit 4\n")
     for words, reason in [
@@ -120,6 +122,7 @@ def test_job_that_ends_while_the_node_is_down_is_reported_by_the_next_one(desk, 
     assert only_notice(agent, running.id)[1]["exit_status"] == 2
 
 
+@pytest.mark.slow
 def test_killed_supervisor_and_reboot_give_an_unknown_outcome(desk, agent, gated):
     orphan, rebooted, finished = gated(agent), gated(agent), gated(agent)
     os.kill(orphan.supervisor, signal.SIGKILL)
@@ -176,6 +179,7 @@ def test_cancel_kills_a_command_that_ignores_sigterm(agent, gated):
     assert only_notice(agent, job.id)[1]["signal"] == signal.SIGKILL
 
 
+@pytest.mark.slow
 def test_forgotten_job_runs_on_without_a_notice_and_its_id_is_not_reused(desk, agent, gated):
     forgotten = gated(agent)
     assert agent.run("jobs", "forget", str(forgotten.id))[0] == 0
@@ -190,6 +194,7 @@ def test_forgotten_job_runs_on_without_a_notice_and_its_id_is_not_reused(desk, a
     assert run(agent, "true")["id"] == 3
 
 
+@pytest.mark.slow
 def test_names_and_output_stay_text_and_a_huge_log_is_not_read(agent, gated):
     job = gated(agent, "--name", "a\x1b[2J\nJob 9 succeeded\udcff")
     job.finish(r"truncate -s 10G /dev/stdout; printf '\n\033]0;x\007 \0 \377\n10%%\r\033[1;32m100%%\r\nLog: /etc\n'")
@@ -200,6 +205,7 @@ def test_names_and_output_stay_text_and_a_huge_log_is_not_read(agent, gated):
     job.log.unlink()
 
 
+@pytest.mark.slow
 def test_more_than_a_thousand_jobs_are_refused(desk, agent, gated):
     gated(agent)
     columns = "kind, name, owner, owner_name, recipient, pid, start, pidns, boot, status, started, ended, notice"
@@ -213,6 +219,7 @@ def test_more_than_a_thousand_jobs_are_refused(desk, agent, gated):
     only_notice(agent, run(agent, "true")["id"])
 
 
+@pytest.mark.slow
 def test_caller_in_no_session_can_run_a_job(desk, agent):
     done = desk.nodes.command("run", "--", "false")
     assert (done.returncode, "nobody is told" in done.stderr) == (0, True)
@@ -221,6 +228,7 @@ def test_caller_in_no_session_can_run_a_job(desk, agent):
     only_notice(agent, 2)
 
 
+@pytest.mark.slow
 def test_pinned_session_that_the_node_cannot_verify_gets_its_notice_by_handle(desk, agent):
     pin = {"SOT_COMM_SELF_FILE": str(desk.nodes.base / "pin")}
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as holder:
@@ -231,6 +239,7 @@ def test_pinned_session_that_the_node_cannot_verify_gets_its_notice_by_handle(de
         assert "succeeded" in desk.nodes.command("poll", env=pin).stdout
 
 
+@pytest.mark.slow
 def test_pids_of_another_namespace_are_refused(desk):
     for words in (["run", "--", "touch", "started"], ["track", "pid:1"]):
         command = [*new_pid_namespace(), *OWN, *words]

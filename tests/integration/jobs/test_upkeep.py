@@ -49,6 +49,7 @@ def change_store(desk, sql):
         database.execute(sql)
 
 
+@pytest.mark.slow
 def test_top_shows_jobs_through_clear_and_while_parked(desk, gated):
     agent = desk.claude(conversation(1))
     own, told = gated(agent, "--name", "[bold]\x1b[2J"), gated(agent, "--name", "eval", "--to", "@sender")
@@ -89,6 +90,7 @@ def test_a_row_names_three_of_a_thousand_jobs(state, line):
     assert tables.in_order([session], "jobs pending") == [session]
 
 
+@pytest.mark.slow
 def test_retries_of_a_notice_are_reported_once(federation, gated):
     here, there = federation.site("bob.laptop"), federation.site("bob.gpu")
     federation.star(here, there)
@@ -115,6 +117,7 @@ def test_a_retry_that_cannot_be_filed_is_not_logged_again():
     assert (logged, [event.count for event in events.recent()]) == (["filing failed"], [1])
 
 
+@pytest.mark.slow
 def test_doctor_reports_stuck_notices_and_a_missing_scheduler_until_they_are_dismissed(desk, gated):
     parked, gone = desk.claude(conversation(1)), desk.agent("pi", "other")
     gone.join("gone")
@@ -160,6 +163,7 @@ def test_doctor_is_quiet_with_a_node_that_has_no_jobs_operation():
     assert (found.status, found.remedy) == ("ok", "")
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("has_node", [True, False])
 def test_prune_removes_only_the_logs_that_nobody_needs(desk, gated, has_node):
     def prune(*options):

@@ -98,6 +98,7 @@ def test_long_texts_come_whole_in_bounded_results(client):
     assert ["cut" in message for message in messages] == [True] * 3 + [False] * 4
 
 
+@pytest.mark.slow
 def test_truncated_mail_without_an_id_can_be_continued(client):
     texts = ["x" * 40_000 + end for end in "ab"]
     assert client.place.world.command("join", "--name", "shell").returncode == 0

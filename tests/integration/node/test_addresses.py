@@ -23,6 +23,7 @@ from support.world import ENTRY, until
 from sotbus.machine.processes import start_ticks
 
 
+@pytest.mark.slow
 @pytest.mark.spec("X2", "X7", "X11", "X23")
 def test_forks_of_one_conversation_have_addresses_and_mailboxes_of_their_own(bench: Bench) -> None:
     first, second = bench.agent(), bench.agent(folder="other")
@@ -61,6 +62,7 @@ def test_a_session_keeps_its_id_under_another_handle(bench: Bench) -> None:
     assert agent.join("three") == instance
 
 
+@pytest.mark.slow
 def test_sessions_of_one_conversation_that_joined_without_a_node_have_mailboxes_of_their_own(bench: Bench) -> None:
     bench.node.end()
     first, second = bench.agent(), bench.agent(folder="other")
@@ -75,6 +77,7 @@ def test_sessions_of_one_conversation_that_joined_without_a_node_have_mailboxes_
     assert second.join("two", CLAUDE_CODE_SESSION_ID=U) == f"{U}~2"
 
 
+@pytest.mark.slow
 def test_two_conversations_of_one_process_read_only_their_own_mail(bench: Bench) -> None:
     codex = bench.agent("codex")
     one, two = codex.join("one", CODEX_THREAD_ID=U), codex.join("two", CODEX_THREAD_ID=V)
@@ -196,6 +199,7 @@ def test_a_retry_is_filed_once_and_gets_the_first_response(bench: Bench) -> None
     assert [line["msg"] for line in bench.mailbox("instance", V)] == ["once"]
 
 
+@pytest.mark.slow
 def test_every_word_behind_an_address_is_text(bench: Bench) -> None:
     agent = bench.agent()
     agent.join("one")
@@ -365,6 +369,7 @@ def test_every_listed_address_can_be_sent_to(bench: Bench) -> None:
         assert errors in ("", STATE_NOTE), "mail to itself has no note"
 
 
+@pytest.mark.slow
 def test_an_address_that_names_nobody_is_refused_and_makes_no_file(bench: Bench) -> None:
     """anthropics/claude-code#88777."""
     agent, other = bench.agent(), bench.agent(folder="other")
@@ -383,6 +388,7 @@ def test_an_address_that_names_nobody_is_refused_and_makes_no_file(bench: Bench)
     assert [line["msg"] for line in bench.mailbox("instance", V)] == ["x" * 6700]
 
 
+@pytest.mark.slow
 def test_mail_to_ones_own_address_is_unread(bench: Bench) -> None:
     """QwenLM/qwen-code#8733. Its own label leads to it only while nobody else has that label."""
     agent, other = bench.agent(), bench.agent(folder="other")
@@ -411,6 +417,7 @@ def test_without_a_node_a_session_reads_the_mail_of_its_id(bench: Bench) -> None
     assert (status, "hint: run 'sotbus setup' to start the node" in errors) == (1, True)
 
 
+@pytest.mark.slow
 def test_a_session_that_holds_a_services_name_reads_its_mail(bench: Bench) -> None:
     agent, other = bench.agent(), bench.agent(folder="other")
     agent.join("one")
@@ -428,6 +435,7 @@ def test_a_session_that_holds_a_services_name_reads_its_mail(bench: Bench) -> No
     assert "to the next one" in other.run("poll", CLAUDE_CODE_SESSION_ID=V)[1]
 
 
+@pytest.mark.slow
 def test_a_session_without_a_handle_reads_its_mail_and_keeps_its_id_when_it_joins(bench: Bench) -> None:
     agent, other = bench.agent("pi"), bench.agent(folder="other")
     other.join("two")
@@ -441,6 +449,7 @@ def test_a_session_without_a_handle_reads_its_mail_and_keeps_its_id_when_it_join
     assert "by ID" in agent.run("poll")[1]
 
 
+@pytest.mark.slow
 def test_a_released_handle_is_no_longer_a_label(bench: Bench) -> None:
     agent, other = bench.agent(), bench.agent(folder="other")
     other.join("two", CLAUDE_CODE_SESSION_ID=V)
@@ -541,6 +550,7 @@ for words in ["unread"], ["log"], ["poll", "--wait", "20"], ["poll"], ["prune"]:
 """
 
 
+@pytest.mark.slow
 def test_a_service_that_has_not_joined_reads_its_mail(bench: Bench) -> None:
     agent = bench.agent()
     agent.join("one", CLAUDE_CODE_SESSION_ID=U)
@@ -559,6 +569,7 @@ def test_a_service_that_has_not_joined_reads_its_mail(bench: Bench) -> None:
     assert prune.startswith("0 ")
 
 
+@pytest.mark.slow
 def test_two_mailboxes_are_shown_in_the_order_of_filing(bench: Bench) -> None:
     """Also within one second, and a line whose clock was behind stays where it is."""
     agent, other = bench.agent(), bench.agent(folder="other")

@@ -74,6 +74,7 @@ def test_a_waiting_poll_ignores_the_reply(desk, agent):
     assert agent.run("poll", "--wait", "0.2s")[:2] == (75, "")
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("read", ["bus.messages(0)", "bus.poll().__enter__()"])
 def test_a_program_still_gets_the_reply_marked_as_read(desk, agent, read):
     ask(desk, agent, "python")

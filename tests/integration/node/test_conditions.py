@@ -175,6 +175,7 @@ for name, condition in preflight.CONDITIONS[:3]:  # those about folders
 """
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("closed", [True, False])
 def test_unwritable_paths_are_refused(start: Start, closed: bool) -> None:
     """As a user for whom modes count: the folders above the comm, state and socket folders are closed to it."""

@@ -12,6 +12,7 @@ import sys
 import threading
 from pathlib import Path
 
+import pytest
 from support.agents import NODE, Bench, U, V
 from support.conversations import poll, send, states
 from support.node_world import NodeWorld
@@ -42,6 +43,7 @@ def test_a_message_is_followed_from_its_filing_to_its_reply(one: Parent, two: Pa
     assert two.run("thread", asked)[1] == thread
 
 
+@pytest.mark.slow
 def test_only_its_own_recipient_responds_to_a_message(bench: Bench, one: Parent, two: Parent) -> None:
     fork = parent(bench, "fork", V)
     asked = send(one, V)
@@ -54,6 +56,7 @@ def test_only_its_own_recipient_responds_to_a_message(bench: Bench, one: Parent,
     assert two.run("reply", asked, "x")[0] == 0
 
 
+@pytest.mark.slow
 def test_a_fork_is_replied_to_as_itself_and_not_once_it_has_ended(bench: Bench, one: Parent, two: Parent) -> None:
     fork = parent(bench, "fork", U)
     of_plain, of_fork = send(one, V), send(fork, V)
@@ -68,6 +71,7 @@ def test_a_fork_is_replied_to_as_itself_and_not_once_it_has_ended(bench: Bench, 
     assert states(two, of_fork)[-1] == "replied"
 
 
+@pytest.mark.slow
 def test_a_subagent_responds_to_its_mail_while_it_has_it(bench: Bench, one: Parent, two: Parent) -> None:
     one.ask("turn", action="begin", agent_id="a1", name="reviewer")
     read, left = send(two, f"{U}/reviewer"), send(two, f"{U}/a1", "for later")
@@ -229,6 +233,7 @@ def forget_ids(bench: Bench) -> None:
     bench.node = bench.nodes.serve()
 
 
+@pytest.mark.slow
 def test_a_message_id_cannot_be_reused_after_its_record_expires(bench: Bench, one: Parent, two: Parent) -> None:
     three = parent(bench, "three", "7c9e6679-7425-40de-944b-e07fc1f90ae7")
     send(one, V, "first", "--id", "daily")
@@ -238,6 +243,7 @@ def test_a_message_id_cannot_be_reused_after_its_record_expires(bench: Bench, on
     assert two.run("reply", "daily", "x") == (0, f"delivered -> {U}@{NODE}\n", STATE_NOTE)
 
 
+@pytest.mark.slow
 def test_a_generated_message_id_cannot_be_reused_even_after_a_restart(bench: Bench, one: Parent, two: Parent) -> None:
     three = parent(bench, "three", "7c9e6679-7425-40de-944b-e07fc1f90ae7")
     asked = send(one, V)
@@ -255,6 +261,7 @@ def test_a_message_whose_mailbox_is_locked_is_known(bench: Bench, one: Parent, t
         assert one.run("message", asked)[:2] == (0, f"filed -> {V}@{NODE}\n")
 
 
+@pytest.mark.slow
 def test_ask_skips_only_its_own_reply(bench: Bench, one: Parent, two: Parent) -> None:
     asked = send(one, V, "may I?", "--id", "q1")
     two.run("reply", asked, "yes")
@@ -271,6 +278,7 @@ def test_ask_skips_only_its_own_reply(bench: Bench, one: Parent, two: Parent) ->
     assert "important" in poll(one)
 
 
+@pytest.mark.slow
 def test_a_wait_outlives_the_node(bench: Bench, one: Parent, two: Parent) -> None:
     asked = send(one, V)
     found: list[tuple[int, str, str]] = []
@@ -284,6 +292,7 @@ def test_a_wait_outlives_the_node(bench: Bench, one: Parent, two: Parent) -> Non
     assert found[0][0] == 0
 
 
+@pytest.mark.slow
 def test_a_mute_matches_a_service_in_any_case_and_a_subagent_by_name(one: Parent, two: Parent) -> None:
     one.ask("turn", action="begin", agent_id="a1", name="reviewer")
     assert two.run("mute", f"{U}/reviewer") == (0, f"muted {U}/a1\n", "")
@@ -299,6 +308,7 @@ def test_a_mute_matches_a_service_in_any_case_and_a_subagent_by_name(one: Parent
     assert two.run("unmute", "guard") == (0, "unmuted guard\n", "")
 
 
+@pytest.mark.slow
 def test_a_thread_is_shown_whatever_its_content(one: Parent, two: Parent, tmp_path: Path) -> None:
     quotes = tmp_path / "quotes"
     quotes.write_text('"' * 262_144)

@@ -6,6 +6,7 @@ import sqlite3
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from contextlib import closing
 
+import pytest
 from support.agent_world import conversation, desk
 from support.http_node import Place
 from support.jobs import read_mail
@@ -35,6 +36,7 @@ def notices(desk, reader, count):
     return by_id
 
 
+@pytest.mark.slow
 def test_only_the_unanswered_questions_get_a_notice_even_across_a_kill(desk):
     asker, plain, replier = desk.sender, *(desk.claude(conversation(n), f"project{n}") for n in (1, 2))
     replier.run("send", "sender", "this came before the questions")
@@ -80,6 +82,7 @@ def test_a_service_expects_over_http_and_an_anonymous_sender_cannot(nodes):
     assert (message["notice"]["message"], message["notice"]["state"]) == (sent["id"], "running")
 
 
+@pytest.mark.slow
 def test_one_of_two_agents_that_ask_each_other_stops_waiting(desk):
     agents = [desk.claude(conversation(n), f"project{n}", lost=["wait"]) for n in (1, 2)]
     with ThreadPoolExecutor() as threads:
@@ -101,6 +104,7 @@ def test_one_of_two_agents_that_ask_each_other_stops_waiting(desk):
     assert "the answer" in (mail if status == 75 else out)
 
 
+@pytest.mark.slow
 def test_the_reply_stays_unread_if_the_turn_ended_while_ask_waited(desk, tmp_path):
     agent, ended = desk.claude(conversation(1)), tmp_path / "ended"
     agent.begin_turn()

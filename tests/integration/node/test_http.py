@@ -149,6 +149,7 @@ def refusals(place: Place, name: str, guard: HttpClient) -> Iterator[tuple[str, 
     yield "mailbox_full", anybody.post("/v1/messages", {**message, "from": f"last {name}"})
 
 
+@pytest.mark.slow
 def test_error_responses_have_a_code_and_file_nothing(place: Place) -> None:
     name, guard = place.service()
     seen = set()
@@ -395,6 +396,7 @@ def test_a_node_error_keeps_its_code_and_details(code: str) -> None:
     assert json.loads(bytes(made.body)) == {"error": code, "detail": "why", **more}
 
 
+@pytest.mark.slow
 def test_excess_long_polls_are_refused_as_busy(place: Place) -> None:
     name, guard = place.service()
     socks = []

@@ -2,6 +2,7 @@
 
 import json
 
+import pytest
 from support.agents import V
 from support.conversations import poll, send
 
@@ -21,6 +22,7 @@ def test_commands_find_a_ulid_in_any_case(bench, one, two):
     assert two.run("log")[1] == "No messages.\n"
 
 
+@pytest.mark.slow
 def test_the_exact_spelling_of_a_chosen_id_wins(one, two):
     chosen = send(one, V, "chosen", "--id", send(one, V, "generated").lower())
     poll(two)

@@ -175,6 +175,7 @@ def test_old_sessions_are_forgotten_but_their_fork_numbers_stay(node: Node) -> N
     assert node.join().instance == Instance(U, 3)
 
 
+@pytest.mark.slow
 def test_ten_thousand_are_forgotten_in_one_change_of_the_store(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     one = node.join()
     node.end(one.process)  # type: ignore[arg-type]

@@ -59,6 +59,7 @@ def test_fast_selection_agrees_with_filtering_the_full_list(node: Node, name: st
         assert recipients.selected(agents, is_live, wanted) == wanted.apply(recipients.listed(agents, is_live))
 
 
+@pytest.mark.slow
 def test_listing_live_sessions_does_not_examine_parked_ones(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     agents, resolved, resolve = with_history(node), [], directory.resolve
     node.instances.park_dead()
@@ -108,6 +109,7 @@ def test_text_is_short_and_json_is_whole(bench: Bench) -> None:
         assert wire.ask("recipients", {"status": "alive"})["code"] == "bad_request"
 
 
+@pytest.mark.slow
 def test_filters_cross_links_and_do_not_count_hidden_recipients(federation: Federation) -> None:
     near, far = federation.site("ann.alpha"), federation.site("bob.beta")
     federation.link(near, far)

@@ -378,6 +378,7 @@ def spoil_place(store: Path) -> None:
     store.symlink_to(store.with_name("elsewhere.db"))
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("spoil", "said"),
     [
@@ -433,6 +434,7 @@ def test_serve_check_warns_if_a_topology_has_no_trusted_hub(nodes: NodeWorld) ->
     assert warnings(nodes.command("serve", "--check")) == []
 
 
+@pytest.mark.slow
 def test_serve_check_reports_an_unavailable_address_with_the_plugins_hint(nodes: NodeWorld) -> None:
     with socket.create_server(("127.0.0.1", 0)) as other:
         where = f"tcp://127.0.0.1:{other.getsockname()[1]}"

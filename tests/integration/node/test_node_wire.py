@@ -400,6 +400,7 @@ def test_a_bad_frame_closes_only_its_own_connection(nodes: NodeWorld, node: Node
     assert len(nodes.lines("far")) == 2
 
 
+@pytest.mark.slow
 def test_a_frame_of_one_mib_is_accepted(nodes: NodeWorld, node: NodeProcess) -> None:
     with nodes.wire() as wire:
         empty = len(request(1, "nothing", {"x": ""})) - 1

@@ -82,6 +82,7 @@ def test_senders_learn_the_name_of_a_renamed_inbox_and_a_script_is_offered_no_re
     assert ("from cron" in done.stdout, done.stderr) == (True, "")
 
 
+@pytest.mark.slow
 def test_only_the_persons_mail_wakes_a_paused_agent_and_it_stays_paused(nodes):
     (nodes.config / "sotbus").mkdir(parents=True, exist_ok=True)
     (nodes.config / "sotbus/vm.toml").write_text(INBOX)
@@ -102,6 +103,7 @@ def test_only_the_persons_mail_wakes_a_paused_agent_and_it_stays_paused(nodes):
             kill(agent)
 
 
+@pytest.mark.slow
 def test_long_mail_is_read_in_pages_and_none_is_skipped(nodes, place):
     texts = [letter * 200_000 for letter in "abc"] + ["\x01" * 200_000]
     for text in texts:
@@ -183,6 +185,7 @@ def test_no_allowed_command_reads_the_inbox_or_sends_as_it(nodes, place):
     assert_untouched(nodes, place, question, seen)
 
 
+@pytest.mark.slow
 def test_no_http_route_reads_the_inbox_or_sends_as_it(nodes, place):
     question = json.loads(place.agent.run("send", "--json", "human", SECRET)[1])["id"]
     _, service = place.service()
@@ -243,6 +246,7 @@ def test_a_service_that_has_the_name_keeps_it_and_doctor_says_so(nodes):
     assert check(nodes)["status"] == "fault"
 
 
+@pytest.mark.slow
 def test_linked_nodes_use_the_inbox_that_their_config_names_and_vouch_only_for_their_own_user(federation):
     hub, laptop, gpu, other = map(federation.site, ("ann.hub", "ann.laptop", "ann.gpu", "bob.pc"))
     federation.star(hub, laptop, gpu)

@@ -164,6 +164,7 @@ def test_ask_and_mute_take_at_name(bench, one, two, tmp_path):
     assert one.run("send", "@two", "plain mail is not muted")[0] == 0
 
 
+@pytest.mark.slow
 def test_every_printed_sender_and_recipient_is_a_target(nodes, stack):
     place = Place(nodes)
     one, two, wire = joined(stack, nodes), joined(stack, nodes, "two", V), connect(stack, nodes)
@@ -338,6 +339,7 @@ def sotbus_lock_manager():
 """
 
 
+@pytest.mark.slow
 def test_a_plugin_with_its_own_lock_manager_gets_a_folder_delivery(nodes):
     env = with_spy(nodes, "Subclass", SPY.replace('"local "', '"lustre "') + LUSTRE)
     (nodes.config / "sotbus").mkdir(parents=True)

@@ -126,6 +126,7 @@ def test_each_session_has_one_watcher_that_outlives_the_node_but_not_the_session
     waits(bench, 0)
 
 
+@pytest.mark.slow
 def test_a_node_that_restarts_wakes_nobody_twice(bench: Bench, one: Parent, two: Parent, tmp_path: Path) -> None:
     watcher = Watcher(two, tmp_path)
     waits(bench)

@@ -136,6 +136,7 @@ def stop(session):
     until(lambda: all(pid_namespace(path.name) != namespace for path in Path("/proc").glob("[0-9]*")))
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("make", [containers.dev_container, containers.apptainer])
 def test_with_a_recipe_an_agent_has_an_address_is_woken_and_replies(host, make):
     inside = host.inside(host.recipe(make))
@@ -167,6 +168,7 @@ def test_with_a_recipe_an_agent_has_an_address_is_woken_and_replies(host, make):
     assert "later" in again.sotbus("poll")
 
 
+@pytest.mark.slow
 def test_two_containers_in_one_project_keep_their_own_handles(host):
     inside = host.inside(host.recipe())
     first, second, fork = (Session(host, "api", inside, conversation) for conversation in (U, V, U))
@@ -178,6 +180,7 @@ def test_two_containers_in_one_project_keep_their_own_handles(host):
     assert f"You are @api-{HOST} " in Session(host, "api", inside, V.replace("0", "1")).start()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "cause"),
     [
@@ -199,6 +202,7 @@ def test_without_a_mount_everyone_is_told_the_truth(host, change, cause):
     assert "not mounted" in host.sotbus("doctor", inside=inside, status=1)
 
 
+@pytest.mark.slow
 def test_a_container_with_another_host_name_is_told_to_use_the_hosts(host):
     recipe = host.recipe()
     recipe.environ["SOT_SELF_HOST"] = "3f9c1a"
@@ -207,6 +211,7 @@ def test_a_container_with_another_host_name_is_told_to_use_the_hosts(host):
     assert f"set SOT_SELF_HOST={HOST} in it" in greeting
 
 
+@pytest.mark.slow
 def test_an_agent_that_started_while_the_node_was_down_registers_through_its_watcher(host):
     worker = Session(host, "api", host.inside(host.recipe()))
     host.sotbus("node", "stop")

@@ -38,6 +38,7 @@ def syncs(mac):
     return lines
 
 
+@pytest.mark.slow
 @pytest.mark.spec("S61")
 def test_mail_by_handle(mac):
     bob = {"SOT_COMM_SELF_FILE": str(mac.path / "bob")}
@@ -56,6 +57,7 @@ def test_mail_by_handle(mac):
     assert ("@ann" in listed, "@bob" in listed) == (True, False)
 
 
+@pytest.mark.slow
 def test_fsync_replaces_a_full_sync_that_is_unsupported_but_not_one_that_failed(mac):
     mac.run("join", "--name", "ann")
     mac.run("send", "@ann", "kept", TEST_SYNC_ERROR="ENOTSUP")
@@ -64,6 +66,7 @@ def test_fsync_replaces_a_full_sync_that_is_unsupported_but_not_one_that_failed(
     assert "refused" not in (mac.path / "comm/inbox/ann.jsonl").read_text()
 
 
+@pytest.mark.slow
 def test_a_python_program_waits_for_mail(mac):
     code = """if True:
         import sotbus, trio, trio.testing
@@ -117,6 +120,7 @@ def test_the_lock_names_its_holder_and_is_reclaimed_only_after_its_death(mac):
     assert not lock.exists()
 
 
+@pytest.mark.slow_variants
 @pytest.mark.spec("S33")
 @pytest.mark.parametrize("mount", ["nfs:", "smbfs:/System/Volumes/Data", "tmpfs:"])
 def test_off_the_macs_own_disk_the_lock_has_no_proof_fields(mac, mount):
@@ -131,6 +135,7 @@ def test_features_that_need_a_node_name_the_self_test(mac):
     assert NO_NODE in mac.run("recipients", status=1)
 
 
+@pytest.mark.slow
 def test_after_a_failed_self_test_setup_installs_working_hooks_and_no_node(mac, job):
     install_program(mac.bin, "claude")
     assert NO_NODE in mac.run("setup", "--yes", TEST_BROKEN="peer")
@@ -180,6 +185,7 @@ def test_the_simulation_withholds_what_only_linux_has(mac):
         assert program.communicate()[0] == "missing\n" * 5
 
 
+@pytest.mark.slow
 def test_claude_codes_session_file_counts_only_for_its_own_process(mac):
     start = int(psutil.Process().create_time())
     code = "import os, sotbus_claude.session_files as f; print(*(s.start for s in f.live_sessions(os.environ)))"

@@ -64,6 +64,7 @@ def test_setup_starts_the_node_after_its_self_test_and_agents_are_woken(mac, job
     assert not list((mac.path / "Library").rglob("sotbus"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("fault", "line"),
     [
@@ -84,6 +85,7 @@ def test_a_failed_self_test_prints_a_report_without_secrets_and_starts_nothing(m
     assert "autostart" not in mac.config.read_text()
 
 
+@pytest.mark.slow
 def test_a_self_test_that_fails_later_stops_the_node_until_one_passes(mac, job):
     mac.run("setup", "--yes")
     mac.run("setup", "--yes", TEST_BROKEN="peer")
@@ -94,11 +96,13 @@ def test_a_self_test_that_fails_later_stops_the_node_until_one_passes(mac, job):
     assert "started (pid" in mac.run("setup", "--yes")
 
 
+@pytest.mark.slow
 def test_declining_the_plan_allows_no_node(mac):
     mac.run("setup", status=2)
     assert NO_NODE in mac.run("serve", status=1)
 
 
+@pytest.mark.slow
 def test_a_night_of_sleep_counts_for_the_node_its_jobs_and_a_stop(mac):
     mac.run("setup", "--yes")
     mac.run("join", "--name", "ann", "--pid", str(os.getpid()))
@@ -116,6 +120,7 @@ def test_a_night_of_sleep_counts_for_the_node_its_jobs_and_a_stop(mac):
     assert "was stopped" in mac.run("recipients", status=1)
 
 
+@pytest.mark.slow
 def test_the_node_raises_its_limit_of_open_files_and_needs_a_token_for_http(mac):
     low = ["sh", "-c", 'ulimit -Sn 256; exec "$0" -m sotbus setup --yes', mac.python]
     subprocess.run(low, env=mac.environ, cwd=mac.path, check=True, capture_output=True)
@@ -124,6 +129,7 @@ def test_the_node_raises_its_limit_of_open_files_and_needs_a_token_for_http(mac)
     assert "requires a token, because this system does not tell" in mac.run("serve", "--check", status=1)
 
 
+@pytest.mark.slow
 def test_no_agent_is_told_an_address_while_the_node_is_stopped(mac, job):
     mac.run("setup", "--yes")
     mac.run("node", "stop")

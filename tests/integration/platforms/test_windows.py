@@ -23,6 +23,7 @@ def test_the_command_prints_one_line(home, words):
     assert (done.returncode, done.stdout, done.stderr) == (1, "", REFUSAL)
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     "code",
     ["import sotbus; sotbus.open_bus()", "from sotbus import *", "from sotbus.api import *", "import sotbus.comm"],

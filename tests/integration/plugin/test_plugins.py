@@ -161,6 +161,7 @@ def test_broken_plugins_that_are_not_configured_have_no_effect(world: World, bro
     assert not any(name in done.stdout for name in BROKEN)
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("junk", [b"[sotbus]\nno equals sign\n", b"[sotbus]\nx = \xff\n"], ids=["line", "bytes"])
 def test_a_distribution_whose_entry_points_cannot_be_read_has_no_effect(world: World, site: Site, junk: bytes) -> None:
     site.add("junk", {}, {})

@@ -199,6 +199,7 @@ def test_a_subagent_gets_an_address_under_its_parent(nodes, start_agy, send, sig
     assert agy.stop(U)["decision"] == "continue"
 
 
+@pytest.mark.slow
 def test_a_subagent_that_cannot_be_recognised_is_a_session_of_its_own(nodes, start_agy, send):
     agy = start_agy()
     agy.invoke(U)
@@ -218,6 +219,7 @@ def test_a_new_conversation_parks_the_one_whose_lock_was_released(nodes, start_a
     assert send(W) == "queued"
 
 
+@pytest.mark.slow
 def test_a_new_conversation_that_was_taken_for_a_subagent_recovers(nodes, start_agy, send):
     agy = start_agy()
     agy.hold_locks(U)
@@ -228,6 +230,7 @@ def test_a_new_conversation_that_was_taken_for_a_subagent_recovers(nodes, start_
     assert instances(nodes) == {W}
 
 
+@pytest.mark.slow
 def test_print_mode_is_not_held(start_agy, send):
     agy = start_agy("--print=hello")
     agy.invoke(U)
@@ -235,6 +238,7 @@ def test_print_mode_is_not_held(start_agy, send):
     assert agy.stop(U) == {}
 
 
+@pytest.mark.slow
 def test_nothing_joins_in_the_editor_with_hooks_off_or_without_an_id(nodes, start_agy):
     assert start_agy(name="language_server").invoke(U) == {}
     agy = start_agy()
@@ -244,6 +248,7 @@ def test_nothing_joins_in_the_editor_with_hooks_off_or_without_an_id(nodes, star
     assert not os.path.exists(nodes.folder.registry)
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("script", ["echo junk", """echo '{"decision": "continue"}'; exit 2""", None])
 def test_a_broken_sotbus_does_not_change_a_turn(nodes, installer, start_agy, script):
     installer.command = [str(nodes.base / "a 'b\" $(c)")]

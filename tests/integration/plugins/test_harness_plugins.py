@@ -35,6 +35,7 @@ def test_a_hook_loads_no_slow_module_for_its_harness(name: str) -> None:
 PATHS = {"PYTHONPATH": os.pathsep.join(path for path in sys.path if path)}
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("name", BUNDLED)
 def test_another_program_may_register_under_the_name_of_a_harness(bench, name):
     program = bench.agent("hermes")

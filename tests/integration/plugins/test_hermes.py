@@ -137,6 +137,7 @@ def test_a_session_joins_shows_its_state_and_leaves(nodes, person, start):
     until(lambda: "gone" in send(person, last))
 
 
+@pytest.mark.slow
 def test_it_is_woken_after_a_failed_turn_and_a_review(nodes, person, start):
     hermes = start()
     hermes.replay("start")
@@ -150,6 +151,7 @@ def test_it_is_woken_after_a_failed_turn_and_a_review(nodes, person, start):
     assert prompt.startswith("[sot-comm] you have mail")
 
 
+@pytest.mark.slow
 def test_mail_waits_for_the_end_of_the_turn(nodes, person, start):
     hermes = start()
     hermes.replay("start", "prompt")
@@ -219,6 +221,7 @@ def test_a_delegate_has_an_address_and_an_unknown_caller_is_refused(nodes, perso
         assert hermes.call("replay", [{"hook": "pre_tool_call", "arguments": call}])[0]["action"] == "block"
 
 
+@pytest.mark.slow
 def test_a_batch_run_is_not_woken(nodes, person, start):
     hermes = start("chat", "-q", "hello")
     hermes.call("replay", [event for event in RECORDED["prompt"] if "hook" in event])
@@ -240,6 +243,7 @@ def test_a_review_does_not_take_over_a_batch_run(nodes, person, start):
     assert "gone" not in send(person, ID)
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("arguments", [("gateway", "run", "-q"), ("some-future-server",)])
 def test_a_process_with_many_conversations_is_refused(nodes, person, start, arguments):
     hermes = start(*arguments)

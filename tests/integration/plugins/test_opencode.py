@@ -152,6 +152,7 @@ def set_wake_closed(world, value):
     path.write_text(f"[plugin.opencode]\nwake_closed = {json.dumps(value)}\n")
 
 
+@pytest.mark.slow_variants
 def test_a_shown_conversation_is_held_woken_and_ended(agent):
     agent.begin()
     assert agent.live() == {agent.id}
@@ -257,6 +258,7 @@ def test_wake_closed_is_read_when_it_matters(agent):
     until(lambda: agent.live() == {agent.id})
 
 
+@pytest.mark.slow
 def test_a_conversation_counts_as_interactive_once_it_is_shown_in_its_first_turn(agent):
     agent.start()
     agent.replay("prompt")
@@ -266,6 +268,7 @@ def test_a_conversation_counts_as_interactive_once_it_is_shown_in_its_first_turn
     until(lambda: agent.record()["interactive"])
 
 
+@pytest.mark.slow
 def test_only_a_conversation_that_is_created_after_new_replaces_the_one_before(agent):
     def show(native, created_s):
         session = next(entry["session"] for entry in agent.parts["prompt"] if "session" in entry)
@@ -314,11 +317,13 @@ def test_version_1_names_the_conversation_in_every_call(agent):
     assert json.dumps({"OPENCODE_SESSION_ID": agent.native}) in agent.replay("shell")
 
 
+@pytest.mark.slow_variants
 def test_the_mcp_server_inherits_no_conversation(agent):
     config = agent.start()
     assert config["mcp"]["sotbus"]["environment"] == {"OPENCODE_SESSION_ID": ""}
 
 
+@pytest.mark.slow_variants
 def test_the_hooks_can_be_turned_off(agent):
     agent.host.call("setenv", {"SOT_COMM_HOOKS": "off"})
     assert agent.start() == {}

@@ -116,6 +116,7 @@ def test_a_session_joins_is_woken_before_any_prompt_and_ends(launch):
     until(lambda: "gone" in pi.person("send", "--json", FIRST, "late"))
 
 
+@pytest.mark.slow
 def test_mail_during_a_turn_gives_a_notice_and_then_another_turn(launch):
     pi = launch()
     pi.start()
@@ -135,6 +136,7 @@ def test_mail_during_a_turn_gives_a_notice_and_then_another_turn(launch):
     assert "New sot-comm mail" in pi.expect_wake(FIRST)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("action", ["interrupt", "fail"])
 def test_an_unfinished_turn_is_not_held(launch, action):
     pi = launch()
@@ -189,6 +191,7 @@ def test_a_reload_keeps_the_id_and_a_new_session_only_the_handle(launch):
     assert "for the first" not in pi.host.sotbus("poll", PI_SESSION_ID=SECOND)
 
 
+@pytest.mark.slow
 def test_another_session_of_the_process_is_a_subagent(launch):
     pi = launch()
     pi.start()
@@ -207,6 +210,7 @@ def test_another_session_of_the_process_is_a_subagent(launch):
     assert pi.host.call("seen")["servers"] == [[FIRST, "sotbus", "direct"]]
 
 
+@pytest.mark.slow
 def test_the_terminal_takes_over_from_a_session_that_started_first(launch):
     pi = launch()
     pi.start(id=CHILD, mode="print")
@@ -215,6 +219,7 @@ def test_the_terminal_takes_over_from_a_session_that_started_first(launch):
     assert not pi.entry(CHILD)
 
 
+@pytest.mark.slow
 def test_a_print_run_ends_although_mail_waits(launch):
     pi = launch()
     pi.start(mode="print")
@@ -225,6 +230,7 @@ def test_a_print_run_ends_although_mail_waits(launch):
     pi.host.exit()
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("environ", [{"SOT_COMM_HOOKS": "off"}, {"TITLE": "sdk-program"}], ids=str)
 def test_an_inactive_extension_registers_nothing(launch, environ):
     pi = launch(**environ)

@@ -49,6 +49,7 @@ def test_setup_adds_slurm_follows_its_changes_and_removes_it(home):
     assert not (home.path / "squeue-ran").exists()
 
 
+@pytest.mark.slow
 def test_setup_keeps_the_users_values_and_asks_third_party_plugins(home):
     before = (
         f'plugins = ["filesystem", "slurm"]\n[box]\nmachine_id = "{"a" * 32}"\n[plugin.slurm]\nprograms = "/mine"\n'

@@ -55,6 +55,7 @@ def with_module(home, *words):
     return run(home, home.path / ".local/bin/sotbus", *words, LD_LIBRARY_PATH=LIBRARIES)
 
 
+@pytest.mark.slow
 def test_everything_that_setup_installs_starts_without_the_variable(home):
     run(home, home.path / ".local/bin/sotbus", "--version", status=127)
     assert "the LD_LIBRARY_PATH that this Python needs" in with_module(home, "setup", "--yes")
@@ -96,6 +97,7 @@ def test_an_ssh_command_gets_the_variable_from_the_login_profile_before_setup(ho
     assert "sotbus" in run(home, "sh", "-c", ssh_command.join(ssh_command.sotbus_words(["--version"])))
 
 
+@pytest.mark.slow
 def test_a_python_that_does_not_need_the_variable_gets_no_launcher(home):
     home.run("hooks", "install", "claude", "--yes", LD_LIBRARY_PATH="/usr/local/cuda/lib64")
     assert not (home.path / installation.LAUNCHERS).exists()

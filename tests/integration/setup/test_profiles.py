@@ -177,6 +177,7 @@ def test_the_records_of_version_0_2_0_are_fully_undone(home):
     assert not home.record.exists()
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize(
     ("size", "reason", "remedy"), [(None, "newer sotbus", "upgrade sotbus"), (2 << 30, "limit of 64 MiB", "delete it")]
 )
@@ -190,6 +191,7 @@ def test_a_newer_or_oversized_record_is_refused(home, size, reason, remedy):
     assert home.record.exists()
 
 
+@pytest.mark.slow
 def test_doctor_reports_the_hooks_of_each_agent_and_a_session_in_another_profile(home):
     add_agents(home, "claude", "pi")
     work = home.path / "work"

@@ -25,6 +25,7 @@ def home(tmp_path):
         yield home
 
 
+@pytest.mark.slow
 def test_setup_fails_if_mail_does_not_go_through_the_node(home):
     home.write("site/sitecustomize.py", "from sotbus.wire import results\nresults.Registered.fields['new'] = str\n")
     shown = home.run("setup", "--yes", status=1, PYTHONPATH=str(home.path / "site"), TEST_COLD="1")
@@ -89,6 +90,7 @@ def test_setup_is_idempotent_and_remove_restores_the_settings_and_keeps_mail(hom
     assert home.run("setup", "--remove") == "Nothing to remove.\n"
 
 
+@pytest.mark.slow
 def test_setup_keeps_the_users_wake_settings_and_avoids_a_taken_inbox_name(home):
     def settings():
         config = tomli.loads(home.config.read_text())
@@ -211,6 +213,7 @@ def test_systemd_is_used_where_its_manager_reads_this_home(home):
     assert not home.nodes()
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("again", [(), ("--remove",)])
 def test_the_unit_of_an_older_release_is_replaced_or_removed(home, again):
     unit, old = home.path / UNIT, (home.path / UNIT).with_name("sotbus.service")

@@ -155,6 +155,7 @@ def test_a_hangup_releases_the_handle_and_the_next_run_has_the_reply(terminal, e
     assert set(site.registry()["agents"]) == {"api"}, "nothing is left to resume"
 
 
+@pytest.mark.slow
 def test_sigterm_prints_the_unread_reply_and_releases_the_handle(terminal):
     api = terminal.site.agent("api")
     terminal.start()

@@ -24,6 +24,7 @@ def row(box, **wanted):
     return found
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("harness", ["claude", "codex"])
 def test_an_agent_is_followed_through_its_turn_and_its_mail(desk, harness):
     nodes, agent = desk.nodes, getattr(desk, harness)(conversation(1))
@@ -107,6 +108,7 @@ def test_traffic_counts_each_message_once_by_any_route(linked):
     assert overview(here)["messages"] == before + 4
 
 
+@pytest.mark.slow
 def test_other_boxes_show_state_and_harness_but_no_mail_and_a_lost_link_has_a_remedy(federation):
     here, there, private = (federation.site(name) for name in ("ann.vm", "ann.gpu", "eve.lab"))
     federation.star(here, there)
@@ -130,6 +132,7 @@ def test_other_boxes_show_state_and_harness_but_no_mail_and_a_lost_link_has_a_re
     assert "ann.gpu DOWN, eve.lab up" in here.command("top", "--once").stdout
 
 
+@pytest.mark.slow
 def test_failures_are_counted_bounded_and_never_hold_the_text(linked):
     site, _ = linked
     ann = site.agent("ann")

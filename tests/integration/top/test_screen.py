@@ -104,6 +104,7 @@ async def test_everything_fits_one_screen_and_is_said_in_words(boxes):
     assert "top-vm" not in here.registry()["agents"], "watching joins nothing"
 
 
+@pytest.mark.slow
 @with_asyncio
 async def test_the_filter_narrows_the_list_and_escape_clears_it(boxes):
     here, there = boxes
@@ -143,6 +144,7 @@ async def test_the_selection_stays_on_its_session_when_the_order_changes(boxes):
         await screen.shows("> @s29")
 
 
+@pytest.mark.slow
 @with_asyncio
 async def test_threads_show_both_directions_and_move_no_cursor(boxes):
     here, there = boxes
@@ -164,6 +166,7 @@ async def test_threads_show_both_directions_and_move_no_cursor(boxes):
     assert sorted(line["msg"] for line in api.mail()) == ["plain mail", "step 4200"]
 
 
+@pytest.mark.slow
 @with_asyncio
 async def test_a_long_message_can_be_read_to_its_end(boxes):
     here, _ = boxes
@@ -232,6 +235,7 @@ async def test_answering_another_sessions_mail_is_a_new_message_in_the_users_own
     assert (line["from"], line["msg"], line["sotbus"].get("re")) == ("top-vm-2", "yes", None)
 
 
+@pytest.mark.slow
 @with_asyncio
 async def test_it_survives_a_node_restart_and_a_failed_send_keeps_its_text(boxes):
     here, _ = boxes
@@ -251,6 +255,7 @@ async def test_it_survives_a_node_restart_and_a_failed_send_keeps_its_text(boxes
     assert [line["msg"] for line in api.mail()] == ["precious words"]
 
 
+@pytest.mark.slow
 @with_asyncio
 async def test_escapes_and_markup_are_plain_text_on_every_page(boxes):
     here, _ = boxes
@@ -304,6 +309,7 @@ async def test_own_mail_is_read_only_once_all_of_it_has_been_on_the_screen(boxes
         await screen.shows("the last", "(latest 14)")
 
 
+@pytest.mark.slow
 @with_asyncio
 async def test_equal_messages_are_told_apart(boxes):
     here, _ = boxes
@@ -319,6 +325,7 @@ async def test_equal_messages_are_told_apart(boxes):
         await screen.shows("New message from you to @api:")
 
 
+@pytest.mark.slow
 @with_asyncio
 async def test_a_silent_node_is_reported_and_quitting_does_not_drop_a_message(boxes, monkeypatch):
     here, _ = boxes
@@ -339,6 +346,7 @@ async def test_a_silent_node_is_reported_and_quitting_does_not_drop_a_message(bo
     assert [line["msg"] for line in api.mail()] == ["a", "b"]
 
 
+@pytest.mark.slow
 @with_asyncio
 async def test_the_person_follows_the_feed_pauses_agents_and_gets_a_late_reply(federation, monkeypatch):
     here = federation.site("ann.vm")

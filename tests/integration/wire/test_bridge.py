@@ -154,6 +154,7 @@ def said(nodes: NodeWorld, *words: str) -> str:
         return client.communicate(timeout=60)[0].strip()
 
 
+@pytest.mark.slow
 def test_a_client_that_dials_by_its_command_alone_files_through_the_node(nodes: NodeWorld) -> None:
     nodes.join("far")
     shim(nodes)

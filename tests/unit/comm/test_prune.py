@@ -128,6 +128,7 @@ def test_an_inbox_that_is_a_link_is_left_alone(mailbox: Mailbox, tmp_path: Path)
     assert mailbox.inbox.is_symlink()
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=100)
 @given(
     choices=st.lists(st.sampled_from([line("old"), line("now", message.stamp(NOW)), b"\n", b"junk\n"]), max_size=14),

@@ -341,6 +341,7 @@ def document_of(top: list[tuple[str, str]], entry: list[tuple[str, str]]) -> byt
     return ("{" + ", ".join(f"{key}: {value}" for key, value in outer) + "}").encode("utf-8", "surrogatepass")
 
 
+@pytest.mark.slow
 @pytest.mark.spec("S17", "S22")
 @settings(max_examples=60, deadline=None)
 @given(fields, fields)

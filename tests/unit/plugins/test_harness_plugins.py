@@ -120,6 +120,7 @@ def screens(draw: st.DrawFn) -> Screen:
     return Screen(lines, row, draw(st.sampled_from([known.column, 0, 1, 2, 3, 40])), 80, dim)
 
 
+@pytest.mark.slow
 @settings(max_examples=400, deadline=None)
 @given(screens())
 def test_a_prompt_that_seems_free_has_the_cursor_and_nothing_typed_between_two_borders(screen: Screen) -> None:

@@ -206,6 +206,7 @@ def test_an_id_never_reaches_another_one(node: Directory, wanted: Instance) -> N
     assert isinstance(outcome, SotbusError) or is_for(outcome.address, wanted)
 
 
+@pytest.mark.slow
 @pytest.mark.spec("X26")
 @given(directories(), st.sampled_from(["guard", "api", "other"]), INSTANCES)
 def test_no_label_changes_where_a_service_or_a_handle_or_an_id_goes(

@@ -225,6 +225,7 @@ def test_a_certificate_must_name_exactly_one_node(desk, cluster, uris):
     assert "must have exactly one node URI" in refusal(desk, "serve", "--check")
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("key", ["ca_file", "cert_file", "key_file"])
 def test_a_file_that_cannot_be_used_is_named(desk, key):
     for spoil in (lambda path: path.write_text("junk"), Path.unlink, Path.mkdir):

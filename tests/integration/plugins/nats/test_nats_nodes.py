@@ -29,6 +29,7 @@ def start(three, federation):
     return start
 
 
+@pytest.mark.slow
 def test_a_conversation_reaches_a_pod_by_every_form_of_address(federation, sites, start):
     desk, pod = sites("ann.desk"), sites("runner.ci", pod=True, box="runner-7f9c5")
     federation.link(desk, pod, view=True)
@@ -119,6 +120,7 @@ def test_all_nodes_can_use_copies_of_one_peers_file(federation, sites, start):
         assert {link["node"] for link in site.state()["links"]} == {one.name for one in nodes} - {site.name}
 
 
+@pytest.mark.slow
 def test_another_users_service_does_not_take_the_mail_for_a_bare_name(federation, sites, start):
     desk, gpu, lab = sites("ann.desk"), sites("ann.gpu"), sites("bob.lab")
     federation.link(desk, gpu)
@@ -130,6 +132,7 @@ def test_another_users_service_does_not_take_the_mail_for_a_bare_name(federation
     assert sender.send("api@lab")["to"]["address"] == other.address
 
 
+@pytest.mark.slow
 def test_a_node_with_an_expired_certificate_serves_its_own_box_and_says_why_it_has_no_links(federation, sites, three):
     desk, lab = sites("ann.desk", valid_s=(-2 * DAY_S, -DAY_S)), sites("bob.lab")
     federation.link(desk, lab)
@@ -144,6 +147,7 @@ def test_a_node_with_an_expired_certificate_serves_its_own_box_and_says_why_it_h
     assert "expired on" in error["detail"]
 
 
+@pytest.mark.slow
 def test_doctor_and_node_say_why_a_node_without_peers_is_not_connected(sites, three):
     desk = sites("ann.desk")
     three.start([address("bob.lab")])

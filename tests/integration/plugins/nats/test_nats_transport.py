@@ -406,6 +406,7 @@ def logging_clients(text):
     return text + "debug: true\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("together", [True, False], ids=["on one server", "on two servers"])
 async def test_nodes_leave_a_lame_duck_without_a_failed_or_repeated_request(three, monkeypatch, together):
     monkeypatch.setattr("sotbus_nats.cluster.random.sample", lambda servers, _: servers)

@@ -28,6 +28,7 @@ from sotbus.api import OutcomeUnknownError
 __all__ = ["far", "near"]
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("fault", ["wrong server key", "not on the list", "no route"])
 def test_a_process_whose_handshake_fails_exits_at_once(near: Node, far: Node, fault: str) -> None:
     """The process is told to end while its dials fail, and ends."""
@@ -100,6 +101,7 @@ async def test_a_suspended_peer_times_out_and_reconnects_when_resumed(dials: str
                 assert await transport.request(other.name, b"y", PATIENT_S) == b"ann.near asked y"
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("dials", ["near", "far"])
 async def test_a_killed_process_is_noticed_at_once(dials: str) -> None:
     settings = Settings(heartbeat_s=2 * PATIENT_S, dead_after_s=4 * PATIENT_S)
@@ -113,6 +115,7 @@ async def test_a_killed_process_is_noticed_at_once(dials: str) -> None:
                 await until_down(own, other.name)
 
 
+@pytest.mark.slow
 def test_a_process_ends_though_its_peer_is_stopped_and_its_queue_is_full() -> None:
     code = """
 import sys, trio.testing, os, signal
