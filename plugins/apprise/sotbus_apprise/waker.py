@@ -53,11 +53,11 @@ class AppriseWaker:
         """Send a notification to each URL that it has not reached yet. *Errors*: SotbusError if any of them fails."""
         urls = await run_in_thread(self._read_urls, self._thread)
         reached = self._reached.setdefault(notification, set())
-        failures: dict[int, str] = {}
+        failures: dict[str, str] = {}
 
         async def send(url: str) -> None:
             if why := await self._send(url, notification):
-                failures[urls[url]] = why
+                failures[url] = why
             else:
                 reached.add(url)
 
@@ -65,11 +65,11 @@ class AppriseWaker:
             for url in urls.keys() - reached:
                 nursery.start_soon(send, url)
         if failures:
-            lines = "; ".join(f"line {number}: {why}" for number, why in sorted(failures.items()))
+            lines = "; ".join(f"{place}: {failures[url]}" for url, place in urls.items() if url in failures)
             others = f"; {len(urls) - len(failures)} of {len(urls)} URLs worked" if len(failures) < len(urls) else ""
             raise SotbusError(f"{self._path}, {lines}{others}", hint="check that URL, then run 'sotbus notify'")
 
-    def _read_urls(self) -> dict[str, int]:
+    def _read_urls(self) -> dict[str, str]:
         if find_spec("apprise") is None:
             raise SotbusError("the plugin 'apprise' needs the extra 'notify'", hint=install_hint("notify"))
         return read_urls(self._path)
