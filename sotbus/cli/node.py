@@ -7,9 +7,11 @@ import os
 
 from sotbus.cli import output
 from sotbus.cli.bridge import own_node
-from sotbus.cli.context import this_box
+from sotbus.cli.context import open_client, this_box
 from sotbus.client.connection import RESTART_HINT, NoDaemonError, version_problem
-from sotbus.comm.session.autostart import caller_refusal, start_hint
+from sotbus.client.node import SOCKET
+from sotbus.comm.session.autostart import caller_refusal, start_hint, uses_host_node
+from sotbus.comm.session.node_presence import why_out_of_reach
 from sotbus.config.loader import setup_record
 from sotbus.errors import NeedsNode, SotbusError, UsageError
 from sotbus.machine import NO_NODE, system
@@ -36,6 +38,8 @@ def run_node(given: Namespace) -> int:
         response = daemon.call(StatusRequest())
     except NoDaemonError as error:
         hint = start_hint(setup_record(os.environ, box.declared_host))
+        if os.environ.get(SOCKET) and uses_host_node(client := open_client()):
+            hint = "; ".join(why_out_of_reach(client))
         raise NeedsNode(str(error), hint=hint) from error
     status = response.status
     if status is None:

@@ -21,6 +21,8 @@ FRESH_S = 300.0
 
 MAX_BYTES = 64
 
+KEEP_FOLDER = "to prevent this, run 'loginctl enable-linger' on the host, or see docs/containers.md"
+
 
 class NodePresence:
     """The last report of a host's node. ``pidns`` is None if no node has ever reported."""
@@ -50,12 +52,32 @@ def is_contained(context: Context) -> bool:
 
 def why_out_of_reach(context: Context) -> tuple[str, str]:
     """Return the cause and the remedy for a caller in a container that cannot connect to its host's node."""
+    folder = os.path.dirname(context.environ.get("SOT_SOCKET", "").removeprefix("unix:"))
+    if _is_deleted(folder):
+        return (
+            f"this is a container, and the host has deleted the folder that is mounted at {folder}, as a logout does",
+            f"restart this container; {KEEP_FOLDER}",
+        )
     if not NodePresence(context, context.box.declared_host).runs:
         return "this is a container, and its host's node is not running", "run 'sotbus node restart' on the host"
+    if folder and os.path.ismount(folder):
+        return (
+            f"this is a container, and no node listens in the folder that is mounted at {folder}",
+            "if 'sotbus node' on the host shows a socket, restart this container with that socket's folder; "
+            "otherwise run 'sotbus node restart' there",
+        )
     return (
         "this is a container, and the node's socket is not mounted in it",
         "mount the node's runtime and mail folders as docs/containers.md shows",
     )
+
+
+def _is_deleted(folder: str) -> bool:
+    """Check whether a folder has been deleted. A bind mount keeps showing it, never the one that took its place."""
+    try:
+        return os.stat(folder).st_nlink == 0
+    except (OSError, ValueError):
+        return False
 
 
 def announce(context: Context) -> None:

@@ -4,6 +4,7 @@ import getpass
 import json
 import os
 import re
+import shutil
 import signal
 import subprocess
 import sys
@@ -200,6 +201,36 @@ def test_without_a_mount_everyone_is_told_the_truth(host, change, cause):
     assert worker.sotbus("poll").count("hello") == 2
     assert "runs in a container that has not reached the node" in host.agents_check()["text"]
     assert "not mounted" in host.sotbus("doctor", inside=inside, status=1)
+
+
+def test_after_a_logout_a_container_is_told_to_restart(host):
+    inside = host.inside(host.recipe())
+    worker = Session(host, "api", inside)
+    worker.start()
+    host.sotbus("node", "stop")
+    shutil.rmtree(host.runtime.parent / "sotbus")
+    assert "restart this container" in "".join(worker.attempt("doctor")[1:])
+    host.sotbus("node", "restart")
+    for words in (("doctor",), ("recipients",), ("node",)):
+        assert "restart this container" in "".join(worker.attempt(*words)[1:]), words
+    stop(worker)
+    assert "Your address is" in Session(host, "api", inside).start(source="resume")
+
+
+@pytest.mark.slow
+def test_a_socket_outside_the_runtime_folder_keeps_a_container_connected_across_a_logout(bare):
+    folder = bare.runtime.parent / "lasting"
+    (bare.base / ".config/sotbus").mkdir(parents=True)
+    (bare.base / f".config/sotbus/{HOST}.toml").write_text(f'[node]\nsocket = "{folder}/sotbus.sock"\n')
+    bare.set_up()
+    recipe = bare.recipe().without("/run/sotbus")
+    recipe.mounts.append((str(folder), "/run/sotbus", True))
+    worker = Session(bare, "api", bare.inside(recipe))
+    worker.start()
+    bare.sotbus("node", "stop")
+    shutil.rmtree(bare.runtime.parent / "sotbus")
+    bare.sotbus("node", "restart")
+    assert "delivered" in worker.sotbus("send", U, "to myself")
 
 
 @pytest.mark.slow
