@@ -29,7 +29,7 @@ BUNDLED_PLUGINS = {
     "antigravity": "harness",
     "tmux": "wake",
     "slurm": "scheduler settings",
-    "apprise": "settings wake",
+    "apprise": "environment settings wake",
 }
 """The hooks that each bundled plugin implements, without ``sotbus_``. Plugin NAME is in the package ``sotbus_NAME``.
 

@@ -47,4 +47,15 @@ def run_notify(given: Namespace) -> int:
         if found := "; ".join(filter(None, (notifier.problem, notifier.warning))):
             prefix = "FAILED: " if notifier.problem else "warning: "
             output.report(SotbusError(f"{notifier.name}: {found}", hint=notifier.hint), prefix)
-    return EX_FAILED if any(notifier.problem for notifier in notifiers) else 0
+    if not any(notifier.problem for notifier in notifiers):
+        return 0
+    _compare_variables(setup_record(os.environ, box.declared_host))
+    return EX_FAILED
+
+
+def _compare_variables(record_path: str) -> None:
+    from sotbus.setup.node_variables import differing
+    from sotbus.setup.record import SetupRecord
+
+    if names := differing(SetupRecord.load(record_path)):
+        output.err(f"note: the node lacks this shell's {', '.join(names)}; 'sotbus node restart' passes them on")

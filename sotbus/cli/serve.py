@@ -5,10 +5,14 @@ from __future__ import annotations
 import os
 
 from sotbus.cli import output
+from sotbus.comm.folder import remove_quietly
+from sotbus.comm.session.autostart import is_stopped, stop_marker
 from sotbus.errors import EX_FAILED, SotbusError
 from sotbus.machine import NO_NODE, system
+from sotbus.machine.user_manager import FINAL_STATUS, FINAL_VARIABLE
 from sotbus.node.log.log import Sink
 from sotbus.node.process import Notifier
+from sotbus.node.sockets.node_lock import NodeRunsError
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -33,12 +37,19 @@ def run_serve(given: Namespace) -> int:
     from sotbus.node.config import read
 
     warnings: list[SotbusError] = []
+    _prepare_start(warnings)
     _prepare_pool(warnings)
     setup = read(os.environ, None, warnings)
     for warning in warnings:
         output.report(warning, "warning: ")
     if given.detached is None:
-        return _serve(setup, Sink(given.log) if given.log else None, given.log_level, Notifier(os.environ))
+        try:
+            return _serve(setup, Sink(given.log) if given.log else None, given.log_level, Notifier(os.environ))
+        except NodeRunsError as error:
+            if FINAL_VARIABLE not in os.environ:
+                raise
+            output.report(error)
+            return FINAL_STATUS
     from sotbus.setup.detached import RotatingLog, StartLock
 
     lock, status = StartLock(), EX_FAILED
@@ -48,6 +59,32 @@ def run_serve(given: Namespace) -> int:
         if status:
             lock.note_failure()
     return status
+
+
+def _record_path() -> str:
+    from sotbus.config.loader import setup_record
+    from sotbus.machine.box import Box
+
+    return setup_record(os.environ, Box.here(os.environ).declared_host)
+
+
+def _prepare_start(warnings: list[SotbusError]) -> None:
+    """Load the saved variables, unless the node is started from a shell. A unit's start also ends a ``node stop``."""
+    from sotbus.node.environment import load_saved
+    from sotbus.setup.launch import FINGERPRINT
+
+    if FINAL_VARIABLE in os.environ:
+        remove_quietly(stop_marker(_record_path()))
+    if FINGERPRINT in os.environ or "NOTIFY_SOCKET" in os.environ:
+        try:
+            load_saved(_record_path())
+        except SotbusError as error:
+            warnings.append(error)
+
+
+def _final(status: int) -> int:
+    """Return the exit status that keeps the unit from restarting the node, or ``status`` if there is no such unit."""
+    return FINAL_STATUS if FINAL_VARIABLE in os.environ else status
 
 
 def _prepare_pool(warnings: list[SotbusError]) -> None:
@@ -89,8 +126,9 @@ def _serve(setup: Setup, sink: Sink | None, level: str, notifier: Notifier) -> i
                 log.exception("ended by an error", others)
             for error in causes(refused) if refused is not None else ():
                 output.report(error)
-            return EX_FAILED
-    return 0
+            return _final(EX_FAILED) if group.subgroup(NodeRunsError) else EX_FAILED
+    # "sotbus node stop" sends a signal if it cannot reach systemd.
+    return _final(0) if node.is_retired or (FINAL_VARIABLE in os.environ and is_stopped(_record_path())) else 0
 
 
 def _check() -> int:

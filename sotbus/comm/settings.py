@@ -154,8 +154,9 @@ class Settings:
     config file's path if commands may start the node on demand, and otherwise None. ``wake_text``, ``wake_budget`` and
     ``human_inbox`` are the config keys of those names.
 
-    ``may_enrol`` says whether the client may give its host a node in a login pool. The host then gets a config file,
-    and ``reread`` updates the client from it.
+    ``config_path`` is the config file in use; if it is None, the client starts no systemd unit. ``may_enrol`` says
+    whether the client may give its host a node in a login pool. The host then gets a config file, and ``reread``
+    updates the client from it.
     """
 
     def __init__(
@@ -192,6 +193,7 @@ class Settings:
         self.wake_text = wake_text
         self.wake_budget = wake_budget
         self.human_inbox = human_inbox
+        self.config_path: str | None = None
         self.may_enrol = False
         self.reread: Callable[[], None] = lambda: None
 

@@ -27,13 +27,13 @@ from sotbus.files import read_whole
 from sotbus.link import config_edit, endpoints, folder_owner, probes, transports
 from sotbus.link.facts import Facts, read_peers
 from sotbus.link.memo import Memo
-from sotbus.machine import NO_NODE, installation, mounts, system
+from sotbus.machine import NO_NODE, installation, mounts, system, user_manager
 from sotbus.machine.box import Box
 from sotbus.machine.terminals import wait_until
 from sotbus.node.config import read as read_node_setup
 from sotbus.plugin.own_node import OwnNode
 from sotbus.plugin.protocols import THEN
-from sotbus.setup import defaults, libraries, node_steps, systemd
+from sotbus.setup import defaults, libraries, node_steps
 from sotbus.setup.control import NodeControl
 from sotbus.setup.plan import SetupPlan
 from sotbus.wire.operations import PeersRequest, StatusRequest
@@ -140,9 +140,8 @@ class LocalBox:
         if self._was_set_up:
             environ = self.node.record.node["environ"]
             read_node_setup(environ, None, [])
-            if self.node.record.unit:  # a remote command may lack the variable by which systemctl finds the manager
-                os.environ.setdefault("XDG_RUNTIME_DIR", environ.get("XDG_RUNTIME_DIR", ""))
-                systemd.systemctl("show", "--property=Version")
+            if self.node.record.unit:
+                user_manager.systemctl("show", "--property=Version", environ=environ)
             return
         if self.node.record.node:
             used = self.node.record.node["environ"]

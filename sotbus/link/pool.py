@@ -19,7 +19,7 @@ from sotbus.comm.lock.managers import is_fallback
 from sotbus.comm.session import autostart
 from sotbus.comm.session.pool import LoginPool, card_path, cards_folder, members, read_pool
 from sotbus.comm.settings import GUEST, HUB
-from sotbus.config import documents, key_file, loader, peers
+from sotbus.config import documents, key_file, loader, peers, variables
 from sotbus.config.node_name import own_user
 from sotbus.config.peers import Peer
 from sotbus.config.pool_cards import read_card, trust_members
@@ -112,6 +112,7 @@ def enrol(node: NodeControl, pool: LoginPool, state: str | None = None) -> list[
         _check_guest(node, pool)
         if record.enrolled or not (record.node or os.path.lexists(loader.host_file(os.environ, host))):
             _copy_config(node, pool, needs_state=not state)
+            _copy_variables(node, pool)
     connect(node, pool.first, listen_address(node) if host == pool.first else "")
     plan = SetupPlan()
     node_steps.install(plan, node, pool.agents, state)
@@ -136,6 +137,15 @@ def _check_guest(node: NodeControl, pool: LoginPool) -> None:
             hint="give each host its own /etc/machine-id, or use a file system whose locks are shared "
             "(docs/shared-folders.md)",
         )
+
+
+def _copy_variables(node: NodeControl, pool: LoginPool) -> None:
+    """Give this host the variables, such as a proxy, that were saved for the first host's node."""
+    values = variables.read(loader.setup_record(os.environ, pool.first))
+    if values != variables.read(node.record.path):
+        if node.record.node:
+            node.stop(recorded=True)  # a node reads them only when it starts
+        variables.write(node.record.path, values)
 
 
 def _copy_config(node: NodeControl, pool: LoginPool, *, needs_state: bool) -> None:
@@ -312,7 +322,7 @@ def _delete_setup(host: str, unit: str) -> None:
     own, trusted = loader.host_file(os.environ, host), peers.peers_file(folder, host)
     memo = own.removesuffix(".toml") + ".links.json"
     locks = (f"{path}.lock" for path in (trusted, memo))
-    for path in (record, autostart.stop_marker(record), own, trusted, memo, *locks):
+    for path in (record, autostart.stop_marker(record), variables.variables_file(record), own, trusted, memo, *locks):
         remove_quietly(path)
     remove_quietly(key_file.key_path(None, folder, host))
     remove_quietly(card_path(folder, host))  # last: its node then checks whether the record is gone too

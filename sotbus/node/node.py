@@ -18,8 +18,10 @@ from typing import TYPE_CHECKING
 import trio
 
 from sotbus.comm.lock.gate import WriterGate
+from sotbus.config.loader import setup_record
 from sotbus.errors import FilingFailed, NoThread, SotbusError
 from sotbus.node import config, preflight
+from sotbus.node.environment import LoginVariables
 from sotbus.node.filing.batch import WriteTarget
 from sotbus.node.filing.settling import settle_open
 from sotbus.node.filing.writer import FolderWriter, Workers, WriterStatistics
@@ -93,6 +95,7 @@ class Node:
         self.links = Links({}, setup.peers, setup.name)
         self.reloading = Reloading(setup, self.links, log, notifier, self._links_changed)
         self.record = ""
+        self.is_retired = False
         self.service: NodeService
         self.wire: SocketServer
         self.inbound: NodeInbound
@@ -100,6 +103,7 @@ class Node:
         self.listening: Listening
         self.rows: Rows
         self.store: Store
+        self._logins: LoginVariables
 
     def __repr__(self) -> str:
         return f"<Node {self.setup.name} on {self.setup.socket}>"
@@ -146,6 +150,9 @@ class Node:
                 limiter = await mount_limiter(root)
                 await Worker(limiter, START_END_S).run(lambda: self._begin(client))
                 await steps.run(lambda: self.addresses.load(client, self.log))
+                record = setup_record(setup.environ, host)
+                self._logins = LoginVariables(await steps.run(setup.plugins.variables), record, self.log)
+                await self._logins.check()
                 before = len(setup.troubles)
                 self.links.deliveries = dict(await steps.run(lambda: setup.plugins.deliveries(setup.facts())))
                 if len(setup.troubles) > before:  # the config names this plugin, so the node must not start without it
@@ -195,7 +202,7 @@ class Node:
             )
             self.wire = SocketServer(self.service, setup.box.declared_host, standstill)
             async with trio.open_nursery() as front:
-                sockets = Clients(self.wire, self.log, front)
+                sockets = Clients(self.wire, self.log, front, self._logins.offer)
                 if setup.config.http_socket or setup.config.http_listen is not None:
                     from sotbus.node.http.server import HttpServer  # an optional extra
 
@@ -210,7 +217,7 @@ class Node:
                     standstill.run,
                     sockets.connections.run,
                     self.reloading.run,
-                    PoolFollower(setup, self.log, self.reloading.request, self._ending.set).run,
+                    PoolFollower(setup, self.log, self.reloading.request, self._retire).run,
                     self.addresses.run,
                     self.addresses.reconcile,
                     self.addresses.take_up_messages,
@@ -223,6 +230,7 @@ class Node:
                     self.addresses.watch_dialogs,
                     self.addresses.local_jobs.run,
                     self.addresses.scheduled_jobs.run,
+                    self._logins.run,
                     release_free_pages,
                 ):
                     background.start_soon(keep_running, task, partial(self._task_ended, task.__qualname__))
@@ -343,6 +351,11 @@ class Node:
                 self.log.info("delivery ended", plugin=name, retry_s=wait_s)
 
         await keep_running(serve, ended, may_return=True)
+
+    def _retire(self) -> None:
+        """Stop for good, because this host's setup was removed."""
+        self.is_retired = True
+        self._ending.set()
 
     def _stood_still(self, length_s: float) -> None:
         self.log.warning("stood still", took_s=round(length_s, 1), reason="the node was suspended or overloaded")

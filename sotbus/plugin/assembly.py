@@ -65,7 +65,7 @@ def assemble(
     # A program may pass a config file that the environment does not select.
     own = configuration.host_file(environ, box.declared_host)
     settings.may_enrol = config.path in (None, own, f"{os.path.dirname(own)}/{configuration.COMMON_LEAF}")
-    settings.reread = reread
+    settings.config_path, settings.reread = config.path, reread
     return kind(folder, box, environ, settings=settings, notify=notify, topology=topology, has_others=has_others)
 
 

@@ -14,9 +14,9 @@ from sotbus.comm.session import autostart
 from sotbus.comm.session.client import Client
 from sotbus.config import loader
 from sotbus.errors import SotbusError
-from sotbus.machine import system
+from sotbus.machine import system, user_manager
 from sotbus.machine.box import Box
-from sotbus.machine.processes import is_alive, start_ticks
+from sotbus.machine.processes import environ_at_start, is_alive, start_ticks
 from sotbus.machine.runtime_folder import lock_path, peer_credentials
 from sotbus.machine.terminals import wait_until
 from sotbus.node.sockets.node_lock import is_locked, read_running
@@ -102,9 +102,11 @@ class NodeControl:
             # Wait for a node that is still starting.
             wait_until(lambda: find() or not is_locked(autostart.lock_path(record.node)), STOP_S)
         pid = find()
-        if managed and record.unit:
-            with suppress(SotbusError):  # if systemd is unavailable, the signal below stops the node
-                systemd.systemctl("stop", os.path.basename(record.unit))
+        with suppress(SotbusError):  # if systemd is unavailable, the signal below stops the node
+            if managed and record.unit:
+                user_manager.systemctl("stop", os.path.basename(record.unit), environ=record.node["environ"])
+            elif pid:
+                _stop_manual_unit(pid)
         if running := find():
             _terminate(running)
         return pid
@@ -119,7 +121,7 @@ class NodeControl:
         if autostart.is_up(self.client):
             return
         if record.unit:
-            systemd.systemctl("restart", os.path.basename(record.unit))
+            user_manager.systemctl("restart", os.path.basename(record.unit), environ=record.node["environ"])
             if not wait_until(lambda: autostart.is_up(self.client), STOP_S):
                 raise SotbusError(f"{record.unit} does not start this node", hint="delete it, then run 'sotbus setup'")
             return
@@ -133,6 +135,15 @@ class NodeControl:
                 f"the node did not start: {'; '.join(lines[-2:]) or 'it logged nothing'}",
                 hint=f"see {log} and 'sotbus serve --check', then run 'sotbus setup'",
             )
+
+
+def _stop_manual_unit(pid: int) -> None:
+    """Stop the unit that was installed from ``conf/sotbus.service``, if it runs this node. It would undo a signal."""
+    environ = environ_at_start(pid)
+    if user_manager.FINAL_VARIABLE not in environ:
+        return
+    if user_manager.unit_properties(systemd.NAME, ("MainPID",), environ)["MainPID"] == str(pid):
+        user_manager.systemctl("stop", systemd.NAME, environ=environ)
 
 
 def _terminate(pid: int) -> None:

@@ -24,6 +24,9 @@ INHERITED = (
 They describe the user and the box. Variables that belong to one terminal or agent session are left out.
 """
 
+READ_AT_EXEC = ("LD_", "DYLD_", "PYTHON")
+"""The beginnings of the names of variables that have no effect if a running process sets them."""
+
 FINGERPRINT = "SOTBUS_FINGERPRINT"
 """The variable that holds a hash of the code, config and environment. Setup restarts a node whose hash differs."""
 
@@ -33,13 +36,14 @@ def describe(
 ) -> dict[str, Any]:
     """Return how to start the node: a dict of its ``command``, its ``environ`` and its ``state`` folder.
 
-    :param renewed: the variables that plugins need. They may change with each login, so whoever starts the node passes
-        on its own values, and the saved ones are only a fallback.
+    :param renewed: the variables that plugins need. A command that starts the node passes on its own values. The saved
+        ones are not part of the result, because they may be secrets (:mod:`sotbus.config.variables`).
 
     *Errors*: OSError.
     """
     folders = f"{environ.get('PATH', '')}:{os.defpath}".split(":")
-    names = (*INHERITED, *renewed, *(name for kind in harnesses.known() for name in kind.harness.settings_variables))
+    early = (name for name in renewed if name.startswith(READ_AT_EXEC))
+    names = (*INHERITED, *early, *(name for kind in harnesses.known() for name in kind.harness.settings_variables))
     own = {name: environ[name] for name in names if environ.get(name)} | {
         "PATH": ":".join(dict.fromkeys(filter(os.path.isabs, folders))),
         "SOTBUS_CONFIG": os.path.abspath(config),

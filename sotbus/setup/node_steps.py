@@ -12,7 +12,7 @@ from typing import Any
 from sotbus.comm.folder import remove_quietly
 from sotbus.comm.mailbox.state_folder import state_path
 from sotbus.comm.session.autostart import stop_marker
-from sotbus.config import documents, loader
+from sotbus.config import documents, loader, variables
 from sotbus.config.node_name import own_user
 from sotbus.errors import ConfigError, PluginError
 from sotbus.machine import confinement
@@ -22,7 +22,7 @@ from sotbus.node.config import DATABASE
 from sotbus.node.store.database import check_folder, make_folder, network_mount
 from sotbus.plugin.harnesses import is_configured
 from sotbus.plugin.manager import Plugins
-from sotbus.setup import batch_systems, defaults, launch, systemd
+from sotbus.setup import batch_systems, defaults, drop_ins, launch, node_variables, systemd
 from sotbus.setup.control import NodeControl
 from sotbus.setup.plan import SetupPlan, SetupStep
 
@@ -82,7 +82,9 @@ def install(
         how = f"with {'your own' if systemd.is_foreign(unit) else 'the'} systemd user unit {unit}"
         if unit != node.record.unit:
             plan.notes.append(LINGER_NOTE)
-    plan.add("node", f"run the node {how}", partial(_run, node, environ, unit))
+    has_new_settings = drop_ins.add_step(plan, node.record, unit)
+    passed = node_variables.describe(node.record, plugin_variables(node))
+    plan.add("node", f"run the node {how}", partial(_run, node, environ, unit, has_new_settings), passed)
     plan.notes += [
         f"Agents use this node only if they are started with {name}={os.environ[name]}"
         for name in ("SOTBUS_CONFIG", "SOT_COMM_HOME")
@@ -100,6 +102,7 @@ def remove(plan: SetupPlan, node: NodeControl) -> None:
         node.stop(recorded=True)
         if record.unit:
             systemd.remove(record.unit)
+        variables.write(record.path, {})
         return "stopped"
 
     def restore(document: Any) -> str:
@@ -141,7 +144,8 @@ def record_config(node: NodeControl) -> None:
     """
     node.reload()
     record, renewed = node.record, plugin_variables(node)
-    environ = record.node["environ"] | {name: os.environ[name] for name in renewed if os.environ.get(name)}
+    variables.write(record.path, values := node_variables.choose(record, renewed))
+    environ = record.node["environ"] | values
     home, state = environ["SOT_COMM_HOME"], record.node["state"]
     record.node = record.node | launch.describe(environ, node.config.path or "", home, state, renewed)
     if not renewed:
@@ -164,6 +168,7 @@ def forget(node: NodeControl) -> None:
     node.stop(recorded=True)
     if node.record.unit:
         systemd.remove(node.record.unit)
+    variables.write(node.record.path, {})
     remove_quietly(node.record.path)
     remove_quietly(stop_marker(node.record.path))
 
@@ -250,17 +255,20 @@ def _configure(
     return "updated"
 
 
-def _run(node: NodeControl, environ: Mapping[str, str], unit: str) -> str:
+def _run(node: NodeControl, environ: Mapping[str, str], unit: str, has_new_settings: bool) -> str:
     with suppress(OSError):  # without this folder every command would parse the config
         os.makedirs(loader.cache_folder(os.environ), 0o700, exist_ok=True)
     node.reload()
     record, state = node.record, state_path(environ, node.config.node_state)
-    wanted = launch.describe(environ, node.config.path or "", node.client.folder.root, state, plugin_variables(node))
+    values = node_variables.choose(record, renewed := plugin_variables(node))
+    wanted = launch.describe(values | dict(environ), node.config.path or "", node.client.folder.root, state, renewed)
     pid = node.pid(recorded=True)
     running = environ_at_start(pid).get(launch.FINGERPRINT) if pid else None
     is_current = running == wanted["environ"][launch.FINGERPRINT] and unit == record.unit
+    is_current = is_current and not has_new_settings and values == variables.read(record.path)
     if not is_current:
         node.stop(recorded=True)
+    variables.write(record.path, values)
     if record.unit not in ("", unit):
         systemd.remove(record.unit)
     record.node, record.unit = wanted | {"place": confinement.describe(os.getpid())}, unit

@@ -5,13 +5,13 @@ from __future__ import annotations
 import os
 import re
 import shlex
-import subprocess
 from collections.abc import Mapping
 from typing import Any
 
 from sotbus.config import documents
 from sotbus.config.loader import config_folder
 from sotbus.errors import SotbusError
+from sotbus.machine.user_manager import FINAL_STATUS, FINAL_VARIABLE, systemctl
 
 MARK = "# Written by sotbus setup, which overwrites it. Add your own settings with: systemctl --user edit"
 
@@ -28,25 +28,28 @@ ExecStart=/bin/sh -c 'exec "$$@"' sh {command} serve
 ExecReload=/bin/sh -c 'kill -HUP $$MAINPID'
 SyslogIdentifier=sotbus
 {environment}
-Restart=on-failure
+Environment={final_variable}={final_status}
+Restart=always
+RestartPreventExitStatus={final_status}
+SuccessExitStatus={final_status}
 RestartSec=5
 RestartSteps=5
 RestartMaxDelaySec=60
 WatchdogSec=60
 TimeoutStopSec=15
 UMask=0077
-NoNewPrivileges=yes
 
 [Install]
 WantedBy=default.target
 """
-"""The unit file's template. The command runs through a shell because systemd rejects quotes in an executable's path."""
+"""The unit file's template.
+
+The command runs through a shell because systemd rejects quotes in an executable's path. ``NoNewPrivileges``, and the
+settings that imply it, would break host-based ssh logins, which need the setuid program ssh-keysign(8).
+"""
 
 NAME = "sotbus.service"
 """The name of a unit that the user wrote, or that an older release wrote for a home folder on a local disk."""
-
-WAIT_S = 100
-"""The timeout of ``systemctl``, in seconds: a little longer than systemd waits for a unit to start."""
 
 
 def unit_path(environ: Mapping[str, str]) -> str:
@@ -79,6 +82,8 @@ def unit_text(name: str, launch: Mapping[str, Any]) -> str:
     return UNIT.format(
         mark=MARK,
         name=name,
+        final_variable=FINAL_VARIABLE,
+        final_status=FINAL_STATUS,
         host=os.uname().nodename,
         command=" ".join(_quoted(word.replace("$", "$$")) for word in launch["command"]),
         environment="\n".join("Environment=" + _quoted(f"{key}={value}") for key, value in launch["environ"].items()),
@@ -96,8 +101,8 @@ def install(path: str, launch: Mapping[str, Any]) -> None:
     name = os.path.basename(path)
     if not is_foreign(path):
         documents.write(path, unit_text(name, launch))
-    systemctl("daemon-reload")
-    systemctl("enable", name)
+    systemctl("daemon-reload", environ=launch.get("environ"))
+    systemctl("enable", name, environ=launch.get("environ"))
 
 
 def remove(path: str) -> None:
@@ -112,20 +117,3 @@ def remove(path: str) -> None:
         systemctl("daemon-reload")
     except SotbusError:
         return
-
-
-def systemctl(*words: str) -> str:
-    """Run ``systemctl --user`` and return its output. *Errors*: SotbusError."""
-    command = ["systemctl", "--user", *words]
-    try:
-        done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, timeout=WAIT_S, check=False)
-    except (OSError, subprocess.TimeoutExpired) as error:
-        reason = str(error)
-    else:
-        if done.returncode == 0:
-            return os.fsdecode(done.stdout)
-        reason = " ".join(done.stderr.decode(errors="replace").split())
-    raise SotbusError(
-        f"'{shlex.join(command)}' failed: {reason}",
-        hint="run 'sotbus serve --check', or 'sotbus setup --no-systemd' to run the node without systemd",
-    )

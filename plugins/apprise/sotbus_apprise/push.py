@@ -18,6 +18,7 @@ import sys
 from http.client import responses
 
 import apprise
+from requests.exceptions import InvalidSchema, ProxyError
 
 from sotbus_apprise.markup import escape
 
@@ -57,7 +58,10 @@ def describe(error: BaseException | None) -> str:
     known = next((text for kind, text in CAUSES.items() if isinstance(error, kind)), "")
     if not known and isinstance(error, OSError) and isinstance(error.errno, int):
         known = os.strerror(error.errno).lower()
-    return describe(error.__context__) or known
+    if isinstance(error, InvalidSchema) and "SOCKS" in str(error):
+        return "the SOCKS proxy needs the package PySocks"
+    cause = describe(error.__context__) or known
+    return f"the proxy failed: {cause or 'it refused the request'}" if isinstance(error, ProxyError) else cause
 
 
 def push(url: str, title: str, body: str) -> str:

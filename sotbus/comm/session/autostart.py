@@ -54,6 +54,9 @@ START_S = 10.0
 RETRY_S = (0, 2, 5, 15, 60)
 """The minimum delay between starts, in seconds, indexed by the number of consecutive failed starts."""
 
+UNIT_LOCK, UNIT_GAP_S = "unit.lock", 1.0
+"""The file whose mtime is the time at which a command last started the unit, and the seconds until another may."""
+
 POLL_S = 0.05
 
 GRACE_S = 0.25
@@ -119,12 +122,14 @@ def _sockets_of_login_session(client: Client) -> list[str]:
 def ensure_node(client: Client, wait_s: float) -> bool:
     """Start the node unless it is running, and return whether it accepts connections. Never raises.
 
-    If autostart is off, return False at once, even if a node is running. Otherwise a missing node is started, except:
+    Without ``sotbus setup`` and autostart, return False at once, even if a node is running. Otherwise a missing node is
+    started, through its systemd unit if it has one, except:
 
-    - after ``sotbus node stop``;
+    - after ``sotbus node stop`` or ``systemctl --user stop``;
     - shortly after a failed start;
     - if the caller uses a different config file or comm folder (``~/.sot-comm``) than ``sotbus setup`` did;
     - if the caller is in a sandbox that ``sotbus setup`` was not in, where the node could not see the host's agents.
+      That does not apply to a unit.
 
     A host of a login pool is enrolled first, which also starts its node. Nothing starts there from inside a batch job.
 
@@ -144,17 +149,42 @@ def ensure_node(client: Client, wait_s: float) -> bool:
                 return True
     except RECORD_ERRORS:
         pass  # a node that is set up can start without the pool
-    if (config := client.settings.autostart_config) is None:
+    config = client.settings.autostart_config or client.settings.config_path
+    if config is None or not (client.settings.autostart_config or os.path.exists(path)):
         return False
     try:
         if is_up(client):
             return True
-        launch = read_record(path)["node"]
-        if is_stopped(path) or not serves(launch, client, config) or wrong_place(launch, client):
+        launch = (record := read_record(path))["node"]
+        if is_stopped(path) or not serves(launch, client, config):
             return False
-        return start(launch, client, max(0.0, deadline - time.monotonic()))
+        wait_s = max(0.0, deadline - time.monotonic())
+        if not client.settings.autostart_config:
+            return bool(record.get("unit")) and _start_unit(record["unit"], launch, client, wait_s)
+        return not wrong_place(launch, client) and start(launch, client, wait_s)
     except RECORD_ERRORS:
         return False
+
+
+def _start_unit(unit: str, launch: Mapping[str, Any], client: Client, wait_s: float) -> bool:
+    from sotbus.comm.session.unit_start import start_unit
+
+    def may_start() -> bool:
+        """Allow one start in ``UNIT_GAP_S`` seconds, for all commands together."""
+        lock = open_regular(f"{launch['state']}/{UNIT_LOCK}", os.O_RDWR | os.O_CREAT, 0o600)
+        try:
+            if not _try_lock(lock):
+                return False
+            last = os.fstat(lock)
+            if last.st_size and abs(time.time() - last.st_mtime) < UNIT_GAP_S:
+                return False
+            os.ftruncate(lock, 1)
+            os.utime(lock)
+            return not is_stopped(client.settings.setup_record or "")
+        finally:
+            os.close(lock)
+
+    return start_unit(unit, launch["environ"], lambda: is_up(client), may_start, wait_s)
 
 
 def _read_pool(record_path: str) -> LoginPool | None:

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from sotbus.comm.registry.registry import Registry
     from sotbus.machine.box import Box
 
-CONFIG_ENDINGS = (".setup.json", ".links.json", ".peers.toml", ".toml", ".key")
+CONFIG_ENDINGS = (".setup.json", ".setup.env", ".links.json", ".peers.toml", ".toml", ".key")
 """The suffixes of a host's config files, in the order in which they are renamed after a change of host name.
 
 The files by which the old name is detected come last, so that an interrupted move can be repeated.

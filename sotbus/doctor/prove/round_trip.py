@@ -123,6 +123,7 @@ class _ProbeSession:
         kind = partial(ProgramClient, self._name, "/")
         self._client = assemble(place.box, environ, place.config, lambda _: None, kind)
         self._client.settings.autostart_config, self._client.settings.may_enrol = None, False
+        self._client.settings.config_path = None
         self._client.edited = Record()  # keeps the record in memory instead of in a file
         self.node = make_node_client(self._client, self._name)
 

@@ -408,9 +408,13 @@ class Clients:
     """The acceptor of client connections on the node's main socket and its agent socket.
 
     :param nursery: runs the connections, so that they continue after :meth:`stop`.
+    :param on_caller: gets the pid of each client, before its first request is read.
     """
 
-    def __init__(self, wire: SocketServer, log: EventLog, nursery: trio.Nursery) -> None:
+    def __init__(
+        self, wire: SocketServer, log: EventLog, nursery: trio.Nursery, on_caller: Callable[[int], Awaitable[None]]
+    ) -> None:
+        self._on_caller = on_caller
         self._wire = wire
         self._log = log
         self._nursery = nursery
@@ -454,6 +458,7 @@ class Clients:
         connection = Connection(stream, self._wire, process)
         try:
             async with stream:
+                await self._on_caller(stream.peer.pid)
                 if self.connections.add(connection):
                     await connection.run()
                 if connection.carrier is not None:

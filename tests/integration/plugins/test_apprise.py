@@ -10,6 +10,7 @@ import trio
 from sotbus_apprise import waker as waker_module
 from sotbus_apprise.markup import ZERO_WIDTH_SPACE, escape
 from sotbus_apprise.settings import AppriseSettings
+from sotbus_apprise.urls import read_urls
 from sotbus_apprise.waker import PUSH_S, AppriseWaker
 from support.push_server import SECRET
 from support.tools import require_module
@@ -54,6 +55,32 @@ async def test_urls_travel_through_a_pipe_and_a_retry_skips_those_that_worked(wa
     sent = sorted(json.loads(line)["url"] for line in (urls.parent / "requests").read_text().splitlines())
     assert sent == [f"fails://{SECRET}", f"fails://{SECRET}", f"works://{SECRET}"]
     assert SECRET not in f"{raised.value} {raised.value.hint} {waker} {(urls.parent / 'visible').read_text()}"
+
+
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")  # Apprise imports imghdr
+@pytest.mark.parametrize(
+    ("line", "count"),
+    [
+        ("json://a/x,ntfy://b/y", 2),
+        ("json://a/x, NTFY://b/y;https://c/z\tmailtos://d", 4),
+        ("mailtos://d?to=a@b.org,c@d.org,json://a/x,y", 2),
+        ("json://a/x?:url=https://b/y&:text=one, two", 1),
+    ],
+)
+def test_a_line_is_split_as_apprise_splits_it(urls, line, count):
+    from apprise.utils.parse import parse_urls
+
+    urls.write_text(f"# json://old,json://older\n{line}\n")
+    found = list(read_urls(str(urls)))
+    assert (found, len(found)) == (parse_urls(line), count)
+
+
+async def test_each_url_of_a_line_is_sent_and_reported_by_itself(waker, urls):
+    urls.write_text(f"fails://a,works://b,fails://{SECRET}\n")
+    with pytest.raises(SotbusError, match=r"line 1, URL 1: .*; line 1, URL 3: .*; 1 of 3 URLs worked"):
+        await waker.notify(Notification("title", "body"))
+    sent = sorted(json.loads(line)["url"] for line in (urls.parent / "requests").read_text().splitlines())
+    assert sent == ["fails://a", f"fails://{SECRET}", "works://b"]
 
 
 async def test_a_child_that_hangs_is_killed(waker, urls, mock_clock, nursery):
@@ -162,6 +189,10 @@ def test_apprise_keeps_text_as_text_and_its_failures_are_explained_without_the_u
         assert push(f"ntfy://{address}/{SECRET}?mode=private", "title", "body") == "ntfy: connection refused"
         mail = f"mailto://{address}?smtp=127.0.0.1&from=a@example.org&to=b@example.org"
         assert push(mail, "title", "body") == "E-Mail: connection refused"
+        with monkeypatch.context() as proxied:
+            proxied.setenv("no_proxy", "")
+            proxied.setenv("http_proxy", f"http://me:{SECRET}@{address}")
+            assert push(push_server.ntfy, "title", "body") == "ntfy: the proxy failed: connection refused"
 
     from apprise.plugins.slack import NotifySlack
 

@@ -112,7 +112,7 @@ def test_a_read_only_file_gets_instructions_without_the_users_values(tmp_path, m
 
 
 def test_a_unit_that_the_user_wrote_is_kept(tmp_path, monkeypatch):
-    monkeypatch.setattr(systemd, "systemctl", lambda *_: "")
+    monkeypatch.setattr(systemd, "systemctl", lambda *_, **__: "")
     unit = tmp_path / "sotbus.service"
     unit.write_text("[Service]")
     systemd.install(str(unit), {})
