@@ -153,7 +153,7 @@ def test_a_link_logs_in_with_each_new_ssh_agent_and_with_the_host_key(box):
 
     box.run(". ./first.sh; kill -9 $SSH_AGENT_PID")  # its socket stays
     box.run(f"systemctl --user restart {UNIT}")
-    until(lambda: "denied" in box.run("sotbus peers; :", None).lower() or "refused" in box.run("sotbus node"))
+    until(lambda: "denied" in box.run("sotbus node"))
     node = pid(box)
     box.run(NEEDS_NODE, SSH_AUTH_SOCK=start_agent(box, "second"))
     until(lambda: is_linked(box))

@@ -28,10 +28,12 @@ class SshTransport(StreamTransport):
 
     def __init__(self, box: BoxFacts) -> None:
         super().__init__(box)
+        self._dialled_with: dict[str, dict[str, str]] = {}
         self._settings = box.settings if isinstance(box.settings, Settings) else Settings()
         self._failed_logins: Counter[str] = Counter()
 
     async def connect(self, peer: Peer) -> trio.abc.Stream:
+        self._dialled_with[peer.name] = environment()
         address = SshAddress.parse(peer.address or "")
         return await SshStream.open(address.command_line(peer.host, OPTIONS), partial(self._explain, peer, address))
 
@@ -56,6 +58,8 @@ class SshTransport(StreamTransport):
             tried = await _control_master(destination)
             while True:
                 await trio.sleep(min(MASTER_POLL_S, self._settings.reconnect_max_s))
+                if environment() != self._dialled_with.get(peer.name, environment()):  # another agent or ticket cache
+                    return
                 if await _control_master(destination) not in (b"", tried):
                     return
 
