@@ -24,6 +24,9 @@ INHERITED = (
 They describe the user and the box. Variables that belong to one terminal or agent session are left out.
 """
 
+FIXED = frozenset({*INHERITED, "PATH", "SOTBUS_CONFIG", "SOT_COMM_HOME", "SOT_SOCKET", "NOTIFY_SOCKET"})
+"""The variables that a plugin cannot have saved or renewed, because they locate the node's files and sockets."""
+
 READ_AT_EXEC = ("LD_", "DYLD_", "PYTHON")
 """The beginnings of the names of variables that have no effect if a running process sets them."""
 

@@ -158,9 +158,10 @@ def record_config(node: NodeControl) -> None:
 def plugin_variables(node: NodeControl) -> list[str]:
     """Return the names of the environment variables that the configured plugins need in the node."""
     try:
-        return Plugins.load(node.config.plugins, lambda _: None).variables()
+        names = Plugins.load(node.config.plugins, lambda _: None).variables()
     except PluginError:  # the node reports it when it starts
         return []
+    return [name for name in dict.fromkeys(names) if name not in launch.FIXED]
 
 
 def forget(node: NodeControl) -> None:
