@@ -13,6 +13,7 @@ from support.world import until
 
 from sotbus.comm.session import autostart
 from sotbus.comm.session.autostart import ensure_node
+from sotbus.config import variables
 from sotbus.machine.processes import environ_at_start
 from sotbus.setup import launch
 from sotbus.setup.record import SetupRecord
@@ -149,7 +150,12 @@ def test_a_restart_with_an_invalid_peers_file_leaves_the_node_running(home):
 def test_the_variables_of_plugins_come_from_the_starter_or_else_from_setup(home):
     saved = {**home.environ, "AGENT": "old", "TICKET": "saved", "OTHER": "saved"}
     node = launch.describe(saved, str(home.config), saved["SOT_COMM_HOME"], str(home.state), ["AGENT", "TICKET"])
-    record(home, **node | {"command": ["/bin/sh", "-c", 'echo "$AGENT $TICKET $OTHER." >"$HOME/seen"']})
+    variables.write(str(home.record), variables.updated({}, saved, node["renewed"]))
+    start = (
+        "import os, sys; from sotbus.node.environment import load_saved; load_saved(sys.argv[1]);"
+        """os.system('echo "$AGENT $TICKET $OTHER." >"$HOME/seen"')"""
+    )
+    record(home, **node | {"command": [sys.executable, "-c", start, str(home.record)]})
     ensure_node(home.client(AGENT="new", OTHER="new"), 0)
     seen = home.path / "seen"
     until(lambda: seen.exists() and seen.read_text())
