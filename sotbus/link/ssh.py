@@ -7,6 +7,7 @@ prefix, because the user's shell profile may print too. It undoes uncommitted ch
 from __future__ import annotations
 
 import json
+import math
 import os
 import select
 import shlex
@@ -14,18 +15,19 @@ import subprocess
 import sys
 import threading
 import time
+from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from functools import partial
 from typing import IO, Any
 
-from sotbus.errors import EX_USAGE, BadRequest, SotbusError
+from sotbus.errors import BadRequest, SotbusError
 from sotbus.link.local import LocalBox
 from sotbus.link.pool import open_box
 from sotbus.link.side import Side
 from sotbus.machine import ssh_command
 from sotbus.machine.box import Box
-from sotbus.machine.ssh_command import NOT_FOUND, SSH_FAILED
+from sotbus.machine.ssh_command import SSH_FAILED
 from sotbus.text import quoted
 from sotbus.wire.message import shown
 
@@ -48,6 +50,8 @@ Some sites ask for a second factor only after the login, and allow a minute for 
 """
 
 POLL_S = 0.1
+
+KEPT_ERROR_LINES = 50
 
 EXIT_S = 30.0
 """How long the remote ``sotbus link --stdio`` may take to undo its changes and exit."""
@@ -83,7 +87,7 @@ def connect(
         ssh = ssh_command.build(destination, words, [f"-oConnectTimeout={CONNECT_S}"])
     title = f"{onward} through {destination}" if onward else destination
     say(f"Connecting to {title} with ssh ...")
-    with closing(_Connection(ssh, onward or destination)) as connection:
+    with closing(_Connection(ssh, destination, onward or destination)) as connection:
         greeting = connection.read_greeting(say)
         if greeting.get("protocol") != PROTOCOL:
             raise SotbusError(
@@ -99,7 +103,7 @@ def connect(
 
 
 class _Connection:
-    def __init__(self, command: list[str], destination: str) -> None:
+    def __init__(self, command: list[str], first_hop: str, destination: str) -> None:
         reader, writer = os.pipe()
         self._unsent, self._input = os.fdopen(reader, "rb"), os.fdopen(writer, "wb")
         os.write(writer, b" ")  # see _is_logged_in; the far end reads it as part of the first request
@@ -113,16 +117,24 @@ class _Connection:
         assert process.stdout is not None
         assert process.stderr is not None
         self._process, self._output, self._received = process, process.stdout, b""
-        self._destination = destination
+        self._first_hop, self._destination = first_hop, destination
+        self._last_errors: deque[str] = deque(maxlen=KEPT_ERROR_LINES)
         self.is_greeted = False
-        self._errors = threading.Thread(target=_show_errors, args=(process.stderr,), daemon=True)
+        self._errors = threading.Thread(target=_show_errors, args=(process.stderr, self._last_errors), daemon=True)
         self._errors.start()
 
     def read_greeting(self, say: Callable[[str], None]) -> dict[str, Any]:
         """Wait for the far end's first line. Only the time after the login is limited: the user may be typing."""
-        where = self._destination
+        where, check_at = self._destination, time.monotonic() + NOTICE_S
         with self._unsent:
             while not self._is_logged_in():
+                if time.monotonic() >= check_at:
+                    check_at = math.inf
+                    if ssh_command.has_master(self._first_hop):
+                        say(
+                            f"The ssh control master for {self._first_hop} has not answered. If your network has "
+                            f"changed, run 'ssh -O exit {shlex.quote(self._first_hop)}' in another terminal."
+                        )
                 with suppress(TimeoutError):
                     return self.read(POLL_S)
         with suppress(TimeoutError):
@@ -178,12 +190,15 @@ class _Connection:
         status, where = self._process.returncode, self._destination
         if self.is_greeted:
             return SotbusError("the ssh connection was lost", hint="run this command again")
+        if known := ssh_command.explain_remote_exit(
+            self._first_hop, where, status, "\n".join(self._last_errors.copy())
+        ):
+            return SotbusError(known[0], hint=known[1])
         if status == SSH_FAILED:
-            hint = f"check that 'ssh {shlex.quote(where)}' works, or use 'sotbus link --invite', which needs no ssh"
+            hint = f"check that 'ssh -v {shlex.quote(where)}' works, or use 'sotbus link --invite', which needs no ssh"
             return SotbusError(f"cannot connect to {where} with ssh", hint=hint)
-        problem = "was not found" if status in NOT_FOUND else "is too old" if status == EX_USAGE else "did not start"
-        hint = "install this version of sotbus there, or give its path with --remote-command"
-        return SotbusError(f"sotbus {problem} on {where} (exit status {status})", hint=hint)
+        hint = "run 'sotbus doctor' there, or give the command that starts it with --remote-command"
+        return SotbusError(f"sotbus did not start on {where} (exit status {status})", hint=hint)
 
     def close(self) -> None:
         with suppress(BrokenPipeError):
@@ -198,11 +213,12 @@ class _Connection:
         self._errors.join(0.5)  # a ControlPersist master keeps the pipe open
 
 
-def _show_errors(stream: IO[bytes]) -> None:
-    """Show the error output of ssh and of the remote command, with control characters escaped."""
+def _show_errors(stream: IO[bytes], kept: deque[str]) -> None:
+    """Show the error output of ssh and of the remote command, with control characters escaped, and keep it."""
     with stream, suppress(OSError):
         for line in iter(partial(stream.readline, MAX_LINE_BYTES), b""):
-            os.write(2, f"  | {shown(line.decode(errors='replace').rstrip())}\n".encode())
+            kept.append(shown(line.decode(errors="replace").rstrip()))
+            os.write(2, f"  | {kept[-1]}\n".encode())
 
 
 def serve(box: Box) -> None:

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import re
+import shlex
 import subprocess
 from collections.abc import Sequence
 
+from sotbus.errors import EX_USAGE
 from sotbus.machine.installation import LAUNCHERS
+from sotbus.text import bounded
 
 OPTIONS = (
     "-T",
@@ -17,11 +20,19 @@ OPTIONS = (
     "-oClearAllForwardings=yes",
     "-oControlMaster=no",
     "-oServerAliveInterval=15",
+    "-oLogLevel=INFO",
+    "-oLogVerbose=none",
 )
 """The options that override a user's settings for interactive logins, as scp(1) does.
 
 There is no terminal, and no forwarding of the agent, X11 or ports. An existing control master is used, but this ssh
-never becomes one: the user's other sessions would end with it.
+never becomes one: the user's other sessions would end with it. It logs as it does by default.
+"""
+
+ANY_VERSION = "-oIgnoreUnknown=*"
+"""The option that lets an older client skip those after it: ``RemoteCommand`` came with 7.6, ``LogVerbose`` with 8.5.
+
+It replaces the user's own ``IgnoreUnknown``, so it must match every name.
 """
 
 HOP_OPTIONS = ("-oBatchMode=yes", "-oConnectTimeout=20")
@@ -50,6 +61,16 @@ OTHER_HOST = 68
 _HOP = f'sh -c "$1"; s=$?; test $s = {OTHER_HOST} || exit $s; shift; exec "$@"'
 """A script that runs a command line, and then another command if the first found itself on the wrong host."""
 
+_NO_PROCESS = re.compile(
+    r"(cannot|can't) fork|fork( failed)?: (retry: )?(resource temporarily|no child proc)|no more processes"
+    r"|can't start new thread|^/\S+sh: resource temporarily unavailable|^exec request failed",
+    re.IGNORECASE,
+)
+"""The errors of dash, BusyBox, bash, zsh, fish, tcsh, Python and sshd at the limit on a user's processes."""
+
+_TOO_OLD = re.compile(r"sotbus[ \w]*: (there is no command|unknown command|unrecognized arguments)")
+"""The usage errors of each release. The exit status alone says nothing: a shell that fails has the same."""
+
 _PLAIN_WORD = re.compile(r"[\w@+:,./-][\w@%+=:,./-]*", re.ASCII)
 """A word that needs no quotes. zsh expands a leading ``=``, and fish a leading ``%``."""
 
@@ -66,7 +87,7 @@ def build(destination: str, words: Sequence[str], options: Sequence[str] = ()) -
     """
     if not is_destination(destination):
         raise ValueError("not an ssh destination")
-    return ["ssh", *options, *OPTIONS, "--", destination, join(words)]
+    return ["ssh", ANY_VERSION, *options, *OPTIONS, "--", destination, join(words)]
 
 
 def sotbus_words(arguments: Sequence[str], program: Sequence[str] = ()) -> list[str]:
@@ -78,7 +99,12 @@ def sotbus_words(arguments: Sequence[str], program: Sequence[str] = ()) -> list[
 
 
 def sotbus_over_ssh(
-    destination: str, host: str, arguments: Sequence[str], program: Sequence[str] = (), options: Sequence[str] = ()
+    destination: str,
+    host: str,
+    arguments: Sequence[str],
+    program: Sequence[str] = (),
+    options: Sequence[str] = (),
+    hop_options: Sequence[str] = (),
 ) -> list[str]:
     """Return the local command that runs ``sotbus ARGUMENTS --host HOST`` on the box ``host``. *Errors*: ValueError.
 
@@ -87,9 +113,36 @@ def sotbus_over_ssh(
 
     :param program: the words that start sotbus there. If there are none, the command looks for it.
     :param options: more options for the local ssh.
+    :param hop_options: more options for the ssh of that other box.
     """
     words = sotbus_words([*arguments, "--host", host], program)
-    return build(destination, ["sh", "-c", _HOP, "sh", join(words), *build(host, words, HOP_OPTIONS)], options)
+    hop = build(host, words, [*hop_options, *HOP_OPTIONS])
+    return build(destination, ["sh", "-c", _HOP, "sh", join(words), *hop], options)
+
+
+def explain_remote_exit(destination: str, host: str, status: int, errors: str) -> tuple[str, str] | None:
+    """Return why sotbus did not start on ``host`` after a login, and the remedy; or None if the cause is unknown.
+
+    :param status: the exit status of ssh.
+    :param errors: its error output, without debug lines.
+    """
+    lines = [line.strip() for line in errors.splitlines() if line.strip()]
+    if line := next(filter(_NO_PROCESS.search, reversed(lines)), ""):
+        return (
+            f"{host} cannot start another process for you: {bounded(line)}",
+            "end some of your processes or threads there; their number is probably at its limit ('ulimit -u')",
+        )
+    if status in NOT_FOUND:
+        problem = "was not found"
+    elif status == EX_USAGE and _TOO_OLD.search(errors):
+        problem = "is too old"
+    else:
+        return None
+    link = f"sotbus link {shlex.quote(destination)}"
+    return (
+        f"sotbus {problem} on {host} (exit status {status})" + (f": {bounded(lines[-1])}" if lines else ""),
+        f"install this version of sotbus there, or give its path with '{link} --remote-command PATH'",
+    )
 
 
 def join(words: Sequence[str]) -> str:
@@ -111,10 +164,20 @@ def _quote(word: str) -> str:
 
 def settings(destination: str) -> dict[str, str]:
     """Return the user's ssh settings for a destination, by lower-case name, without connecting; ``{}`` if ssh fails."""
+    printed = _query(destination, "-G") or ""
+    return dict(line.partition(" ")[::2] for line in printed.splitlines())
+
+
+def has_master(destination: str) -> bool:
+    """Return whether a control master runs for a destination. It may have lost its connection."""
+    return _query(destination, "-O", "check") is not None
+
+
+def _query(destination: str, *options: str) -> str | None:
+    """Run an ssh command that does not connect. Return its output, or None if it fails."""
+    command = ["ssh", ANY_VERSION, *options, "--", destination]
     try:
-        done = subprocess.run(
-            ["ssh", "-G", "--", destination], stdin=subprocess.DEVNULL, capture_output=True, check=False
-        )
-    except OSError:
-        return {}
-    return dict(line.partition(" ")[::2] for line in done.stdout.decode(errors="replace").splitlines())
+        done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, check=True)
+    except (OSError, subprocess.CalledProcessError):
+        return None
+    return done.stdout.decode(errors="replace")

@@ -161,7 +161,7 @@ def test_failures_leave_both_boxes_as_they_were(network):
     def is_restored():
         return (desk.files(), gpu.files()) == before and not gpu.box.open_ports()
 
-    gpu.write("old", "exit 2")
+    gpu.write("old", "echo \"sotbus: there is no command 'link'\" >&2; exit 2")
     assert "too old" in desk.run("sotbus link gpu --yes --remote-command 'sh ~/old'", 1)
     assert "--remote-command" in desk.run("sotbus link gpu --yes --remote-command '~/missing'", 1)
     assert "cannot connect" in desk.run("sotbus link nowhere --yes", 1)

@@ -37,9 +37,10 @@ class Sshd:
     """The server. With ``bin`` first on the PATH, every ssh destination leads to it.
 
     :param environ: the environment of the commands that it runs. Include HOME, or the shell reads the real profile.
+    :param config: lines that override the server's config.
     """
 
-    def __init__(self, folder, environ):
+    def __init__(self, folder, environ, config=""):
         self.folder, self.bin = Path(folder), Path(folder) / "bin"
         self.bin.mkdir(parents=True)
         for name in ("key", "host_key"):
@@ -47,7 +48,8 @@ class Sshd:
         with socket.create_server(("127.0.0.1", 0)) as free:
             self.port = free.getsockname()[1]
         given = " ".join(f'"{name}={value}"' for name, value in environ.items())
-        (self.folder / "sshd_config").write_text(SERVER.format(port=self.port, folder=self.folder, environ=given))
+        config += SERVER.format(port=self.port, folder=self.folder, environ=given)
+        (self.folder / "sshd_config").write_text(config)
         (self.folder / "config").write_text(CLIENT.format(port=self.port, folder=self.folder))
         host_key = (self.folder / "host_key.pub").read_text()
         (self.folder / "known_hosts").write_text(f"[127.0.0.1]:{self.port} {host_key}")

@@ -15,6 +15,9 @@ FORM = "ssh:[USER@]HOST, or ssh:[USER@]HOST?command=PATH"
 
 COMMAND = "?command="
 
+HOP_OPTIONS = ("-v",)
+"""The options with which the ssh within a login pool logs the phase that it reaches."""
+
 
 @dataclass(frozen=True)
 class SshAddress:
@@ -49,4 +52,4 @@ class SshAddress:
         *Errors*: ValueError.
         """
         bridge = ["bridge", "--transport", SCHEME]
-        return sotbus_over_ssh(self.destination, host, bridge, shlex.split(self.command), options)
+        return sotbus_over_ssh(self.destination, host, bridge, shlex.split(self.command), options, HOP_OPTIONS)

@@ -1,4 +1,8 @@
-"""The reason why ssh ended, from its exit status and its error output. No I/O."""
+"""The reason why ssh ended, from its exit status and its error output. No I/O.
+
+The phase that the connection reached decides whether a login may have failed. Words only select the line to show and
+the remedy, and excuse a failure after the key exchange.
+"""
 
 from __future__ import annotations
 
@@ -6,25 +10,33 @@ import re
 import shlex
 from typing import NamedTuple
 
-SSH_FAILED, NOT_FOUND, USAGE = 255, (126, 127), 2
+from sotbus.api import explain_remote_exit
+from sotbus_ssh import progress
+from sotbus_ssh.progress import Phase
+
+SSH_FAILED = 255
 
 MAX_LINE = 300
 
 BRIDGE = "sotbus bridge: "
 
-_OTHER_HOST = re.compile(rf"^{BRIDGE}this box is (\S+), not \S+$", re.MULTILINE)
+_OTHER_HOST = re.compile(rf"{BRIDGE}this box is (\S+), not \S+$", re.MULTILINE)
 
 _HOST_KEY = re.compile(r"Host key verification failed|asks for input: The authenticity", re.IGNORECASE)
 
 _REFUSED = re.compile(r"Permission denied \(|Too many authentication failures|a jump host asks for input")
 
-_NETWORK = re.compile(
-    r"^ssh: connect to host|Could not resolve hostname|open failed: connect failed|^Timeout, server"
-    r"|(Connection|Operation) timed out|_exchange_identification|banner exchange|Connection reset|Broken pipe"
-    r"|closed by remote host|Connection closed by UNKNOWN|System is (booting up|going down)",
-    re.MULTILINE,
+_INTERRUPTED = re.compile(
+    r"^Timeout, server|(Connection|Operation|port \d+) timed out|Connection reset|Broken pipe|Network is unreachable"
+    r"|No route to host|^Connection to \S+ closed by remote host|System is (booting up|going down)"
 )
-"""The messages of a failure that sshd does not count against the user, and that may end by itself."""
+"""The messages of a failure after the key exchange that sshd does not count against the user."""
+
+_LASTING = re.compile(r"Unable to negotiate|bad configuration options|Bad owner or permissions|environment variable")
+"""The messages of a failure before the key exchange that will not end by itself."""
+
+_CONSEQUENCE = re.compile(r"UNKNOWN port 65535|_exchange_identification: Connection closed|stdio forwarding failed")
+"""The messages that only say that a proxy or a connection has ended. An earlier one may say why."""
 
 
 class Failure(NamedTuple):
@@ -39,37 +51,42 @@ class Failure(NamedTuple):
 
 
 def explain(destination: str, host: str, status: int | None, errors: str) -> Failure:
-    """Explain why ssh ended before the other node had answered. An unknown failure counts as a failed login.
+    """Explain why ssh ended before the other node had answered.
+
+    A failure before the key exchange is an outage. An unexplained one after it counts as a failed login.
 
     :param host: the box that was linked.
-    :param errors: the end of the standard error of ssh, which includes banners and the output of shell profiles.
+    :param errors: the standard error of ssh, with its debug log, banners and the output of shell profiles.
     """
     ssh = f"ssh {shlex.quote(destination)}"
     where, login = f"ssh to {destination}", f"run '{ssh}'"
     if other := _OTHER_HOST.search(errors):
         errors, where = errors[other.end() :], f"{destination} led to {other[1]}, and ssh from there to {host}"
         login = f"on {other[1]}, run 'ssh {host}'"
-    lines = [line.strip().rstrip(".:")[:MAX_LINE] for line in errors.splitlines() if line.strip()]
+    phase = progress.phase(errors)
+    lines = [line.rstrip(".:")[:MAX_LINE] for line in progress.messages(errors)]
+    last = next((line for line in reversed(lines) if not _CONSEQUENCE.search(line)), "the connection was closed")
 
     def first(pattern: re.Pattern[str]) -> str:
         return next((line for line in lines if pattern.search(line)), "")
 
+    has_session = status != SSH_FAILED or phase is Phase.LOGGED_IN
+    if status and has_session and (known := explain_remote_exit(destination, host, status, "\n".join(lines))):
+        return Failure(*known)
     if said := next((line for line in reversed(lines) if line.startswith(BRIDGE)), ""):
         return Failure(f"on {host}: {said.removeprefix(BRIDGE)}")
     if status is None or status <= 0:  # the node closed the stream, or ssh was killed
         return Failure(f"{where} ended before the node there answered")
-    if status != SSH_FAILED:
-        said = f" on {host} (exit status {status})" + (f": {lines[-1]}" if lines else "")
-        if status in (*NOT_FOUND, USAGE):
-            hint = f"install this version of sotbus there, then run 'sotbus link {shlex.quote(destination)}'"
-            return Failure(f"sotbus {'is too old' if status == USAGE else 'was not found'}{said}", hint)
-        # Some sites ask for a second factor after the login, and count each refusal.
-        return Failure(f"sotbus did not start{said}", "run 'sotbus doctor' there", is_login=True)
+    if status != SSH_FAILED:  # some sites ask for a second factor after the login, and count each refusal
+        said = f"sotbus did not start on {host} (exit status {status})" + (f": {last}" if lines else "")
+        return Failure(said, "run 'sotbus doctor' there", is_login=True)
     if line := first(_HOST_KEY):
         return Failure(f"{where} failed: {line}", f"{login} and check the host key", is_login=True)
-    line = first(_REFUSED)
-    if not line and (network := first(_NETWORK)):
-        return Failure(f"{where} failed: {network}")
+    if not (refusal := first(_REFUSED)):
+        if phase is Phase.CONNECTING:
+            return Failure(f"{where} failed: {last}", f"{login} and correct what it reports" if first(_LASTING) else "")
+        if line := first(_INTERRUPTED):
+            return Failure(f"{where} failed: {line}")
     if other:
         hint = f"{login} and make it work without a prompt"
     else:
@@ -77,4 +94,4 @@ def explain(destination: str, host: str, status: int | None, errors: str) -> Fai
             f"make '{ssh}' work without a prompt: run 'ssh-add' or 'kinit', or keep a control master "
             f"open with 'ssh -fNM {shlex.quote(destination)}', which needs ControlPath in your ssh config"
         )
-    return Failure(f"{where} failed: {line or (lines[-1] if lines else 'no reason given')}", hint, is_login=True)
+    return Failure(f"{where} failed: {refusal or last}", hint, is_login=True)

@@ -23,9 +23,10 @@ def sotbus_pairing() -> LinkMethod:
 
 
 @hookimpl
-def sotbus_environment() -> tuple[str, ...]:
-    """Name the variables through which ssh finds an agent and Kerberos tickets."""
-    return ("SSH_AUTH_SOCK", "KRB5CCNAME", "KRB5_CONFIG")
+def sotbus_environment() -> list[str]:
+    from sotbus_ssh import variables
+
+    return variables.needed()
 
 
 @hookimpl

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import signal
 import subprocess
@@ -13,11 +14,14 @@ from typing import IO
 import trio
 
 from sotbus.api import DialError
+from sotbus_ssh import progress
 
-ASKPASS = os.path.join(os.path.dirname(os.path.abspath(__file__)), "askpass.sh")
+FOLDER = os.path.dirname(os.path.abspath(__file__))
 
-ERROR_BYTES = 1 << 14
-"""How much of the end of ssh's error output is kept to explain a failure."""
+ASKPASS, PROXY_SHELL = os.path.join(FOLDER, "askpass.sh"), os.path.join(FOLDER, "proxy", "shell")
+
+ERROR_BYTES = 1 << 20
+"""How much of ssh's error output is kept to explain a failure. Each login logs about 15 KB."""
 
 EXIT_S = 0.5
 """Seconds that ssh gets to pass on its last input and exit, before it is killed."""
@@ -28,33 +32,49 @@ STATUS_S = 3.0
 Explain = Callable[[int | None, str], Exception]
 
 
-def environment() -> dict[str, str]:
-    """Return the environment in which neither ssh nor the ssh of a jump host can prompt."""
-    # Before OpenSSH 8.4, SSH_ASKPASS is used only if DISPLAY is set.
-    return {"DISPLAY": "none", **os.environ, "SSH_ASKPASS": ASKPASS, "SSH_ASKPASS_REQUIRE": "force"}
+def environment(*, use_masters: bool = True) -> dict[str, str]:
+    """Return the environment in which no ssh can prompt, and in which that of a jump host logs its progress.
+
+    :param use_masters: whether the ssh of a jump host may use a control master.
+    """
+    return {
+        "DISPLAY": "none",  # before OpenSSH 8.4, SSH_ASKPASS is used only if it is set
+        **os.environ,
+        "SSH_ASKPASS": ASKPASS,
+        "SSH_ASKPASS_REQUIRE": "force",
+        "SHELL": PROXY_SHELL,
+        "SOTBUS_SSH_SHELL": os.environ.get("SHELL", ""),
+        "SOTBUS_SSH_NO_MASTER": "" if use_masters else "1",
+    }
 
 
 class SshStream(trio.abc.Stream):
     """The standard input and output of a running ssh. When its output ends, reading raises the reason."""
 
-    def __init__(self, process: trio.Process, errors: IO[bytes], explain: Explain) -> None:
+    def __init__(self, process: trio.Process, errors: IO[bytes], explain: Explain, master_s: float) -> None:
         assert process.stdio is not None
         self._process, self._stdio, self._errors, self._explain = process, process.stdio, errors, explain
+        self._master_s = master_s
 
     @classmethod
-    async def open(cls, command: Sequence[str], explain: Explain) -> SshStream:
+    async def open(
+        cls, command: Sequence[str], explain: Explain, master_s: float = math.inf, *, use_masters: bool = True
+    ) -> SshStream:
         """Start ssh without a terminal. *Errors*: DialError, OSError.
 
-        :param explain: takes the exit status and the end of the error output, and returns the error to raise.
+        :param explain: takes the exit status, or None if ssh still runs, and the error output. It returns the error
+            to raise.
+        :param master_s: reading fails if a control master has not answered after this many seconds.
+        :param use_masters: see :func:`environment`.
         """
-        errors = tempfile.TemporaryFile()  # noqa: SIM115  (unlike a pipe, it needs no task that reads it)
+        errors = tempfile.TemporaryFile(buffering=0)  # noqa: SIM115  (unlike a pipe, it needs no task that reads it)
         try:
             process = await trio.lowlevel.open_process(
                 command,
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=errors,
-                env=environment(),
+                env=environment(use_masters=use_masters),
                 start_new_session=True,
             )
         except BaseException as error:
@@ -62,7 +82,7 @@ class SshStream(trio.abc.Stream):
             if isinstance(error, FileNotFoundError):
                 raise DialError("ssh is not on the node's PATH", hint="install it, then run 'sotbus setup'") from None
             raise
-        return cls(process, errors, explain)
+        return cls(process, errors, explain, master_s)
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
         await self._stdio.send_all(bytes(data))
@@ -71,13 +91,27 @@ class SshStream(trio.abc.Stream):
         await self._stdio.wait_send_all_might_not_block()
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
-        if data := await self._stdio.receive_some(max_bytes):
+        if data := await self._receive(max_bytes):
+            if self._errors.tell() > ERROR_BYTES:  # ssh shares this position, and logs for months
+                self._errors.truncate(self._errors.seek(0))
             return bytes(data)
         with trio.move_on_after(STATUS_S):
             await self._process.wait()
+        raise self._explain(self._process.returncode, self._log())
+
+    async def _receive(self, max_bytes: int | None) -> bytes | bytearray:
+        while self._master_s < math.inf:
+            with trio.move_on_after(self._master_s):
+                data = await self._stdio.receive_some(max_bytes)
+                self._master_s = math.inf
+                return data
+            if progress.waits_for_master(log := self._log()):
+                raise self._explain(None, log)
+        return await self._stdio.receive_some(max_bytes)
+
+    def _log(self) -> str:
         fd = self._errors.fileno()
-        errors = os.pread(fd, ERROR_BYTES, max(0, os.fstat(fd).st_size - ERROR_BYTES))
-        raise self._explain(self._process.returncode, errors.decode(errors="replace").replace("\r", ""))
+        return os.pread(fd, ERROR_BYTES, max(0, os.fstat(fd).st_size - ERROR_BYTES)).decode(errors="replace")
 
     async def aclose(self) -> None:
         """End ssh, and the programs that it started for jump hosts."""

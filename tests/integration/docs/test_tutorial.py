@@ -14,7 +14,7 @@ PAGE = (ROOT / "docs/tutorial.md").read_text()
 
 SSH = """\
 #!/bin/sh
-[ "$1" != -G ] || {{ echo hostname 127.0.0.1; exit; }}
+[ "$2" != -G ] || {{ echo hostname 127.0.0.1; exit; }}
 for last; do :; done
 export {environ}
 cd && exec sh -c "$last"
