@@ -108,6 +108,16 @@ def test_hosts_enrol_at_once_and_outlive_the_first_host_and_its_port(network):
     assert first.box.open_ports() == {7710, 7711}
 
 
+def test_a_host_gets_the_proxy_that_was_saved_on_the_first_host(network):
+    first, second = hosts(network, FIRST, SECOND)
+    first.write(".config/sotbus/config.toml", 'plugins = ["filesystem", "nfs", "apprise"]\n')
+    first.run(f"https_proxy=http://127.0.0.1:9 {POOL}")
+    second.run("sotbus recipients")
+    saved = json.loads(second.run(f"cat ~/.config/sotbus/{SECOND}.setup.env"))
+    assert saved["https_proxy"] == "http://127.0.0.1:9"
+    assert "127.0.0.1:9" not in first.run("cat ~/.config/sotbus/pool.json")
+
+
 def test_only_matching_hosts_outside_jobs_get_a_node_until_the_pool_ends(network):
     first, second, third, outside = hosts(network, FIRST, SECOND, THIRD, OUTSIDE)
     assert "does not match this host, gpu" in first.run("sotbus setup --yes --pool 'login*'", 1)

@@ -13,6 +13,14 @@ pytestmark = pytest.mark.lab
 
 NEEDS_NODE = "sotbus recipients"
 
+AS_HOOK = """
+import sys
+from sotbus.cli.context import open_client
+from sotbus.comm.session.autostart import ensure_node
+ensure_node(open_client(), 0)
+print(*sys.modules)
+"""
+
 PROXY = """
 import http.server, sys
 class Proxy(http.server.BaseHTTPRequestHandler):
@@ -88,7 +96,7 @@ def test_the_node_comes_back_unless_the_user_stopped_it(box):
     assert box.show("ActiveState") == "inactive"
 
 
-def test_the_unit_gives_way_to_another_node_and_a_command_starts_it_afterwards(box):
+def test_the_unit_gives_way_to_another_node_and_a_hook_starts_it_afterwards(box):
     box.run(f"sotbus setup --yes; systemctl --user stop {UNIT}")
     by_hand = box.start("exec sotbus serve")
     other = until(lambda: pid(box))
@@ -96,8 +104,16 @@ def test_the_unit_gives_way_to_another_node_and_a_command_starts_it_afterwards(b
     assert (box.show("ActiveState"), box.show("NRestarts")) == ("failed", "0")
     box.run(f"kill {other}")
     by_hand.wait()
-    box.run(NEEDS_NODE)
-    assert box.show("MainPID") == str(pid(box))
+    box.run(f"{sys.executable} -c '{AS_HOOK}'")
+    assert until(lambda: pid(box)) == int(box.show("MainPID"))
+    assert "sotbus.client" not in box.run(f"{sys.executable} -c '{AS_HOOK}'")
+
+
+def test_a_node_that_another_host_removed_from_its_pool_stays_down(box):
+    box.run("sotbus setup --yes --pool vm")
+    box.run(f"cd .config; rm -r sotbus/pool/* sotbus/vm.setup.json systemd/user/{UNIT}")  # systemd is not told
+    until(lambda: box.show("ActiveState") == "inactive")
+    assert box.show("NRestarts") == "0"
 
 
 def test_the_example_unit_restarts_the_node_and_obeys_node_stop(box):

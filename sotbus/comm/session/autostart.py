@@ -133,7 +133,8 @@ def ensure_node(client: Client, wait_s: float) -> bool:
 
     A host of a login pool is enrolled first, which also starts its node. Nothing starts there from inside a batch job.
 
-    :param wait_s: how long to wait for a starting node, in seconds; 0 starts it without waiting.
+    :param wait_s: how long to wait for a starting node, in seconds. 0 starts it without waiting; for a unit, the result
+        may then be False although the node runs.
     """
     path, deadline = client.settings.setup_record, time.monotonic() + wait_s
     if path is None or not system.may_run_node():
@@ -153,6 +154,8 @@ def ensure_node(client: Client, wait_s: float) -> bool:
     if config is None or not (client.settings.autostart_config or os.path.exists(path)):
         return False
     try:
+        if not (wait_s or client.settings.autostart_config) and _has_lock_file(client):
+            return False  # a hook need not load the client: systemd restarts a node that was killed and left that file
         if is_up(client):
             return True
         launch = (record := read_record(path))["node"]
@@ -164,6 +167,10 @@ def ensure_node(client: Client, wait_s: float) -> bool:
         return not wrong_place(launch, client) and start(launch, client, wait_s)
     except RECORD_ERRORS:
         return False
+
+
+def _has_lock_file(client: Client) -> bool:
+    return any(find_node_sockets(client.environ, client.folder.root))
 
 
 def _start_unit(unit: str, launch: Mapping[str, Any], client: Client, wait_s: float) -> bool:
