@@ -13,7 +13,7 @@ import trio
 from support.paths import TESTS
 
 LONG_S = 900
-"""The limit outside tests/unit and tests/integration, where one fixture may boot guests or wait for Slurm."""
+"""The limit of fault tests, and outside tests/unit and tests/integration, where fixtures boot guests or await Slurm."""
 
 REPEAT_S = 30
 """The time that a timed-out test gets to clean up. ``Popen.__exit__``, for one, waits for the hung child again."""
@@ -25,7 +25,8 @@ def pytest_collection_modifyitems(items):
     quick = (f"{TESTS}/unit/", f"{TESTS}/integration/")
     for item in items:
         path = str(item.path)
-        if path.startswith(f"{TESTS}/") and not path.startswith(quick) and not item.get_closest_marker("timeout"):
+        is_long = item.get_closest_marker("faults") or (path.startswith(f"{TESTS}/") and not path.startswith(quick))
+        if is_long and not item.get_closest_marker("timeout"):
             item.add_marker(pytest.mark.timeout(LONG_S))
 
 
