@@ -51,7 +51,7 @@ soak: $(VENV)/.dev        ## a million messages among three nodes with faults, t
 harness: $(VENV)/.dev     ## the real agents, installed by npm and pip; PROGRAMS=DIR keeps them in DIR
 	@PROGRAMS="$(PROGRAMS)" PYTHONPATH=tests $(BIN)/python -m harness
 
-bench: $(VENV)/.bench     ## speed, as ratios in one run
+bench: $(VENV)/.bench     ## speed, as ratios in one run; a missed limit is compared with the last release
 	$(BIN)/python -m benchmarks
 
 bench-tiny: $(VENV)/.bench  ## every benchmark at a tiny size, without judging times

@@ -1,72 +1,103 @@
-"""Run the benchmarks, each in a temporary folder on disk.
+"""Run the benchmarks, each in a process and a temporary folder of its own.
 
-A benchmark is a function in its module's ``BENCHMARKS``. It prints its figures, returns whether they meet their
-limits (targets and regression limits), and raises if the product gives a wrong result.
+A benchmark is a function in its module's ``BENCHMARKS``. It reports its figures with ``at_most`` and ``at_least``, and
+raises if the product gives a wrong result. A figure that misses its limit is compared with the last release's.
 """
 
 from __future__ import annotations
 
 import argparse
-import compileall
 import importlib
-import os
 import pkgutil
 import sys
 import tempfile
 import time
-import traceback
 from collections.abc import Callable
+from functools import cache
 from pathlib import Path
 
 import benchmarks
-import sotbus
-from benchmarks import harness
-
-Benchmark = Callable[[Path], bool]
-
-
-def discover() -> dict[str, Benchmark]:
-    """Return every benchmark by its name, such as ``node.link``."""
-    found = {}
-    for module in pkgutil.iter_modules(benchmarks.__path__):
-        if not module.name.startswith("_"):
-            for one in getattr(importlib.import_module(f"benchmarks.{module.name}"), "BENCHMARKS", ()):
-                found[f"{module.name}.{one.__name__}"] = one
-    return found
+from benchmarks.checkout import THIS_TREE, BenchmarkError, Checkout, install, last_release
+from benchmarks.comparison import TOLERANCE, Comparison, compare
+from benchmarks.figure import Figure
 
 
-def main(words: list[str]) -> int:
-    """Return 1 if a benchmark fails or, at full size, misses a limit."""
-    parser = argparse.ArgumentParser("python -m benchmarks")
-    parser.add_argument("names", nargs="*", help="benchmarks (node.link) or modules (node); default: all")
-    parser.add_argument("--tiny", action="store_true", help="check that the benchmarks run; do not judge times")
-    options = parser.parse_args(words)
-    harness.TINY = options.tiny  # before discover(), since modules choose their sizes on import
-    known = discover()
-    if unknown := set(options.names) - set(known) - {name.partition(".")[0] for name in known}:
-        parser.error(f"unknown benchmark {', '.join(sorted(unknown))}; choose from {', '.join(known)}")
-    compileall.compile_dir(os.path.dirname(sotbus.__file__), quiet=1)
-    missed, failed = [], []
-    for name, benchmark in known.items():
-        if options.names and not {name, name.partition(".")[0]} & set(options.names):
-            continue
+def discover() -> list[str]:
+    """Return the name of every benchmark, such as ``node.link``."""
+    return [
+        f"{module.name}.{benchmark.__name__}"
+        for module in pkgutil.iter_modules(benchmarks.__path__)
+        if not module.name.startswith("_")
+        for benchmark in getattr(importlib.import_module(f"benchmarks.{module.name}"), "BENCHMARKS", ())
+    ]
+
+
+def run(names: list[str], tree: Checkout, release: Callable[[], Checkout], *, tiny: bool = False) -> int:
+    """Run the benchmarks and print a summary. Return 1 if one fails or has regressed."""
+    missed: list[tuple[str, Comparison]] = []
+    failed = []
+    for name in names:
         print(f"\n{name}", flush=True)
         begun = time.monotonic()
         try:
-            with tempfile.TemporaryDirectory(prefix="sotbus-bench-") as base:
-                if not benchmark(Path(base)) and not options.tiny:
-                    missed.append(name)
-        except Exception:
-            traceback.print_exc(file=sys.stdout)
+            figures = tree.measure(name, tiny=tiny)
+            if not tiny:
+                missed += [(name, comparison) for comparison in _judge(name, figures, tree, release)]
+        except BenchmarkError as error:
+            print(error)
             failed.append(name)
         print(f"  ({time.monotonic() - begun:.0f} s)", flush=True)
     print()
-    for label, names in (("missed a limit", missed), ("failed", failed)):
-        if names:
-            print(f"{label}: {', '.join(names)}")
-    if not missed and not failed:
-        print("all benchmarks ran" if options.tiny else "all limits met")
-    return 1 if missed or failed else 0
+    for name, comparison in missed:
+        print(f"{name}, {comparison}")
+    regressed = [name for name, comparison in missed if comparison.release and not comparison.passes()]
+    verdicts = {
+        f"more than {TOLERANCE * 100:.0f} % worse than the release": regressed,
+        "missed a limit, and cannot be compared": [name for name, comparison in missed if not comparison.release],
+        "failed": failed,
+    }
+    for label, found in verdicts.items():
+        if found:
+            print(f"{label}: {', '.join(dict.fromkeys(found))}")
+    if any(verdicts.values()):
+        return 1
+    print("all benchmarks ran" if tiny else "no regression" if missed else "all limits met")
+    return 0
+
+
+def _judge(name: str, figures: list[Figure], tree: Checkout, release: Callable[[], Checkout]) -> list[Comparison]:
+    missed = [figure for figure in figures if not figure.met]
+    if not missed:
+        return []
+
+    def again(title: str, checkout: Checkout) -> list[Figure]:
+        measured = checkout.measure(name, quiet=True)
+        for figure in measured:
+            if any(figure.name == first.name for first in missed):
+                print(f"  {title}, {figure.name}: {figure.value:.2f} {figure.unit}", flush=True)
+        return measured
+
+    return compare(missed, lambda: again("this tree", tree), lambda: again(f"release {last_release()}", release()))
+
+
+def main(words: list[str]) -> int:
+    parser = argparse.ArgumentParser("python -m benchmarks")
+    parser.add_argument("names", nargs="*", help="benchmarks (node.link) or modules (node); default: all")
+    parser.add_argument("--tiny", action="store_true", help="check that the benchmarks run; do not judge times")
+    parser.add_argument("--release", action="store_true", help="measure the last release instead of this tree")
+    options = parser.parse_args(words)
+    known = discover()
+    if unknown := set(options.names) - set(known) - {name.partition(".")[0] for name in known}:
+        parser.error(f"unknown benchmark {', '.join(sorted(unknown))}; choose from {', '.join(known)}")
+    names = [name for name in known if not options.names or {name, name.partition(".")[0]} & set(options.names)]
+    # In .venv, the release is on the same file system as this tree, and the lab's guests see it.
+    with tempfile.TemporaryDirectory(prefix="release-", dir=sys.prefix) as folder:
+        release = cache(lambda: install(last_release(), Path(tempfile.mkdtemp(dir=folder))))
+        try:
+            tree = release() if options.release else THIS_TREE
+        except BenchmarkError as error:
+            parser.exit(1, f"cannot install the release: {error}\n")
+        return run(names, tree, release, tiny=options.tiny)
 
 
 if __name__ == "__main__":

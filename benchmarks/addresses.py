@@ -44,7 +44,7 @@ WARM_S = sized(10.0, 0.1)
 MEASURED_S = sized(30.0, 0.1)
 
 
-def resolution(base: Path) -> bool:
+def resolution(base: Path) -> None:
     """One address among 10,000 instances, the question whether its process runs included; and the registrations."""
     store = Store(str(base / "state" / "node.db"))
     processes = Processes(Box.here(os.environ))
@@ -67,15 +67,13 @@ def resolution(base: Path) -> bool:
         wanted = Instance(str(UUID(int=number))) if kind == "ID" else Name(f"label-{number}")
         return timed(lambda: resolve(wanted, directory).destination())
 
-    met = True
     for kind in ("ID", "label"):
         median_us = statistics.median(one_of(kind) for _ in range(RESOLVE_ROUNDS)) * 1e6
-        met = at_most(f"resolution by {kind}", median_us, RESOLVE_TARGET_US, "us") and met
+        at_most(f"resolution by {kind}", median_us, RESOLVE_TARGET_US, "us")
     store.close()
-    return met
 
 
-def sends(base: Path) -> bool:
+def sends(base: Path) -> None:
     """A send to a session's ID, beside ``comm.file`` to its handle, each on a connection that is kept."""
     place = NodePlace(base, "vm")
     place.configure("vm")
@@ -85,16 +83,15 @@ def sends(base: Path) -> bool:
             sides = {"file": (sock, filing(reader, TEXT)), "send": (agents, sending(address, TEXT))}
             wall = in_blocks({name: partial(must, *side) for name, side in sides.items()}, SEND_ROUNDS, [pid])
     print(f"comm.file: {ms(wall['file'])}; send to an instance: {ms(wall['send'])}")
-    return at_most("send to an instance / comm.file", ratio(wall["send"], wall["file"]), SEND_LIMIT)
+    at_most("send to an instance / comm.file", ratio(wall["send"], wall["file"]), SEND_LIMIT)
 
 
-def traffic(base: Path) -> bool:
+def traffic(base: Path) -> None:
     """Measure the node's CPU time while 1,000 sessions of Claude Code get 100 messages a second, in turn.
 
     Each message wakes its session, which reads it and then waits again. The node has the wake settings that
     ``sotbus setup`` writes, under which each wake also updates the session's record, or else none.
     """
-    met = []
     for name, wake in sized({"setup": SETUP_WAKE, "plain": ""}, {"setup": SETUP_WAKE}).items():
         place = NodePlace(base, name)
         place.configure_alone(wake)
@@ -108,9 +105,8 @@ def traffic(base: Path) -> bool:
             percent = 100 * (cpu_s(pid) - before) / (time.monotonic() - begun)
             woken = place.status()["woken"]["hook"]
         print(f"{name}: {SESSIONS} sessions, {PER_S} messages/s; {woken} wakes for {sent} messages")
-        met.append(at_most("the node", percent, TRAFFIC_LIMIT, "% of a core"))
-        met.append(at_least("wakes / messages", woken / sent, 0.95))
-    return all(met)
+        at_most(f"the node, {name}", percent, TRAFFIC_LIMIT, "% of a core")
+        at_least(f"wakes / messages, {name}", woken / sent, 0.95)
 
 
 def _send_and_read(place: NodePlace, recipients: Iterator[str], length_s: float) -> int:

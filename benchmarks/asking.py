@@ -46,7 +46,7 @@ def responder(base: Path) -> Iterator[tuple[NodePlace, list[int]]]:
         yield place, [node, echo.pid]
 
 
-def python(base: Path) -> bool:
+def python(base: Path) -> None:
     """``await bus.ask`` beside ``await bus.send`` to a recipient that does nothing."""
 
     async def measure(pids: list[int]) -> dict[str, list[float]]:
@@ -62,17 +62,17 @@ def python(base: Path) -> bool:
     with responder(base) as (place, pids), patch.dict(os.environ, place.environ, clear=True):
         wall = trio.run(measure, pids)
     print(f"bus.ask: {ms(wall['ask'])}; bus.send: {ms(wall['send'])}")
-    return at_most("bus.ask / bus.send", ratio(wall["ask"], wall["send"]), PYTHON_LIMIT)
+    at_most("bus.ask / bus.send", ratio(wall["ask"], wall["send"]), PYTHON_LIMIT)
 
 
-def command(base: Path) -> bool:
+def command(base: Path) -> None:
     """``sotbus ask`` beside ``sotbus send``, as whole processes of an agent."""
     with responder(base) as (place, pids), closing(Agent(place, "asker")) as agent:
         ask = partial(agent.run, SOTBUS, "ask", "echo", TEXT + "?", expect="yes")
         send = partial(agent.run, SOTBUS, "send", "echo", TEXT, expect="delivered")
         wall = in_blocks({"ask": ask, "send": send}, COMMANDS, pids)
     print(f"sotbus ask: {ms(wall['ask'])}; sotbus send: {ms(wall['send'])}")
-    return at_most("sotbus ask / sotbus send", ratio(wall["ask"], wall["send"]), COMMAND_TARGET)
+    at_most("sotbus ask / sotbus send", ratio(wall["ask"], wall["send"]), COMMAND_TARGET)
 
 
 BENCHMARKS = (python, command)

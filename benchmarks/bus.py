@@ -44,7 +44,7 @@ SECONDS = sized(1.0, 0.02)
 ROUNDS = sized(5, 1)
 
 
-def sends(base: Path) -> bool:
+def sends(base: Path) -> None:
     """A durable send through the Python API, time stamps included, beside the outbox alone."""
     join.join(client(base, "alpha"))
     to = join.join(client(base, "beta")).handle
@@ -57,10 +57,10 @@ def sends(base: Path) -> bool:
 
     awaited, plain = trio.run(both).values()
     print(f"await bus.send: {ms(awaited)}; Outbox.send: {ms(plain)}")
-    return at_most("await bus.send / Outbox.send", ratio(awaited, plain), 2.5)
+    at_most("await bus.send / Outbox.send", ratio(awaited, plain), 2.5)
 
 
-def by_node(base: Path) -> bool:
+def by_node(base: Path) -> None:
     """Messages that the node has to file, by so many tasks of one program: over the connection that a bus keeps, and
     over one for each message, as a command makes it.
 
@@ -73,13 +73,12 @@ def by_node(base: Path) -> bool:
         program = partial(node.client, "program", own)
         join.join(program())
         with node.running() as pid, recipient(node) as to:
-            return trio.run(_kept_beside_one_each, program, pid, to.handle)
+            trio.run(_kept_beside_one_each, program, pid, to.handle)
 
 
-async def _kept_beside_one_each(program: Callable[[], Client], pid: int, to: str) -> bool:
+async def _kept_beside_one_each(program: Callable[[], Client], pid: int, to: str) -> None:
     """Measure both alternately, and compare their medians."""
     worker = Worker(trio.CapacityLimiter(1), DISK_S, DISK_S)
-    met = True
     async with open_bus_over(program) as bus:
         sender = HandleSender(program(), bus.handle)
 
@@ -95,8 +94,7 @@ async def _kept_beside_one_each(program: Callable[[], Client], pid: int, to: str
             ours, others = (statistics.median(each) for each in zip(*rates, strict=True))
             print(f"{senders} senders: {ours:.0f} messages/s; a connection each: {others:.0f} messages/s")
             least = LONE_LIMIT if senders == 1 else KEPT_TARGET
-            met = at_least("kept / a connection each", ours / others, least) and met
-    return met
+            at_least(f"kept / a connection each, {senders} senders", ours / others, least)
 
 
 async def _rate(send: Callable[[], Awaitable[object]], senders: int, pid: int) -> float:
@@ -117,14 +115,14 @@ async def _rate(send: Callable[[], Awaitable[object]], senders: int, pid: int) -
     return count / (trio.current_time() - begun)
 
 
-def shown(base: Path) -> bool:
+def shown(base: Path) -> None:
     """From the answer of a send to the line's being handed to the printer, both in this process."""
     join.join(client(base, "gamma"))
     reader = client(base, "delta")
     to = join.join(reader).handle
     waits = trio.run(_waits, client(base, "gamma"), reader, to)
     print(f"a line is shown after its filing: {ms(waits)}")
-    return at_most("worst", max(waits) * 1e3, SHOWN_WITHIN_S * 1e3, "ms")
+    at_most("worst", max(waits) * 1e3, SHOWN_WITHIN_S * 1e3, "ms")
 
 
 async def _waits(sender: Client, reader: Client, to: str) -> list[float]:

@@ -18,7 +18,7 @@ LIMITS = {"send NAME": 2.5, "poll": 2.5, "reply": 2.5, "comm-poll.sh": 2.5, "sen
 REPEATED_LIMIT = RegressionLimit(2.25)
 
 
-def commands(base: Path) -> bool:
+def commands(base: Path) -> None:
     """Each command starts while the node is idle. Each send wakes its recipient, and each poll shows one message."""
     home = Home(base)
     wall: dict[str, list[float]] = defaultdict(list)
@@ -61,12 +61,12 @@ def commands(base: Path) -> bool:
             wall["repeated"].append(alpha.run(SOTBUS, "send", f"@{beta.handle}", text, expect="filed").wall_s)
     for name, times in wall.items():
         print(f"{name}: {ms(times)}")
-    met = [at_most(f"{name} / python -c pass", ratio(wall[name], wall["python"]), LIMITS[name]) for name in LIMITS]
+    for name in LIMITS:
+        at_most(f"{name} / python -c pass", ratio(wall[name], wall["python"]), LIMITS[name])
     repeated = ratio(wall["repeated"], wall["python, repeated"])
-    met.append(at_most("send @handle, in quick succession / python -c pass", repeated, REPEATED_LIMIT))
+    at_most("send @handle, in quick succession / python -c pass", repeated, REPEATED_LIMIT)
     for name in ("send @handle", "send NAME") if other else ():
         print(f"  {name} / hcom send: {ratio(wall[name], wall['hcom send']):.2f} x")
-    return all(met)
 
 
 BENCHMARKS = (commands,)

@@ -31,7 +31,7 @@ LOOKUP_TARGET = 1.5
 TALK = 'allow = ["send", "reply", "list"]'
 
 
-def sends(base: Path) -> bool:
+def sends(base: Path) -> None:
     """A send to ``id@node`` and to a cached bare ID, beside ``comm.file`` from the same node over the same link."""
     address = free_address()
     hub, linked = NodePlace(base, "hub"), NodePlace(base, "linked")
@@ -53,8 +53,8 @@ def sends(base: Path) -> bool:
     print(f"comm.file: {ms(wall['file'])}; with a message ID: {ms(wall['with ID'])}")
     print(f"id@node: {ms(wall['explicit'])}; cached bare ID: {ms(wall['cached'])}")
     print(f"  id@node / comm.file with a message ID: {ratio(wall['explicit'], wall['with ID']):.2f} x")
-    met = at_most("id@node / comm.file", ratio(wall["explicit"], wall["file"]), EXPLICIT_LIMIT)
-    return at_most("cached bare ID / id@node", ratio(wall["cached"], wall["explicit"]), CACHED_TARGET) and met
+    at_most("id@node / comm.file", ratio(wall["explicit"], wall["file"]), EXPLICIT_LIMIT)
+    at_most("cached bare ID / id@node", ratio(wall["cached"], wall["explicit"]), CACHED_TARGET)
 
 
 class SlowPeer:
@@ -75,7 +75,7 @@ class SlowPeer:
     down = up
 
 
-def lookups(base: Path) -> bool:
+def lookups(base: Path) -> None:
     """A bare name on a node with 20 slow peers, beside a node with one. The peers are transports in this process."""
     from sotbus_zmq.transport import ZmqTransport
 
@@ -108,7 +108,7 @@ def lookups(base: Path) -> bool:
 
     one, many = trio.run(main)
     print(f"1 peer: {ms(one)}; {PEERS} peers: {ms(many)}")
-    return at_most(f"{PEERS} peers / 1 peer", ratio(many, one), LOOKUP_TARGET)
+    at_most(f"{PEERS} peers / 1 peer", ratio(many, one), LOOKUP_TARGET)
 
 
 BENCHMARKS = (sends, lookups)

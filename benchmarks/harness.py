@@ -12,6 +12,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, TypeVar
 
+from benchmarks.figure import Figure
+
 END_S = 20.0
 """How long a process may take to end, on a busy machine."""
 
@@ -21,6 +23,9 @@ IDLE_SHARE = 0.03
 
 TINY = False
 """Set by ``--tiny`` before the benchmarks are imported."""
+
+FIGURES: dict[str, Figure] = {}
+"""The figures of the benchmark that this process runs, by name."""
 
 T = TypeVar("T")
 
@@ -59,23 +64,21 @@ class RegressionLimit(float):
     """A limit a little beyond the measured figure, with room for noise. Unlike a target, it is not a design goal."""
 
 
-def at_most(name: str, value: float, most: float, unit: str = "x") -> bool:
-    """Print a figure beside its upper limit, and return whether it is met."""
-    return _judged(f"{name}: {value:.2f} {unit} ({_kind(most)}: at most {most:g} {unit})", value <= most)
+def at_most(name: str, value: float, most: float, unit: str = "x") -> None:
+    """Print and record a figure with its upper limit. The name must be unique in the benchmark, and never vary."""
+    _record(Figure(name, value, unit, most, is_upper=True, is_target=not isinstance(most, RegressionLimit)))
 
 
-def at_least(name: str, value: float, least: float, unit: str = "x") -> bool:
-    """Print a figure beside its lower limit, and return whether it is met."""
-    return _judged(f"{name}: {value:.2f} {unit} ({_kind(least)}: at least {least:g} {unit})", value >= least)
+def at_least(name: str, value: float, least: float, unit: str = "x") -> None:
+    """Print and record a figure with its lower limit. The name must be unique in the benchmark, and never vary."""
+    _record(Figure(name, value, unit, least, is_upper=False, is_target=not isinstance(least, RegressionLimit)))
 
 
-def _kind(limit: float) -> str:
-    return "regression limit" if isinstance(limit, RegressionLimit) else "target"
-
-
-def _judged(text: str, met: bool) -> bool:
-    print(f"  {text} {'not judged' if TINY else 'met' if met else 'MISSED'}")
-    return met
+def _record(figure: Figure) -> None:
+    if figure.name in FIGURES:
+        raise ValueError(f"two figures are named {figure.name!r}")
+    FIGURES[figure.name] = figure
+    print(f"  {figure} {'not judged' if TINY else 'met' if figure.met else 'MISSED'}")
 
 
 def skip(what: str, needs: str) -> None:

@@ -24,7 +24,7 @@ LOADED = sized(1000, 5)
 SESSION = "3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90"
 
 
-def cold(base: Path) -> bool:
+def cold(base: Path) -> None:
     """Whole processes of a registered agent's hooks, each started while the node is idle."""
     home = Home(base)
     wall: dict[str, list[float]] = defaultdict(list)
@@ -56,11 +56,11 @@ def cold(base: Path) -> bool:
     print(f"python -c pass: {ms(bare)}")
     for name, times in wall.items():
         print(f"hook {name}: {ms(times)}")
-    met = [at_most(f"hook {name} / python -c pass", ratio(times, bare), 3.0) for name, times in wall.items()]
-    return all(met)
+    for name, times in wall.items():
+        at_most(f"hook {name} / python -c pass", ratio(times, bare), 3.0)
 
 
-def load(base: Path) -> bool:
+def load(base: Path) -> None:
     """A thousand tool uses of Claude Code a minute: the processor time that their hooks add to the shells."""
     join.join(client(base, "alpha"))
     events = harness_named("claude").installer({}).hooks()["PostToolUse"]
@@ -76,7 +76,7 @@ def load(base: Path) -> bool:
 
     hooks_s, shells_s = used_s(command), used_s(":")
     print(f"{LOADED} hooks: {hooks_s:.2f} s of a processor; as many shells that do nothing: {shells_s:.2f} s")
-    return at_most("the hooks add", (hooks_s - shells_s) / 60 * 100, 1.0, "% of a core")
+    at_most("the hooks add", (hooks_s - shells_s) / 60 * 100, 1.0, "% of a core")
 
 
 def _environ(base: Path) -> dict[str, str]:

@@ -48,7 +48,7 @@ class _Connection(http.client.HTTPConnection):
         self.sock = _connected(self._place)
 
 
-def posts(base: Path) -> bool:
+def posts(base: Path) -> None:
     """``POST /v1/messages`` on a connection that is kept, beside a send from this process; both durable."""
     place = _place(base)
     sender = place.client("sender")
@@ -71,10 +71,10 @@ def posts(base: Path) -> bool:
         connection.close()
     posted, sent = wall["post"], wall["send"]
     print(f"POST: {ms(posted)}; Outbox.send: {ms(sent)}")
-    return at_most("POST /v1/messages / Outbox.send", ratio(posted, sent), POST_LIMIT)
+    at_most("POST /v1/messages / Outbox.send", ratio(posted, sent), POST_LIMIT)
 
 
-def streams(base: Path) -> bool:
+def streams(base: Path) -> None:
     """The node's memory and time while so many clients follow a service that gets no mail."""
     place = _place(base)
     with place.running() as pid, ExitStack() as opened:
@@ -89,8 +89,8 @@ def streams(base: Path) -> bool:
         memory, begun = memory_mib(pid) - before, cpu_s(pid)
         time.sleep(IDLE_S)
         percent = 100 * (cpu_s(pid) - begun) / IDLE_S
-    met = at_most(f"{STREAMS} event streams, memory", memory, STREAMS_MIB, "MiB")
-    return at_most(f"{STREAMS} event streams, time", percent, STREAMS_PERCENT, "% of a core") and met
+    at_most(f"{STREAMS} event streams, memory", memory, STREAMS_MIB, "MiB")
+    at_most(f"{STREAMS} event streams, time", percent, STREAMS_PERCENT, "% of a core")
 
 
 def _place(base: Path) -> NodePlace:
@@ -121,7 +121,7 @@ BESIDE_TARGET = 1.5
 HOSTILE_MIB = 100.0
 
 
-def hostile(base: Path) -> bool:
+def hostile(base: Path) -> None:
     """What 500 clients that keep the node waiting cost others: ``comm.file`` before they come, and from then on."""
     place = _place(base)
     alone: list[float] = []
@@ -146,8 +146,8 @@ def hostile(base: Path) -> bool:
                 beside += file()
                 most = max(most, memory_mib(pid))
     print(f"comm.file alone: {ms(alone)}; beside {EACH * len(HOSTILE)} hostile clients: {ms(beside)}")
-    met = at_most("more memory", most - before, HOSTILE_MIB, "MiB")
-    return at_most("beside / alone", ratio(beside, alone), BESIDE_TARGET) and met
+    at_most("more memory", most - before, HOSTILE_MIB, "MiB")
+    at_most("beside / alone", ratio(beside, alone), BESIDE_TARGET)
 
 
 BENCHMARKS = (posts, streams, hostile)

@@ -22,7 +22,7 @@ IDLE_S = sized(60.0, 0.1)
 """Long enough to include the tasks that run once a minute."""
 
 
-def node(base: Path) -> bool:
+def node(base: Path) -> None:
     """A node with 20 links that are up, 1,000 live sessions with a waiting watcher each, and no mail.
 
     The peers are transports in this process, with the usual heartbeats.
@@ -62,7 +62,7 @@ def node(base: Path) -> bool:
     found = sum(one["up"] for one in status["links"]), len(status["rows"]), status["watchers"]
     assert found == (LINKS, SESSIONS, SESSIONS), found
     print(f"{LINKS} links, {SESSIONS} sessions: {resident:.0f} MiB resident")
-    return at_most("idle node", percent, RegressionLimit(0.65), "% of a core")
+    at_most("idle node", percent, RegressionLimit(0.65), "% of a core")
 
 
 BENCHMARKS = (node,)

@@ -58,7 +58,7 @@ class JobEnd(NamedTuple):
     waiting_pss: float
 
 
-def woken(base: Path) -> bool:
+def woken(base: Path) -> None:
     """Compare the wake after a command's exit with that after a send, and a job with a huge log with a usual one."""
     place = NodePlace(base, "vm")
     sends, small, huge = [], [], []
@@ -75,15 +75,11 @@ def woken(base: Path) -> bool:
     print(f"woken after a send's response: {ms(sends)}")
     print(f"after a command's exit: {ms(small_s)}; with a log of 10 GB: {ms(huge_s)}")
     print(f"a supervisor that waits: {max(end.waiting_pss for end in small):.1f} MiB PSS")
-    return all(
-        [
-            at_most("after an exit / after a send", ratio(small_s, sends), 10),
-            at_most("a supervisor's peak RSS", max(small_rss, huge_rss), 20, "MiB"),
-            at_most("huge log / small log, time", ratio(huge_s, small_s), RegressionLimit(1.3)),
-            at_most("huge log / small log, the supervisor's peak RSS", huge_rss / small_rss, RegressionLimit(1.05)),
-            at_most("growth of the node's peak RSS over all jobs", growth, RegressionLimit(5), "MiB"),
-        ]
-    )
+    at_most("after an exit / after a send", ratio(small_s, sends), 10)
+    at_most("a supervisor's peak RSS", max(small_rss, huge_rss), 20, "MiB")
+    at_most("huge log / small log, time", ratio(huge_s, small_s), RegressionLimit(1.3))
+    at_most("huge log / small log, the supervisor's peak RSS", huge_rss / small_rss, RegressionLimit(1.05))
+    at_most("growth of the node's peak RSS over all jobs", growth, RegressionLimit(5), "MiB")
 
 
 def _end_a_job(place: NodePlace, node: int, hole: int) -> JobEnd:
@@ -131,7 +127,7 @@ def _start(place: NodePlace, command: Sequence[str], to: str = "") -> Job:
     return control.start(place.client("lab"), control.JobCommand(command, place.environ, 0o022, "", to))
 
 
-def idle(base: Path) -> bool:
+def idle(base: Path) -> None:
     """Measure three idle nodes with a session and 500 jobs each: local ones, the same without pidfds, and Slurm's.
 
     The CPU time of ``squeue`` itself is not included.
@@ -164,8 +160,8 @@ def idle(base: Path) -> bool:
         finish()
         until(lambda: all(job.get("notice") == "unread" for place in local for job in _jobs(place)), "the notices")
         print(f"all {2 * JOBS} local jobs end at once: their notices are filed in {time.perf_counter() - begun:.1f} s")
-    met = [at_most(f"idle with {JOBS} jobs, {name}", percent, 1, "% of a core") for name, percent in used.items()]
-    return all(met)
+    for name, percent in used.items():
+        at_most(f"idle with {JOBS} jobs, {name}", percent, 1, "% of a core")
 
 
 def _track(place: NodePlace, jobs: Sequence[str]) -> None:

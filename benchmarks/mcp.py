@@ -35,11 +35,11 @@ anyio.run(serve)
 HELLO = {"protocolVersion": "2025-06-18", "capabilities": {}, "clientInfo": {"name": "benchmark", "version": "1"}}
 
 
-def start(base: Path) -> bool:
+def start(base: Path) -> None:
     """From the start of the process until it has answered ``initialize``, and then ``tools/list``."""
     if not find_spec("mcp"):
         skip("the start of the MCP server", "the extra 'mcp'")
-        return True
+        return
     servers = {
         "sotbus mcp": ([str(Path(sys.executable).with_name("sotbus")), "mcp"], True),
         "empty server": ([sys.executable, "-c", EMPTY_SERVER], False),
@@ -50,7 +50,7 @@ def start(base: Path) -> bool:
         initialized, listed = zip(*(one[name] for one in rounds), strict=True)
         print(f"{name}: initialize {ms(initialized)}; tools/list {ms(listed)}")
         medians.append(statistics.median(listed))
-    return at_most("sotbus mcp / empty server, until tools/list", medians[0] / medians[1], 1.25)
+    at_most("sotbus mcp / empty server, until tools/list", medians[0] / medians[1], 1.25)
 
 
 def _handshake(base: Path, command: list[str], has_tools: bool) -> tuple[float, float]:

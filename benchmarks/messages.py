@@ -36,12 +36,12 @@ LEFT = sized(1000, 5)
 TURN_TARGET_S = 1.0
 
 
-def follows(base: Path) -> bool:
+def follows(base: Path) -> None:
     """A reply and an acknowledgement beside a send, on a kept connection: of new mail, and of a backlog's oldest."""
     place = unlimited_place(base, "vm")
     with place.running() as pid, closing(Sender(place)) as own:
 
-        def compare(what: str, ids: list[str], reply_limit: float) -> bool:
+        def compare(what: str, ids: list[str], reply_limit: float) -> None:
             to_answer, to_ack = cycle(ids), cycle(ids)
             sides: dict[str, Callable[[], object]] = {
                 "send": lambda: own.call("send", to=own.id, text=TEXT),
@@ -51,17 +51,17 @@ def follows(base: Path) -> bool:
             wall = in_blocks(sides, ROUNDS, [pid])
             print(f"{what}: " + "; ".join(f"{name} {ms(found)}" for name, found in wall.items()))
             limits = {"reply": reply_limit, "ack": TARGET}
-            met = [at_most(f"{name} / send", ratio(wall[name], wall["send"]), limits[name]) for name in limits]
+            for name in limits:
+                at_most(f"{name} / send, {what}", ratio(wall[name], wall["send"]), limits[name])
             if (state := own.call("message", id=ids[0])["state"]) != "replied":
                 raise RuntimeError(f"a message with a reply is {state}")
-            return all(met)
 
-        met = compare("new mail", [own.send(own.id) for _ in range(ROUNDS + 10)], TARGET)
+        compare("new mail", [own.send(own.id) for _ in range(ROUNDS + 10)], TARGET)
         backlog = [own.send(own.id) for _ in range(BACKLOG)]
-        return compare(f"the oldest of {BACKLOG} unread", backlog, OLDEST_LIMIT) and met
+        compare(f"the oldest of {BACKLOG} unread", backlog, OLDEST_LIMIT)
 
 
-def receipts(base: Path) -> bool:
+def receipts(base: Path) -> None:
     """What became of one of a million messages."""
     state = str(base / "state")
     store = Store(f"{state}/node.db")
@@ -84,10 +84,10 @@ def receipts(base: Path) -> bool:
     index.close()
     store.close()
     print(f"a receipt among {RECORDS} messages: {ms(times)}")
-    return at_most("a receipt", statistics.median(times) * 1e3, RECEIPT_TARGET_MS, "ms")
+    at_most("a receipt", statistics.median(times) * 1e3, RECEIPT_TARGET_MS, "ms")
 
 
-def turns(base: Path) -> bool:
+def turns(base: Path) -> None:
     """The end of a turn in which a subagent has read none of its mail, while others go on sending."""
     place = unlimited_place(base, "vm")
     with place.running() as pid, closing(Sender(place)) as others, closing(Sender(place, others.id)) as own:
@@ -114,7 +114,7 @@ def turns(base: Path) -> bool:
     if (count := mailbox.read_bytes().count(b"\n")) != LEFT:
         raise RuntimeError(f"the session got {count} of its subagent's {LEFT} messages")
     print(f"the end of a turn with {LEFT} unread messages: {took_s:.2f} s; sends to others meanwhile: {ms(meanwhile)}")
-    return at_most("the end of a turn", took_s, TURN_TARGET_S, "s")
+    at_most("the end of a turn", took_s, TURN_TARGET_S, "s")
 
 
 def _id(number: int) -> str:

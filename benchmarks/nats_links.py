@@ -55,10 +55,10 @@ def _configure(cluster: Any, views: dict[NodePlace, list[NodePlace]]) -> None:
     cluster.start([address(place.name) for place in views])
 
 
-def sends(base: Path) -> bool:
+def sends(base: Path) -> None:
     """A send to ``id@node`` through one server and through two, beside the same over ZeroMQ."""
     if (cluster := _cluster(base)) is None:
-        return True
+        return
     zmq_from, zmq_to, listen = NodePlace(base, "zfrom"), NodePlace(base, "zto"), free_address()
     keys = zmq_to.configure("zto", listen), zmq_from.configure("zto")
     zmq_to.trust("zfrom", keys[1], "linked", more=TALK)
@@ -75,14 +75,14 @@ def sends(base: Path) -> bool:
             sides[name] = partial(must, stack.enter_context(here.connect_agent()), frame)
         wall = in_blocks(sides, SEND_ROUNDS, pids)
     print(f"ZeroMQ: {ms(wall['ZeroMQ'])}\nNATS, one server: {ms(wall['one server'])}; two: {ms(wall['two'])}")
-    met = at_most("through one server / ZeroMQ", ratio(wall["one server"], wall["ZeroMQ"]), SEND_TARGET)
-    return at_most("through two servers / ZeroMQ", ratio(wall["two"], wall["ZeroMQ"]), SEND_TARGET) and met
+    at_most("through one server / ZeroMQ", ratio(wall["one server"], wall["ZeroMQ"]), SEND_TARGET)
+    at_most("through two servers / ZeroMQ", ratio(wall["two"], wall["ZeroMQ"]), SEND_TARGET)
 
 
-def lookups(base: Path) -> bool:
+def lookups(base: Path) -> None:
     """A bare name among 5 and 50 real nodes that all know each other, and what it costs each process."""
     if (cluster := _cluster(base)) is None:
-        return True
+        return
     others = [NodePlace(base, f"box{number}") for number in range(max(VIEWS) - 1)]
     askers = {NodePlace(base, f"view{size}"): others[: size - 1] for size in VIEWS}
     with cluster, ExitStack() as stack:
@@ -116,7 +116,6 @@ def lookups(base: Path) -> bool:
         for name, now in _cpu_s(groups).items():
             memory = statistics.mean(map(memory_mib, groups[name]))
             print(f"idle, {name}: {(now - before[name]) / IDLE_S:.2%} of a core, {memory:.0f} MiB a process")
-    return True
 
 
 def _cpu_s(groups: dict[str, list[int]]) -> dict[str, float]:

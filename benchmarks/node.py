@@ -46,7 +46,7 @@ JETSTREAM, REDIS = "NATS JetStream", "Redis Streams"
 # ---- one filing over a link
 
 
-def link(base: Path) -> bool:
+def link(base: Path) -> None:
     """A ``comm.file`` over a loopback link with CURVE, up to the answer after the sync; beside ``Outbox.send``.
 
     Asked straight over the link, by a link delivery in this process: as sot-comm specifies it, which is judged, and
@@ -99,13 +99,13 @@ def link(base: Path) -> bool:
     print(f"Outbox.send: {ms(wall['send'])}; comm.file over the link: {ms(wall['link'])}")
     for side, words in (("with ID", "with a message ID"), ("socket", "by the linked box's socket")):
         print(f"  {words}: {ms(wall[side])}, {ratio(wall[side], wall['send']):.2f} x")
-    return at_most("over the link / durable send", ratio(wall["link"], wall["send"]), LINK_LIMIT)
+    at_most("over the link / durable send", ratio(wall["link"], wall["send"]), LINK_LIMIT)
 
 
 # ---- many clients of one mailbox
 
 
-def many(base: Path) -> bool:
+def many(base: Path) -> None:
     """64 connections, each with one message under way for the same mailbox; beside one connection, and brokers.
 
     All the clients are one thread of this process, and the brokers' are the same loop (:mod:`benchmarks.brokers`). The
@@ -146,10 +146,10 @@ def many(base: Path) -> bool:
             theirs = stack.enter_context(brokers.redis(program, base / "redis", CLIENTS))
             added = brokers.redis_message(text)
             sides[REDIS] = partial(brokers.load, theirs, lambda *_: added, brokers.of_redis, SECONDS)
-        return _compared(node, pid, sides)
+        _compared(node, pid, sides)
 
 
-def _compared(node: NodePlace, pid: int, sides: dict[str, Callable[[], float]]) -> bool:
+def _compared(node: NodePlace, pid: int, sides: dict[str, Callable[[], float]]) -> None:
     """Measure the sides alternately, each from an idle node, and compare their medians."""
     rates: dict[str, list[float]] = {name: [] for name in sides}
     counted = dict.fromkeys(("node", "with IDs"), (0, 0))
@@ -169,18 +169,17 @@ def _compared(node: NodePlace, pid: int, sides: dict[str, Callable[[], float]]) 
     print(
         f"  with message IDs: {middle['with IDs']:.0f} messages/s; to an address: {middle['addressed']:.0f} messages/s"
     )
-    met = at_least(f"{CLIENTS} clients / one", middle["node"] / middle["one"], MANY_TARGET)
+    at_least(f"{CLIENTS} clients / one", middle["node"] / middle["one"], MANY_TARGET)
     for name, words in (("node", "messages / sync"), ("with IDs", "with message IDs, messages / sync or commit")):
         lines, syncs = counted[name]
-        met = at_least(words, lines / syncs, LINES_PER_SYNC) and met
+        at_least(words, lines / syncs, LINES_PER_SYNC)
     for name in (JETSTREAM, REDIS):
         if theirs := middle.get(name):
             ratios = f"the node {middle['node'] / theirs:.2f} x, to an address {middle['addressed'] / theirs:.2f} x"
             print(f"{name}, {CLIENTS} clients: {theirs:.0f} messages/s; {ratios}")
     if theirs := middle.get(JETSTREAM):
-        met = at_least(f"the node / {JETSTREAM}", middle["node"] / theirs, JETSTREAM_LIMIT) and met
-        met = at_least(f"to an address / {JETSTREAM}", middle["addressed"] / theirs, ADDRESSED_LIMIT) and met
-    return met
+        at_least(f"the node / {JETSTREAM}", middle["node"] / theirs, JETSTREAM_LIMIT)
+        at_least(f"to an address / {JETSTREAM}", middle["addressed"] / theirs, ADDRESSED_LIMIT)
 
 
 BENCHMARKS = (link, many)

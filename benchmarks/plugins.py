@@ -46,7 +46,7 @@ class Plugin:
         return self.bell if box.host else None
 
 
-def facade(base: Path) -> bool:
+def facade(base: Path) -> None:
     """One hook of four plugins that all answer, no I/O."""
     del base
     own = [Plugin() for _ in range(PLUGINS)]
@@ -76,7 +76,7 @@ def facade(base: Path) -> bool:
         f"sotbus_wake of {PLUGINS} plugins: façade {us(ours)}, {us(ours, PLUGINS)} a plugin; "
         f"pluggy's relay {us(relays)}; by hand {us(bare)}"
     )
-    return at_most("façade / pluggy's relay", ratio(ours, relays), 25.0)
+    at_most("façade / pluggy's relay", ratio(ours, relays), 25.0)
 
 
 def us(rounds: list[float], plugins: int = 1) -> str:

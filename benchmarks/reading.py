@@ -21,7 +21,7 @@ SHORT, LONG = 1_000, sized(1_000_000, 2_000)
 ROUNDS = sized(60, 2)
 
 
-def polls(base: Path) -> bool:
+def polls(base: Path) -> None:
     readers: dict[int, tuple[Client, str]] = {}
     for lines in (SHORT, LONG):
         reader = client(base, f"reader{lines}")
@@ -46,7 +46,7 @@ def polls(base: Path) -> bool:
         long.append(one_new(LONG))
         short.append(one_new(SHORT))
     print(f"poll of one new message: {LONG:,} lines {ms(long)}; {SHORT:,} lines {ms(short)}")
-    return at_most("long / short", ratio(long, short), 2.0)
+    at_most("long / short", ratio(long, short), 2.0)
 
 
 def poll(reader: Client, handle: str, expected: int) -> None:
@@ -61,7 +61,7 @@ def poll(reader: Client, handle: str, expected: int) -> None:
 MAX_MB = 64
 
 
-def whole(base: Path) -> bool:
+def whole(base: Path) -> None:
     """``unread``, a first ``poll`` and ``prune`` of a million lines, beside a loop that only parses each of them."""
     reader = client(base, "reader")
     handle = join.join(reader).handle
@@ -74,7 +74,6 @@ def whole(base: Path) -> bool:
         "SOT_COMM_HOME": reader.folder.root,
         "SOT_COMM_SELF_FILE": str(base / "comm" / "self" / "pin-reader.txt"),
     }
-    met = True
     for words, most in ((("unread",), 0.3), (("poll",), 0.75), (("prune", "--yes"), 0.5)):
         command = [str(Path(sys.executable).parent / "sotbus"), *words]
         start, peak_mb = time.perf_counter(), 0.0
@@ -86,11 +85,10 @@ def whole(base: Path) -> bool:
         if process.returncode:
             raise subprocess.CalledProcessError(process.returncode, command)
         print(f"{' '.join(words)}: {took:.2f} s, {peak_mb:.0f} MB")
-        met = at_most(f"{words[0]} / parsing", took / parsing, most) and met
-        met = at_most(f"{words[0]}, memory", peak_mb, MAX_MB, "MB") and met
+        at_most(f"{words[0]} / parsing", took / parsing, most)
+        at_most(f"{words[0]}, memory", peak_mb, MAX_MB, "MB")
     if os.path.getsize(reader.folder.inbox(handle)) != LONG - 1 + len(line):
         raise RuntimeError("the poll and the prune have left more than the last message")
-    return met
 
 
 BENCHMARKS = (polls, whole)

@@ -25,7 +25,7 @@ SLACK_S = 1.0
 """What a touch may take over its lock bound: reading and writing the registry, on a noisy machine."""
 
 
-def big(base: Path) -> bool:
+def big(base: Path) -> None:
     me = client(base, "big")
     handle = join.join(me).handle
     add_copies(Path(me.folder.registry), handle, HANDLES)
@@ -53,11 +53,11 @@ def big(base: Path) -> bool:
             [sys.executable, "-m", "benchmarks.registry", str(base)], capture_output=True, text=True, check=True
         ).stdout
     answered, done = (float(word) for word in held.split())
-    met = at_most("with the lock held by another, the send is answered after", answered, 1.0, "s")
-    return at_most("and its touch gives up after", done - answered, me.settings.touch_wait_s + SLACK_S, "s") and met
+    at_most("with the lock held by another, the send is answered after", answered, 1.0, "s")
+    at_most("and its touch gives up after", done - answered, me.settings.touch_wait_s + SLACK_S, "s")
 
 
-def joins(base: Path) -> bool:
+def joins(base: Path) -> None:
     """400 new sessions, each a process with a project of its own, join while the others start and a node runs."""
     projects = [base / f"project-{number}" for number in range(JOINS)]
     for project in projects:
@@ -87,7 +87,6 @@ def joins(base: Path) -> bool:
     print(f"  {refusals.read_text().count('warning: ')} warnings, such as that the node was too busy to answer")
     if not joined == listed == JOINS:
         raise RuntimeError(f"joins failed: {refusals.read_text()[-600:]}")
-    return True
 
 
 def environ_of(base: Path) -> dict[str, str]:

@@ -15,7 +15,7 @@ ROUNDS = sized(3000, 10)
 TEXT = "x" * 200
 
 
-def durable(base: Path) -> bool:
+def durable(base: Path) -> None:
     """Verified sender, live recipient, lock, append, sync; beside open, flock, write, fdatasync, close."""
     sender = client(base, "gamma")
     join.join(sender)
@@ -53,7 +53,7 @@ def durable(base: Path) -> bool:
 
     sends, bares = paired(send, bare, ROUNDS)
     print(f"durable send: {ms(sends)}; bare loop: {ms(bares)}")
-    met = at_most("durable send / bare loop", ratio(sends, bares), RegressionLimit(1.5))
+    at_most("durable send / bare loop", ratio(sends, bares), RegressionLimit(1.5))
     again, checks = paired(send, checked, ROUNDS)
     print(f"  against a bare loop with the lock file, name checks and torn-tail check: {ratio(again, checks):.2f} x")
     wholes, bares = paired(whole, bare, ROUNDS // 5)
@@ -62,7 +62,6 @@ def durable(base: Path) -> bool:
     print(
         f"the same with the sender verified again each time: {ms(wholes)}, {ratio(wholes, bares):.2f} x the bare loop"
     )
-    return met
 
 
 BENCHMARKS = (durable,)

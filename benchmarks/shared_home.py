@@ -38,7 +38,7 @@ LIMIT = RegressionLimit(1.9)
 READER = "reader"
 
 
-def sends(_: Path) -> bool:
+def sends(_: Path) -> None:
     """Sends to one inbox through ``Outbox.send``; skipped where no guest can be booted."""
     sys.path.append(str(TESTS))
     try:
@@ -50,19 +50,19 @@ def sends(_: Path) -> bool:
                 tool(name)
         except LabError as error:
             skip(f"sends on NFS ({error})", "user-mode-linux, kmod, e2fsprogs and iproute2")
-            return True
+            return
         with ExitStack() as owned:
             try:
                 lab = owned.enter_context(Lab())
             except LabError as error:
                 skip(f"sends on NFS ({error})", "a machine that boots the guest kernel")
-                return True
-            return _measured(lab)
+                return
+            _measured(lab)
     finally:
         sys.path.remove(str(TESTS))
 
 
-def _measured(lab: Any) -> bool:
+def _measured(lab: Any) -> None:
     shared = lab.new_folder()
     lab.box("a").call("benchmarks.shared_home:join_as", shared=shared, name=READER)
     jobs = [lab.box(name).start("benchmarks.shared_home:work", shared=shared, name=name) for name in ("a", "b")]
@@ -78,7 +78,7 @@ def _measured(lab: Any) -> bool:
     one = run("pairs", PAIRS_S, 1)[0]
     print(f"one box: send {ms(one['send_s'])}; bare loop with both locks {ms(one['bare_s'])}")
     ratio = statistics.median(one["send_s"]) / statistics.median(one["bare_s"])
-    met = at_most("durable send / bare loop, one box", ratio, LIMIT)
+    at_most("durable send / bare loop, one box", ratio, LIMIT)
     checked = statistics.median(one["send_s"]) / statistics.median(one["checked_s"])
     print(f"  against a bare loop that also refuses delegations and checks for a torn tail: {checked:.2f} x")
     for what in ("send", "bare"):
@@ -90,7 +90,7 @@ def _measured(lab: Any) -> bool:
     rounds = [{what: run(what, ROUND_S, 2) for what in ("send", "bare")} for _ in range(ROUNDS + 1)][1:]
     rates = {what: statistics.median(_rate(one[what]) for one in rounds) for what in ("send", "bare")}
     print(f"two boxes at once: {rates['send']:.0f} sends/s; bare loop with both locks: {rates['bare']:.0f}/s")
-    met = at_most("durable send / bare loop, two boxes", rates["bare"] / rates["send"], LIMIT) and met
+    at_most("durable send / bare loop, two boxes", rates["bare"] / rates["send"], LIMIT)
     for what in ("send", "bare"):
         sides = [side for one in rounds for side in one[what]]
         counts = [[side["count"] for side in one[what]] for one in rounds]
@@ -101,7 +101,6 @@ def _measured(lab: Any) -> bool:
             f"longest wait {max(side['longest_s'] for side in sides):.2f} s, "
             f"{sum(side['failed'] for side in sides)} of {sum(map(sum, counts))} failed at the bound of {BOUND_S:g} s"
         )
-    return met
 
 
 def _rate(sides: list[dict[str, Any]]) -> float:

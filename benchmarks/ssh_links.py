@@ -30,11 +30,11 @@ def _sshd(base: Path, far: NodePlace) -> Any:
     return Sshd(base / "sshd", far.own_environ)
 
 
-def sends(base: Path) -> bool:
+def sends(base: Path) -> None:
     """A send to ``id@node`` over ssh, from the end that dials and from the one that accepts, beside ZeroMQ."""
     zmq_hub, zmq_spoke, hub, spoke = (NodePlace(base, host) for host in ("zhub", "zspoke", "hub", "spoke"))
     if (sshd := _sshd(base, hub)) is None:
-        return True
+        return
     from sotbus_ssh.address import SshAddress
 
     with sshd, ExitStack() as stack:
@@ -60,10 +60,8 @@ def sends(base: Path) -> bool:
                 sides[f"{transport} {way}"] = partial(must, stack.enter_context(here.connect_agent()), frame)
         wall = in_blocks(sides, SEND_ROUNDS, pids)
     print("\n".join(f"{name}: {ms(times)}" for name, times in wall.items()))
-    met = [
-        at_most(f"ssh / ZeroMQ, {way}", ratio(wall[f"ssh {way}"], wall[f"ZeroMQ {way}"]), SEND_TARGET) for way in ways
-    ]
-    return all(met)
+    for way in ways:
+        at_most(f"ssh / ZeroMQ, {way}", ratio(wall[f"ssh {way}"], wall[f"ZeroMQ {way}"]), SEND_TARGET)
 
 
 BENCHMARKS = (sends,)

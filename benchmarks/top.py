@@ -27,7 +27,7 @@ WARM_S = sized(12.0, 0.1)
 MEASURED_S = sized(30.0, 0.2)
 
 
-def busy(base: Path) -> bool:
+def busy(base: Path) -> None:
     """1,000 sessions get 100 messages a second, in turn. top runs in an 80 x 24 pseudo-terminal.
 
     Each session reads its mail half a second later, except for every 20th, which never does.
@@ -87,7 +87,7 @@ def busy(base: Path) -> bool:
         f"{SESSIONS} sessions, {PER_S} messages/s: {refreshes} refreshes in {MEASURED_S:g} s, the node at {whole:.0f} %"
     )
     print(f"top itself {own:.1f} % of a core; the node {share:.1f} % for it ({each_s * 1000:.0f} ms for each refresh)")
-    return at_most("top and its share of the node", own + share, 10, "% of a core")
+    at_most("top and its share of the node", own + share, 10, "% of a core")
 
 
 BENCHMARKS = (busy,)

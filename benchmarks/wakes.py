@@ -37,7 +37,7 @@ MEASURED_S = sized(60.0, 0.1)
 """Long enough to include the tasks that run once a minute."""
 
 
-def woken(base: Path) -> bool:
+def woken(base: Path) -> None:
     """Measure from the end of a send to the exit of ``sotbus hook wait``, which wakes its session.
 
     A send to an address passes through the node. A plain send to ``@handle`` does not, so the node must notice it.
@@ -48,8 +48,8 @@ def woken(base: Path) -> bool:
         addressed = [send_to_wake(place) for _ in range(ROUNDS)]
         plain = [_plain_send_to_wake(place) for _ in range(ROUNDS)]
     print(f"woken after a send to an address: {ms(addressed)}; after a plain send to a handle: {ms(plain)}")
-    met = at_most("to an address, median", median(addressed) * 1e3, WOKEN_MS, "ms")
-    return at_most("to a handle, median", median(plain) * 1e3, WOKEN_MS, "ms") and met
+    at_most("to an address, median", median(addressed) * 1e3, WOKEN_MS, "ms")
+    at_most("to a handle, median", median(plain) * 1e3, WOKEN_MS, "ms")
 
 
 def _plain_send_to_wake(place: NodePlace) -> float:
@@ -113,7 +113,7 @@ print(run("hook", "wait", "--harness", "claude").returncode, flush=True)
 """A harness with one session, and its watcher."""
 
 
-def backlog(base: Path) -> bool:
+def backlog(base: Path) -> None:
     """Measure what unread mail costs the node, and a send to another session, beside a node that has none.
 
     First one session that cannot be woken has thousands of messages. Then 1,000 sessions of Claude Code have one each:
@@ -124,28 +124,27 @@ def backlog(base: Path) -> bool:
         clear_pid, clear_sock, (alone,) = stack.enter_context(_node_with_sessions(clear, 1))
         pid, sock, (other, *stuck) = stack.enter_context(_node_with_sessions(loaded, 1 + SESSIONS))
 
-        def compare(what: str, most: float) -> bool:
+        def compare(what: str, most: float) -> None:
             sides = {"clear": partial(_send, clear_sock, alone), "loaded": partial(_send, sock, other)}
             wall = in_blocks(sides, SENDS, (clear_pid, pid), blocks=20)
             print(f"a send beside no unread mail: {ms(wall['clear'])}; beside {what}: {ms(wall['loaded'])}")
             print(f"  ratio of the means: {sum(wall['loaded']) / sum(wall['clear']):.2f} x")
-            return at_most("ratio of the medians", ratio(wall["loaded"], wall["clear"]), most)
+            at_most(f"ratio of the medians beside {what}", ratio(wall["loaded"], wall["clear"]), most)
 
         for _ in range(UNREAD):
             _send(sock, stuck[0])
         _until_refused(loaded, stuck[:1], NO_WAKER)
-        met = [compare(f"{UNREAD} unread messages of one session", 1.1)]
+        compare(f"{UNREAD} unread messages of one session", 1.1)
         for status, why, what in (("idle", NO_WAKER, "unreachable"), ("busy", BUSY, "busy")):
             report_status(loaded, status)
             for address in stuck:
                 _send(sock, address)
             _until_refused(loaded, stuck, why)
-            met.append(compare(f"{SESSIONS} {what} sessions with unread mail", 1.2))
+            compare(f"{SESSIONS} {what} sessions with unread mail", 1.2)
             time.sleep(WARM_S)
             before = cpu_s(pid)
             time.sleep(MEASURED_S)
-            met.append(at_most("the node", 100 * (cpu_s(pid) - before) / MEASURED_S, 2, "% of a core"))
-    return all(met)
+            at_most(f"the node with {what} sessions", 100 * (cpu_s(pid) - before) / MEASURED_S, 2, "% of a core")
 
 
 @contextmanager

@@ -45,16 +45,15 @@ NOT_COPIED = ("turn/", "messages.db ")
 """Subagents' mailboxes, which last two days, are not copied; so the index lacks a row for each."""
 
 
-def years(base: Path) -> bool:
+def years(base: Path) -> None:
     fresh, old = unlimited_place(base, "new"), unlimited_place(base, "old")
     day = _checked_day(old)
-    met, reached = True, 2
+    reached = 2
     for days, most in AGES:
         day.repeat(range(reached, days))
         reached = days
         print(f"after {days} days:")
-        met = _compare(fresh, old, most) and met
-    return met
+        _compare(fresh, old, days, most)
 
 
 def _checked_day(place: NodePlace) -> Day:
@@ -104,14 +103,11 @@ class _Use:
         }
 
 
-def _compare(fresh: NodePlace, old: NodePlace, most: float) -> bool:
-    met = True
-
+def _compare(fresh: NodePlace, old: NodePlace, days: int, most: float) -> None:
     def judge(what: str, aged: list[float], new: list[float], unit: str = "ms", scale: float = 1e3) -> None:
-        nonlocal met
-        figures = f"{statistics.median(aged) * scale:.2f} / {statistics.median(new) * scale:.2f} {unit}"
+        print(f"  {what}: {statistics.median(aged) * scale:.2f} / {statistics.median(new) * scale:.2f} {unit}")
         limit = max(most, LIVE_LIST_LIMIT) if what == LIVE_LIST else most
-        met = at_most(f"{what}, {figures}", ratio(aged, new), limit) and met
+        at_most(f"{what}, after {days} days / fresh", ratio(aged, new), limit)
 
     with ExitStack() as opened:
         uses = {"aged": _Use(old, opened), "new": _Use(fresh, opened)}
@@ -132,7 +128,6 @@ def _compare(fresh: NodePlace, old: NodePlace, most: float) -> bool:
         _check_lists(uses["aged"])
     starts = [[_start_s(place) for place in (old, fresh)] for _ in range(STARTS)]
     judge("node start-up", [pair[0] for pair in starts], [pair[1] for pair in starts])
-    return met
 
 
 def _check_lists(use: _Use) -> None:
@@ -157,7 +152,7 @@ def _start_s(place: NodePlace) -> float:
             return time.perf_counter() - begun
 
 
-def prune(base: Path) -> bool:
+def prune(base: Path) -> None:
     """What is left of a year after each kind of prune. With the unread mail, only the last week may be."""
     place = unlimited_place(base, "vm")
     Day(place, live_a_day(place, DAY)).repeat(range(1, AGES[0][0]))
@@ -174,7 +169,6 @@ def prune(base: Path) -> bool:
     left = {kind: count for kind, count in stages[-1].items() if count > 15 * (len(DAY) + 1)}
     if left.keys() - of_listed_handles or left.get("messages.db messages", 0) > stages[0]["messages.db messages"] / 2:
         raise RuntimeError(f"prune has left {left}")
-    return True
 
 
 BENCHMARKS = (years, prune)
