@@ -19,7 +19,7 @@ from sotbus.machine import confinement
 from sotbus.machine.mounts import find_mount, of_mount
 from sotbus.machine.processes import environ_at_start
 from sotbus.node.config import DATABASE
-from sotbus.node.store.database import check_folder, make_folder, network_mount
+from sotbus.node.store.database import check_folder, make_folder, network_mount, was_last_used_here
 from sotbus.plugin.harnesses import is_configured
 from sotbus.plugin.manager import Plugins
 from sotbus.setup import batch_systems, defaults, drop_ins, launch, node_variables, systemd
@@ -197,6 +197,11 @@ def _new_state(plan: SetupPlan, node: NodeControl, environ: Mapping[str, str], w
                 f"the node has mail in {current}",
                 hint=f"run 'sotbus node stop', move that folder to {wanted}, and try again",
             )
+    elif not node.config.node_state and network_mount(current, mounts) and was_last_used_here(current):
+        plan.notes.append(
+            f"The node's mail stays in {current}, which is on a network mount. To move it to a local disk: run 'sotbus "
+            "node stop', move that folder to DIR, and run 'sotbus setup --state DIR'."
+        )
     elif not node.config.node_state and network_mount(current, mounts):
         wanted = propose_state(own_user(node.config, node.box.declared_host), mounts)
         if os.path.dirname(wanted) == STATE_FALLBACK:

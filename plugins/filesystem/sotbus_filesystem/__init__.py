@@ -43,6 +43,9 @@ class NetworkFileSystem(api.FileSystem):
             *("cifs", "smb3", "smbfs", "ncpfs", "afs", "coda", "9p", "ceph", "ocfs2", "gfs2"),
             *("pvfs2", "orangefs", "fuse.sshfs", "fuse.glusterfs", "fuse.ceph-fuse", "fuse.s3fs"),
             *("fuse.rclone", "fuse.davfs", "fuse.gcsfuse", "fuse.juicefs", "fuse.curlftpfs", "fuse.mfs"),
+            *("wekafs", "panfs", "dvs", "cvfs", "snfs", "acfs", "ibrix", "fhgfs", "gfs", "auristorfs", "ncp"),
+            *("glusterfs", "davfs", "sshfs", "fuse.daos", "fuse.quobyte", "fuse.lizardfs", "fuse.moosefs"),
+            *("fuse.seaweedfs", "fuse.alluxio-fuse", "afpfs", "webdav"),
         ]
     )
     network = True

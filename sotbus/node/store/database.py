@@ -17,7 +17,7 @@ from urllib.parse import quote
 from sotbus.comm.folder import OTHERS, PRIVATE_FILE, PRIVATE_FOLDER, sync_folder
 from sotbus.comm.mailbox.state_folder import state_path
 from sotbus.errors import ConfigError, SotbusError
-from sotbus.files import open_regular
+from sotbus.files import first_line, open_regular
 from sotbus.machine import mounts
 from sotbus.machine.mounts import find_mount
 from sotbus.machine.processes import start_ticks
@@ -181,8 +181,8 @@ def state_folder(environ: Mapping[str, str], configured: str | None, mountinfo: 
     :param configured: the config's ``node.state``, if set. It is accepted even on a network mount.
     :param mountinfo: the text of proc_pid_mountinfo(5), or None if it is unreadable. The disk then counts as local.
 
-    *Errors*: :class:`ConfigError` if the default folder is on a network mount, or there is no home folder. It tells the
-    user to set ``node.state``.
+    *Errors*: :class:`ConfigError` if the default folder is on a network mount, unless :func:`was_last_used_here`, or
+    if there is no home folder. It tells the user to set ``node.state``.
     """
     path = state_path(environ, configured)
     if configured:
@@ -192,7 +192,7 @@ def state_folder(environ: Mapping[str, str], configured: str | None, mountinfo: 
             "no home folder for the node's state; set node.state in the config to a folder on a local disk"
         )
     mount = network_mount(path, mountinfo)
-    if mount is not None:
+    if mount is not None and not was_last_used_here(path):
         raise ConfigError(
             f"the state folder {path} is on a network mount ({mount.fstype} {mount.source} on {mount.point}); set "
             "node.state in the config to a folder on a local disk. Do not use a temporary folder: it holds unread "
@@ -209,6 +209,15 @@ def network_mount(path: str, mountinfo: str | None) -> Mount | None:
     """
     mount = find_mount(os.path.realpath(path), mountinfo) if mountinfo is not None else None
     return mount if mounts.of_mount(mount).network else None
+
+
+def was_last_used_here(folder: str) -> bool:
+    """Check whether this host was the last to open the database in a state folder.
+
+    An older release may have taken a network file system for a local disk. The folder then stays with that one host.
+    """
+    holder = (first_line(f"{folder}/node.db.lock") or "").removesuffix(BRIEF)
+    return holder.endswith(f", on {os.uname().nodename}") and os.path.exists(f"{folder}/node.db")
 
 
 def make_folder(path: str) -> None:

@@ -44,7 +44,7 @@ def box_on(folder: Folder, mount: str, declares: str | None = None, machine: str
     return box
 
 
-@pytest.mark.parametrize("mount", [LUSTRE, GPFS, CEPHFS, NFS3_MOUNT, "wekafs default rw", OVERLAY])
+@pytest.mark.parametrize("mount", [LUSTRE, GPFS, CEPHFS, NFS3_MOUNT, "wekafs default rw", "newfs default rw", OVERLAY])
 def test_only_a_declaration_gives_two_boxes_one_lock_manager(folder: Folder, mount: str) -> None:
     assert gate.own_identity(folder.folder, box_on(folder, mount)) == f"none@{MACHINE}"
     for machine in (MACHINE, OTHER):
@@ -121,7 +121,7 @@ def test_on_gpfs_the_lock_is_also_an_fcntl_lock(folder: Folder, mount: str, wait
         assert gets(exclusive=False) is not waits
 
 
-@pytest.mark.parametrize("mount", [LUSTRE, GPFS, "wekafs default rw", OVERLAY])
+@pytest.mark.parametrize("mount", [LUSTRE, GPFS, "wekafs default rw", "newfs default rw", OVERLAY])
 def test_a_declared_mount_counts_as_shared_everywhere(folder: Folder, mount: str) -> None:
     box = box_on(folder, mount, name(mount))
     kind = mounts.of_mount(box.mount_of(folder.folder.root))

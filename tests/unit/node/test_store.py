@@ -425,6 +425,21 @@ def test_a_state_folder_on_a_network_mount_is_refused_with_the_setting_to_name_a
         state_folder(environ, None, NFS.format("/far"))
 
 
+@pytest.mark.parametrize("fstype", ["wekafs", "panfs", "dvs", "cvfs", "fuse.daos", "fuse.quobyte"])
+def test_a_cluster_file_system_is_a_network_mount(fstype):
+    with pytest.raises(ConfigError, match=f"network mount .{fstype}"):
+        state_folder({"HOME": "/far"}, None, NFS.format("/far").replace("nfs4", fstype))
+
+
+def test_a_database_on_a_network_mount_keeps_opening_only_on_the_host_that_used_it(tmp_path, monkeypatch):
+    environ, mountinfo = {"XDG_STATE_HOME": str(tmp_path)}, NFS.format(tmp_path).replace("nfs4", "wekafs")
+    Store(f"{tmp_path}/sotbus/node.db").close()
+    assert state_folder(environ, None, mountinfo) == f"{tmp_path}/sotbus"
+    monkeypatch.setattr(os, "uname", lambda: os.uname_result(("Linux", "login2", "", "", "")))
+    with pytest.raises(ConfigError, match=r"node\.state"):
+        state_folder(environ, None, mountinfo)
+
+
 def test_a_configured_state_folder_is_taken_as_it_is(tmp_path: Path) -> None:
     assert state_folder({"HOME": "/far"}, "/var/lib/sotbus", NFS.format("/far")) == "/var/lib/sotbus"
     assert state_folder({"HOME": "/far"}, "/far/state", NFS.format("/far")) == "/far/state"
