@@ -17,7 +17,7 @@ from sotbus.doctor.prove import round_trip
 from sotbus.errors import EX_FAILED, SotbusError, UsageError
 from sotbus.link import pool, pool_steps
 from sotbus.machine import system
-from sotbus.setup import agent_steps, libraries, node_steps, trial_steps
+from sotbus.setup import agent_steps, kept_host_name, libraries, node_steps, trial_steps
 from sotbus.setup.control import NodeControl
 from sotbus.setup.plan import SetupPlan
 from sotbus.setup.record import SetupRecord
@@ -44,6 +44,7 @@ def run_setup(given: Namespace) -> int:
             pool_steps.remove(plan, node)
             node_steps.remove(plan, node)
             trial_steps.remove(plan, node)
+            kept_host_name.remove(plan)
         agent_steps.remove(plan, record)
         if not is_guest:
             libraries.remove(plan)
@@ -53,6 +54,7 @@ def run_setup(given: Namespace) -> int:
         record.systemd = record.systemd if given.systemd is None else given.systemd
         if not (libraries.install(plan) or is_guest):
             libraries.remove(plan)
+        kept_host_name.install(plan)
         agents = agent_steps.find_agents(plan)
         what = f"create the config file, the comm folder {node.client.folder.root} and ~/.local/bin/sotd, if missing"
         joins_pool = not is_guest and pool_steps.is_guest(node, given.pool)

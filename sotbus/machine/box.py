@@ -82,9 +82,9 @@ class Box:
 
         ``configured_machine_id`` is used only if the system has no machine ID (``/etc/machine-id``). ``$SOT_SELF_HOST``
         overrides ``declared_host``. ``$SOT_COMM_TEST_HOST``, which other programs' tests set, replaces the system's
-        host name.
+        host name. On macOS that is the one that setup has kept, if any.
         """
-        node = environ.get("SOT_COMM_TEST_HOST") or os.uname().nodename
+        node = environ.get("SOT_COMM_TEST_HOST") or system.kept_host_name() or os.uname().nodename
         raw = node.split(".", 1)[0]
         declared = environ.get("SOT_SELF_HOST") or raw.strip().lower()
         return cls(declared, raw, system.machine_id() or configured_machine_id, system.boot_id())

@@ -54,6 +54,9 @@ class System(Protocol):
     KNOWS_TCP_OWNER: bool
     """Whether :meth:`tcp_peer_uid` can ever tell."""
 
+    HOST_NAME_VARIES: bool
+    """Whether the host name changes with the network, so that setup must call :meth:`keep_host_name`."""
+
     MACHINE_ID_SOURCE: str
     """The source of :meth:`machine_id`, as it is named in messages."""
 
@@ -76,6 +79,12 @@ class System(Protocol):
         """Record the result of the self-test, for :meth:`may_run_node`. *Errors*: OSError."""
 
     # The machine
+
+    def kept_host_name(self) -> str:
+        """Return the host name that replaces the system's current one, or ``""``."""
+
+    def keep_host_name(self, name: str) -> None:
+        """Record the result of :meth:`kept_host_name`, if ``HOST_NAME_VARIES``. *Errors*: OSError."""
 
     def machine_id(self) -> str | None:
         """Return the ID that this machine keeps across boots, or None if it has none."""

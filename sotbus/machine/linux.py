@@ -25,6 +25,7 @@ SCRIPT_OPTIONS = "-IS"
 PACKAGES: tuple[str, ...] = ()
 IS_EXPERIMENTAL = IGNORES_CASE = False
 SHARES_FOLDERS = KNOWS_TCP_OWNER = True
+HOST_NAME_VARIES = False
 MACHINE_ID_SOURCE = "/etc/machine-id"
 INITIAL_PID_NAMESPACE = "4026531836"  # PROC_PID_INIT_INO
 MAX_SOCKET_PATH_BYTES = 107
@@ -61,6 +62,14 @@ def may_run_node() -> bool:
 
 
 def allow_node(is_allowed: bool) -> None:
+    pass
+
+
+def kept_host_name() -> str:
+    return ""
+
+
+def keep_host_name(name: str) -> None:
     pass
 
 

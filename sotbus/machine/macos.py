@@ -30,7 +30,7 @@ SOURCE = __file__
 PROC = "/proc"  # never read
 SCRIPT_OPTIONS = "-I"  # psutil is in site-packages
 PACKAGES: tuple[str, ...] = ("psutil",)
-IS_EXPERIMENTAL = IGNORES_CASE = True
+IS_EXPERIMENTAL = IGNORES_CASE = HOST_NAME_VARIES = True
 SHARES_FOLDERS = KNOWS_TCP_OWNER = False
 MACHINE_ID_SOURCE = "host UUID"
 INITIAL_PID_NAMESPACE = "darwin"  # macOS has no pid namespaces; this is sot-comm's word
@@ -62,29 +62,56 @@ The hard limit is "unlimited", but setrlimit(2) may refuse more than ``OPEN_MAX`
 sysctl ``kern.maxfilesperproc``.
 """
 
+TERMINAL_SLACK_S = 2.0
+"""How long after its start a process may still be opening its terminal."""
 
-def _passed_marker() -> str:
-    """Return the path of the file that records a passed self-test.
+PASSED, HOST_NAME = "self-test-passed", "host-name"
+
+_terminals_listed_s = 0.0
+
+
+def _own_file(name: str) -> str:
+    """Return the path of a file that setup writes about this Mac.
 
     It is named by the host UUID, since a Mac's host name changes with the network, and a home moves to the next Mac.
     """
-    return os.path.expanduser(f"~/Library/Application Support/sotbus/self-test-passed.{machine_id()}")
+    return os.path.expanduser(f"~/Library/Application Support/sotbus/{name}.{machine_id()}")
+
+
+def _write_own_file(name: str, text: str | None) -> None:
+    """Replace such a file atomically, or remove it if ``text`` is None."""
+    path = _own_file(name)
+    if text is None:
+        with suppress(FileNotFoundError):
+            os.unlink(path)
+        with suppress(OSError):
+            os.rmdir(os.path.dirname(path))
+        return
+    os.makedirs(os.path.dirname(path), 0o700, exist_ok=True)
+    with open(os.open(temp := f"{path}.{os.getpid()}", os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb", 0) as file:
+        file.write(os.fsencode(text))
+        os.fsync(file.fileno())
+    os.rename(temp, path)
 
 
 def may_run_node() -> bool:
-    return os.path.exists(_passed_marker())
+    return os.path.exists(_own_file(PASSED))
 
 
 def allow_node(is_allowed: bool) -> None:
-    path = _passed_marker()
-    if is_allowed:
-        os.makedirs(os.path.dirname(path), 0o700, exist_ok=True)
-        os.close(os.open(path, os.O_WRONLY | os.O_CREAT, 0o600))
-        return
-    with suppress(FileNotFoundError):
-        os.unlink(path)
-    with suppress(OSError):
-        os.rmdir(os.path.dirname(path))
+    _write_own_file(PASSED, "" if is_allowed else None)
+
+
+def kept_host_name() -> str:
+    try:
+        with open(_own_file(HOST_NAME), "rb") as file:
+            return os.fsdecode(file.readline().strip())
+    except OSError:
+        return ""
+
+
+def keep_host_name(name: str) -> None:
+    _write_own_file(HOST_NAME, f"{name}\n" if name else None)
 
 
 @cache
@@ -270,8 +297,16 @@ def _start(process: psutil.Process) -> int:
 
 
 def _terminal(process: psutil.Process) -> int:
-    """Return the device number of a process's controlling terminal, or 0."""
-    path = process.terminal()
+    """Return the device number of a process's controlling terminal, or 0.
+
+    psutil lists the terminals once, so its list is renewed for a process that may have a newer one.
+    """
+    global _terminals_listed_s
+    path, now_s = process.terminal(), time.time()
+    if not path and not process.create_time() + TERMINAL_SLACK_S < _terminals_listed_s <= now_s:
+        with suppress(KeyError, AttributeError):  # it is private
+            sys.modules["psutil._psposix"].get_terminal_map.cache_clear()
+        path, _terminals_listed_s = process.terminal(), now_s
     return os.stat(path).st_rdev if path and os.path.exists(path) else 0
 
 
@@ -281,5 +316,8 @@ def _process(pid: int) -> Iterator[psutil.Process]:
         yield psutil.Process(pid)
     except (psutil.NoSuchProcess, OverflowError, ValueError) as error:
         raise ProcessLookupError(errno.ESRCH, f"no such process: {pid}") from error
-    except psutil.Error as error:
+    except (psutil.Error, SystemError, OSError) as error:
+        # If macOS withholds arguments without an errno, psutil 7.2.2 raises SystemError, and older ones errno 0.
+        if isinstance(error, OSError) and error.errno:
+            raise
         raise PermissionError(errno.EPERM, f"process {pid} cannot be read") from error

@@ -47,8 +47,14 @@ MARK = "SOTBUS_SELF_TEST"
 
 CHILD = """\
 import fcntl, json, os, resource, runpy, socket, sys, termios
-system = runpy.run_path(sys.argv[1])
-fcntl.ioctl(2, termios.TIOCSCTTY, 0)
+def report(kind, error, trace):
+    while trace.tb_next:
+        trace = trace.tb_next
+    code = trace.tb_frame.f_code
+    print(f"{kind.__name__} in {code.co_name} ({os.path.basename(code.co_filename)}:{trace.tb_lineno})", flush=True)
+sys.excepthook = report
+system = runpy.run_path(sys.argv[2])
+fcntl.ioctl(int(sys.argv[1]), termios.TIOCSCTTY, 0)
 locked = open("locked", "w")
 fcntl.flock(locked, fcntl.LOCK_EX)
 system["allow_open_files"]()
@@ -61,7 +67,10 @@ client.connect("child.sock")
 client.sendall(json.dumps(own).encode() + b"\\n")
 sys.stdin.read()
 """
-"""The process that the checks examine. It loads the back end as a job's supervisor does, and describes itself."""
+"""The process that the checks examine. It loads the back end as a job's supervisor does, and describes itself.
+
+It never writes to its terminal: nobody reads that, and on macOS a process cannot exit until its output is read.
+"""
 
 
 class CheckFailed(Exception):
@@ -172,10 +181,11 @@ class _Trial:
         for fd in terminal:
             self._stack.callback(os.close, fd)
         process = subprocess.Popen(
-            [sys.executable, system.SCRIPT_OPTIONS, "-c", CHILD, system.SOURCE],
+            [sys.executable, system.SCRIPT_OPTIONS, "-c", CHILD, str(terminal[1]), system.SOURCE],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
-            stderr=terminal[1],
+            stderr=subprocess.DEVNULL,
+            pass_fds=[terminal[1]],
             cwd=self._folder,
             env=os.environ | {MARK: "1"},
             start_new_session=True,
@@ -184,7 +194,10 @@ class _Trial:
         self._stack.callback(process.kill)
         assert process.stdout is not None
         ready = select.select([listener.fileno(), process.stdout.fileno()], [], [], WAIT_S)[0]  # or the child's exit
-        _expect(listener.fileno() in ready, "a child process could not load the back end and describe itself")
+        if listener.fileno() not in ready:
+            why = os.read(process.stdout.fileno(), 200).decode(errors="replace").strip() if ready else "it hangs"
+            why = why if why and "/" not in why else "it has exited"
+            raise CheckFailed(f"a child process could not load the back end and describe itself: {why}")
         connection = self._stack.enter_context(listener.accept()[0])
         peer = runtime_folder.peer_credentials(connection)
         connection.settimeout(WAIT_S)

@@ -1,12 +1,16 @@
 """Simulated macOS: without a node, mail by handle works, and whatever needs a node says so."""
 
+import fcntl
 import json
 import os
 import struct
 import subprocess
+import termios
 import time
+from contextlib import ExitStack
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import psutil
 import pytest
@@ -168,6 +172,31 @@ def test_the_peer_of_a_socket_is_read_from_xucred(monkeypatch):
     options = {(0, 1, 76): struct.pack("IIh16I", 0, 501, 1, 20, *[0] * 15), (0, 2, 4): struct.pack("i", 777)}
     peer = runtime_folder.peer_credentials(SimpleNamespace(getsockopt=lambda *asked: options[asked]))
     assert (peer.pid, peer.uid, peer.gid) == (777, 501, 20)
+
+
+@pytest.mark.parametrize("error", [SystemError("a result with an exception set"), OSError(0, "Undefined error")])
+def test_arguments_that_macos_withholds_without_an_errno_are_unreadable(monkeypatch, error):
+    for name in ("cmdline", "environ"):
+        monkeypatch.setattr(psutil.Process, name, Mock(side_effect=error))
+    assert macos.arguments(os.getpid(), "", 4096) == []
+    with pytest.raises(PermissionError):
+        macos.environ(os.getpid(), "")
+
+
+def test_a_terminal_that_was_opened_after_psutil_listed_them_is_found():
+    with ExitStack() as stack:
+        for _round in range(2):
+            _, terminal = (stack.enter_context(open(fd, "rb", 0)) for fd in os.openpty())
+            child = stack.enter_context(
+                subprocess.Popen(
+                    ["sleep", "600"],
+                    stdin=terminal,
+                    start_new_session=True,
+                    preexec_fn=lambda: fcntl.ioctl(0, termios.TIOCSCTTY, 0),
+                )
+            )
+            stack.callback(child.kill)
+            assert int(macos.stat_fields(child.pid, "")[4]) == os.fstat(terminal.fileno()).st_rdev
 
 
 def test_the_simulation_withholds_what_only_linux_has(mac):

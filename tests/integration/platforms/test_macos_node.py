@@ -72,6 +72,7 @@ def test_setup_starts_the_node_after_its_self_test_and_agents_are_woken(mac, job
         ({"TEST_BROKEN": "gethostuuid"}, "host and boot UUID   FAILED: the host UUID cannot be read"),
         ({"TEST_BROKEN": "clock"}, "clocks               FAILED: the clock that counts sleep is off by 360"),
         ({"TEST_BROKEN": "cwd"}, "program and files    FAILED: RuntimeError in cwd ("),
+        ({"TEST_BROKEN": "child"}, "describe itself: RuntimeError in getrlimit ("),
     ],
 )
 def test_a_failed_self_test_prints_a_report_without_secrets_and_starts_nothing(mac, fault, line):
@@ -94,6 +95,38 @@ def test_a_self_test_that_fails_later_stops_the_node_until_one_passes(mac, job):
     assert mac.nodes() == []
     assert NO_NODE in mac.run("node", "restart", status=1)
     assert "started (pid" in mac.run("setup", "--yes")
+
+
+def test_the_host_name_is_kept_without_a_node_too(mac):
+    del mac.environ["SOT_SELF_HOST"]
+    mac.run("setup", "--yes", TEST_BROKEN="peer", TEST_HOST_NAME="Anns-Mac.local")
+    assert "-Anns-Mac" in mac.run("join", "--pid", str(os.getpid()), TEST_HOST_NAME="dhcp-7")
+
+
+@pytest.mark.slow
+def test_a_mac_keeps_the_host_name_that_setup_saw_until_it_is_renamed(mac):
+    del mac.environ["SOT_SELF_HOST"]
+    mac.config.unlink()
+    mac.environ["TEST_HOST_NAME"] = "Anns-Mac.local"
+    mac.run("setup", "--yes")
+    mac.run("join", "--name", "ann", "--pid", str(os.getpid()))
+    os.kill(pid := node_pid(mac), signal.SIGKILL)
+    until(lambda: pid not in mac.nodes())
+
+    mac.environ["TEST_HOST_NAME"] = "dhcp-7.campus.example"
+    mac.run("send", "ann", "hello")
+    assert "hello" in mac.run("poll")
+    assert "up to date" in mac.run("setup", "--yes")
+    assert json.loads(mac.run("node", "--json"))["node"].endswith(".anns-mac")
+    assert "nothing was moved" in mac.run("init", "--rename", "other", status=1)
+
+    mac.environ["TEST_HOST_NAME"] = "studio"
+    mac.run("init", "--rename", "anns-mac")
+    mac.environ["TEST_HOST_NAME"] = "dhcp-8"
+    mac.run("setup", "--yes")
+    assert json.loads(mac.run("node", "--json"))["node"].endswith(".studio")
+    assert json.loads(mac.run("whoami", "--json"))["handle"] == "ann"
+    assert "no faults in" in mac.run("doctor")
 
 
 @pytest.mark.slow

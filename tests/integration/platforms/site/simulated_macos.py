@@ -5,6 +5,7 @@ psutil stays real, and reads Linux's /proc. These variables change the Mac:
 - ``TEST_MOUNT=TYPE:PATH`` adds a mount.
 - ``TEST_SYNC_ERROR`` is the error of F_FULLFSYNC. If ``~/syncs`` exists, it lists the syncs.
 - ``TEST_CLOCK_STEP`` is the number of seconds by which the clock has been set.
+- ``TEST_HOST_NAME`` is the host name that the network has given it.
 - ``TEST_BROKEN`` names a call that gives a wrong answer.
 """
 
@@ -50,6 +51,7 @@ def begin(has_passed):
     remove(os, "fdatasync posix_fadvise posix_fallocate O_DIRECT O_PATH O_TMPFILE O_NOATIME")
     remove(fcntl, "F_SETLEASE F_SETSIG F_OFD_SETLK")
     files(has_passed)
+    host_name()
     syncs()
     clocks()
     limits()
@@ -116,6 +118,12 @@ def sockets():
     remove(_socket, "SO_PEERCRED")
 
 
+def host_name():
+    if name := os.environ.get("TEST_HOST_NAME"):
+        real = os.uname()
+        os.uname = lambda: os.uname_result((real[0], name, *real[2:]))
+
+
 def syncs():
     def log_sync(how, fd):
         if os.path.exists(path := os.path.expanduser("~/syncs")):
@@ -164,6 +172,8 @@ def limits():
     get, put = resource.getrlimit, resource.setrlimit
 
     def getrlimit(kind):
+        if is_broken("child") and "SOTBUS_SELF_TEST" in os.environ:
+            raise RuntimeError(f"more than a terminal holds: {os.environ['HOME'] * 10_000}")
         is_shown = kind == resource.RLIMIT_NOFILE and called_by_sotbus()
         return (get(kind)[0], resource.RLIM_INFINITY) if is_shown else get(kind)
 
