@@ -5,8 +5,10 @@ from __future__ import annotations
 import os
 import shlex
 import shutil
+import sys
 from argparse import Namespace
 from collections.abc import Mapping
+from contextlib import suppress
 
 from sotbus.cli import output
 from sotbus.cli.context import open_client
@@ -60,6 +62,11 @@ echo "sotd: the sotbus shim supports only stdio-bridge, session-socket-path, top
 exit 2
 """
 
+ENTRY_POINT = "from _sotbus_command import run\n"
+
+SLOW_LINES = ("import re\n", "    sys.argv[0] = re.sub(r'(-script\\.pyw|\\.exe)?$', '', sys.argv[0])\n")
+"""The lines that older versions of pip put into a command's script for Windows. They slow down each start."""
+
 
 def run_init(given: Namespace) -> int:
     if given.rename is not None:
@@ -78,6 +85,7 @@ def run_init(given: Namespace) -> int:
     status = _write_record(client)
     write_wrappers(client)
     write_shim(client.environ)
+    trim_script(sys.argv[0])
     return status
 
 
@@ -86,13 +94,14 @@ def _rename(old: str) -> None:
 
     *Errors*: BadRequest if nothing shows that this machine was ever named ``old``; any error from moving the files.
     """
+    was_kept = _give_up_kept_name(old)
     old_config = configuration.host_file(os.environ, old)  # the old config might set the comm folder
     default = {"SOTBUS_CONFIG": old_config} if os.path.lexists(old_config) else {}
     client = open_client(environ={**default, **os.environ})
     folder, config_folder = client.folder, configuration.config_folder(os.environ)
     agents = client.registry.agents() if is_there(folder.registry) else {}
     known = former_hosts.former_hosts(folder, client.box, config_folder, agents)
-    if old not in known:
+    if old not in known and not was_kept:
         raise BadRequest(
             f"found no record that this machine was named {quoted(old)}; nothing was moved",
             hint=f"former host names: {', '.join(known)}" if known else "",
@@ -102,6 +111,16 @@ def _rename(old: str) -> None:
     wait_s = client.settings.lock_wait_s
     for path in former_hosts.move(folder, client.registry, client.box, config_folder, old, wait_s):
         output.answer(f"renamed  {output.shown(path)}")
+
+
+def _give_up_kept_name(old: str) -> bool:
+    """If ``old`` is the host name that setup has kept, keep the current one instead. Return whether it was."""
+    current = os.uname().nodename
+    kept, new = (name.partition(".")[0].lower() for name in (system.kept_host_name(), current))
+    if not kept or kept != old or kept == new:
+        return False
+    system.keep_host_name(current)
+    return True
 
 
 def _rename_hub(path: str, old: str, new: str) -> None:
@@ -330,6 +349,15 @@ def write_file(path: str, text: str, mode: int, *, replace: bool = True) -> None
     except BaseException:
         remove_quietly(temp)
         raise
+
+
+def trim_script(path: str) -> None:
+    """Remove ``SLOW_LINES`` from the script of the ``sotbus`` command, if ``path`` is that and belongs to this user."""
+    path = os.path.realpath(path)
+    with suppress(OSError, UnicodeError):  # the command works either way
+        found, lines = os.stat(path), read_whole(path).decode().splitlines(keepends=True)
+        if found.st_uid == os.geteuid() and {ENTRY_POINT, *SLOW_LINES} <= set(lines):
+            write_file(path, "".join(line for line in lines if line not in SLOW_LINES), found.st_mode & 0o777)
 
 
 def write_shim(environ: Mapping[str, str]) -> None:

@@ -172,7 +172,7 @@ def installed(
 
 def test_the_wheel_has_every_module_and_the_types_and_no_tests(built: dict[str, Path]) -> None:
     names, own = names_of(built["wheel"]), f"sotbus-{sotbus.__version__}"
-    assert {name.split("/")[0] for name in names} == {"sotbus", *PLUGINS, f"{own}.dist-info", f"{own}.data"}
+    assert {name.split("/")[0] for name in names} == {"sotbus", "_sotbus_command.py", *PLUGINS, f"{own}.dist-info"}
     for package in (ROOT / "sotbus", *(ROOT / "plugins").glob("*/sotbus_*")):
         ours = {path.relative_to(package.parent).as_posix() for path in package.rglob("*.py")}
         assert ours | {f"{package.name}/py.typed"} <= names
@@ -203,6 +203,23 @@ def test_the_sdist_has_what_the_makefile_runs(built: dict[str, Path]) -> None:
 def test_the_command_and_the_module_say_the_version(installed: Installed) -> None:
     assert installed.sotbus("--version") == f"sotbus {sotbus.__version__}\n"
     assert installed.run(installed.python, "-m", "sotbus", "--version") == installed.sotbus("--version")
+
+
+@pytest.mark.parametrize("folder", ["plain", "Application Support"])
+def test_the_command_runs_under_any_path_and_starts_without_re(built, builder, tmp_path, folder):
+    base = tmp_path / folder
+    base.mkdir()
+    install(built["wheel"], builder, base)
+    installed = Installed(base / "venv", base)
+    link = tmp_path / "sotbus"  # as pipx makes it
+    link.symlink_to(installed.venv / "bin/sotbus")
+    installed.run(link, "init")
+    installed.run(link, "join", session="alpha")
+    assert "@alpha-vm" in installed.run(installed.home / ".sot-comm/bin/comm-list.sh", session="alpha")
+    environ = installed.environ("alpha") | {"PYTHONPROFILEIMPORTTIME": "1"}
+    done = subprocess.run([link, "poll"], env=environ, cwd=base / "alpha", capture_output=True, text=True, check=True)
+    imported = [line.rpartition("|")[2].strip() for line in done.stderr.splitlines()]
+    assert ("_sotbus_command" in imported, "re" in imported) == (True, False)
 
 
 def test_the_declared_dependencies_are_all_that_its_modules_need(installed: Installed) -> None:

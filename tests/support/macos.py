@@ -30,9 +30,8 @@ class MacPython:
         self.python.symlink_to(real)
         (path / "pyvenv.cfg").write_text(f"home = {real.parent}\n")
         (path / "slept").write_bytes(struct.pack("d", 0))
-        (path / "bin/sotbus").write_text(
-            (ROOT / "bin/sotbus").read_text().replace("#!", f"#!{seen_at or path}/bin/", 1)
-        )
+        command = (ROOT / "bin/_sotbus_command.py").read_text()
+        (path / "bin/sotbus").write_text(f"#!{seen_at or path}/bin/python\n{command}\nraise SystemExit(run())\n")
         (path / "bin/sotbus").chmod(0o755)
         # site reads the folder twice.
         begin = f"site.addsitedir({sysconfig.get_path('purelib')!r}), __import__('simulated_macos').begin({has_passed})"

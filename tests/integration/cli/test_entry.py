@@ -8,6 +8,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from support.paths import ROOT
 
 INTERRUPT = "os.kill(os.getpid(), signal.SIGINT)"
 RUN = "from sotbus.cli import entry\nsys.exit(entry.run())"
@@ -37,6 +38,12 @@ def ran(before: str, disposition: object, tmp_path: Path) -> tuple[int, str, str
 
 def test_an_interrupt_during_imports_exits_without_a_traceback(tmp_path: Path) -> None:
     assert ran(AT_AN_IMPORT, signal.SIG_DFL, tmp_path) == (-signal.SIGINT, "", "")
+
+
+def test_an_interrupt_before_the_package_is_imported_exits_without_a_traceback(tmp_path: Path) -> None:
+    before = AT_AN_IMPORT.replace('"sotbus.cli.main"', '"sotbus"')
+    before += f"sys.path.insert(0, {str(ROOT / 'bin')!r})\nimport _sotbus_command"
+    assert ran(before, signal.SIG_DFL, tmp_path) == (-signal.SIGINT, "", "")
 
 
 def test_an_interrupt_after_the_command_changes_no_exit_status(tmp_path: Path) -> None:
