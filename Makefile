@@ -86,14 +86,17 @@ $(VENV)/bin/python:
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "sotbus needs Python 3.11 or newer; choose one with: make PYTHON=/path/to/python3.11")'
 	@$(PYTHON) -m venv $(VENV)
 
+# As 'sotbus init' does, so that tests and benchmarks all run the same script.
+TRIM := $(BIN)/python -c 'from sotbus.cli.init import trim_script; trim_script("$(BIN)/sotbus")'
+
 $(VENV)/.run: pyproject.toml $(VENV)/bin/python
-	@$(PIP) install -e . && $(BIN)/python -m compileall -q sotbus plugins && touch $@
+	@$(PIP) install -e . && $(TRIM) && $(BIN)/python -m compileall -q sotbus plugins && touch $@
 
 $(VENV)/.dev: pyproject.toml $(VENV)/bin/python
-	@$(PIP) install -e '.[dev]' && $(BIN)/python -m compileall -q sotbus plugins && touch $@ $(VENV)/.run
+	@$(PIP) install -e '.[dev]' && $(TRIM) && $(BIN)/python -m compileall -q sotbus plugins && touch $@ $(VENV)/.run
 
 $(VENV)/.bench: $(VENV)/.dev
-	@$(PIP) install -e '.[bench]' && touch $@
+	@$(PIP) install -e '.[bench]' && $(TRIM) && touch $@
 
 # pytest caches each rewritten test module. Without this step, every worker would rewrite the same ones at once.
 $(VENV)/.compiled: $(shell find tests/unit tests/integration tests/faults tests/lab -name 'test_*.py') | $(VENV)/.dev
