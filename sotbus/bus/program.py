@@ -112,7 +112,7 @@ def client_maker(
             raise FolderError(
                 f"{problem}, so it cannot be used in a file name", hint="set SOT_SELF_HOST to a plain host name"
             )
-        settings = configuration.load(configuration.find(environ, box.declared_host, config))
+        settings = configuration.load_own(environ, box.declared_host, config)
         return assemble(box, environ, settings, notify, partial(ProgramClient, name, project))
 
     return make

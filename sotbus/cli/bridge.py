@@ -76,7 +76,7 @@ def _reach_transport(plugin: str) -> NodeConnection:
 
 def own_node(box: Box) -> NodeClient:
     """Return a client for this box's node. *Errors*: ConfigError, FolderError."""
-    config = configuration.load(configuration.find(os.environ, box.declared_host))
+    config = configuration.load_own(os.environ, box.declared_host)
     home = Folder.of(os.environ, config.comm_home).root
     return NodeClient(os.environ, box.declared_host, socket=config.node_socket, comm_home=home)
 

@@ -16,7 +16,6 @@ from sotbus.config.key import OWN
 from sotbus.config.key_file import key_path
 from sotbus.config.schema import FORMER_NAMES, PLUGIN
 from sotbus.config.table import Problem, is_secret, quoted, shown
-from sotbus.config.toml_lines import find_line
 from sotbus.errors import EX_FAILED, ConfigError, FolderError, PluginError, SotbusError
 from sotbus.machine import harnesses, installation, system
 
@@ -96,29 +95,52 @@ def run_config(given: Namespace) -> int:
 
 
 def _check(given: Namespace, here: Box) -> int:
-    """Validate config files. Print each problem on standard error, or ``FILE: ok`` if a file has none."""
-    files = given.file or [configuration.find(os.environ, here.declared_host, given.config)]
+    """Validate config files with their supplements. Print each problem on standard error, or ``FILE: ok``."""
     results: list[dict[str, object]] = []
-    for file in files:
-        if file is None:
-            if not given.json:
-                output.out("no config file: ok, using the defaults")
-            continue
+    for named in given.file or [configuration.find(os.environ, here.declared_host, given.config)]:
+        files = _with_partner(named, here.declared_host)
         try:
-            problems = _problems(file)
+            problems, ignored = _problems(*files)
         except ConfigError as error:
-            problems = [Problem(file, None, str(error).removeprefix(f"{file}: "))]
-        found = [{"line": problem.line, "text": problem.text} for problem in problems]
-        results.append({"file": file, "ok": not problems, "problems": found})
-        if given.json:
-            continue
-        for problem in problems:
-            output.err(output.shown(str(problem)))
-        if not problems:
-            output.out(f"{output.shown(file)}: ok")
+            file = next((file for file in files if str(error).startswith(f"{file}: ")), named)
+            problems, ignored = [Problem(file or "", None, str(error).removeprefix(f"{file}: "))], []
+        found = [file for file in files if file and (file == named or os.path.lexists(file))]
+        if not (found or given.json):
+            output.out("no config file: ok, using the defaults")
+        for file in found:
+            own, unknown = (
+                [problem for problem in kind if (problem.file if problem.file in found else found[0]) == file]
+                for kind in (problems, ignored)
+            )
+            if all(result["file"] != file for result in results):
+                results.append({"file": file, "ok": not own, "problems": _as_json(own), "ignored": _as_json(unknown)})
+                if not given.json:
+                    _print_result(file, own, unknown)
     if given.json:
         output.out(json.dumps(results))
     return 0 if all(result["ok"] for result in results) else EX_FAILED
+
+
+def _with_partner(file: str | None, host: str) -> tuple[str | None, str]:
+    """Return a config file and its supplement, given either. The config file is None if there is none."""
+    if file is None or not file.endswith(configuration.SUPPLEMENT_ENDING):
+        return file, configuration.supplement_file(os.environ, host, file)
+    stem = file.removesuffix(configuration.SUPPLEMENT_ENDING)
+    common = os.path.join(os.path.dirname(file), configuration.COMMON_LEAF)
+    return next(filter(os.path.lexists, (f"{stem}.toml", f"{stem.removesuffix(f'.{host}')}.toml", common)), None), file
+
+
+def _as_json(problems: list[Problem]) -> list[dict[str, object]]:
+    return [{"line": problem.line, "text": problem.text} for problem in problems]
+
+
+def _print_result(file: str, problems: list[Problem], ignored: list[Problem]) -> None:
+    for problem in problems:
+        output.err(output.shown(str(problem)))
+    for problem in ignored:
+        output.err(f"warning: ignored: {output.shown(str(problem))}")
+    if not problems:
+        output.out(f"{output.shown(file)}: ok")
 
 
 def _server(given: Namespace, here: Box) -> int:
@@ -139,66 +161,69 @@ def _server(given: Namespace, here: Box) -> int:
     box = setup.facts(tuple(peers) if given.file else None)
     configs = setup.plugins.server_configs(box, given.server, given.folder)
     if not configs:
-        where = setup.config.path or "a config file"
+        where = setup.config.supplement
         raise ConfigError("no loaded plugin uses a server", hint=f'for NATS, add "nats" and [plugin.nats] to {where}')
     for line in "\n".join(configs).splitlines():
         output.out(line)
     return 0
 
 
-def _problems(file: str) -> list[Problem]:
-    """Return all problems of a config file and its plugins. *Errors*: ConfigError if it is unreadable."""
+def _problems(file: str | None, supplement: str) -> tuple[list[Problem], list[Problem]]:
+    """Return all problems of a config and its plugins, and its ignored keys. *Errors*: ConfigError if unreadable."""
     from sotbus.plugin.manager import Plugins
 
-    config, problems = configuration.read(file)
+    config, problems = configuration.read(file, None, supplement)
 
-    def report(error: SotbusError) -> None:
+    def report(error: SotbusError, plugin: str = "") -> None:
         text = f"{error}; {error.hint}" if error.hint else str(error)
-        problems.append(Problem(file, find_line(("plugins",), config.lines), text))
+        problems.append(Problem(*config.locate_plugin(plugin), text))
 
     plugins = Plugins(report)
     for name in config.plugins:
         try:
             plugins.add_installed(name)
         except PluginError as error:
-            report(error)
+            report(error, name)
     for found in plugins.read_settings(config).values():
         problems += found
-    problems += _missing_extras(file, config, plugins)
-    return sorted(problems, key=lambda problem: (problem.line is None, problem.line))
+    problems += _missing_extras(config, plugins)
+    return sorted(problems, key=Problem.position), sorted([*config.ignored, *plugins.ignored], key=Problem.position)
 
 
-def _missing_extras(file: str, config: Config, plugins: Plugins) -> Iterator[Problem]:
+def _missing_extras(config: Config, plugins: Plugins) -> Iterator[Problem]:
     """Yield a problem for each optional dependency (extra) that the config needs but that is not installed.
 
     An enabled plugin that comes with sotbus needs its own extra, if there is one. The HTTP settings need the extra
     ``http``.
     """
-    needs: list[tuple[str, str, tuple[str, ...]]] = [
-        (EXTRAS.get(item.name, item.name), f"the plugin {item.name!r}", ("plugins",))
+    needs = [
+        (EXTRAS.get(item.name, item.name), f"the plugin {item.name!r}", config.locate_plugin(item.name))
         for item in plugins.loaded
         if item.distribution == "sotbus"
     ]
     if config.http_socket or config.http_listen:
         key = "socket" if config.http_socket else "listen"
-        needs.append(("http", f"[http] {key}", ("http", key)))
-    for extra, setting, path in needs:
+        needs.append(("http", f"[http] {key}", config.locate(("http", key))))
+    for extra, setting, place in needs:
         if missing := ", ".join(installation.missing_packages(extra)):
             hint = installation.install_hint(extra)
             text = f"{setting} needs the extra {extra!r} (missing: {missing}); to install it: {hint}"
-            yield Problem(file, find_line(path, config.lines), text)
+            yield Problem(*place, text)
 
 
 def _show(given: Namespace, here: Box) -> int:
     """Print every setting with its value and source. *Errors*: ConfigError for an invalid file."""
     first = configuration.found(os.environ, here.declared_host, given.config)
-    config = configuration.load(first[1] if first else None)
+    config = configuration.load_own(os.environ, here.declared_host, given.config)
     rows = [*_file_rows(config, here), *_environment_rows(here)]
     if given.json:
-        head = {"config": config.path, "found_by": first[0] if first else None}
+        head = {"config": config.path, "found_by": first[0] if first else None, "supplement": config.supplement}
         output.out(json.dumps(head | {"settings": [row.as_json() for row in rows]}))
         return 0
     output.out(f"config file: {output.shown(first[1])} ({first[0]})" if first else "config file: none")
+    if config.supplement:
+        absent = "" if os.path.lexists(config.supplement) else " (absent)"
+        output.out(f"supplement: {output.shown(config.supplement)}{absent}")
     cells = layout.columns([(row.setting, output.shown(_as_text(row.value))) for row in rows])
     for (name, value), row in zip(cells, rows, strict=True):
         output.out(f"{name}  {value}  {output.shown(row.origin() + (f'; {row.note}' if row.note else ''))}")
@@ -211,11 +236,24 @@ def _file_rows(config: Config, here: Box) -> Iterator[SettingRow]:
         path: tuple[str, ...] = (key.table, key.name) if key.table else (key.name,)
         row = SettingRow(key.path, getattr(config, key.attribute), DEFAULT)
         if key.attribute in config.given:
-            path = path if path in config.lines else FORMER_NAMES.get(key.path, path)
-            row.source, row.where, row.line = FILE, config.path or "", find_line(path, config.lines)
+            path = path if config.source(path) else FORMER_NAMES.get(key.path, path)
+            row = _row_from_file(config, key.path, row.value, path)
         yield _with_effective_value(row, config, here)
     for plugin, table in config.plugin_tables.items():
         yield from _plugin_rows(config, (PLUGIN, plugin), table)
+
+
+def _row_from_file(config: Config, setting: str, value: object, path: tuple[str, ...]) -> SettingRow:
+    """Return the row of a key that a file sets, with a note on what the supplement adds or sets in vain."""
+    first, *others = (
+        SettingRow(setting, value, FILE, *file.locate(path)) for file in config.files if file.get(path) is not None
+    )
+    if path == ("plugins",) and (added := config.files[-1]).path == config.supplement and added.get(path):
+        names = ", ".join(added.get(path))
+        first.note = f"{others[0].origin()} adds {names}" if others else f"adds {names} to the default"
+    elif others:
+        first.note = f"overrides {others[0].origin()}"
+    return first
 
 
 def _overridden(row: SettingRow, value: object, variable: str) -> SettingRow:
@@ -280,9 +318,7 @@ def _plugin_rows(config: Config, path: tuple[str, ...], table: Mapping[str, Any]
         if isinstance(value, dict) and value and not is_secret(key):
             yield from _plugin_rows(config, inner, value)
         else:
-            yield SettingRow(
-                ".".join(inner), _redacted(key, value), FILE, config.path or "", line=find_line(inner, config.lines)
-            )
+            yield _row_from_file(config, ".".join(inner), _redacted(key, value), inner)
 
 
 def _redacted(key: str, value: Any) -> object:

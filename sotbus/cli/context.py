@@ -86,8 +86,5 @@ def load_client(
     from sotbus.plugin.assembly import assemble
 
     here = this_box(environ)
-    path = configuration.find(environ, here.declared_host)
-    if new_config and path is not None and not os.path.lexists(path):
-        path = None
-    config = configuration.load(path, configuration.cache_folder(environ))
+    config = configuration.load_own(environ, here.declared_host, cached=True, may_be_missing=new_config)
     return assemble(here, environ, config, notify, CommClient)

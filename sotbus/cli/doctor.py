@@ -110,7 +110,7 @@ def place_here(box: Box | None = None) -> Place:
     config, path, problem = configuration.Config(), None, None
     try:
         path = configuration.find(environ, here.declared_host)
-        config = configuration.load(path)
+        config = configuration.load_own(environ, here.declared_host)
     except ConfigError as error:
         problem = error
     if here.machine_id is None:

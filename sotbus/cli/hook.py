@@ -62,7 +62,7 @@ def _read_call(event: str, name: str, box: Box, log: HookLog) -> tuple[HookCall,
     """
     given, data = read_input(0, log)
     cache = loader.cache_folder(os.environ)
-    config = loader.load(loader.find(os.environ, box.declared_host), cache)
+    config = loader.load_own(os.environ, box.declared_host, cached=True)
     harnesses.configure(config.plugins, cache, box.declared_host, lambda error: log(str(error)))
     try:
         harness = harnesses.harness_named(name)

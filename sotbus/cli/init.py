@@ -30,6 +30,7 @@ from sotbus.files import first_line, is_there, read_whole
 from sotbus.machine import installation, system
 from sotbus.machine.box import host_problem
 from sotbus.package import FOLDER, __version__
+from sotbus.plugin.entry_points import require_installed
 from sotbus.text import quoted
 
 WRAPPED = ("join", "leave", "send", "poll", "unread", "list")
@@ -77,6 +78,8 @@ def run_init(given: Namespace) -> int:
         raise FolderError(
             f"{problem}, so it cannot be used in a file name", hint="set SOT_SELF_HOST to a plain host name"
         )
+    # Without a plugin's lock manager, the lock record would be rewritten to name another kind of lock.
+    require_installed(configuration.load_own(os.environ, client.box.declared_host, may_be_missing=True).plugins)
     _write_config(client)
     client.ensure()
     output.answer(f"folder   {client.folder.root}")
@@ -125,10 +128,11 @@ def _give_up_kept_name(old: str) -> bool:
 
 def _rename_hub(path: str, old: str, new: str) -> None:
     """Change ``topology.hub`` in this machine's own config file, if this machine is the hub. *Errors*: ConfigError."""
-    from sotbus.config import documents
+    from sotbus.config import editing
 
-    if (configuration.load(path).hub or "").lower() == old.lower():
-        documents.edit(path, lambda config: config["topology"].update(hub=new))
+    supplement = configuration.supplement_file(os.environ, old)
+    if (configuration.load(path, None, supplement).hub or "").lower() == old.lower():
+        editing.edit(path, supplement, lambda config: config.set(("topology", "hub"), new))
         output.answer(f"hub      {new} (was {output.shown(old)}); now run 'sotbus link' for each linked box")
 
 

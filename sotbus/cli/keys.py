@@ -39,8 +39,7 @@ class NodeKeyContext:
     """The identity, config and key files of this box's node. *Errors*: ConfigError if the config is invalid."""
 
     def __init__(self, box: Box) -> None:
-        path = configuration.find(os.environ, box.declared_host)
-        self.config = config = configuration.load(path)
+        self.config = config = configuration.load_own(os.environ, box.declared_host)
         self.box = box
         self.host = box.declared_host
         self.own = OwnNode.of(config, self.host)
@@ -79,7 +78,7 @@ class NodeKeyContext:
         from sotbus.plugin.manager import Plugins
 
         if self._plugins is None:
-            self._plugins = Plugins.configured(self.config, output.report)
+            self._plugins = Plugins.configured(self.config, output.report, if_installed=True)
         return self._plugins
 
     def dials(self) -> bool:
@@ -196,7 +195,7 @@ def _show(given: Namespace, here: NodeKeyContext) -> int:
 def _hint(here: NodeKeyContext) -> None:
     """Print a hint if a missing plugin or an invalid host name would prevent this node from linking."""
     if not here.dials():
-        output.err(f"hint: links need \"{DEFAULT}\" in the 'plugins' list of {here.config.path or 'a config file'}")
+        output.err(f"hint: links need \"{DEFAULT}\" in the 'plugins' list of {here.config.supplement}")
     try:
         peers.split_node_name(here.name, here.user)
     except BadRequest as error:

@@ -36,7 +36,8 @@ def run_notify(given: Namespace) -> int:
     if not notifiers:
         raise ConfigError(
             "the running node is not configured to send notifications",
-            hint="add \"apprise\" to 'plugins' in the config, or set [wake] command and [human] inbox; "
+            hint="add \"apprise\" to 'plugins' in the config's supplement (see 'sotbus config show'), or set "
+            "[wake] command and [human] inbox; "
             "then run 'sotbus node restart'",
         )
     if given.json:

@@ -39,14 +39,15 @@ def _row(name: str, distribution: str = "", version: str = "", module: str = "")
 
 def run_plugins(given: Namespace) -> int:
     here = this_box()
-    config = configuration.load(configuration.find(os.environ, here.declared_host))
+    config = configuration.load_own(os.environ, here.declared_host)
     rows, errors = _load_configured(config)
     if given.all:
         rows += [row for row in _installed() if row["name"] not in config.plugins]
     if given.json:
         output.out(json.dumps(rows, ensure_ascii=True))
     else:
-        output.out(f"plugins in {output.shown(config.path or 'the default config')}:")
+        more = [file.path for file in config.files if file.path == config.supplement and file.get(("plugins",))]
+        output.out(f"plugins in {output.shown(' and '.join([config.path or 'the default config', *more]))}:")
         _table(rows)
     for error in errors:
         output.report(error)

@@ -1,4 +1,7 @@
-"""Finding and loading the config file. Each of its keys is declared once, in :class:`Config`.
+"""Finding and loading the config file and its supplement. Each key is declared once, in :class:`Config`.
+
+The supplement is a second file for each host, which releases before 0.4.0 do not read, and in which unknown keys are
+ignored. It holds what an older release would refuse in the config file (:mod:`sotbus.config.editing`).
 
 Every command reads the file first, so a file without keys (only comments and bare headers, as ``sotbus init`` writes
 it) is read without a TOML parser. :mod:`sotbus.config.schema` validates the content.
@@ -18,9 +21,10 @@ from sotbus.wire.message import MAX_TEXT_BYTES
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping
+    from collections.abc import Collection, Mapping, Sequence
 
-    from sotbus.config.table import Lines, Problem
+    from sotbus.config.config_file import ConfigFile
+    from sotbus.config.table import Problem
 
 DEFAULT_PLUGINS = bundled_plugins("lock_manager", "harness")
 """The plugins loaded by default: file locking for local disks and NFS v4, and the supported coding agents."""
@@ -30,6 +34,8 @@ OPTION, VARIABLE, HOST_FILE, COMMON_FILE = "--config", "$SOTBUS_CONFIG", "file o
 
 COMMON_LEAF = "config.toml"
 """The name of the common config file, read by every box that shares this home and has no file of its own."""
+
+SUPPLEMENT_ENDING = ".supplement.toml"
 
 MAX_UNREAD, MAX_UNREAD_BYTES = 10_000, 64 << 20
 
@@ -46,8 +52,10 @@ _TEXT = bytes([0x09, 0x0A, *range(0x20, 0x7F), *range(0x80, 0x100)])
 class Config:
     """The typed settings of one box. Each attribute holds the value of a key in the file, or its default.
 
-    ``path`` is the file that was read, or None if there is none. ``plugin_tables`` maps each plugin's name to its raw
-    ``[plugin.NAME]`` table. ``given`` names the settings that the file sets.
+    ``path`` is the config file, or None if there is none. ``supplement`` is the path of its supplement, which need not
+    exist. ``files`` are those of the two that set anything. ``plugin_tables`` maps each plugin's name to its raw
+    ``[plugin.NAME]`` table. ``given`` names the settings that the files set. ``ignored`` describes the supplement's
+    unknown keys, except those in the plugins' tables.
     """
 
     plugins = setting("plugins", key.plugin_names, DEFAULT_PLUGINS, "plugins to load, in order")
@@ -155,27 +163,35 @@ class Config:
         "node.key_file", key.absolute_path, None, "the key pair that identifies this node to its peers"
     )
 
-    def __init__(self, path: str | None = None) -> None:
-        self.path = path
+    def __init__(self, path: str | None = None, supplement: str | None = None) -> None:
+        self.path, self.supplement = path, supplement
+        self.files: list[ConfigFile] = []
         self.plugin_tables: Mapping[str, Mapping[str, object]] = {}
-        self._text = ""
         self.given: Collection[str] = ()
-        self._lines: Lines | None = None
+        self.ignored: Sequence[Problem] = ()
 
     def __repr__(self) -> str:
         return f"<Config {self.path or 'defaults'}>"
 
-    @property
-    def lines(self) -> Lines:
-        """The line number of each table and key in the config file.
+    def source(self, keys: tuple[str, ...]) -> ConfigFile | None:
+        """Return the file whose value of a key or table is in effect, or None if neither file has it."""
+        return next((file for file in self.files if file.get(keys) is not None), None)
 
-        The numbers are computed on first use, since only errors need them.
-        """
-        if self._lines is None:
-            from sotbus.config.toml_lines import key_lines
+    def locate(self, keys: tuple[str, ...]) -> tuple[str, int | None]:
+        """Return the file and the line of a key or table, or else of the closest table above it that is there."""
+        for end in range(len(keys), 0, -1):
+            if file := self.source(keys[:end]):
+                return file.locate(keys[:end])
+        return self.path or "the config", None
 
-            self._lines = key_lines(self._text)
-        return self._lines
+    def locate_plugin(self, name: str) -> tuple[str, int | None]:
+        """Return the file and the line of the list that enables a plugin."""
+        listing = (file for file in self.files if isinstance(names := file.get(("plugins",)), list) and name in names)
+        return next(listing, self).locate(("plugins",))
+
+    def tolerates(self, problem: Problem) -> bool:
+        """Return whether a problem is only an unknown key in the supplement, which a later release may have written."""
+        return problem.is_unknown and problem.file == self.supplement
 
 
 KEYS = tuple(found for found in vars(Config).values() if isinstance(found, Key))
@@ -218,6 +234,21 @@ def is_there(path: str) -> bool:
 def host_file(environ: Mapping[str, str], declared_host: str) -> str:
     """Return the path of a box's own config file. It is named after the host, since boxes may share a home."""
     return f"{config_folder(environ)}/{declared_host.replace('/', '_')}.toml"
+
+
+def supplement_file(environ: Mapping[str, str], declared_host: str, config: str | None = None) -> str:
+    """Return the path of a box's supplement to a config file: ``<host>.supplement.toml`` in that file's folder.
+
+    If the config file is named neither ``config.toml`` nor after the host, its name comes first, as in
+    ``lab.<host>.supplement.toml``. But a file that is another host's config has that host's supplement.
+    """
+    own = host_file(environ, declared_host)
+    folder, leaf = os.path.split(config or own)
+    plain = os.path.basename(own).removesuffix(".toml") + SUPPLEMENT_ENDING
+    if leaf in (COMMON_LEAF, os.path.basename(own)):
+        return os.path.join(folder, plain)
+    stem = os.path.join(folder, leaf.removesuffix(".toml"))
+    return stem + SUPPLEMENT_ENDING if os.path.lexists(stem + SUPPLEMENT_ENDING) else f"{stem}.{plain}"
 
 
 def setup_record(environ: Mapping[str, str], declared_host: str) -> str:
@@ -264,52 +295,65 @@ def find(environ: Mapping[str, str], declared_host: str, option: str | None = No
     return first[1] if first else None
 
 
-def load(path: str | None, cache: str | None = None) -> Config:
-    """Load a config file, or the defaults if ``path`` is None.
+def load_own(
+    environ: Mapping[str, str],
+    declared_host: str,
+    option: str | None = None,
+    *,
+    cached: bool = False,
+    may_be_missing: bool = False,
+) -> Config:
+    """Load a box's settings: the config file that :func:`found` selects, and its supplement.
 
-    :param cache: see :func:`read`.
+    :param cached: use the cache of parsed files, which is faster but may write to the cache folder.
+    :param may_be_missing: allow a named config file to be missing, because the command will create it.
 
-    *Errors*: :class:`ConfigError` for the first problem in the file.
+    *Errors*: :class:`ConfigError` for the first problem.
     """
-    config, problems = read(path, cache)
+    path = find(environ, declared_host, option)
+    supplement = supplement_file(environ, declared_host, path)
+    if may_be_missing and path is not None and not os.path.lexists(path):
+        path = None
+    has_place = path is not None or os.path.isabs(supplement)  # without a home folder, the path is relative
+    return load(path, cache_folder(environ) if cached else None, supplement if has_place else None)
+
+
+def load(path: str | None, cache: str | None = None, supplement: str | None = None) -> Config:
+    """Load the named files, as :func:`read` does. *Errors*: :class:`ConfigError` for the first problem."""
+    config, problems = read(path, cache, supplement)
     if problems:
         raise ConfigError(str(problems[0]))
     return config
 
 
-def read(path: str | None, cache: str | None = None) -> tuple[Config, list[Problem]]:
-    """Read a config file, and return its valid settings and all of its problems, in line order.
+def read(path: str | None, cache: str | None = None, supplement: str | None = None) -> tuple[Config, list[Problem]]:
+    """Read a config file and its supplement, and return their valid settings and all of their problems, in line order.
 
-    :param cache: the cache folder (:mod:`sotbus.config.document_cache`), or None to parse the file each time.
+    :param path: the config file, or None for the defaults.
+    :param cache: the cache folder (:mod:`sotbus.config.document_cache`), or None to parse the files each time.
+    :param supplement: a file that need not exist.
 
-    *Errors*: :class:`ConfigError` if the file cannot be read at all.
+    *Errors*: :class:`ConfigError` if a file cannot be read at all.
     """
-    config = Config(path)
-    if path is None:
+    config, contents = Config(path, supplement), {}
+    for name in (path, supplement if supplement and is_there(supplement) else None):
+        try:
+            if name is not None and not has_no_key(data := read_whole(name)):
+                contents[name] = data
+        except OSError as error:
+            raise ConfigError(f"{name}: cannot be read: {error.strerror or error}") from error
+    if not contents:
         return config, []
-    try:
-        data = read_whole(path)
-    except OSError as error:
-        raise ConfigError(f"{path}: cannot be read: {error.strerror or error}") from error
-    if has_no_key(data):
-        return config, []
-    from sotbus.config.schema import validate
-    from sotbus.config.table import Problem, parse
+    from sotbus.config.config_file import merge, parse_files
 
-    kept = None
-    if cache is not None:
-        from sotbus.config.document_cache import DocumentCache
-
-        kept = DocumentCache(cache, os.path.basename(path))
-    parsed = parse(path, data, kept)
-    if isinstance(parsed, Problem):
-        return config, [parsed]
-    config._text, document = parsed
-    values, problems = validate(path, document, lambda: config.lines, KEYS)
-    config.given = values.keys()
+    config.files, problems = parse_files(contents, cache)
+    if problems:
+        return config, problems
+    values, problems = merge(config.files, supplement, KEYS, DEFAULT_PLUGINS)
+    config.given, config.ignored = values.keys(), list(filter(config.tolerates, problems))
     for name, value in values.items():
         setattr(config, name, value)
-    return config, problems
+    return config, [problem for problem in problems if not config.tolerates(problem)]
 
 
 def has_no_key(data: bytes) -> bool:

@@ -23,9 +23,16 @@ FORMER_NAMES = {"node.key_file": (PLUGIN, "zmq", "key_file")}
 
 
 def validate(
-    file: str, document: Mapping[str, Any], lines: Callable[[], Lines], keys: Sequence[Key]
+    file: str,
+    document: Mapping[str, Any],
+    lines: Callable[[], Lines],
+    keys: Sequence[Key],
+    enabled: Sequence[str] | None = None,
 ) -> tuple[dict[str, Any], list[Problem]]:
-    """Validate a document. Return its values by attribute name, and all of its problems in line order."""
+    """Validate a document. Return its values by attribute name, and all of its problems in line order.
+
+    :param enabled: the plugins that may have a table; by default those that the document enables.
+    """
 
     def elsewhere(name: str) -> str:
         table = next((key.table for key in keys if key.name == name), None)
@@ -46,11 +53,11 @@ def validate(
             values |= reader.table((name,), f"[{name}]", value, tables[name])
         elif name != PLUGIN:
             instead = elsewhere(name) or nearest(name, [*above, *tables, PLUGIN])
-            reader.wrong((name,), f"unknown top-level table or key {quoted(name)}{instead}")
+            reader.wrong((name,), f"unknown top-level table or key {quoted(name)}{instead}", is_unknown=True)
     if PLUGIN in document:
         readable = "plugins" in values or "plugins" not in document  # else one mistake would be reported twice
-        plugins: Any = values.get("plugins", above["plugins"].default) if readable else None
-        values["plugin_tables"] = _plugin_tables(document[PLUGIN], plugins, reader)
+        plugins: Any = enabled or values.get("plugins", above["plugins"].default)
+        values["plugin_tables"] = _plugin_tables(document[PLUGIN], plugins if readable else None, reader)
     for key in keys:
         if key.path in FORMER_NAMES:
             _read_former_name(key, document, values, reader)
@@ -69,7 +76,7 @@ def _read_former_name(key: Key, document: Any, values: dict[str, Any], reader: T
             reader.wrong(path, f"{title} is the former name of [{key.table}] {key.name}, and they differ; remove one")
 
 
-def _plugin_tables(tables: object, plugins: tuple[str, ...] | None, reader: TableReader) -> dict[str, Any]:
+def _plugin_tables(tables: object, plugins: Sequence[str] | None, reader: TableReader) -> dict[str, Any]:
     """Return the plugins' tables by name. Each plugin validates its own table's content.
 
     :param plugins: the names of the configured plugins, or None if they are unknown.
@@ -85,5 +92,6 @@ def _plugin_tables(tables: object, plugins: tuple[str, ...] | None, reader: Tabl
             reader.wrong(
                 (PLUGIN, name),
                 f"{header} has no effect: {quoted(name)} is not in 'plugins'{nearest(name, plugins)}",
+                is_unknown=True,
             )
     return {name: table for name, table in tables.items() if isinstance(table, dict)}

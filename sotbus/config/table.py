@@ -29,14 +29,19 @@ class Problem:
     """One error in a file.
 
     :param line: the line number, starting at 1, or None if it is unknown.
+    :param keys: the table or key that it is about, if any.
+    :param is_unknown: whether that table or key has no meaning, as opposed to an invalid value.
     """
 
-    __slots__ = ("file", "line", "text")
+    __slots__ = ("file", "is_unknown", "keys", "line", "text")
 
-    def __init__(self, file: str, line: int | None, text: str) -> None:
-        self.file = file
-        self.line = line
-        self.text = text
+    def __init__(self, file: str, line: int | None, text: str, keys: Path = (), is_unknown: bool = False) -> None:
+        self.file, self.line, self.text = file, line, text
+        self.keys, self.is_unknown = keys, is_unknown
+
+    def position(self) -> tuple[bool, str, int]:
+        """Return a key that sorts problems by file and line. Those without a line come last."""
+        return self.line is None, self.file, self.line or 0
 
     def __str__(self) -> str:
         return f"{self.file}: {self.text}" if self.line is None else f"{self.file}:{self.line}: {self.text}"
@@ -81,17 +86,17 @@ class TableReader:
         self._elsewhere = elsewhere
         self.problems: list[Problem] = []
 
-    def wrong(self, path: Path, text: str) -> None:
+    def wrong(self, path: Path, text: str, *, is_unknown: bool = False) -> None:
         """Record a problem with the table or key at ``path``."""
         from sotbus.config.toml_lines import find_line
 
         if self._lines is None:
             self._lines = self._lines_of()
-        self.problems.append(Problem(self._file, find_line(path, self._lines), text))
+        self.problems.append(Problem(self._file, find_line(path, self._lines), text, path, is_unknown))
 
     def by_line(self) -> list[Problem]:
         """Return the problems, sorted by line."""
-        return sorted(self.problems, key=lambda problem: (problem.line is None, problem.line or 0))
+        return sorted(self.problems, key=Problem.position)
 
     def value(self, path: Path, title: str, key: Key, value: object) -> dict[str, Any]:
         """Validate one value. Return ``{attribute: value}``, or record a problem and return ``{}``.
@@ -119,7 +124,7 @@ class TableReader:
                 values |= self.value((*path, name), f"{header} {name}", keys[name], value)
             else:
                 instead = self._elsewhere(name) or nearest(name, keys)
-                self.wrong((*path, name), f"{header} has no key {quoted(name)}{instead}")
+                self.wrong((*path, name), f"{header} has no key {quoted(name)}{instead}", is_unknown=True)
         # Report missing keys only if no key is unknown, or a misspelt key would be reported twice.
         for key in keys.values() if set(table) <= set(keys) else ():
             if key.required and key.name not in table:

@@ -142,7 +142,8 @@ class Place:
         """The loaded config. *Errors*: :class:`NotChecked` if it is known to be invalid; ConfigError."""
         if self.config_problem is not None:
             raise NotChecked("the config is invalid (see config)")
-        return configuration.load(self.config_path)
+        supplement = configuration.supplement_file(self.environ, self.box.declared_host, self.config_path)
+        return configuration.load(self.config_path, None, supplement)
 
     @cached_property
     def client(self) -> Client:

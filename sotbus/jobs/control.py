@@ -58,9 +58,9 @@ def load_schedulers(client: Client) -> list[Scheduler]:
 
     A bundled one is needed even if it is not enabled: otherwise its submitting command would be taken for the job.
     """
-    config = loader.load(loader.find(client.environ, client.box.declared_host), loader.cache_folder(client.environ))
+    config = loader.load_own(client.environ, client.box.declared_host, cached=True)
     names = [*(name for name in config.plugins if name not in BUNDLED_PLUGINS), *bundled_plugins("scheduler")]
-    plugins = Plugins.load(names, lambda error: client.notify(f"warning: {error}"))
+    plugins = Plugins.load(names, lambda error: client.notify(f"warning: {error}"), if_installed=True)
     plugins.read_settings(config)
     return [scheduler for _, scheduler in plugins.schedulers()]
 

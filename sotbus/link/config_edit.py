@@ -1,12 +1,10 @@
-"""Add the settings of a link to a parsed config file, and remove them."""
+"""Add the settings of a link to the config, and remove them."""
 
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import Any
 
-from sotbus.config import documents
-from sotbus.config.loader import DEFAULT_PLUGINS
+from sotbus.config.editing import ConfigEdit
 
 DEFAULT = "zmq"
 """The name of the default transport plugin, which ``sotbus link`` sets up.
@@ -25,36 +23,29 @@ def plugin_setting(plugin: str) -> str:
     return PLUGIN if plugin == DEFAULT else f"{PLUGIN} {plugin}"
 
 
-def add(hub: str, listen: str, document: Any, *, own_folder: bool = False, plugin: str = DEFAULT) -> list[str]:
-    """Add the settings of a link to the parsed config file ``document``, and return the names of the new settings.
+def add(hub: str, listen: str, config: ConfigEdit, *, own_folder: bool = False, plugin: str = DEFAULT) -> list[str]:
+    """Add the settings of a link to the config, and return the names of the new settings.
 
     This enables the transport ``plugin``, sets ``topology.hub`` to ``hub`` and the listen address to ``listen``,
     and declares the comm folder this box's own if ``own_folder`` is true. An argument that is ``""`` is skipped.
     """
-    added = []
-    if plugin not in document.get("plugins", ()):
-        documents.put(document, ("plugins",), list(DEFAULT_PLUGINS))
-        document["plugins"].append(plugin)
-        added.append(plugin_setting(plugin))
+    added = [plugin_setting(plugin)] if config.enable(plugin) else []
     for setting, value in ((HUB_HOST, hub), (LISTEN, listen), (FOLDER, "own" if own_folder else "")):
-        if value and documents.put(document, _KEYS[setting], value):
-            added.append(setting)
-    if hub and document["topology"]["hub"].lower() != hub.lower():
-        document["topology"]["hub"] = hub
-    if listen:
-        document["plugin"][DEFAULT]["listen"] = listen
+        before = config.get(_KEYS[setting])
+        if value and str(before or "").lower() != value.lower():
+            config.set(_KEYS[setting], value)
+            added += [setting] if before is None else []
     return added
 
 
-def remove(settings: Collection[str], document: Any) -> None:
-    """Remove the named settings, which :func:`add` added, from the parsed config file ``document``.
+def remove(settings: Collection[str], config: ConfigEdit) -> None:
+    """Remove the named settings, which :func:`add` added, from the config.
 
     A transport plugin is not disabled while its table still has other settings, which the user wrote.
     """
-    for setting in _KEYS.keys() & settings:
-        documents.discard(document, _KEYS[setting])
-    for plugin in list(document.get("plugins", ())):
-        if plugin_setting(plugin) in settings and plugin not in document.get("plugin", ()):
-            document["plugins"].remove(plugin)
-            if tuple(document["plugins"]) == DEFAULT_PLUGINS:
-                del document["plugins"]
+    for setting in settings:
+        if setting in _KEYS:
+            config.discard(_KEYS[setting])
+    for kind, _, plugin in (setting.partition(" ") for setting in settings):
+        if kind == PLUGIN and config.disable(plugin or DEFAULT):
+            config.discard_default_plugins()

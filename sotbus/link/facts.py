@@ -25,6 +25,7 @@ OLDER = {
     "folder_obstacle": "",
     "knows_via": False,
     "in_pool": False,
+    "supplement": "",
 }
 """The values of the facts that older releases do not send."""
 
@@ -48,6 +49,7 @@ class Facts:
     :param folder_obstacle: why the box must not declare that folder its own; ``""`` if it may.
     :param knows_via: whether the box's release can link over other transports than the default one.
     :param in_pool: whether the box is a host of a login pool.
+    :param supplement: the path of the config's supplement, which linking edits too.
 
     *Errors*: ValueError or BadRequest for an invalid value.
     """
@@ -70,6 +72,7 @@ class Facts:
     folder_obstacle: str = ""
     knows_via: bool = True
     in_pool: bool = False
+    supplement: str = ""
 
     def __post_init__(self) -> None:
         peers.split_node_name(self.name, self.user)

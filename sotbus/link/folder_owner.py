@@ -40,7 +40,7 @@ def find_owner(config_folder: str, *own: str) -> str:
     for path in _other_configs(config_folder, *own):
         host = os.path.basename(path).removesuffix(".toml")
         with suppress(ConfigError):
-            settings = loader.load(path)
+            settings = loader.load(path, None, loader.supplement_file(os.environ, host, path))
             if settings.own_folder or (settings.hub or "").lower() == host.lower():
                 return host
     return ""
@@ -51,5 +51,5 @@ def _other_configs(config_folder: str, *own: str) -> list[str]:
         path
         for path in sorted(glob.glob(os.path.join(glob.escape(config_folder), "*.toml")))
         if path not in own and os.path.basename(path) != loader.COMMON_LEAF
-        if not path.endswith(".peers.toml")
+        if not path.endswith((".peers.toml", loader.SUPPLEMENT_ENDING))
     ]

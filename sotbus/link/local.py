@@ -20,7 +20,7 @@ from sotbus.comm.lock.managers import acquire
 from sotbus.comm.session import autostart
 from sotbus.comm.session.pool import card_path, members
 from sotbus.comm.settings import HUB, PEER
-from sotbus.config import documents, key_file, loader, peers, peers_edit
+from sotbus.config import documents, editing, key_file, loader, peers, peers_edit
 from sotbus.config.pool_cards import read_card
 from sotbus.errors import ConfigError, SotbusError
 from sotbus.files import read_whole
@@ -75,6 +75,7 @@ class LocalBox:
                 f"cannot change {self._common}, because other boxes may share it",
                 hint=f"copy it to {own} and use that file",
             )
+        self._supplement = loader.supplement_file(os.environ, host, self._config)
         self._peers = peers.peers_file(folder, host)
         self._key_file = key_file.key_path(self.node.config.node_key_file, folder, host)
         self._card = card_path(folder, host)
@@ -95,6 +96,11 @@ class LocalBox:
     @property
     def _listen(self) -> str:
         return str(self.node.config.plugin_tables.get(config_edit.DEFAULT, {}).get("listen", ""))
+
+    @property
+    def _listen_file(self) -> str:
+        source = self.node.config.source(("plugin", config_edit.DEFAULT, "listen"))
+        return source.path if source else self._supplement
 
     @cached_property
     def _key(self) -> key_file.KeyPair:
@@ -120,6 +126,7 @@ class LocalBox:
                 listen=self._listen,
                 peers=peers.read(self._peers),
                 config=self._config,
+                supplement=self._supplement,
                 copy_of=self._common if config.path == self._common else "",
                 is_set_up=self._was_set_up,
                 on_own_disk=on_own_disk,
@@ -174,7 +181,7 @@ class LocalBox:
             return self._listen
         raise ConfigError(
             f"the node already listens on {self._listen}, where its other peers expect it",
-            hint=f'omit --port, or set listen = "{endpoints.join(host, port)}" in {self.node.config.path}',
+            hint=f'omit --port, or set listen = "{endpoints.join(host, port)}" in {self._listen_file}',
         )
 
     def own_address(self, via: str) -> str:
@@ -203,7 +210,7 @@ class LocalBox:
                 return False
             raise SotbusError(
                 f"cannot listen on {listen}: {os.strerror(error.errno or errno.EINVAL)}",
-                hint=f"stop the program that uses the port, or change listen in {self._config}",
+                hint=f"stop the program that uses the port, or change listen in {self._listen_file}",
             ) from error
         return True
 
@@ -267,7 +274,7 @@ class LocalBox:
             documents.write(self._config, documents.read(self._common))
             memo.added.append(COPIED)
         edit = partial(config_edit.add, hub, listen, own_folder=own_folder, plugin=peer.via or config_edit.DEFAULT)
-        memo.added = sorted({*memo.added, *documents.edit(self._config, edit)})
+        memo.added = sorted({*memo.added, *editing.edit(self._config, self._supplement, edit)})
         memo.callers = sorted({*memo.callers, peer.name}) if listen else memo.callers
         memo.ssh |= {peer.name: ssh} if ssh else {}
         if replaced and replaced.via != peer.via:
@@ -286,7 +293,8 @@ class LocalBox:
         if not os.path.lexists(self._config):
             documents.write(self._config, documents.read(self._common))
         memo = self.memo
-        memo.added = sorted({*memo.added, *documents.edit(self._config, partial(config_edit.add, first, listen))})
+        added = editing.edit(self._config, self._supplement, partial(config_edit.add, first, listen))
+        memo.added = sorted({*memo.added, *added})
         memo.added = [setting for setting in memo.added if setting != COPIED]  # the node's record names this file
         memo.save(self._memo)
 
@@ -343,7 +351,7 @@ class LocalBox:
             unused.add(config_edit.LISTEN)
         if unused and not os.path.lexists(self._config):
             documents.write(self._config, documents.read(self._common))
-        documents.edit(self._config, partial(config_edit.remove, unused))
+        editing.edit(self._config, self._supplement, partial(config_edit.remove, unused))
         if COPIED in unused and os.path.exists(self._common) and _settings(self._config) == _settings(self._common):
             os.unlink(self._config)
         memo.added = sorted(set(memo.added) - unused)
@@ -442,7 +450,8 @@ class LocalBox:
         except LockTimeoutError:
             raise SotbusError("another 'sotbus link' is changing this box", hint="try again when it is done") from None
         self._lock.callback(lock.release)
-        for path in (self._memo, self._key_file, self._peers, self._config):  # restored in reverse order
+        # They are restored in reverse order.
+        for path in (self._memo, self._key_file, self._peers, self._supplement, self._config):
             self._undo.callback(_restore, path, _content(path))
 
     def _save_key(self) -> None:

@@ -9,7 +9,7 @@ import signal
 import stat
 from collections.abc import Collection
 from contextlib import closing, suppress
-from typing import Any
+from functools import partial
 
 import tomlkit
 
@@ -19,7 +19,8 @@ from sotbus.comm.lock.managers import is_fallback
 from sotbus.comm.session import autostart
 from sotbus.comm.session.pool import LoginPool, card_path, cards_folder, members, read_pool
 from sotbus.comm.settings import GUEST, HUB
-from sotbus.config import documents, key_file, loader, peers, variables
+from sotbus.config import documents, editing, key_file, loader, peers, variables
+from sotbus.config.config_file import value_at
 from sotbus.config.node_name import own_user
 from sotbus.config.peers import Peer
 from sotbus.config.pool_cards import read_card, trust_members
@@ -47,7 +48,7 @@ HOST_KEYS = (
 """The settings that concern one host, and are not copied from the first host. Nor are transports, which may listen."""
 
 HEADER = """\
-# Written for the login pool from {first}.toml. Edit that file, then run 'sotbus setup'.
+# Written for the login pool from {source}. Edit that file, then run 'sotbus setup'.
 # Only [box], [topology], transports, http.listen and the paths in [node] are kept from this one.
 """
 
@@ -149,39 +150,43 @@ def _copy_variables(node: NodeControl, pool: LoginPool) -> None:
 
 
 def _copy_config(node: NodeControl, pool: LoginPool, *, needs_state: bool) -> None:
-    """Write this host's config: the first host's settings, and those of its own that concern only itself."""
-    host, source = node.box.declared_host, loader.host_file(os.environ, pool.first)
-    path, first = loader.host_file(os.environ, host), loader.load(source)
-    own, new = documents.load(path), documents.load(source)
-    transports = _transports({*first.plugins, *own.get("plugins", ())}, host)
-    for keys in (*HOST_KEYS, *(("plugin", name) for name in transports)):
-        documents.discard(new, keys)
-        if (value := _value(own, keys)) is not None:
-            documents.put(new, keys, value)
-    new["plugins"] = [name for name in first.plugins if name not in transports]
-    new["plugins"] += [name for name in own.get("plugins", ()) if name in transports]
+    """Write this host's config and supplement: the first host's settings, and its own that concern only itself."""
+    host = node.box.declared_host
+    sources, paths = _config_files(pool.first), _config_files(host)
+    first, own = loader.load(sources[0], None, sources[1]), [documents.load(path) for path in paths]
+    transports = _transports({*first.plugins, *(name for file in own for name in file.get("plugins", ()))}, host)
+    new = [documents.load(source) for source in sources]
+    for copy, kept, default_plugins in zip(new, own, (loader.DEFAULT_PLUGINS, ()), strict=True):
+        for keys in (*HOST_KEYS, *(("plugin", name) for name in transports)):
+            documents.discard(copy, keys)
+            if (value := value_at(kept, keys)) is not None:
+                documents.put(copy, keys, value)
+        plugins = [name for name in copy.pop("plugins", default_plugins) if name not in transports]
+        plugins += [name for name in kept.get("plugins", ()) if name in transports]
+        copy |= {"plugins": plugins} if tuple(plugins) != default_plugins else {}
+    config = editing.ConfigEdit(*new)
     if "@" not in (inbox := first.human_inbox or HUMAN):  # one inbox, wherever the person logs in next
-        new.setdefault("human", {})["inbox"] = f"{inbox}@{OwnNode.of(first, pool.first).name}"
-    if needs_state and not _value(new, ("node", "state")):
+        config.set(("human", "inbox"), f"{inbox}@{OwnNode.of(first, pool.first).name}")
+    if needs_state and not config.get(("node", "state")):
         make_folder(state := _choose_state(node, first))
-        documents.put(new, ("node", "state"), state)
+        config.set(("node", "state"), state)
     if not node.box.machine_id:
-        documents.put(new, ("box", "machine_id"), os.urandom(16).hex())
+        config.set(("box", "machine_id"), os.urandom(16).hex())
     node.record.enrolled = True
     node.record.save()
-    if new != own:
-        documents.write(path, HEADER.format(first=pool.first) + tomlkit.dumps(new))
+    # The config file comes last, since commands that wait for the enrolment read both once it exists.
+    for source, path, copy, kept in reversed(list(zip(sources, paths, new, own, strict=True))):
+        if copy != kept or not os.path.lexists(path):
+            documents.write(path, HEADER.format(source=os.path.basename(source)) + tomlkit.dumps(copy))
     node.reload()
+
+
+def _config_files(host: str) -> tuple[str, str]:
+    return loader.host_file(os.environ, host), loader.supplement_file(os.environ, host)
 
 
 def _transports(names: Collection[str], host: str) -> list[str]:
     return list(Plugins.load(sorted(names), lambda _: None).addresses(host))
-
-
-def _value(document: Any, keys: tuple[str, ...]) -> object:
-    for key in keys:
-        document = document.get(key) if isinstance(document, dict) else None
-    return document
 
 
 def _choose_state(node: NodeControl, first: loader.Config) -> str:
@@ -257,7 +262,7 @@ def prepare_start(box: Box) -> None:
     listen = _configured_listen(node)
     if listen and node.client.topology.names(box.declared_host) and can_move(listen) and _is_taken(listen):
         moved = probes.free_listen(host=endpoints.split(listen)[0])
-        documents.edit(node.config.path or "", lambda config: config_edit.add("", moved, config))
+        editing.edit(node.config.path or "", node.config.supplement or "", partial(config_edit.add, "", moved))
         node.reload()
     _write_card(node)
 
@@ -305,14 +310,15 @@ def dismiss(node: NodeControl, hosts: Collection[str]) -> None:
 def _stop_following(host: str, nodes: Collection[str]) -> None:
     """Make the config that the pool wrote for a host its own: remove the header, and move the inbox to that host."""
 
-    def change(config: Any) -> None:
-        name, _, node = str(_value(config, ("human", "inbox")) or "").partition("@")
+    def change(config: editing.ConfigEdit) -> None:
+        name, _, node = str(config.get(("human", "inbox")) or "").partition("@")
         if node and node in nodes:
-            config["human"]["inbox"] = name
+            config.set(("human", "inbox"), name)
 
-    path = loader.host_file(os.environ, host)
-    header = re.escape(HEADER).replace(re.escape("{first}"), r"\S+")
-    documents.write(path, documents.edit_toml(re.sub(header, "", documents.read(path) or ""), change)[0])
+    header = re.escape(HEADER).replace(re.escape("{source}"), r"\S+")
+    for path in filter(os.path.lexists, _config_files(host)):
+        documents.write(path, re.sub(header, "", documents.read(path)))
+    editing.edit(*_config_files(host), change)
 
 
 def _delete_setup(host: str, unit: str) -> None:
@@ -322,7 +328,8 @@ def _delete_setup(host: str, unit: str) -> None:
     own, trusted = loader.host_file(os.environ, host), peers.peers_file(folder, host)
     memo = own.removesuffix(".toml") + ".links.json"
     locks = (f"{path}.lock" for path in (trusted, memo))
-    for path in (record, autostart.stop_marker(record), variables.variables_file(record), own, trusted, memo, *locks):
+    of_setup = (record, autostart.stop_marker(record), variables.variables_file(record))
+    for path in (*of_setup, *_config_files(host), trusted, memo, *locks):
         remove_quietly(path)
     remove_quietly(key_file.key_path(None, folder, host))
     remove_quietly(card_path(folder, host))  # last: its node then checks whether the record is gone too

@@ -1,4 +1,4 @@
-"""This installation of sotbus: how to run it, and how to install it again with an extra."""
+"""This installation of sotbus: how to run it, and how to install it again with an extra or a plugin."""
 
 from __future__ import annotations
 
@@ -15,6 +15,9 @@ LAUNCHERS = ".local/share/sotbus/bin"
 
 LIBRARY_PATH, ADDED_LIBRARIES = "LD_LIBRARY_PATH", "SOTBUS_LIBRARY_PATH"
 """The variable that a launcher extends, and the one in which it says what it has put first."""
+
+UV_RECEIPT = "uv-receipt.toml"
+"""The file in which ``uv tool install`` records what it was asked to install."""
 
 _planned: bool | None = None
 
@@ -71,22 +74,72 @@ def without_launcher(environ: Mapping[str, str]) -> dict[str, str]:
 
 
 def install_hint(extra: str) -> str:
-    """Return a shell command that installs an optional dependency group (an extra) of sotbus.
+    """Return a shell command that installs an optional dependency group (an extra) of sotbus, and keeps the plugins.
 
     The command names the path or URL that sotbus was installed from, because sotbus is not on PyPI.
     """
-    source, editable = _source()
-    if os.path.exists(f"{sys.prefix}/uv-receipt.toml"):
+    source, editable = _source("sotbus")
+    source = source if "://" in source or os.path.exists(source) else ""
+    kept = []
+    if _is_uv_tool():
         words, extra = ["uv", "tool", "install", "--reinstall"], "all"  # uv and pipx drop every extra not named
-    elif os.path.exists(f"{sys.prefix}/pipx_metadata.json"):
-        words, extra = ["pipx", "install", "--force"], "all"
-    elif _metadata("INSTALLER").strip() == "uv":
-        words = ["uv", "pip", "install", "--python", sys.executable]
+        kept = _uv_additions()
+    elif _is_pipx():
+        words, extra = ["pipx", "install", "--force"], "all"  # it keeps injected packages
     else:
-        words = [sys.executable, "-m", "pip", "install"]
+        words = _pip_install()
     wanted = f"sotbus[{extra}] @ {source}" if "://" in source else f"{source or '.'}[{extra}]"
-    line = shlex.join([*words, *(["-e"] if editable else []), wanted])
+    line = shlex.join([*words, *(["-e"] if editable else []), wanted, *kept])
     return line if source else f"in a checkout of sotbus: {line}"
+
+
+def plugin_hint() -> str:
+    """Return a shell command that adds a plugin to this installation, with ``PACKAGE`` in place of its package."""
+    if _is_uv_tool():
+        return f"{install_hint('all')} --with PACKAGE"
+    words = ["pipx", "inject", os.path.basename(sys.prefix)] if _is_pipx() else _pip_install()
+    return shlex.join([*words, "PACKAGE"])
+
+
+def _is_uv_tool() -> bool:
+    return os.path.exists(f"{sys.prefix}/{UV_RECEIPT}")
+
+
+def _is_pipx() -> bool:
+    return os.path.exists(f"{sys.prefix}/pipx_metadata.json")
+
+
+def _pip_install() -> list[str]:
+    if _metadata("INSTALLER").strip() == "uv":
+        return ["uv", "pip", "install", "--python", sys.executable]
+    return [sys.executable, "-m", "pip", "install"]
+
+
+def _uv_additions() -> list[str]:
+    """Return the options of ``uv tool install`` that keep what the user has added, since uv removes all else.
+
+    These are the packages in uv's receipt, and any plugin that was installed into the environment directly.
+    """
+    import re
+    import tomllib
+    from importlib.metadata import entry_points
+
+    try:
+        with open(f"{sys.prefix}/{UV_RECEIPT}", "rb") as file:
+            asked = {entry["name"]: entry for entry in tomllib.load(file)["tool"]["requirements"]}
+    except (OSError, ValueError, KeyError, TypeError):
+        asked = {}
+    plugins = {re.sub(r"[-_.]+", "-", point.dist.name).lower() for point in entry_points(group="sotbus") if point.dist}
+    words = []
+    for name in sorted({*asked, *plugins} - {"sotbus"}):
+        entry, (source, editable) = asked.get(name, {}), _source(name)
+        extras = f"[{','.join(entry['extras'])}]" if entry.get("extras") else ""
+        if "://" in source:
+            wanted = f"{name}{extras} @ {source}"
+        else:
+            wanted = source + extras if source else name + extras + entry.get("specifier", "")
+        words += ["--with-editable" if editable else "--with", wanted]
+    return words
 
 
 def missing_packages(extra: str) -> list[str]:
@@ -98,31 +151,31 @@ def missing_packages(extra: str) -> list[str]:
     return [name for name in wanted.findall(_metadata("METADATA")) if not list(distributions(name=name))]
 
 
-def _source() -> tuple[str, bool]:
-    """Return the path or URL that sotbus was installed from (PEP 610), and whether the installation is editable.
+def _source(package: str) -> tuple[str, bool]:
+    """Return the path or URL that a package was installed from (PEP 610), and whether the installation is editable.
 
-    The source is ``""`` if it is unknown or no longer exists.
+    The source is ``""`` if the package came from an index, or if the source is unknown.
     """
     import json
     from urllib.parse import unquote, urlsplit
 
     try:
-        origin = json.loads(_metadata("direct_url.json"))
+        origin = json.loads(_metadata("direct_url.json", package))
         url = origin["url"]
+        inside = f"#subdirectory={origin['subdirectory']}" if origin.get("subdirectory") else ""
         if vcs := origin.get("vcs_info"):
-            return f"{vcs['vcs']}+{url}@{vcs['commit_id']}", False
+            return f"{vcs['vcs']}+{url}@{vcs['commit_id']}{inside}", False
         if not url.startswith("file:"):
-            return url, False
+            return url + inside, False
     except (ValueError, KeyError):
         return "", False
-    path = unquote(urlsplit(url).path)
-    return path if os.path.exists(path) else "", bool(origin.get("dir_info", {}).get("editable"))
+    return unquote(urlsplit(url).path), bool(origin.get("dir_info", {}).get("editable"))
 
 
-def _metadata(name: str) -> str:
+def _metadata(name: str, package: str = "sotbus") -> str:
     from importlib.metadata import PackageNotFoundError, distribution
 
     try:
-        return distribution("sotbus").read_text(name) or ""
+        return distribution(package).read_text(name) or ""
     except PackageNotFoundError:
         return ""

@@ -110,7 +110,7 @@ def read(
             f"{problem}, so it cannot be used in a node name", hint="set SOT_SELF_HOST to a plain host name"
         )
     step("config")
-    config = configuration.load(configuration.find(environ, box.declared_host, option))
+    config = configuration.load_own(environ, box.declared_host, option)
     step("plugins")
     plugins = Plugins.configured(config, troubles.append)
     identity = plugins.identity()

@@ -56,8 +56,9 @@ def assemble(
         return topology.configured or os.path.lexists(peers_file(folder, box.declared_host))
 
     def reread() -> None:
-        if (path := configuration.find(environ, box.declared_host)) != config.path:
-            new = assemble(box, environ, configuration.load(path, cache), notify, Client)
+        if configuration.find(environ, box.declared_host) != config.path:
+            own = configuration.load_own(environ, box.declared_host, cached=True)
+            new = assemble(box, environ, own, notify, Client)
             vars(settings).update(vars(new.settings), reread=lambda: None)
             for name in Topology.__slots__:
                 setattr(topology, name, getattr(new.topology, name))

@@ -10,6 +10,9 @@ from __future__ import annotations
 import os
 import sys
 
+from sotbus.errors import PluginError
+from sotbus.package import __version__
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Collection
@@ -101,8 +104,11 @@ def cached_entry_points(wanted: Collection[str], folder: str, host: str) -> list
 
 
 def cache_name(content: str, host: str) -> str:
-    """Return the name of a cache file for this host and Python environment."""
-    environment = int.from_bytes(os.fsencode(f"{host} {sys.prefix}")) % 0xFFFF_FFFF_FFFF_FFC5  # a prime
+    """Return the name of a cache file for this host, Python environment and release.
+
+    A process that was started before an upgrade would otherwise fill the new release's cache from its old code.
+    """
+    environment = int.from_bytes(os.fsencode(f"{host} {sys.prefix} {__version__}")) % 0xFFFF_FFFF_FFFF_FFC5  # a prime
     return f"{content}-{environment:x}"
 
 
@@ -141,3 +147,22 @@ def offers(name: str, group: str, installed: list[EntryPoint]) -> list[EntryPoin
 def described(point: EntryPoint) -> str:
     """Return the name and version of an entry point's distribution, for error messages."""
     return f"{point.distribution} {point.version}"
+
+
+def not_installed(name: str, installed: list[EntryPoint]) -> PluginError:
+    """Return the error for a configured plugin that no distribution provides, as after a reinstallation without it."""
+    from sotbus.machine.installation import plugin_hint
+
+    known = sorted({point.name for point in installed})
+    return PluginError(
+        f"plugin {name!r} is not installed; installed plugins: {', '.join(known) or 'none'}",
+        hint=f"remove it from 'plugins' in the config or its supplement, or install its package: {plugin_hint()}",
+    )
+
+
+def require_installed(names: Collection[str]) -> None:
+    """Check that these plugins are installed, for a command that must not act without them. *Errors*: PluginError."""
+    installed = entry_points()
+    for name in names:
+        if all(point.name != name for point in installed):
+            raise not_installed(name, installed)

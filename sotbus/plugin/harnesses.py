@@ -139,16 +139,16 @@ def harness_named(name: str, environ: Mapping[str, str] = os.environ) -> BaseHar
     from sotbus.plugin.manager import Plugins
     from sotbus.text import quoted
 
-    config = loader.load(loader.find(environ, Box.here(environ).declared_host))
+    config = loader.load_own(environ, Box.here(environ).declared_host)
     errors: list[SotbusError] = []
-    for _, harness in Plugins.configured(config, errors.append).harnesses():
+    for _, harness in Plugins.configured(config, errors.append, if_installed=True).harnesses():
         if harness.name == name:
             return harness
     if errors:
         raise errors[0]
     raise PluginError(
         f"no loaded plugin provides the harness {quoted(name)}",
-        hint=f"add its plugin to 'plugins' in {config.path or 'the config'}",
+        hint=f"add its plugin to 'plugins' in {config.supplement}",
     )
 
 

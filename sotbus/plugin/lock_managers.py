@@ -30,8 +30,9 @@ def resolve(
     :param cache: the folder of the entry-point cache; ``""`` to use none.
     :param host: this machine's host name. Each host has its own cache file.
 
-    *Errors*: :class:`PluginError` for a plugin that is not installed, and for one that declares a lock manager and
-    cannot be loaded.
+    A plugin that is not installed is reported and skipped, which is safe for the reason given in :func:`_on_demand`.
+
+    *Errors*: :class:`PluginError` for a plugin that declares a lock manager and cannot be loaded.
     """
     names = [name for name in names if name in BUNDLED or name not in BUNDLED_PLUGINS]
     installed = []
@@ -41,12 +42,15 @@ def resolve(
     for name in names:
         if name in BUNDLED:
             factories.append(_bundled(BUNDLED[name]))
-        elif offers(name, GROUP, installed) and not offers(name, LOCK_GROUP, installed):
-            factories.append(_on_demand(name, report, installed))
-        else:
+        elif offers(name, LOCK_GROUP, installed):
             from sotbus.plugin.manager import Plugins
 
             factories.append(Plugins.load_lock_manager(name, report, installed).lock_manager)
+        elif offers(name, GROUP, installed):
+            factories.append(_on_demand(name, report, installed))
+        else:
+            note = f"note: continuing without the plugin {name!r}, which is not installed; see 'sotbus plugins'"
+            report(PluginError(note))
     return tuple(factories)
 
 

@@ -20,7 +20,7 @@ from sotbus.errors import ConfigError, PluginError, SotbusError
 from sotbus.machine import harnesses, mounts
 from sotbus.machine.mounts import Mount
 from sotbus.plugin import hookspecs
-from sotbus.plugin.entry_points import GROUP, LOCK_GROUP, EntryPoint, described, entry_points, offers
+from sotbus.plugin.entry_points import GROUP, LOCK_GROUP, EntryPoint, described, entry_points, not_installed, offers
 from sotbus.plugin.guards import (
     GuardedDelivery,
     GuardedHarness,
@@ -74,21 +74,25 @@ class Plugins:
         self._report = report
         self.settings = dict(settings or {})
         self.loaded: list[Loaded] = []
+        self.ignored: list[Problem] = []
         self._callers: dict[tuple[str, str], pluggy.HookCaller] = {}
 
     def __repr__(self) -> str:
         return f"<Plugins {', '.join(plugin.name for plugin in self.loaded) or 'none'}>"
 
     @classmethod
-    def load(cls, names: Iterable[str], report: Report) -> Plugins:
+    def load(cls, names: Iterable[str], report: Report, *, if_installed: bool = False) -> Plugins:
         """Load the named plugins from their entry points.
+
+        :param if_installed: skip a plugin that is not installed.
 
         *Errors*: :class:`PluginError`, naming the plugin, its distribution and the cause, if no distribution or more
         than one provides the plugin, if its import fails, or if it has an unknown hook or hook argument.
         """
         plugins, installed = cls(report), entry_points()
         for name in names:
-            plugins.add_installed(name, installed)
+            if not if_installed or any(point.name == name for point in installed):
+                plugins.add_installed(name, installed)
         return plugins
 
     @classmethod
@@ -120,33 +124,52 @@ class Plugins:
         return plugins
 
     @classmethod
-    def configured(cls, config: Config, report: Report) -> Plugins:
+    def configured(cls, config: Config, report: Report, *, if_installed: bool = False) -> Plugins:
         """Load the plugins in the config, and parse each one's table into its settings type.
+
+        :param if_installed: see :meth:`load`.
 
         *Errors*: as for :meth:`load`; :class:`ConfigError` for the first problem that :meth:`read_settings` finds.
         """
-        plugins = cls.load(config.plugins, report)
+        plugins = cls.load(config.plugins, report, if_installed=if_installed)
         for problems in plugins.read_settings(config).values():
             raise ConfigError(str(problems[0]))
         return plugins
 
     def read_settings(self, config: Config) -> dict[str, list[Problem]]:
-        """Parse each loaded plugin's table in the config into ``settings``. Return the problems found."""
+        """Parse each loaded plugin's table in the config into ``settings``. Return the problems found.
+
+        Unknown keys in the config's supplement are no problems, and are described in ``ignored``.
+        """
         types = self.settings_types()
         problems = {}
         for plugin in self.loaded:
-            reader = TableReader(config.path or "the config", lambda: config.lines)
-            name, table = plugin.name, config.plugin_tables.get(plugin.name)
-            if name in types:
-                try:
-                    self.settings[name] = typed_table(reader, name, table or {}, types[name])
-                except Exception as error:
-                    reader.wrong((PLUGIN, name), f"{plugin.described}: its settings type raised {_cause(error)}")
-            elif table is not None:
-                reader.wrong((PLUGIN, name), f"[plugin.{name}] belongs to a plugin that has no settings")
-            if reader.problems:
-                problems[name] = reader.by_line()
+            table = config.plugin_tables.get(plugin.name)
+            found = self._read_table(config, plugin, table, types.get(plugin.name))
+            if ignored := [problem for problem in found if config.tolerates(problem)]:
+                self.ignored += ignored
+                unknown = [problem.keys[2:] for problem in ignored]
+                rest = {key: value for key, value in (table or {}).items() if (key,) not in unknown}
+                found = [] if () in unknown else self._read_table(config, plugin, rest, types.get(plugin.name))
+            if found:
+                problems[plugin.name] = found
         return problems
+
+    def _read_table(
+        self, config: Config, plugin: Loaded, table: Mapping[str, object] | None, kind: type | None
+    ) -> list[Problem]:
+        """Parse a plugin's table into ``settings``, and return its problems, each in the file that has its key."""
+        name, reader = plugin.name, TableReader("", dict)
+        if kind is not None:
+            try:
+                self.settings[name] = typed_table(reader, name, table or {}, kind)
+            except Exception as error:
+                reader.wrong((PLUGIN, name), f"{plugin.described}: its settings type raised {_cause(error)}")
+        elif table is not None:
+            reader.wrong((PLUGIN, name), f"[plugin.{name}] belongs to a plugin that has no settings", is_unknown=True)
+        for problem in reader.problems:
+            problem.file, problem.line = config.locate(problem.keys)
+        return reader.by_line()
 
     def add_installed(self, name: str, installed: list[EntryPoint] | None = None) -> None:
         """Load one plugin from its entry point. *Errors*: as for :meth:`load`."""
@@ -411,11 +434,7 @@ def _single_entry_point(name: str, group: str, installed: list[EntryPoint]) -> E
     if name in harnesses.BUNDLED:  # a third-party plugin for this agent overrides the bundled one
         found = [point for point in found if point.distribution != hookspecs.PROJECT] or found
     if not found:
-        known = sorted({point.name for point in installed})
-        raise PluginError(
-            f"plugin {name!r} is not installed; installed plugins: {', '.join(known) or 'none'}",
-            hint="install its package, or remove it from 'plugins' in the config",
-        )
+        raise not_installed(name, installed)
     if len({described(point) for point in found}) > 1:
         both = " and ".join(sorted(described(point) for point in found))
         raise PluginError(f"plugin {name!r} is provided by {both}", hint="uninstall one of them")

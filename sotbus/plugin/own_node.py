@@ -58,7 +58,7 @@ class OwnNode:
         from sotbus.plugin.manager import Plugins
 
         try:
-            plugins = Plugins.configured(config, lambda _: None)
+            plugins = Plugins.configured(config, lambda _: None, if_installed=True)
         except (ConfigError, PluginError):  # reported by the code that needs the plugins; a node cannot start
             return cls(config, declared_host, None)
         return cls(config, declared_host, plugins.identity())
@@ -127,4 +127,4 @@ class OwnNode:
 def own_node_name(context: Context) -> str:
     """Return the name of this box's node, which need not be running. *Errors*: as :meth:`OwnNode.of`."""
     environ, host = context.environ, context.box.declared_host
-    return OwnNode.of(loader.load(loader.find(environ, host), loader.cache_folder(environ)), host).name
+    return OwnNode.of(loader.load_own(environ, host, cached=True), host).name

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import json
 import os
 from collections.abc import Mapping
-from typing import Any
 
-from sotbus.config import documents
+from sotbus.config.editing import ConfigEdit
 from sotbus.config.loader import Config
 from sotbus.errors import PluginError, SotbusError
 from sotbus.package import BUNDLED_PLUGINS, bundled_plugins
@@ -34,39 +32,18 @@ def find(plan: SetupPlan, config: Config, record: SetupRecord) -> SettingChanges
     return changes
 
 
-def describe(changes: SettingChanges) -> list[str]:
-    """Return a line for each change, for the plan."""
-    return [
-        f"plugin.{name}.{key} = {json.dumps(value, ensure_ascii=False)}"
-        if value is not None
-        else f"remove plugin.{name}.{key}"
-        for name, settings in changes.items()
-        for key, value in settings.items()
-    ]
-
-
 def remember(record: SetupRecord, changes: SettingChanges) -> None:
     for name, settings in changes.items():
         merged = {**record.plugin_settings.get(name, {}), **settings}
         record.plugin_settings[name] = {key: value for key, value in merged.items() if value is not None}
 
 
-def apply(document: Any, changes: SettingChanges) -> None:
-    """Make the changes in the parsed config."""
-    for name, settings in changes.items():
-        for key, value in settings.items():
-            if value is None:
-                documents.discard(document, ("plugin", name, key))
-            elif not documents.put(document, ("plugin", name, key), value):
-                document["plugin"][name][key] = value
-
-
-def undo(document: Any, record: SetupRecord) -> None:
-    """Remove the settings that setup wrote from the parsed config, except those that the user has changed since."""
+def undo(config: ConfigEdit, record: SetupRecord) -> None:
+    """Remove the settings that setup wrote, except those that the user has changed since."""
     for name, settings in record.plugin_settings.items():
         for key, value in settings.items():
-            if document.get("plugin", {}).get(name, {}).get(key) == value:
-                documents.discard(document, ("plugin", name, key))
+            if config.get(("plugin", name, key)) == value:
+                config.discard(("plugin", name, key))
 
 
 def job_signs(plan: SetupPlan, config: Config) -> dict[str, list[str]]:

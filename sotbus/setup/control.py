@@ -45,8 +45,7 @@ class NodeControl:
 
     def reload(self) -> None:
         """Read the config again."""
-        path = loader.find(os.environ, self.box.declared_host)
-        self.config = loader.load(path if path and os.path.lexists(path) else None, loader.cache_folder(os.environ))
+        self.config = loader.load_own(os.environ, self.box.declared_host, cached=True, may_be_missing=True)
         self.client = assemble(self.box, os.environ, self.config, lambda _: None, Client)
 
     @property

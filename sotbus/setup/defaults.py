@@ -10,12 +10,11 @@ import os
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from itertools import count
-from typing import Any
 
 from sotbus.comm.mailbox.state_folder import StateMail, find_state_folder
 from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.mail import PERSON_CLAIM, read_claim
-from sotbus.config import documents
+from sotbus.config.editing import ConfigEdit
 from sotbus.errors import SotbusError
 from sotbus.label import HUMAN
 from sotbus.setup.control import NodeControl
@@ -45,28 +44,11 @@ def describe(settings: Mapping[str, object]) -> list[str]:
     return [f"{key} = {json.dumps(value)}  # {purposes[key]}" for key, value in settings.items()]
 
 
-def remember(record: SetupRecord, document: Any, settings: Mapping[str, object]) -> None:
-    """Record that these settings are about to be added to a parsed config file, and which of their tables are new."""
-    record.defaults |= settings
-    tables = {key.partition(".")[0] for key in settings} - document.keys()
-    record.default_tables = sorted(tables.union(record.default_tables))
-
-
-def apply(document: Any, settings: Mapping[str, object]) -> None:
-    """Add these settings to a parsed config file."""
-    for key, value in settings.items():
-        documents.put(document, tuple(key.split(".")), value)
-
-
-def undo(document: Any, record: SetupRecord) -> None:
-    """Remove the settings that setup added from a parsed config file, except those that the user has changed since."""
+def undo(config: ConfigEdit, record: SetupRecord) -> None:
+    """Remove the settings that setup added, except those that the user has changed since."""
     for key, value in record.defaults.items():
-        table, _, name = key.partition(".")
-        if document.get(table, {}).get(name) == value:
-            del document[table][name]
-    for table in record.default_tables:
-        if document.get(table) == {}:
-            del document[table]
+        if config.get(keys := tuple(key.split("."))) == value:
+            config.discard(keys, keep_table=True)
 
 
 def _inbox_names() -> Iterator[str]:

@@ -10,8 +10,10 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
+from sotbus.config.loader import supplement_file
 from sotbus.files import read_whole
 from sotbus.machine import harnesses, installation
+from sotbus.machine.box import Box
 from sotbus.plugin.entry_points import entry_points
 
 INHERITED = (
@@ -55,7 +57,8 @@ def describe(
     launch = {"command": installation.command(), "environ": own, "state": state}
     launch |= {"renewed": list(renewed)} if renewed else {}
     digest = hashlib.sha256(json.dumps(launch).encode())
-    for path in (Path(config), *_source_files()):
+    supplement = Path(supplement_file(environ, Box.here(environ).declared_host, config))
+    for path in (Path(config), *filter(Path.exists, [supplement]), *_source_files()):
         digest.update(read_whole(path))
     own[FINGERPRINT] = digest.hexdigest()[:16]
     return launch

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import NamedTuple
 
 from sotbus.comm.folder import remove_quietly
 from sotbus.comm.mailbox.state_folder import state_path
 from sotbus.comm.session.autostart import stop_marker
-from sotbus.config import documents, loader, variables
+from sotbus.config import documents, editing, loader, variables
 from sotbus.config.node_name import own_user
 from sotbus.errors import ConfigError, PluginError
 from sotbus.machine import confinement
@@ -20,6 +20,7 @@ from sotbus.machine.mounts import find_mount, of_mount
 from sotbus.machine.processes import environ_at_start
 from sotbus.node.config import DATABASE
 from sotbus.node.store.database import check_folder, make_folder, network_mount, was_last_used_here
+from sotbus.plugin.entry_points import require_installed
 from sotbus.plugin.harnesses import is_configured
 from sotbus.plugin.manager import Plugins
 from sotbus.setup import batch_systems, defaults, drop_ins, launch, node_variables, systemd
@@ -33,6 +34,28 @@ STATE_FALLBACK = "/var/tmp"
 """The last resort for the state folder. It survives a reboot (FHS 5.15), but some systems delete its old files."""
 
 LINGER_NOTE = "To keep the node running while you are logged out: loginctl enable-linger"
+
+
+class _Changes(NamedTuple):
+    """The changes to the config: keys of ``[node]``, new defaults, the schedulers' settings, and plugins to add."""
+
+    node: Mapping[str, object]
+    defaults: Mapping[str, object]
+    tables: batch_systems.SettingChanges
+    plugins: Sequence[str]
+
+    def settings(self) -> Iterator[tuple[editing.Keys, object, str]]:
+        """Yield each key, its new value or None to delete it, and a line that describes the change."""
+
+        def described(*keys: str, value: object) -> tuple[editing.Keys, object, str]:
+            name, text = ".".join(keys), json.dumps(value, ensure_ascii=False)
+            return keys, value, f"remove {name}" if value is None else f"{name} = {text}"
+
+        yield from (described("node", key, value=value) for key, value in self.node.items())
+        for (key, value), line in zip(self.defaults.items(), defaults.describe(self.defaults), strict=True):
+            yield tuple(key.split(".")), value, line
+        for name, table in self.tables.items():
+            yield from (described("plugin", name, key, value=value) for key, value in table.items())
 
 
 def install(
@@ -53,6 +76,7 @@ def install(
             "SOT_SOCKET names another daemon",
             hint="unset it; to change the node's socket, set node.socket in the config",
         )
+    require_installed(node.config.plugins)  # or the running node would be stopped, and none could start
     shared = network_mount(loader.config_folder(os.environ), node.box.mountinfo()) is not None
     unit = systemd.unit_path(os.environ) if node.record.systemd else ""
     environ = _node_environ(node)
@@ -66,14 +90,7 @@ def install(
     plugins += [name for name in tables if name not in (*node.config.plugins, *plugins)]
     added = defaults.find_missing(node)
     if keys or added or plugins or any(tables.values()):
-        details = [f"node.{key} = {json.dumps(value, ensure_ascii=False)}" for key, value in keys.items()]
-        details += defaults.describe(added)
-        details += [f'add "{name}" to plugins' for name in plugins]
-        details += batch_systems.describe(tables)
-        path = _config_path(node, shared)
-        copy = f", a new copy of {node.config.path} for this host" if node.config.path not in (None, path) else ""
-        configure = partial(_configure, node, shared, keys, added, plugins, tables)
-        plan.add("config", f"in {path}{copy}:", configure, details)
+        _plan_config(plan, node, shared, _Changes(keys, added, tables, plugins))
     if before_start:
         plan.steps.append(before_start)
     if not unit:
@@ -105,27 +122,29 @@ def remove(plan: SetupPlan, node: NodeControl) -> None:
         variables.write(record.path, {})
         return "stopped"
 
-    def restore(document: Any) -> str:
-        table = document.get("node", {})
-        for key in record.replaced.keys() & table.keys():
-            table[key] = record.replaced[key]
-            if table[key] is None:
-                del table[key]
-        if record.added_table and not table:
-            document.pop("node", None)
-        defaults.undo(document, record)
-        batch_systems.undo(document, record)
+    def restore(settings: editing.ConfigEdit) -> str:
+        for key, before in record.replaced.items():
+            if before is None:
+                settings.discard(("node", key), keep_table=True)
+            elif settings.get(("node", key)) is not None:
+                settings.set(("node", key), before)
+        defaults.undo(settings, record)
+        batch_systems.undo(settings, record)
+        for table in (*record.default_tables, *(["node"] if record.added_table else [])):
+            if settings.config.get(table) == {}:
+                del settings.config[table]
         for name in record.plugins:
-            if name in document.get("plugins", ()) and name not in document.get("plugin", ()):
-                document["plugins"].remove(name)
-        if record.added_plugin_list and tuple(document.get("plugins", ())) == loader.DEFAULT_PLUGINS:
-            del document["plugins"]
+            settings.disable(name)
+        if record.added_plugin_list:
+            settings.discard_default_plugins()
         return "restored"
 
     deletes = record.unit and not systemd.is_foreign(record.unit)
     plan.add("node", f"stop the node, and delete {record.unit}" if deletes else "stop the node", stop)
-    undo = partial(documents.edit, config, restore, suffix=".toml")
-    plan.add("config", f"remove the settings and plugins that setup added to {config}", undo)
+    supplement = loader.supplement_file(os.environ, node.box.declared_host, config)
+    files = f"{config} and {supplement}" if os.path.lexists(supplement) else config
+    undo = partial(editing.edit, config, supplement, restore)
+    plan.add("config", f"remove the settings and plugins that setup added to {files}", undo)
     plan.notes.append(f"Your mail stays in {record.node['environ']['SOT_COMM_HOME']} and {record.node['state']}.")
 
 
@@ -225,39 +244,45 @@ def _config_path(node: NodeControl, shared: bool) -> str:
     return own if shared and way == loader.COMMON_FILE else path
 
 
-def _configure(
-    node: NodeControl,
-    shared: bool,
-    keys: Mapping[str, object],
-    added: Mapping[str, object],
-    plugins: Sequence[str],
-    tables: batch_systems.SettingChanges,
-) -> str:
-    def change(document: Any) -> None:
-        for key, value in keys.items():
-            if not documents.put(document, ("node", key), value):
-                document["node"][key] = value
-        defaults.apply(document, added)
-        for name in plugins:
-            document.setdefault("plugins", list(loader.DEFAULT_PLUGINS)).append(name)
-        batch_systems.apply(document, tables)
+def _plan_config(plan: SetupPlan, node: NodeControl, shared: bool, changes: _Changes) -> None:
+    """Add the step that changes the config file and its supplement. It shows each change under its file."""
+    in_config: list[str] = []
+    in_supplement: list[str] = []
+    for keys, _, line in changes.settings():
+        (in_config if editing.belongs_in_config(node.config, keys) else in_supplement).append(line)
+    in_supplement += [f'add "{name}" to plugins' for name in changes.plugins]
+    path, lines = _config_path(node, shared and bool(in_config)), []
+    if in_config:
+        copy = f", a new copy of {node.config.path} for this host" if node.config.path not in (None, path) else ""
+        lines += [f"in {path}{copy}:", *in_config]
+    if in_supplement:
+        lines += [f"{'and ' if in_config else ''}in {node.config.supplement}:", *in_supplement]
+    plan.add("config", lines[0], partial(_configure, node, shared and bool(in_config), changes), lines[1:])
 
-    if "state" in keys:
-        make_folder(str(keys["state"]))
-    path = _config_path(node, shared)
+
+def _configure(node: NodeControl, shared: bool, changes: _Changes) -> str:
+    def change(config: editing.ConfigEdit) -> None:
+        # --remove restores only this key of [node]. It keeps node.state, because that folder holds mail.
+        if "autostart" in changes.node:
+            record.replaced.setdefault("autostart", config.get(("node", "autostart")))
+        record.save()
+        for keys, value, _ in changes.settings():
+            if value is None:
+                config.discard(keys)
+            else:
+                config.set(keys, value)
+        for name in changes.plugins:
+            config.enable(name)
+
+    if "state" in changes.node:
+        make_folder(str(changes.node["state"]))
+    record, path = node.record, _config_path(node, shared)
     if node.config.path and not os.path.lexists(path):
         documents.write(path, documents.read(node.config.path))
-    record, before = node.record, documents.load(path, suffix=".toml")
-    table = before.get("node")
-    if "autostart" in keys:  # --remove restores only this key. It keeps node.state, because that folder holds mail
-        record.replaced.setdefault("autostart", (table or {}).get("autostart"))
-    record.added_table |= table is None
-    defaults.remember(record, before, added)
-    record.plugins = sorted({*record.plugins, *plugins})
-    record.added_plugin_list |= bool(plugins) and "plugins" not in node.config.given
-    batch_systems.remember(record, tables)
-    record.save()
-    documents.edit(path, change, suffix=".toml")
+    record.defaults |= changes.defaults
+    record.plugins = sorted({*record.plugins, *changes.plugins})
+    batch_systems.remember(record, changes.tables)
+    editing.edit(path, loader.supplement_file(os.environ, node.box.declared_host, path), change)
     return "updated"
 
 

@@ -19,13 +19,13 @@ class SetupRecord:
     :param unit: the path of the node's systemd unit.
     :param link: the target of the symlink that setup made in ``~/.local/bin``.
     :param plugins: the plugins added to the config.
-    :param added_plugin_list: whether setup added the key ``plugins`` itself.
+    :param added_plugin_list: whether a setup before 0.4.0 added the key ``plugins`` to the config file.
     :param plugin_settings: the settings written to the tables of scheduler plugins, by plugin.
     :param defaults: the settings added by :mod:`sotbus.setup.defaults`, by dotted key.
-    :param default_tables: the tables that setup added for those settings.
+    :param default_tables: the tables that 0.3.0 added to the config file for those settings.
     :param replaced: the earlier values of keys in the config's ``[node]`` table, which ``--remove`` restores. None
         means that the key was not set.
-    :param added_table: whether setup added the ``[node]`` table.
+    :param added_table: whether a setup before 0.4.0 added the ``[node]`` table to the config file.
     :param rules: the permission rules added, by agent program and settings file.
     :param permissions: False if the user declined the permission rules.
     :param systemd: False if the user declined the systemd unit.

@@ -155,10 +155,11 @@ class Box:
 
     @property
     def config(self):
-        (path,) = (self.home.path / ".config/sotbus").glob("*.toml")
+        (path,) = (path for path in (self.home.path / ".config/sotbus").glob("*.toml") if "." not in path.stem)
         return path
 
     def reconfigure(self, text):
+        self.config.with_suffix(".supplement.toml").unlink(missing_ok=True)
         self.config.write_text(f"{text}\n[node]\nautostart = true\n")
         self.sotbus("node", "restart")
 

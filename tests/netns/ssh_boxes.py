@@ -12,9 +12,10 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from netns.boxes import OWN_DISK, Namespace, wait_until
+from support.config_files import load_config
 from support.paths import ROOT
 
-from sotbus.config import loader, peers
+from sotbus.config import peers
 
 USERS = {"ann": 1000, "bob": 1001}
 
@@ -107,7 +108,7 @@ class Shell:
 
     def settings(self):
         """The hub and the listen address."""
-        config = loader.load(str(self.config))
+        config = load_config(self.config)
         return config.hub, config.plugin_tables.get("zmq", {}).get("listen")
 
     def files(self):

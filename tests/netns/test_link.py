@@ -7,10 +7,9 @@ import sys
 import pytest
 from netns.boxes import wait_until
 from netns.ssh_boxes import PASSWORD
+from support.config_files import load_config
 from support.paths import ROOT
 from support.tools import require_tool
-
-from sotbus.config import loader
 
 pytestmark = pytest.mark.lab
 
@@ -190,7 +189,8 @@ def test_two_boxes_on_one_home(network):
     assert (roles(desk), roles(gpu)) == ({"ann.gpu": "hub"}, {"ann.desk": "guest"})
     files = desk.files()
     assert files.pop("config.toml") == shared
-    assert set(files) == {f"{host}.{kind}" for host in ("desk", "gpu") for kind in ("toml", "peers.toml", "key")}
+    kinds = ("toml", "supplement.toml", "peers.toml", "key")
+    assert set(files) == {f"{host}.{kind}" for host in ("desk", "gpu") for kind in kinds}
     exchange_mail(desk, gpu, "{host}@{user}.{host}")
     for shell in (desk, gpu):
         assert "limit is 20" in shell.run(f"sotbus send @desk {'x' * 21}", 1)
@@ -277,7 +277,7 @@ def test_one_spoke_on_a_home_that_the_hub_does_not_share_owns_the_folder(network
     gpu, lab = (network.shell(name, nfs_home=True) for name in ("gpu", "lab"))
     assert 'folder = "own"' in gpu.run("sotbus link desk --yes")
     assert "gpu owns it" in lab.run("sotbus link desk --yes")
-    assert [loader.load(str(shell.config)).own_folder for shell in (desk, gpu, lab)] == [False, True, False]
+    assert [load_config(shell.config).own_folder for shell in (desk, gpu, lab)] == [False, True, False]
     exchange_mail(desk, gpu, "{host}")
     gpu.run("sotbus unlink desk --yes")
-    assert not loader.load(str(gpu.config)).own_folder
+    assert not load_config(gpu.config).own_folder

@@ -6,9 +6,8 @@ import sys
 
 import pytest
 from netns.boxes import wait_until
+from support.config_files import load_config, supplement_of
 from support.pool_agent import agent_command
-
-from sotbus.config import loader
 
 pytestmark = pytest.mark.lab
 
@@ -138,9 +137,9 @@ def test_only_matching_hosts_outside_jobs_get_a_node_until_the_pool_ends(network
         wait_for_link(first, host)
     assert "linked through the login pool" in first.run("sotbus unlink node1 --yes", 1)
 
-    first.run("sed -i 's/^budget = 30/budget = 7/' ~/.config/sotbus/gpu.toml")
+    first.run("sed -i 's/^budget = 30/budget = 7/' ~/.config/sotbus/gpu.supplement.toml")
     assert "'gpu,node*,d?sk'" in second.run("sotbus setup --yes").replace('"', "'")
-    assert "budget = 7" in second.config.read_text()
+    assert load_config(second.config).wake_budget == 7
 
     first.run("sotbus setup --yes --pool gpu,desk")
     wait_until(lambda: not node_pid(second), "the end of the second node")
@@ -157,7 +156,7 @@ def test_only_matching_hosts_outside_jobs_get_a_node_until_the_pool_ends(network
     assert "@HANDLE" in outside.run("SLURM_JOB_ID=7 sotbus send --from job human done", 1)
     second.run("sotbus node restart")
     assert "gets an inbox of its own" in second.run("sotbus setup --yes --no-pool")
-    assert "login pool" not in second.config.read_text()
+    assert "login pool" not in second.config.read_text() + supplement_of(second.config).read_text()
     assert "delivered -> human@ann.node1" in second.run("sotbus send --from me human hello")
     second.run("sotbus setup --yes --remove; rm ~/.config/sotbus/node1.*")
 
@@ -198,7 +197,7 @@ def test_a_pool_on_a_file_system_without_shared_locks_has_units_and_a_scheduler(
     assert "answer of two" in first.run("sotbus join --name one && sotbus ask --wait 60s two question")
     second.run("sotbus send --from script @one 'through the hub'")
     assert "through the hub" in first.run("sotbus poll")
-    assert "slurm" in loader.load(str(second.config)).plugins
+    assert "slurm" in load_config(second.config).plugins
     units = first.home / ".config/systemd/user"
     for host in (FIRST, SECOND):
         assert f"ConditionHost={host}\n" in (units / f"sotbus-{host}.service").read_text()

@@ -8,10 +8,9 @@ import pytest
 from netns.boxes import wait_until
 from netns.ssh_boxes import PASSWORD
 from netns.test_link import exchange_mail
+from support.config_files import load_config
 from support.macos import MacPython
 from support.paths import ROOT
-
-from sotbus.config import loader
 
 pytestmark = pytest.mark.lab
 
@@ -205,7 +204,7 @@ def test_a_link_changes_its_transport_and_a_second_cluster_becomes_a_peer(networ
     assert "only for your own boxes" in laptop.run("sotbus link bob@lab --peer --via ssh --yes", 1)
     laptop.run("sotbus link gpu --via ssh --yes")
     assert (gpu.box.open_ports(), gpu.settings()) == (set(), ("gpu", None))
-    assert "zmq" not in loader.load(str(gpu.config)).plugins
+    assert "zmq" not in load_config(gpu.config).plugins
     laptop.run("sotbus link lab --via ssh --yes")
     assert (laptop.peers()["ann.lab"].role, laptop.peers()["ann.lab"].same_user) == ("peer", True)
     laptop.run("sotbus link gpu --via zmq --yes")

@@ -38,7 +38,7 @@ class Recipe:
 
 
 def _block(language, host):
-    return re.search(rf"```{language}\n(.*?)```", PAGE.read_text(), re.DOTALL)[1].replace("HOST.toml", f"{host}.toml")
+    return re.search(rf"```{language}\n(.*?)```", PAGE.read_text(), re.DOTALL)[1].replace("/HOST.", f"/{host}.")
 
 
 def dev_container(environ, host):

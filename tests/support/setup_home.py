@@ -10,11 +10,11 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from sotbus.comm.session.client import Client
-from sotbus.config import loader
 from sotbus.machine.box import Box
 from sotbus.machine.processes import environ_at_start
 from sotbus.plugin.assembly import assemble
 from support import fork_server
+from support.config_files import load_config, supplement_of
 
 UNIT = f".config/systemd/user/sotbus-{os.uname().nodename}.service"
 
@@ -46,6 +46,10 @@ class SetupHome:
             "SOT_COMM_SELF_FILE": str(path / "self"),
         }
 
+    @property
+    def supplement(self):
+        return supplement_of(self.config)
+
     def run(self, *words, status=0, stdin=subprocess.DEVNULL, **environ):
         """The command's output and errors."""
         done = fork_server.run(
@@ -68,7 +72,7 @@ class SetupHome:
 
     def client(self, config=None, **more):
         environ = self.environ | more
-        return assemble(Box.here(environ), environ, loader.load(str(config or self.config)), print, Client)
+        return assemble(Box.here(environ), environ, load_config(Path(config or self.config)), print, Client)
 
     def check(self, name):
         """One result of a doctor run that finds a fault."""

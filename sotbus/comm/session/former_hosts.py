@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from sotbus.comm.registry.registry import Registry
     from sotbus.machine.box import Box
 
-CONFIG_ENDINGS = (".setup.json", ".setup.env", ".links.json", ".peers.toml", ".toml", ".key")
+CONFIG_ENDINGS = (".setup.json", ".setup.env", ".links.json", ".peers.toml", ".supplement.toml", ".toml", ".key")
 """The suffixes of a host's config files, in the order in which they are renamed after a change of host name.
 
 The files by which the old name is detected come last, so that an interrupted move can be repeated.
@@ -130,7 +130,7 @@ def _hosts_in_config(folder: str, machine_id: str | None) -> Iterator[str]:
     for name in _names(folder):
         if name.endswith(".key"):
             yield name.removesuffix(".key")
-        elif machine_id and name.endswith(".toml") and not name.endswith(".peers.toml") and name != COMMON_CONFIG:
+        elif machine_id and name != COMMON_CONFIG and next(filter(name.endswith, CONFIG_ENDINGS), "") == ".toml":
             try:
                 if machine_id.encode() in read_file(f"{folder}/{name}", follow=True):
                     yield name.removesuffix(".toml")

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import os
 import shlex
+from contextlib import suppress
 
 from sotbus.comm.lock.boots import ALIVE_S, PREFIX, REMEDY
 from sotbus.comm.session.former_hosts import former_hosts
 from sotbus.config import loader as configuration
-from sotbus.doctor.check import Check, NotChecked, fault, ok, some
+from sotbus.doctor.check import Check, NotChecked, fault, ok, some, warning
 from sotbus.doctor.checks.locks import machine_id_remedy
 from sotbus.doctor.place import Place
 from sotbus.errors import SotbusError
@@ -19,16 +20,32 @@ from sotbus.plugin.own_node import WITHOUT_IDENTITY
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.config.loader import Config
+    from sotbus.config.table import Problem
 
 
 def config(place: Place) -> Check:
-    """Check that the config file is valid, if there is one."""
+    """Check that the config file and its supplement are valid, and name the keys that are ignored."""
     problem = place.config_problem
     if problem is not None:
         return fault(str(problem), problem.hint or "run 'sotbus config check' to list all errors")
-    if place.config_path is None:
+    settings = place.config
+    files = [path for path in (settings.path, settings.supplement) if path and os.path.lexists(path)]
+    if ignored := _ignored(settings):
+        return warning(
+            f"ignored: {some(list(map(str, ignored)))}", "correct or delete it, unless it is for a newer sotbus"
+        )
+    if not files:
         return ok("no config file; using the defaults")
-    return ok(f"{place.config_path} is valid")
+    return ok(f"{' and '.join(files)} {'are' if files[1:] else 'is'} valid")
+
+
+def _ignored(config: Config) -> list[Problem]:
+    """Return the unknown keys of the config's supplement, also those in the tables of plugins that load."""
+    ignored = list(config.ignored)
+    if config.plugin_tables:
+        with suppress(SotbusError):  # the plugins check reports it
+            ignored += Plugins.configured(config, lambda _: None, if_installed=True).ignored
+    return ignored
 
 
 def plugins(place: Place) -> Check:

@@ -78,16 +78,16 @@ def test_every_key_is_read_with_its_type(file: Path) -> None:
     assert isinstance(made.lock_wait_s, float)
     assert made.max_text_bytes == 1
     assert made.plugin_tables == {"zmq": {"endpoint": "tcp://x", "more": {"a": [1]}}}
-    assert made.lines[("plugin", "zmq", "endpoint")] == 13
+    assert made.locate(("plugin", "zmq", "endpoint")) == (made.path, 13)
 
 
 def test_without_a_file_each_setting_has_its_default() -> None:
     made = config.load(None)
-    assert (made.path, made.plugins, made.plugin_tables, made.lines) == (
+    assert (made.path, made.plugins, made.plugin_tables, made.files) == (
         None,
         ("filesystem", "nfs", "claude", "codex", "pi", "opencode", "hermes", "antigravity"),
         {},
-        {},
+        [],
     )
     assert (made.machine_id, made.comm_home, made.max_text_bytes) == (None, None, 256 * 1024)
     assert (made.hub, made.own_folder) == (None, False)
@@ -472,7 +472,7 @@ class Own:
 
 def own(file: Path, text: str) -> Own:
     made = read(file, f'plugins = ["zmq"]\n[plugin.zmq]\n{text}')
-    return settings_of(str(file), "zmq", made.plugin_tables["zmq"], made.lines, Own)
+    return settings_of(str(file), "zmq", made.plugin_tables["zmq"], key_lines(file.read_text()), Own)
 
 
 def test_a_plugins_table_is_read_into_its_type(file: Path) -> None:

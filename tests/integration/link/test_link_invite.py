@@ -8,6 +8,7 @@ import sys
 from contextlib import ExitStack
 
 import pytest
+from support.config_files import load_config
 from support.setup_home import SYSTEMCTL, UNIT, setup_home
 
 from sotbus.config import loader, peers
@@ -47,14 +48,14 @@ def test_two_invitations_make_a_link_and_unlink_closes_the_port(homes):
     assert "round trip" in lab.run("link", "--accept", from_vm, "--yes")
     status = json.loads(vm.run("peers", "--json"))
     assert (status["state"], status["allow"], status["granted"]) == ("up", ["reply"], ["send", "reply", "list"])
-    assert not loader.load(str(lab.config)).plugin_tables
+    assert not load_config(lab.config).plugin_tables
 
     before = entries(vm)
     vm.run("link", "--accept", from_lab, "--yes")
     assert entries(vm) == before
 
     assert "sotbus unlink --local" in vm.run("unlink", "l", "--yes")
-    config = loader.load(str(vm.config))
+    config = load_config(vm.config)
     assert (entries(vm), config.plugin_tables, config.plugins) == ((), {}, loader.DEFAULT_PLUGINS)
     assert json.loads(vm.run("node", "--json"))["links"] == []
 

@@ -10,6 +10,7 @@ import subprocess
 import psutil
 import pytest
 from support.agent_program import install_program
+from support.config_files import load_config
 from support.world import until
 
 from sotbus.machine import NO_NODE
@@ -83,7 +84,7 @@ def test_a_failed_self_test_prints_a_report_without_secrets_and_starts_nothing(m
     assert not [secret for secret in ("/", "0A1B2C3D", socket.gethostname()) if secret in report]
     assert NO_NODE in mac.run("recipients", status=1) + mac.run("link", "gpu", "--yes", status=1)
     assert (mac.nodes(), mac.state.exists()) == ([], False)
-    assert "autostart" not in mac.config.read_text()
+    assert not load_config(mac.config).node_autostart
 
 
 @pytest.mark.slow

@@ -4,8 +4,6 @@ import pytest
 import tomli
 from support.setup_home import setup_home
 
-from sotbus.config.loader import DEFAULT_PLUGINS
-
 THIRD_PARTY = """\
 from sotbus.api import hookimpl
 from sotbus.testing import FakeScheduler
@@ -32,20 +30,20 @@ def test_setup_adds_slurm_follows_its_changes_and_removes_it(home):
     before = f'# mine\n[box]\nmachine_id = "{"a" * 32}"\n'
     home.write(home.config, before)
     home.run("setup", "--yes")
-    assert "slurm" not in home.config.read_text()
+    assert "slurm" not in home.supplement.read_text()
 
     shown = home.run("setup", "--yes", **install_slurm(home, "old"), SLURM_CONF="/opt/slurm.conf")
     assert 'add "slurm" to plugins' in shown
     assert 'plugin.slurm.conf = "/opt/slurm.conf"' in shown
-    config = tomli.loads(home.config.read_text())
-    assert config["plugins"] == [*DEFAULT_PLUGINS, "slurm"]
+    config = tomli.loads(home.supplement.read_text())
+    assert config["plugins"] == ["slurm"]
     assert config["plugin"] == {"slurm": {"programs": str(home.path / "old"), "conf": "/opt/slurm.conf"}}
 
     assert "remove plugin.slurm.conf" in home.run("setup", "--yes", **install_slurm(home, "new"))
-    assert tomli.loads(home.config.read_text())["plugin"] == {"slurm": {"programs": str(home.path / "new")}}
+    assert tomli.loads(home.supplement.read_text())["plugin"] == {"slurm": {"programs": str(home.path / "new")}}
 
     home.run("setup", "--remove", "--yes")
-    assert home.config.read_text() == before
+    assert not home.supplement.exists()
     assert not (home.path / "squeue-ran").exists()
 
 
@@ -61,9 +59,9 @@ def test_setup_keeps_the_users_values_and_asks_third_party_plugins(home):
     environ = {"PYTHONPATH": str(home.path / "site"), "TEST_COLD": "1", **install_slurm(home, "slurm")}
 
     home.run("setup", "--yes", **environ, FAKE_SCHEDULER="1", SLURM_CONF_SERVER="ctl1")
-    config = tomli.loads(home.config.read_text())
-    assert config["plugins"] == ["filesystem", "slurm", "pbs"]
-    assert config["plugin"] == {"slurm": {"programs": "/mine", "conf_server": "ctl1"}}
+    config = tomli.loads(home.supplement.read_text())
+    assert (config["plugins"], config["plugin"]) == (["pbs"], {"slurm": {"conf_server": "ctl1"}})
+    assert home.config.read_text() == before
 
     home.run("setup", "--remove", "--yes", **environ)
-    assert home.config.read_text() == before
+    assert (home.config.read_text(), home.supplement.exists()) == (before, False)

@@ -7,6 +7,7 @@ import shutil
 import pytest
 from sotbus_claude.session_files import _pid_domain
 from support.agent_program import install_program
+from support.config_files import load_config
 from support.setup_home import setup_home
 
 from sotbus.machine.processes import start_ticks
@@ -172,7 +173,7 @@ def test_the_records_of_version_0_2_0_are_fully_undone(home):
     mark.rename(mark.with_name("grace-added"))
     home.run("setup", "--remove", "--yes")
     assert not files_in(*folders, home.path / DATA)
-    assert "\nautostart" not in home.config.read_text()
+    assert not load_config(home.config).node_autostart
     assert not home.nodes()
     assert not home.record.exists()
 

@@ -12,6 +12,7 @@ import sys
 import pytest
 import tomli
 from support.agent_program import install_program
+from support.config_files import load_config
 from support.setup_home import SYSTEMCTL, UNIT, setup_home
 from support.world import until
 
@@ -73,7 +74,8 @@ def test_setup_is_idempotent_and_remove_restores_the_settings_and_keeps_mail(hom
     after, nodes = texts(), home.nodes()
     assert "Bash(sotbus send:*)" in after[0]
     assert '"approve"' in after[1]
-    assert '"claude", "codex"]  # mine' in after[2]
+    assert after[2] == before[2]
+    assert tomli.loads(home.supplement.read_text())["plugins"] == ["claude", "codex"]
     assert home.run("setup", "--yes", XDG_STATE_HOME=str(home.path / "other")).count("up to date") == 5
     assert (texts(), home.nodes()) == (after, nodes)
     home.run("join", "--name", "a")
@@ -83,7 +85,7 @@ def test_setup_is_idempotent_and_remove_restores_the_settings_and_keeps_mail(hom
     assert "autostart" not in imports
 
     home.run("setup", "--remove", "--yes")
-    assert texts() == before
+    assert (texts(), home.supplement.exists()) == (before, False)
     assert "keep this" in home.run("log", "b")
     assert (home.state / "node.db").exists()
     assert not home.nodes()
@@ -93,8 +95,8 @@ def test_setup_is_idempotent_and_remove_restores_the_settings_and_keeps_mail(hom
 @pytest.mark.slow
 def test_setup_keeps_the_users_wake_settings_and_avoids_a_taken_inbox_name(home):
     def settings():
-        config = tomli.loads(home.config.read_text())
-        return config.get("wake"), config.get("human")
+        config = load_config(home.config)
+        return config.wake_text, config.wake_budget, config.human_inbox
 
     (home.bin / "claude").unlink()
     home.write(home.config, f'[box]\nmachine_id = "{"a" * 32}"\n[wake]\ntext = false\n')
@@ -102,13 +104,13 @@ def test_setup_keeps_the_users_wake_settings_and_avoids_a_taken_inbox_name(home)
     plan = home.run("setup", "--yes")
     assert ("human is taken" in plan, "wake.text" in plan) == (True, False)
     assert "wake.budget" not in home.run("setup", "--yes")
-    assert settings() == ({"text": False, "budget": 30}, {"inbox": "person"})
+    assert settings() == (False, 30, "person")
     home.run("send", "person", "kept")
-    home.config.write_text(home.config.read_text().replace("budget = 30", "budget = 5"))
+    home.supplement.write_text(home.supplement.read_text().replace("budget = 30", "budget = 5"))
     home.run("setup", "--remove", "--yes")
-    assert settings() == ({"text": False, "budget": 5}, None)
+    assert settings() == (False, 5, None)
     home.run("setup", "--yes")
-    assert settings() == ({"text": False, "budget": 5}, {"inbox": "person"})
+    assert settings() == (False, 5, "person")
     assert "kept" in home.run("human")
 
 
@@ -207,7 +209,7 @@ def test_systemd_is_used_where_its_manager_reads_this_home(home):
     assert r"a 'b\x22 $(c) %%h \xc3\xa9/bin:/bin:/usr/bin" in unit.read_text()
     assert f"\nConditionHost={os.uname().nodename}\n" in unit.read_text()
     assert f"--user enable {unit.name}" in (home.path / "systemctl").read_text()
-    assert "\nautostart" not in home.config.read_text()
+    assert not load_config(home.config).node_autostart
     home.run("setup", "--remove", "--yes")
     assert not unit.exists()
     assert not home.nodes()

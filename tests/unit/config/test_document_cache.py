@@ -49,7 +49,8 @@ def test_a_file_is_parsed_once_and_has_the_same_settings_and_lines_afterwards(ho
     assert home.parsed == [TEXT]
     assert second.max_text_bytes == 5
     assert repr(second.plugin_tables) == repr(first.plugin_tables)
-    assert second.lines == first.lines
+    table = next(iter(first.files[0].document))
+    assert second.locate((table,)) == first.locate((table,)) != (first.path, None)
     assert (home.kept.stat().st_mode & 0o777, home.cache.stat().st_mode & 0o777) == (0o600, 0o700)
 
 

@@ -6,9 +6,10 @@ from functools import partial
 import pytest
 import tomli
 from support.cli.keys import ONE
+from support.config_files import load_config, supplement_of
 from support.paths import ROOT
 
-from sotbus.config import documents
+from sotbus.config import editing
 from sotbus.config.peers import Peer
 from sotbus.errors import BadRequest, SotbusError
 from sotbus.link import config_edit, invitation, selection, ssh
@@ -130,14 +131,18 @@ def test_a_destination_is_never_an_option(destination):
     ],
     ids=["empty", "reference", "own plugins", "own hub", "comment"],
 )
-def test_removing_what_a_link_added_restores_the_settings_and_keeps_comments(text):
-    linked, added = documents.edit_toml(text, partial(config_edit.add, "gpu", "tcp://*:7710"))
-    settings = tomli.loads(linked)
-    assert "zmq" in settings["plugins"]
-    assert (settings["topology"]["hub"], settings["plugin"]["zmq"]["listen"]) == ("gpu", "tcp://*:7710")
-    assert documents.edit_toml(linked, partial(config_edit.add, "gpu", "tcp://*:7710")) == (linked, [])
-    restored = documents.edit_toml(linked, partial(config_edit.remove, added))[0]
-    assert tomli.loads(restored) == {
+def test_removing_what_a_link_added_restores_the_settings_and_keeps_comments(tmp_path, text):
+    (path := tmp_path / "vm.toml").write_text(text)
+    edit = partial(editing.edit, str(path), str(supplement_of(path)))
+    added = edit(partial(config_edit.add, "gpu", "tcp://*:7710"))
+    linked = load_config(path)
+    assert "zmq" in linked.plugins
+    assert (linked.hub, linked.plugin_tables["zmq"]["listen"]) == ("gpu", "tcp://*:7710")
+    assert tomli.loads(path.read_text()) == tomli.loads(text) | {"topology": {"hub": "gpu"}}
+    assert edit(partial(config_edit.add, "gpu", "tcp://*:7710")) == []
+    edit(partial(config_edit.remove, added))
+    assert not supplement_of(path).exists()
+    assert tomli.loads(restored := path.read_text()) == {
         key: value for key, value in tomli.loads(text).items() if key != "topology" or value
     }
     assert restored.count("#") == text.count("#")

@@ -141,7 +141,7 @@ def test_changed_code_changes_the_fingerprint(tmp_path, monkeypatch):
 def test_an_install_hint_names_the_source(tmp_path, monkeypatch, marker, origin, hint):
     (tmp_path / marker).touch()
     monkeypatch.setattr(sys, "prefix", str(tmp_path))
-    monkeypatch.setattr(installation, "_metadata", lambda _: json.dumps(origin))
+    monkeypatch.setattr(installation, "_metadata", lambda *_: json.dumps(origin))
     assert installation.install_hint("mcp").endswith(hint)
 
 
@@ -187,3 +187,22 @@ def test_an_edit_inside_an_array_of_tables_keeps_its_comments(tmp_path, change):
     Installer.edit(str(path), lambda settings: change(settings["hooks"]))
     assert Installer.load(str(path)) == expected
     assert all(comment in path.read_text() for comment in ("# above", "# beside", "# inner"))
+
+
+def test_a_hint_for_uv_keeps_what_was_installed_with_sotbus(tmp_path, monkeypatch):
+    (tmp_path / "uv-receipt.toml").write_text(
+        '[tool]\nrequirements = [{ name = "sotbus" }, { name = "mqtt", extras = ["tls"], specifier = ">=2" }, '
+        '{ name = "own", editable = "/src/own" }, { name = "pbs", git = "https://example.org/pbs" }]\n'
+    )
+    origins = {
+        "sotbus": {"url": "file:///usr"},
+        "own": {"url": "file:///src/own", "dir_info": {"editable": True}},
+        "pbs": {"url": "https://example.org/pbs", "vcs_info": {"vcs": "git", "commit_id": "1"}},
+    }
+    monkeypatch.setattr(sys, "prefix", str(tmp_path))
+    monkeypatch.setattr(installation, "_metadata", lambda _, package: json.dumps(origins.get(package, {})))
+    command = (
+        "uv tool install --reinstall '/usr[all]' --with 'mqtt[tls]>=2' --with-editable /src/own "
+        "--with 'pbs @ git+https://example.org/pbs@1'"
+    )
+    assert (installation.install_hint("mcp"), installation.plugin_hint()) == (command, f"{command} --with PACKAGE")
