@@ -14,6 +14,7 @@ from sotbus.comm.session.foreground import Foreground
 from sotbus.config.nicknames import Nicknames
 from sotbus.errors import EX_TRY_AGAIN, Refused, SotbusError, TooLarge, UsageError
 from sotbus.lean_json import dumps
+from sotbus.machine.pinned_code import pin_code
 from sotbus.text import bounded
 from sotbus.wire import message
 from sotbus.wire.operations import MUTUAL_ASK, AckRequest, MessageRequest
@@ -39,6 +40,7 @@ def run_ask(given: Namespace) -> int:
     if sent.recipient is not None:
         output.err(output.shown(f"note: {sent.recipient.note}"))
     watchdog.stop()  # the watchdog would treat the wait for a reply as a hung file system
+    pin_code()
     is_agent = bool(client.session.harness)
     try:
         line = waiting.reply_to(make_node_client(client), sent.id, given.wait or float("inf"), yields=is_agent)
@@ -89,6 +91,7 @@ def run_message(given: Namespace) -> int:
     status, found = 0, None
     if given.wait is not None:
         watchdog.stop()
+        pin_code()
         found = waiting.wait_for(make_node_client(client), given.id, given.wait, given.within or float("inf"))
         status = 0 if found else EX_TRY_AGAIN
     found = found or make_node_client(client).call(MessageRequest(given.id))

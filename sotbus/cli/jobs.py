@@ -15,6 +15,7 @@ from sotbus.errors import SotbusError, UsageError
 from sotbus.jobs import control
 from sotbus.lean_json import dumps
 from sotbus.machine.installation import without_launcher
+from sotbus.machine.pinned_code import pin_code
 from sotbus.machine.processes import environ_at_start
 from sotbus.text import ago, duration
 from sotbus.wire.operations import ForgetJobRequest
@@ -45,6 +46,7 @@ def run_run(given: Namespace) -> int:
     if scheduler is None:
         _announce(client, "started", control.start(client, command), given)
     else:
+        pin_code()  # a command such as "sbatch --wait" returns only when its job has ended
         show = output.err if given.json else output.answer
         job = control.submit(client, command, scheduler, lambda line: show(output.shown(line)))
         _announce(client, "tracking", job, given)

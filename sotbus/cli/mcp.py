@@ -11,6 +11,7 @@ from sotbus.cli import output
 from sotbus.cli.context import open_client
 from sotbus.errors import SotbusError
 from sotbus.machine.installation import install_hint
+from sotbus.machine.pinned_code import pin_code
 
 
 def run_mcp(given: Namespace) -> int:
@@ -26,6 +27,7 @@ def run_mcp(given: Namespace) -> int:
         if missing.name is None or missing.name.startswith("sotbus"):
             raise
         raise SotbusError(f"sotbus mcp needs the Python package {missing.name}", hint=install_hint("mcp")) from missing
+    pin_code()
     gc.freeze()
     gc.enable()
     signal.signal(signal.SIGINT, signal.SIG_DFL)  # KeyboardInterrupt could not stop the thread that reads stdin

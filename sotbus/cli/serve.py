@@ -107,11 +107,13 @@ def _serve(setup: Setup, sink: Sink | None, level: str, notifier: Notifier) -> i
 
     import trio
 
+    from sotbus.machine.pinned_code import pin_code
     from sotbus.node.log.formatter import RepeatLimiter
     from sotbus.node.log.log import EventLog, causes
     from sotbus.node.node import Node
     from sotbus.node.process import limit_arenas
 
+    pin_code()
     limit_arenas()
     system.allow_open_files()  # each client and link needs a descriptor
     with EventLog(sink, level=level, repeats=RepeatLimiter()) as log:

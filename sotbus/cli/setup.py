@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from argparse import Namespace
+from contextlib import suppress
+from functools import partial
 
 from sotbus.cli import output
 from sotbus.cli.context import this_box
@@ -12,12 +14,13 @@ from sotbus.cli.watchdog import watchdog
 from sotbus.comm.folder import remove_quietly
 from sotbus.comm.session.autostart import stop_marker, uses_host_node
 from sotbus.config.documents import ManualEditError
-from sotbus.doctor.check import FAULT, OK
+from sotbus.doctor.check import FAULT, OK, NotChecked
+from sotbus.doctor.checks.agents import unwakeable
 from sotbus.doctor.prove import round_trip
 from sotbus.errors import EX_FAILED, SotbusError, UsageError
 from sotbus.link import pool, pool_steps
 from sotbus.machine import system
-from sotbus.setup import agent_steps, kept_host_name, libraries, node_steps, trial_steps
+from sotbus.setup import agent_steps, kept_host_name, legacy, libraries, node_steps, trial_steps
 from sotbus.setup.control import NodeControl
 from sotbus.setup.plan import SetupPlan
 from sotbus.setup.record import SetupRecord
@@ -68,8 +71,9 @@ def run_setup(given: Namespace) -> int:
             plan.add("init", what, _init)
         agent_steps.install(plan, record, agents)
         if has_node:
+            plan.notes += legacy.old_server_notes(node)
             what = "send a message and a reply through the node, between two temporary sessions"
-            plan.add("test", what, _test_node, group="test")  # in a group, so that a failure still shows the notes
+            plan.add("test", what, partial(_test_node, plan), group="test")  # a failure in a group shows the notes
     if not plan.steps:
         output.out("Nothing to remove." if given.remove else "No agent was found, and this container needs no node.")
         return 0
@@ -131,10 +135,13 @@ def _init() -> str:
     return "done"
 
 
-def _test_node() -> str:
-    check = round_trip.run(place_here())
+def _test_node(plan: SetupPlan) -> str:
+    """Send a test message, and add a note for each running agent that the node cannot wake, as after an upgrade."""
+    check = round_trip.run(place := place_here())
     if check.status == FAULT:
         raise SotbusError(check.text, hint=check.remedy)
+    with suppress(NotChecked):
+        plan.notes += [f"Warning: {text}; {remedy}." for text, remedy in unwakeable(place)]
     return check.text if check.status == OK else f"skipped: {check.text}"
 
 

@@ -16,6 +16,7 @@ from sotbus.comm.session.autostart import ensure_node, make_node_client
 from sotbus.errors import EX_FAILED, SotbusError
 from sotbus.lean_json import dumps
 from sotbus.machine.installation import install_hint
+from sotbus.machine.pinned_code import pin_code
 from sotbus.top.tables import report
 
 if TYPE_CHECKING:
@@ -33,6 +34,7 @@ def run_top(given: Namespace) -> int:
         output.out("\n".join(report(make_node_client(client).overview())))
     else:
         watchdog.stop()
+        pin_code()
         return _show(None if not given.name and _has_inbox(client) else name, given.every)
     return 0
 

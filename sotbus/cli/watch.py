@@ -23,6 +23,7 @@ from sotbus.comm.session.client import Client
 from sotbus.comm.session.mail import Mailbox
 from sotbus.config.nicknames import Nicknames
 from sotbus.files import has_no_reader
+from sotbus.machine.pinned_code import pin_code
 from sotbus.runtime.threads import DISK_S, Worker, mount_limiter
 from sotbus.runtime.watch import MailWatch
 from sotbus.wire import message
@@ -36,6 +37,7 @@ def run_watch(given: Namespace) -> int:
     boxes = messages.named_mailboxes(client, given.handle, waits=True)
     boxes.check(output.err, has_mail=True)
     watchdog.stop()  # this thread makes no more calls into the file system, so Ctrl-C works
+    pin_code()
     trio.run(
         partial(_print, boxes, unread=given.unread, raw=given.raw, as_json=given.json, nicknames=Nicknames(client))
     )
@@ -101,6 +103,7 @@ def first_mail(boxes: Sequence[Mailbox], wait_s: float) -> list[Snapshot] | None
     """
     # The watchdog would treat the wait for mail as a hung file system. The work below has its own deadlines.
     watchdog.stop()
+    pin_code()
     client = boxes[0].client
     seen = trio.run(partial(wait_for_mail, boxes, wait_s))
     watchdog.start("inbox_read_wait_s")

@@ -18,6 +18,7 @@ from sotbus.errors import GateRefused, NeedsNode, SotbusError
 from sotbus.hook import session
 from sotbus.hook.offer import Offer, offer_unread
 from sotbus.hook.presence import REFRESH_EVERY_S
+from sotbus.machine.pinned_code import pin_code
 from sotbus.machine.processes import ancestry, is_alive
 from sotbus.plugin.wording import WAKE
 from sotbus.wire.operations import WaitRequest
@@ -36,6 +37,9 @@ AGAIN_S = 3.0
 """Delay before the next attempt if no node responds."""
 
 LONGEST_S = 7 * 86_400.0
+
+UNUSED = tuple(f"sotbus.{name}" for name in ("doctor", "link", "mcp", "node", "setup", "testing", "top"))
+"""The packages above this one in docs/architecture.md, which a watcher never imports. They are half of the code."""
 
 
 def wait(call: HookCall, client: Client, note: Callable[[str], None]) -> int:
@@ -59,6 +63,7 @@ def wait(call: HookCall, client: Client, note: Callable[[str], None]) -> int:
         )
         return 0
     call.restart()
+    pin_code(*UNUSED)
     is_recorded, noted, stamp_at, register_at = False, "", 0.0, 0.0
     while is_alive(harnesses[0].pid, harnesses[0].start):
         if is_recorded and ((record := load_own_record(client)).ended or record.watcher not in (0, os.getpid())):

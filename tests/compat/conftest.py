@@ -10,10 +10,13 @@ from compat.releases import RELEASES, install_release
 def pytest_configure(config):
     config.addinivalue_line("markers", "since(commit): the first release that has what the test checks")
     config.addinivalue_line("markers", "before(commit): the first release that no longer has the limit under test")
+    config.addinivalue_line("markers", "upgrades(*versions): the versions from which the test upgrades")
 
 
 def pytest_collection_modifyitems(items):
     def applies(item):
+        if upgrades := item.get_closest_marker("upgrades"):
+            return item.callspec.params["upgraded"] in upgrades.args
         first, end = (
             RELEASES.index(*marker.args) if marker else None
             for marker in map(item.get_closest_marker, ("since", "before"))

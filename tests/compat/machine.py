@@ -1,4 +1,4 @@
-"""A scratch machine whose ``sotbus`` command can be upgraded while its sessions and its node keep running."""
+"""A scratch machine whose installation of sotbus can be replaced while its sessions and its node keep running."""
 
 import json
 import os
@@ -11,38 +11,18 @@ import tempfile
 from contextlib import ExitStack
 from pathlib import Path
 
-from compat.releases import FIRST, WORKING_TREE
+from compat.installation import Installation
+from compat.releases import WORKING_TREE
 from support.world import WAIT_S, World
-
-LAUNCHER = """\
-#!{python}
-import sys
-sys.path.insert(0, {packages!r})
-import sotbus
-assert sotbus.__file__.startswith({packages!r})
-import importlib, os
-os.environ |= {described!r} | os.environ  # a node that setup starts does not inherit these
-runtime_folder = importlib.import_module("{machine}.runtime_folder")
-runtime_folder.RUN_USER, runtime_folder.TMP = os.environ["TEST_RUN_USER"], os.environ["TEST_TMP"]
-Box = importlib.import_module("{machine}.box").Box
-def here(*arguments, read=Box.here):
-    box = read(*arguments)
-    box.mountinfo_path, box.machine_id = os.environ["TEST_MOUNTINFO"], os.environ["TEST_MACHINE_ID"]
-    return box
-Box.here = here
-{program}
-"""
-"""Runs a program with one version of sotbus, on a machine whose mounts and id the test gives."""
-
-PROGRAMS = {
-    "sotbus": "from sotbus.cli.main import main; sys.exit(main())",
-    "python-with-sotbus": "exec(sys.argv.pop(1))",
-}
 
 SHELL = """\
 import json, subprocess, sys
 for line in sys.stdin:
-    done = subprocess.run(**json.loads(line), shell=True, capture_output=True, text=True)
+    request = json.loads(line)
+    if request.pop("background", False):
+        subprocess.Popen(**request, shell=True, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL)
+        continue
+    done = subprocess.run(**request, shell=True, capture_output=True, text=True)
     print(json.dumps([done.returncode, done.stdout, done.stderr]), flush=True)
 """
 
@@ -60,15 +40,11 @@ class Machine(ExitStack):
         self.base, self.node = base, None
         self.runtime = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="sc-")))  # socket paths are short
         self.bin = self.runtime / "bin"
-        self.bin.mkdir()
-        # A virtual environment of its own, because installed hooks call the sotbus next to sys.executable.
-        (self.bin / "python").symlink_to(sys.executable)
-        for name in ("pyvenv.cfg", "lib"):
-            (self.runtime / name).symlink_to(Path(sys.prefix, name))
         self.config = base / ".config" / "sotbus" / "config.toml"
         self.config.parent.mkdir(parents=True)
         own = {"XDG_RUNTIME_DIR": str(self.runtime), "SOT_SELF_HOST": host, "PATH": f"{self.bin}:{os.defpath}"}
         self.environ = World(base).environ(own)
+        self.installation = Installation(self.runtime, self.environ)
         self.install(version)
 
     def registry(self):
@@ -80,11 +56,7 @@ class Machine(ExitStack):
 
     def install(self, version):
         self.version = version
-        machine = "sotbus.comm" if version.commit == FIRST else "sotbus.machine"
-        described = {name: value for name, value in self.environ.items() if name.startswith("TEST_")}
-        fields = {"python": self.bin / "python", "packages": str(version.packages), "described": described}
-        for name, program in PROGRAMS.items():
-            self.add_program(name, LAUNCHER.format(machine=machine, program=program, **fields))
+        self.installation.replace(version)
 
     def upgrade(self, node):
         """Install the working tree. :param node: one of ``NODES``."""
@@ -143,6 +115,11 @@ class Session:
     def begin(self, line, stdin="", env=None):
         """Start a shell command; :meth:`result` waits for it."""
         request = {"args": line, "input": stdin, "cwd": str(self.folder), "env": env or self.env, "timeout": WAIT_S}
+        print(json.dumps(request), file=self.process.stdin, flush=True)
+
+    def background(self, line):
+        """Start a shell command as a child of the session's process, and let the session go on."""
+        request = {"args": line, "cwd": str(self.folder), "env": self.env, "background": True}
         print(json.dumps(request), file=self.process.stdin, flush=True)
 
     def result(self):

@@ -17,7 +17,7 @@ pytestmark = pytest.mark.since("3c96f41")
 
 WITHOUT_ADDRESSES = pytest.mark.before("882dd3d")
 
-INDEX_VERSIONS = {"3c96f41": 1, "882dd3d": 3}
+INDEX_VERSIONS = {"3c96f41": 1, "882dd3d": 3, "ebf5243": 3}
 
 RIGHTS = ("--allow", "send,reply,list,forward,relayed")
 
@@ -195,6 +195,7 @@ def test_a_message_in_the_old_databases_can_be_replied_to(release, machine, prun
 
 
 @pytest.mark.since("882dd3d")
+@pytest.mark.before("ebf5243")
 @pytest.mark.parametrize("link", ["laptop"], ids=["new linked box"], indirect=True)
 def test_a_spoke_says_that_an_old_hub_cannot_list_the_other_spokes(link):
     pair = link(*RIGHTS, "--same-user", "--default-route", old_options=(*RIGHTS, "--same-user"))

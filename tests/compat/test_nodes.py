@@ -8,7 +8,7 @@ from contextlib import closing
 import pytest
 from compat import surface
 from compat.machine import NODES, Machine, Session
-from compat.releases import FIRST, WORKING_TREE
+from compat.releases import FIRST, RELEASES, WORKING_TREE
 from support.http_client import HttpClient
 from support.world import WAIT_S, until
 from support.zmq_ends import reserved
@@ -16,7 +16,7 @@ from support.zmq_ends import reserved
 from sotbus.node.store.database import MIGRATIONS
 from sotbus.node.store.store import Store
 
-STORE_VERSIONS = {FIRST: 2, "3c96f41": 9, "882dd3d": 11}
+STORE_VERSIONS = {FIRST: 2, "3c96f41": 9, "882dd3d": 11, "ebf5243": 14}
 
 
 @pytest.mark.parametrize("node", NODES)
@@ -66,7 +66,8 @@ def test_the_migrated_store_keeps_every_row_and_tracks_jobs(release, machine):
     machine.upgrade("no node")
 
     [path] = machine.base.glob(".local/state/**/node.db")
-    copy = shutil.copytree(path.parent, machine.base / "copy") / path.name  # a running node would change rows
+    # A running node would change rows. The folder of jobs has a FIFO.
+    copy = shutil.copytree(path.parent, machine.base / "copy", ignore=shutil.ignore_patterns("jobs")) / path.name
     old_version, old = read_store(copy)
     Store(str(copy)).close()
     new_version, new = read_store(copy)
@@ -85,8 +86,10 @@ def test_commands_ask_for_a_restart_of_an_old_node(release, machine):
     machine.upgrade("old node")
     api = Session(machine, "api")
     api("join")
-    statuses = {"node": 0, "node --json": 0, "doctor": 1, "jobs": 1, "jobs cancel 1": 1, "track pid:1": 1}
-    statuses |= dict.fromkeys(["run -- touch started", "run -- sbatch job.sh"], 1)
+    statuses = {"node": 0, "node --json": 0, "doctor": 1}
+    if RELEASES.index(release.commit) < RELEASES.index("ebf5243"):
+        needs_jobs = ["jobs", "jobs cancel 1", "track pid:1", "run -- touch started", "run -- sbatch job.sh"]
+        statuses |= dict.fromkeys(needs_jobs, 1)
     machine.add_program("sbatch", "#!/bin/sh\ntouch started\n")
     if release.commit == FIRST:
         statuses |= dict.fromkeys(["recipients", "send api-vm hello", "service", "resolve --json api-vm"], 1)

@@ -1,19 +1,21 @@
-"""What a release's setup and link wrote is used, updated and undone after an upgrade."""
+"""What a release's setup and link wrote is used, updated and undone after an upgrade, and the reverse."""
 
 import json
+import os
 import re
 from contextlib import contextmanager
 
 import pytest
+from compat import surface
+from compat.installation import Installation
 from compat.machine import Machine, Session
 from compat.releases import WORKING_TREE
 from support.agent_program import install_program
+from support.config_files import load_config
 from support.world import until
 from support.zmq_ends import reserved
 
-from sotbus.config import loader
-
-pytestmark = pytest.mark.since("882dd3d")
+LATER = pytest.mark.since("882dd3d")
 
 
 @contextmanager
@@ -27,6 +29,7 @@ def admin(machine):
         session.result()
 
 
+@LATER
 @pytest.mark.parametrize("again", [False, True], ids=["at once", "after a new setup"])
 def test_remove_undoes_the_setup_of_the_release(machine, again):
     install_program(machine.bin, "claude")
@@ -50,6 +53,7 @@ def invite(session, *options):
     return re.search(r"sotbus link --accept (\S+)", session("link", "--invite", *options))[1]
 
 
+@LATER
 @pytest.mark.parametrize("upgraded", ["listener", "caller"])
 def test_an_old_and_a_new_node_link_by_invitation_and_exchange_replies(release, tmp_path, upgraded):
     with (
@@ -75,6 +79,41 @@ def test_an_old_and_a_new_node_link_by_invitation_and_exchange_replies(release, 
 
         desk.install(WORKING_TREE)
         config = desk.config.with_name("desk.toml")
-        assert loader.load(str(config)).plugin_tables
+        assert load_config(config).plugin_tables
         listener("unlink", listener.json("peers")[0]["node"], "--yes")
-        assert not loader.load(str(config)).plugin_tables  # only links.json says that the link opened the port
+        assert not load_config(config).plugin_tables  # only links.json says that the link opened the port
+
+
+SCRIPT = """\
+import trio, sotbus
+async def main():
+    async with sotbus.open_bus("script") as bus:
+        await bus.send("@admin", "from the library")
+trio.run(main)
+"""
+
+
+def test_a_release_in_its_own_venv_works_with_what_a_new_setup_and_link_write(release, tmp_path):
+    with (
+        reserved() as address,
+        Machine(tmp_path / "desk", WORKING_TREE, "desk") as desk,
+        Machine(tmp_path / "lab", WORKING_TREE, "lab") as lab,
+        admin(desk) as listener,
+        admin(lab) as caller,
+    ):
+        desk.add_program("squeue", "#!/bin/sh\n")
+        listener("setup", "--yes", "--no-systemd")
+        from_listener = invite(listener, "--address", "127.0.0.1", "--port", address.rpartition(":")[2])
+        listener("link", "--accept", invite(caller, "--no-listen"), "--yes")
+        caller("link", "--accept", from_listener, "--yes")
+        for machine, session in ((desk, listener), (lab, caller)):
+            session("join", "--name", "admin")
+            (venv := Installation(machine.base / "venv", machine.environ)).replace(release)
+            old = Session(machine, "old", PATH=f"{venv.bin}:{os.defpath}")
+            old("config", "check")
+            old("join", "--name", "old")
+            old("send", "@admin", "from the command")
+            surface.python(old, SCRIPT)
+            assert [message["msg"] for message in session.json("poll")] == ["from the command", "from the library"]
+            session("send", "@old", "back")
+            assert "back" in old("poll")

@@ -5,11 +5,14 @@ Every command imports this module, so it must not load pluggy or trio. The hooks
 
 from __future__ import annotations
 
+import sys
+
 from sotbus import api
 
 DISK_TYPES = {"linux": ["ext2", "ext3", "ext4", "xfs", "btrfs", "zfs", "f2fs"], "darwin": ["apfs", "hfs"]}
 
-LOCAL_FILE_SYSTEMS = frozenset(DISK_TYPES[api.system.NAME])
+# Not api.system: a watcher of 0.2.0 that runs during an upgrade imports this module with its own, older api.
+LOCAL_FILE_SYSTEMS = frozenset(DISK_TYPES.get(sys.platform, DISK_TYPES["linux"]))
 
 
 class Disk(api.FileSystem):

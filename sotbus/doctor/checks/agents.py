@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import time
 from typing import TYPE_CHECKING
 
 from sotbus.comm.mailbox.state_folder import FOLDERS, find_state_folder
@@ -18,6 +19,7 @@ from sotbus.machine import system
 from sotbus.machine.installation import install_hint
 from sotbus.machine.processes import environ_at_start, pid_namespace
 from sotbus.node.wake.activity import SUSPENDED
+from sotbus.node.wake.wakers import RETURN_S
 from sotbus.plugin.harnesses import harness_named, is_configured, sessions_in_all_profiles
 
 if TYPE_CHECKING:
@@ -28,6 +30,8 @@ if TYPE_CHECKING:
     from sotbus.wire.results import WakeCheck
 
 RESTART = "run 'sotbus node restart'"
+
+ASK_AGAIN_S = 0.5
 
 Problem = tuple[str, str]
 """A problem's description and its remedy."""
@@ -86,6 +90,19 @@ def agents(place: Place) -> Check:
     running = [some(list(map(_summary, rows.values()))), *waiting] if rows else waiting
     limits = filter(None, (_limits(place, installer) for installer in installed))
     return ok("; ".join([*(running or ["no agent with hooks is running"]), *limits]))
+
+
+def unwakeable(place: Place) -> list[Problem]:
+    """Return a problem for each idle agent that a node which has just started cannot wake.
+
+    This waits for the agents' watchers to reach that node, for at most ``RETURN_S``. *Errors*: NotChecked, SotbusError.
+    """
+    deadline = time.monotonic() + RETURN_S
+    while True:
+        problems = [problem for row in _ask_node(place).values() for problem in _wake_problems(place, row)]
+        if not problems or time.monotonic() >= deadline:
+            return problems
+        time.sleep(ASK_AGAIN_S)
 
 
 def _limits(place: Place, installer: Installer) -> str:

@@ -1,0 +1,40 @@
+"""A stand-in for the next release: the working tree with renamed private modules and a new setting."""
+
+import compileall
+import re
+import shutil
+
+from compat.installation import packages_of
+from compat.releases import WORKING_TREE, Version
+
+RENAMED = ("config", "comm.session", "comm.mailbox", "comm.registry", "hook", "client", "wire", "node", "runtime")
+
+EDITS = {
+    "sotbus/package.py": ('__version__ = "', '__version__ = "9'),
+    "sotbus/config_next/loader.py": (
+        "    wake_text = ",
+        '    wake_later = setting("wake.later", key.flag, False, "")\n    wake_text = ',
+    ),
+    "sotbus/setup/defaults.py": (
+        *("WAKE = {", 'WAKE = {"wake.later": True, '),
+        *("purposes = {", 'purposes = {"wake.later": "", '),
+    ),
+}
+
+
+def build(folder):
+    packages = shutil.copytree(packages_of(WORKING_TREE), folder / "packages", ignore=shutil.ignore_patterns("*.pyc"))
+    for name in RENAMED:
+        path = packages / "sotbus" / name.replace(".", "/")
+        path.rename(f"{path}_next")
+    old_names = re.compile(rf"\bsotbus\.({'|'.join(RENAMED)})\b")
+    for path in packages.rglob("*.py"):
+        path.write_text(old_names.sub(r"\g<0>_next", path.read_text()))
+    for name, pairs in EDITS.items():
+        text = (packages / name).read_text()
+        for old, new in zip(pairs[::2], pairs[1::2], strict=True):
+            assert text.count(old) == 1, f"{name} has changed; adapt this edit"
+            text = text.replace(old, new)
+        (packages / name).write_text(text)
+    compileall.compile_dir(packages, quiet=1)
+    return Version(WORKING_TREE.source, packages, "next")

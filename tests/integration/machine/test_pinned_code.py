@@ -1,0 +1,23 @@
+"""A process that has pinned its code keeps importing it after an upgrade. make compat tests the commands that pin."""
+
+import shutil
+import subprocess
+import sys
+
+from support.paths import ROOT
+
+PROGRAM = """\
+import pathlib, shutil, sys
+from sotbus.machine.pinned_code import pin_code
+pin_code()
+shutil.rmtree("sotbus/resolve")
+pathlib.Path("sotbus/label.py").write_text("raise SystemExit('the new release')")
+import sotbus.label, sotbus.resolve.errors
+print(sotbus.label.HUMAN, sotbus.resolve.errors.__file__)
+"""
+
+
+def test_modules_that_were_deleted_or_replaced_are_imported_as_they_were(tmp_path):
+    shutil.copytree(ROOT / "sotbus", tmp_path / "sotbus")
+    printed = subprocess.check_output([sys.executable, "-c", PROGRAM], cwd=tmp_path, text=True)
+    assert printed == f"human {tmp_path}/sotbus/resolve/errors.py\n"
