@@ -5,14 +5,12 @@ Every command imports this module, so it must not load pluggy or trio. The hooks
 
 from __future__ import annotations
 
-import sys
-
 from sotbus import api
 
 DISK_TYPES = {"linux": ["ext2", "ext3", "ext4", "xfs", "btrfs", "zfs", "f2fs"], "darwin": ["apfs", "hfs"]}
 
-# Not api.system: a watcher of 0.2.0 that runs during an upgrade imports this module with its own, older api.
-LOCAL_FILE_SYSTEMS = frozenset(DISK_TYPES.get(sys.platform, DISK_TYPES["linux"]))
+# A watcher of 0.2.0 that runs during an upgrade imports this module with its own api, which has no "system".
+LOCAL_FILE_SYSTEMS = frozenset(DISK_TYPES[api.system.NAME if hasattr(api, "system") else "linux"])
 
 
 class Disk(api.FileSystem):

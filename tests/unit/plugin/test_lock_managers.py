@@ -32,7 +32,7 @@ IN_TREE = sorted((ROOT / "plugins").glob("*/sotbus_*"))
 CASES: list[dict[str, Any]] = json.loads((ROOT / "tests" / "vectors" / "lock_identity.json").read_text())["cases"]
 WAKERS = ("sotbus_claude", "sotbus_codex", "sotbus_tmux")
 LIBRARIES = {
-    "sotbus_apprise": ("apprise", "trio"),
+    "sotbus_apprise": ("apprise", "requests", "trio"),
     "sotbus_zmq": ("trio", "zmq"),
     "sotbus_ssh": ("trio",),
     "sotbus_nats": ("trio", "nats", "cryptography"),
