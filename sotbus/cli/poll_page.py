@@ -28,7 +28,10 @@ MAX_BYTES = 16_000
 MESSAGE_BYTES = MAX_BYTES - 600
 """Maximum size of the messages in one poll. The rest of ``MAX_BYTES`` is reserved for notes."""
 
-INCOMPLETE = f"note: the output is incomplete: in an agent's session it ends at {MAX_BYTES:,} bytes, except with --raw"
+INCOMPLETE = (
+    "note: the output is incomplete; run the command that its last note names. "
+    f"An agent's poll prints at most {MAX_BYTES:,} bytes, unless you add --raw"
+)
 """The note for standard error, which the caller still sees if it has redirected the output."""
 
 
