@@ -15,7 +15,7 @@ from sotbus.comm.folder import remove_quietly
 from sotbus.comm.session.autostart import stop_marker, uses_host_node
 from sotbus.config.documents import ManualEditError
 from sotbus.doctor.check import FAULT, OK, NotChecked
-from sotbus.doctor.checks.agents import unwakeable
+from sotbus.doctor.checks.agents import after_upgrade
 from sotbus.doctor.prove import round_trip
 from sotbus.errors import EX_FAILED, SotbusError, UsageError
 from sotbus.link import pool, pool_steps
@@ -71,7 +71,7 @@ def run_setup(given: Namespace) -> int:
             plan.add("init", what, _init)
         agent_steps.install(plan, record, agents)
         if has_node:
-            plan.notes += legacy.old_server_notes(node)
+            legacy.remember_old_servers(record)
             what = "send a message and a reply through the node, between two temporary sessions"
             plan.add("test", what, partial(_test_node, plan), group="test")  # a failure in a group shows the notes
     if not plan.steps:
@@ -136,12 +136,12 @@ def _init() -> str:
 
 
 def _test_node(plan: SetupPlan) -> str:
-    """Send a test message, and add a note for each running agent that the node cannot wake, as after an upgrade."""
+    """Send a test message, and add a note for each running agent that needs the user."""
     check = round_trip.run(place := place_here())
     if check.status == FAULT:
         raise SotbusError(check.text, hint=check.remedy)
     with suppress(NotChecked):
-        plan.notes += [f"Warning: {text}; {remedy}." for text, remedy in unwakeable(place)]
+        plan.notes += [f"Warning: {text}; {remedy}." for text, remedy in after_upgrade(place)]
     return check.text if check.status == OK else f"skipped: {check.text}"
 
 

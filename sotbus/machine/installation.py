@@ -94,11 +94,14 @@ def install_hint(extra: str) -> str:
 
 
 def plugin_hint() -> str:
-    """Return a shell command that adds a plugin to this installation, with ``PACKAGE`` in place of its package."""
+    """Return a shell command that adds a plugin to this installation, with a placeholder for its package.
+
+    The placeholder is a syntax error in a shell, because a plain word could install a stranger's package of that name.
+    """
     if _is_uv_tool():
-        return f"{install_hint('all')} --with PACKAGE"
+        return f"{install_hint('all')} --with <PACKAGE>"
     words = ["pipx", "inject", os.path.basename(sys.prefix)] if _is_pipx() else _pip_install()
-    return shlex.join([*words, "PACKAGE"])
+    return f"{shlex.join(words)} <PACKAGE>"
 
 
 def _is_uv_tool() -> bool:

@@ -156,7 +156,7 @@ def not_installed(name: str, installed: list[EntryPoint]) -> PluginError:
     known = sorted({point.name for point in installed})
     return PluginError(
         f"plugin {name!r} is not installed; installed plugins: {', '.join(known) or 'none'}",
-        hint=f"remove it from 'plugins' in the config or its supplement, or install its package: {plugin_hint()}",
+        hint=f"install its package ({plugin_hint()}), or remove it from 'plugins' in the config or its supplement",
     )
 
 

@@ -6,6 +6,7 @@ import os
 import shlex
 import shutil
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
@@ -118,8 +119,13 @@ def _plan_rule_removal(plan: SetupPlan, record: SetupRecord, installer: Installe
 
 
 def _install(plan: SetupPlan, installer: Installer) -> str:
+    is_update = False
+    with suppress(SotbusError, OSError):  # the installation fails too, and reports why
+        is_update = installer.is_installed() and installer.is_connected()
     changed = installer.install()
-    if changed:
+    if changed and is_update:
+        plan.notes.append(f"A running {installer.title} session gets the updated plugin at its next start.")
+    elif changed:
         plan.notes.append(f"Restart any running {installer.title} session to load the plugin.")
     plan.notes += installer.notes(changed=changed)
     return "plugin installed" if changed else "plugin up to date"

@@ -7,42 +7,44 @@ from __future__ import annotations
 
 import os
 import time
+from collections.abc import Mapping
 from contextlib import suppress
 from itertools import pairwise
+from typing import Any
 
 from sotbus import package
 from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session.autostart import read_record
-from sotbus.errors import SotbusError
 from sotbus.machine import system
 from sotbus.machine.processes import ancestry, arguments_of, own_pids, start_ticks
-from sotbus.setup.control import NodeControl
+from sotbus.setup.record import SetupRecord
 
 
-def old_server_notes(node: NodeControl) -> list[str]:
-    """Return a note that names the sessions with such a server, if there are any. Call it before setup saves."""
-    names: list[str] = []
-    with suppress(SotbusError, OSError, ValueError):
-        if "version" not in read_record(node.record.path):  # 0.3.0 added it
-            entries = Entry.items(node.client.registry.agents())
-            here = {handle: entry.own_pid for handle, entry in entries if entry.is_on(node.box.declared_host)}
-            agents = _agents_with_old_servers() if here else set()
-            names = sorted(f"@{handle}" for handle, pid in here.items() if pid in agents)
+def remember_old_servers(record: SetupRecord) -> None:
+    """Put the running servers into the record, without saving it, if no release since 0.3.0 has been set up here."""
+    with suppress(OSError, ValueError):
+        if "version" not in read_record(record.path):  # 0.3.0 added it
+            installed_s = time.time() - os.stat(package.__file__).st_ctime
+            servers = _running_servers().items()
+            record.old_servers = [[pid, start] for pid, start in servers if system.age_s(start) > installed_s]
+
+
+def old_server_problems(record: SetupRecord, agents: Mapping[str, Any], host: str) -> list[tuple[str, str]]:
+    """Return a description and a remedy if sessions still have a server that the record lists.
+
+    :param agents: the registry's entries.
+    """
+    running = _running_servers().items() if record.old_servers else ()
+    servers = [pid for pid, start in running if [pid, start] in record.old_servers]
+    pids = {agent.pid for server in servers for agent in ancestry(server).layers()[:1]}
+    names = sorted(f"@{handle}" for handle, entry in Entry.items(agents) if entry.is_on(host) and entry.own_pid in pids)
     if not names:
         return []
-    return [
-        f"Restart and resume {', '.join(names)}. MCP servers from before 0.3.0 run there, in which a tool that was not "
-        "used before the upgrade can fail. Shell commands work."
-    ]
+    text = f"the MCP tools of {', '.join(names)} may fail, because they run a sotbus from before 0.3.0"
+    return [(text, "restart each of those agents and resume its conversation; until then its shell commands work")]
 
 
-def _agents_with_old_servers() -> set[int]:
-    """Return the pids of the agents whose ``sotbus mcp`` started before this release was installed."""
-    installed_s = time.time() - os.stat(package.__file__).st_ctime
-    agents = set()
-    for pid in own_pids():
-        words = [os.path.basename(word) for word in arguments_of(pid)]
-        is_server = ("sotbus", "mcp") in pairwise(words)
-        if is_server and (start := start_ticks(pid)) and system.age_s(int(start)) > installed_s:
-            agents |= {agent.pid for agent in ancestry(pid).layers()[:1]}
-    return agents
+def _running_servers() -> dict[int, int]:
+    """Return the start time of each of the user's ``sotbus mcp`` processes, by pid."""
+    pids = (pid for pid in own_pids() if ("sotbus", "mcp") in pairwise(map(os.path.basename, arguments_of(pid))))
+    return {pid: int(start) for pid in pids if (start := start_ticks(pid))}

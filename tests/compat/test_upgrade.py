@@ -179,12 +179,14 @@ def test_an_mcp_server_that_was_in_use_keeps_working(upgraded):
 @since("ebf5243")
 def test_an_mcp_server_that_had_no_call_yet_works(upgraded):
     use_every_tool(upgraded.tools, upgraded.busy, upgraded.sender)
-    assert "MCP servers" not in upgraded.shown
+    assert ("may fail" in upgraded.shown, "Restart any" in upgraded.shown) == (False, False)
 
 
 @pytest.mark.upgrades("3c96f41", "882dd3d")
-def test_setup_names_the_sessions_whose_mcp_servers_cannot_load_the_new_release(upgraded):
-    assert "Restart and resume @busy-vm, @user-vm." in upgraded.shown, upgraded.shown
+def test_setup_and_doctor_name_the_sessions_whose_mcp_servers_cannot_load_the_new_release(upgraded):
+    upgraded.admin.begin("sotbus doctor")
+    for shown in (upgraded.shown, upgraded.admin.result()[1]):
+        assert "the MCP tools of @busy-vm, @user-vm may fail" in shown, shown
 
 
 @pytest.mark.upgrades(TREE)

@@ -15,12 +15,15 @@ from sotbus.comm.session.record import Record, Records
 from sotbus.comm.session.unprompted import unprompted
 from sotbus.comm.settings import Settings
 from sotbus.doctor.check import Check, NotChecked, fault, ok, some, warning
+from sotbus.errors import ConfigError, NeedsNode, Refused
 from sotbus.machine import system
 from sotbus.machine.installation import install_hint
 from sotbus.machine.processes import environ_at_start, pid_namespace
 from sotbus.node.wake.activity import SUSPENDED
 from sotbus.node.wake.wakers import RETURN_S
 from sotbus.plugin.harnesses import harness_named, is_configured, sessions_in_all_profiles
+from sotbus.setup.legacy import old_server_problems
+from sotbus.setup.record import SetupRecord
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -84,6 +87,7 @@ def agents(place: Place) -> Check:
     ]
     report = fault if problems else warning
     problems += [_describe_pause(row) for row in rows.values() if row.paused]
+    problems += _old_servers(place)
     if problems:
         texts = [*(text for text, _ in problems), *waiting]
         return report("; ".join(texts), "; ".join(dict.fromkeys(remedy for _, remedy in problems)))
@@ -92,8 +96,8 @@ def agents(place: Place) -> Check:
     return ok("; ".join([*(running or ["no agent with hooks is running"]), *limits]))
 
 
-def unwakeable(place: Place) -> list[Problem]:
-    """Return a problem for each idle agent that a node which has just started cannot wake.
+def after_upgrade(place: Place) -> list[Problem]:
+    """Return a problem for each idle agent that a node which has just started cannot wake, and for old MCP servers.
 
     This waits for the agents' watchers to reach that node, for at most ``RETURN_S``. *Errors*: NotChecked, SotbusError.
     """
@@ -101,8 +105,16 @@ def unwakeable(place: Place) -> list[Problem]:
     while True:
         problems = [problem for row in _ask_node(place).values() for problem in _wake_problems(place, row)]
         if not problems or time.monotonic() >= deadline:
-            return problems
+            return problems + _old_servers(place)
         time.sleep(ASK_AGAIN_S)
+
+
+def _old_servers(place: Place) -> list[Problem]:
+    try:
+        record = SetupRecord.load(place.client.settings.setup_record or "")
+    except ConfigError:  # another check reports it
+        return []
+    return old_server_problems(record, place.agents, place.box.declared_host)
 
 
 def _limits(place: Place, installer: Installer) -> str:
@@ -124,7 +136,6 @@ def _tool_problems(place: Place, installer: Installer) -> Iterator[Problem]:
 
 def _ask_node(place: Place) -> dict[str, WakeCheck]:
     """Ask the node whether it could wake each live agent; key the results by ID. *Errors*: NotChecked, SotbusError."""
-    from sotbus.errors import NeedsNode, Refused
     from sotbus.wire.operations import WakesRequest
 
     try:

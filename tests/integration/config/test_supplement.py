@@ -105,6 +105,6 @@ def test_a_plugin_that_is_not_installed_stops_only_the_node_and_what_sets_it_up(
     assert ("by handle" in shown, "by address" in shown) == (True, True)
     home.run("run", "--", "/bin/true")
     for words in (("serve",), ("setup", "--yes"), ("node", "restart"), ("init",), ("config", "check")):
-        assert "-m pip install PACKAGE" in home.run(*words, status=1)
+        assert "-m pip install <PACKAGE>" in home.run(*words, status=1)
     assert set(nodes) <= set(home.nodes())
     home.run("setup", "--remove", "--yes")

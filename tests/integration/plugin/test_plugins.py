@@ -207,8 +207,8 @@ def test_a_plugin_that_is_not_installed_is_named_with_those_that_are(world: Worl
     assert done.stderr.splitlines() == [
         "plugin 'spol' is not installed; installed plugins: antigravity, apprise, claude, codex, filesystem, "
         "hermes, nats, nfs, opencode, pi, slurm, spool, ssh, tmux, zmq",
-        "hint: remove it from 'plugins' in the config or its supplement, or install its package: "
-        f"{sys.executable} -m pip install PACKAGE",
+        f"hint: install its package ({sys.executable} -m pip install <PACKAGE>), "
+        "or remove it from 'plugins' in the config or its supplement",
     ]
 
 

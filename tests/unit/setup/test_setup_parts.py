@@ -205,4 +205,4 @@ def test_a_hint_for_uv_keeps_what_was_installed_with_sotbus(tmp_path, monkeypatc
         "uv tool install --reinstall '/usr[all]' --with 'mqtt[tls]>=2' --with-editable /src/own "
         "--with 'pbs @ git+https://example.org/pbs@1'"
     )
-    assert (installation.install_hint("mcp"), installation.plugin_hint()) == (command, f"{command} --with PACKAGE")
+    assert (installation.install_hint("mcp"), installation.plugin_hint()) == (command, f"{command} --with <PACKAGE>")
