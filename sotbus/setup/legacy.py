@@ -46,5 +46,9 @@ def old_server_problems(record: SetupRecord, agents: Mapping[str, Any], host: st
 
 def _running_servers() -> dict[int, int]:
     """Return the start time of each of the user's ``sotbus mcp`` processes, by pid."""
-    pids = (pid for pid in own_pids() if ("sotbus", "mcp") in pairwise(map(os.path.basename, arguments_of(pid))))
-    return {pid: int(start) for pid in pids if (start := start_ticks(pid))}
+    servers = {}
+    for pid in own_pids():
+        with suppress(OSError):  # it has exited
+            if ("sotbus", "mcp") in pairwise(map(os.path.basename, arguments_of(pid))) and (start := start_ticks(pid)):
+                servers[pid] = int(start)
+    return servers
