@@ -66,6 +66,18 @@ class ConfigEdit:
         elif isinstance(table := value_at(self.config, keys[:-1]), dict):
             table.pop(keys[-1], None)
 
+    def withdraw(self, keys: Keys, value: object, *, keep_table: bool = False) -> None:
+        """Delete a key that a command has set to ``value``, unless the user has changed it since.
+
+        If the supplement has the key, the command wrote it there, and any in the config file is the user's.
+
+        :param keep_table: see :meth:`discard`.
+        """
+        if (written := value_at(self.supplement, keys)) == value:
+            documents.discard(self.supplement, keys)
+        elif written is None and value_at(self.config, keys) == value:
+            self.discard(keys, keep_table=keep_table)
+
     def enable(self, plugin: str) -> bool:
         """Add a plugin, and return True unless it is enabled already."""
         if plugin in (*self.config.get("plugins", DEFAULT_PLUGINS), *self.supplement.get("plugins", ())):

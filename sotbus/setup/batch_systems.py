@@ -42,8 +42,7 @@ def undo(config: ConfigEdit, record: SetupRecord) -> None:
     """Remove the settings that setup wrote, except those that the user has changed since."""
     for name, settings in record.plugin_settings.items():
         for key, value in settings.items():
-            if config.get(("plugin", name, key)) == value:
-                config.discard(("plugin", name, key))
+            config.withdraw(("plugin", name, key), value)
 
 
 def job_signs(plan: SetupPlan, config: Config) -> dict[str, list[str]]:

@@ -47,8 +47,7 @@ def describe(settings: Mapping[str, object]) -> list[str]:
 def undo(config: ConfigEdit, record: SetupRecord) -> None:
     """Remove the settings that setup added, except those that the user has changed since."""
     for key, value in record.defaults.items():
-        if config.get(keys := tuple(key.split("."))) == value:
-            config.discard(keys, keep_table=True)
+        config.withdraw(tuple(key.split(".")), value, keep_table=True)
 
 
 def _inbox_names() -> Iterator[str]:

@@ -71,6 +71,13 @@ def test_a_key_is_edited_where_it_is_set_and_a_new_one_is_hidden_from_older_rele
     assert tomli.loads(home.supplement.read_text()) == {"plugins": ["ssh"], "wake": {"text": "new"}}
 
 
+def test_remove_takes_back_what_setup_wrote_and_keeps_the_same_keys_in_the_users_config(home):
+    home.run("setup", "--yes")
+    home.write(home.config, own := f"{home.config.read_text()}[wake]\ntext = true\nbudget = 5\n")
+    home.run("setup", "--remove", "--yes")
+    assert (home.config.read_text(), home.supplement.exists()) == (own, False)
+
+
 def test_show_names_the_file_of_each_value(home):
     load(
         home, "[wake]\nbudget = 5\n", 'plugins = ["ssh"]\n[wake]\nbudget = 30\ntext = true\n[plugin.ssh]\nconnect_s = 9'
