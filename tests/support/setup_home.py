@@ -2,6 +2,7 @@
 
 import json
 import os
+import select
 import signal
 import subprocess
 import sys
@@ -15,6 +16,8 @@ from sotbus.machine.processes import environ_at_start
 from sotbus.plugin.assembly import assemble
 from support import fork_server
 from support.config_files import load_config, supplement_of
+from support.system import pidfd_open
+from support.world import WAIT_S
 
 UNIT = f".config/systemd/user/sotbus-{os.uname().nodename}.service"
 
@@ -82,6 +85,12 @@ class SetupHome:
         """The processes with this home; between commands these are its nodes."""
         pids = [int(path.name) for path in Path("/proc").glob("[0-9]*")]
         return [pid for pid in pids if environ_at_start(pid, "/proc").get("HOME") == str(self.path)]
+
+    def kill(self, pid):
+        """Kill a node, and wait for its last thread. It leaves ``nodes`` earlier, while its sockets are still open."""
+        with open(pidfd_open(pid), "rb") as exited:
+            os.kill(pid, signal.SIGKILL)
+            assert select.select([exited], [], [], WAIT_S)[0]
 
 
 @contextmanager

@@ -60,9 +60,8 @@ def test_twenty_simultaneous_starts_give_one_detached_node(home):
 @pytest.mark.slow
 def test_a_crashed_node_is_started_again_and_a_stopped_one_is_not(home):
     home.run("join")
-    [pid] = home.nodes()
-    os.kill(pid, signal.SIGKILL)
-    until(lambda: not autostart.is_up(home.client()))
+    home.kill(*home.nodes())
+    assert not autostart.is_up(home.client())
     home.run("recipients")
     assert "Stopped" in home.run("node", "stop")
     assert "sotbus node restart" in home.run("recipients", status=1)

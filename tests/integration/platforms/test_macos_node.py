@@ -3,7 +3,6 @@
 import json
 import os
 import resource
-import signal
 import socket
 import subprocess
 
@@ -56,8 +55,7 @@ def test_setup_starts_the_node_after_its_self_test_and_agents_are_woken(mac, job
 
     pid = node_pid(mac)
     assert "up to date" in mac.run("setup", "--yes")
-    os.kill(pid, signal.SIGKILL)
-    until(lambda: pid not in mac.nodes())
+    mac.kill(pid)
     assert "ci" in mac.run("service")  # any command starts it again
     mac.run("setup", "--remove", "--yes")
     assert mac.nodes() == []
@@ -111,8 +109,7 @@ def test_a_mac_keeps_the_host_name_that_setup_saw_until_it_is_renamed(mac):
     mac.environ["TEST_HOST_NAME"] = "Anns-Mac.local"
     mac.run("setup", "--yes")
     mac.run("join", "--name", "ann", "--pid", str(os.getpid()))
-    os.kill(pid := node_pid(mac), signal.SIGKILL)
-    until(lambda: pid not in mac.nodes())
+    mac.kill(node_pid(mac))
 
     mac.environ["TEST_HOST_NAME"] = "dhcp-7.campus.example"
     mac.run("send", "ann", "hello")

@@ -1,13 +1,9 @@
 """What Apprise can reach from the shell that set the node up, the node can too."""
 
-import os
-import signal
-
 import pytest
 from support.push_server import SECRET
 from support.setup_home import setup_home
 from support.tools import require_module
-from support.world import until
 
 
 @pytest.fixture
@@ -41,8 +37,7 @@ def test_the_proxy_stays_until_the_user_changes_or_removes_it(home, push_server)
     assert "restarted" in home.run("setup", "--yes", HTTP_PROXY=proxy)
     assert "up to date" in home.run("setup", "--yes")
     home.run("node", "restart")
-    os.kill(*home.nodes(), signal.SIGKILL)
-    until(lambda: not home.nodes())
+    home.kill(*home.nodes())
     home.run("recipients")
     home.run("notify")
     assert len(push_server.posts) == 1

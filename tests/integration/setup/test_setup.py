@@ -5,7 +5,6 @@ import os
 import pty
 import shlex
 import shutil
-import signal
 import subprocess
 import sys
 
@@ -15,8 +14,6 @@ from support.agent_program import install_program
 from support.config_files import load_config
 from support.setup_home import SYSTEMCTL, UNIT, setup_home
 from support.world import until
-
-from sotbus.machine.processes import stat_fields
 
 
 @pytest.fixture
@@ -37,9 +34,7 @@ def test_setup_fails_if_mail_does_not_go_through_the_node(home):
 @pytest.mark.slow
 def test_crashed_node_is_started_by_the_end_of_a_job_and_by_a_waiting_poll(home):
     def crash():
-        pid = json.loads(home.run("node", "--json"))["pid"]
-        os.kill(pid, signal.SIGKILL)
-        until(lambda: (stat := stat_fields(pid)) is None or (stat[0], stat[17]) == ("Z", "1"))  # no thread is left
+        home.kill(json.loads(home.run("node", "--json"))["pid"])
 
     home.run("setup", "--yes")
     home.run("join", "--name", "a")
