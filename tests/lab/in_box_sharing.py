@@ -87,6 +87,19 @@ def three(lab: Lab, shared: str, name: str) -> tuple[Job, Job, Job]:
     return on_a, on_b, session(lab.box("b"), shared, "mutant", "no_folder_open")
 
 
+def check_fresh_read(lab: Lab, scenario: Scenario) -> None:
+    """On the host: B must see A's change in every run of a scenario, and the mutant must miss it in one.
+
+    The kernel's cached attributes can expire during a run, and then the mutant sees the change too.
+    """
+    for _ in range(3):
+        by_the_mutant, by_b, expected = scenario(lab, lab.new_folder())
+        assert by_b == expected
+        if by_the_mutant != expected:
+            return
+    raise AssertionError("it would have been seen without opening the folder first, too")
+
+
 def ask(session: Job, word: str, *arguments: object) -> Any:
     """On the host: a method of `Session`, done there; its answer. *Errors*: AssertionError with a refusal's text."""
     said = tell(session, word, *arguments).note()

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 from lab import in_box_registry
-from lab.in_box_sharing import Scenario, Seen, ask, on_server, refused, session, tell, three
+from lab.in_box_sharing import Scenario, Seen, ask, check_fresh_read, on_server, refused, session, tell, three
 from lab.job import Job
 from lab.lab import Lab
 
@@ -207,10 +207,8 @@ def seen_of_a_new_registry(lab: Lab, shared: str) -> Seen:
         seen_of_a_new_registry,
     ],
 )
-def test_a_registry_change_on_one_box_is_read_at_once_by_the_other(lab: Lab, shared: str, scenario: Scenario) -> None:
-    by_the_mutant, by_b, expected = scenario(lab, shared)
-    assert by_the_mutant != expected, "it would have been read without opening the folder first, too"
-    assert by_b == expected
+def test_a_registry_change_on_one_box_is_read_at_once_by_the_other(lab: Lab, scenario: Scenario) -> None:
+    check_fresh_read(lab, scenario)
 
 
 def hold_on_a(lab: Lab, shared: str) -> tuple[Job, str]:

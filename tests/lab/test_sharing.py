@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 from lab import in_box_sharing
-from lab.in_box_sharing import Scenario, Seen, ask, on_server, session, tell, three
+from lab.in_box_sharing import Scenario, Seen, ask, check_fresh_read, on_server, session, tell, three
 from lab.job import Job
 from lab.lab import Lab
 
@@ -137,10 +137,8 @@ def seen_of_a_moved_cursor(lab: Lab, shared: str) -> Seen:
 
 
 @pytest.mark.parametrize("scenario", [seen_of_a_new_inbox, seen_of_a_new_record, seen_of_a_moved_cursor])
-def test_a_file_created_on_one_box_is_seen_at_once_by_the_other(lab: Lab, shared: str, scenario: Scenario) -> None:
-    by_the_mutant, by_b, expected = scenario(lab, shared)
-    assert by_the_mutant != expected, "it would have been seen without opening the folder first, too"
-    assert by_b == expected
+def test_a_file_created_on_one_box_is_seen_at_once_by_the_other(lab: Lab, scenario: Scenario) -> None:
+    check_fresh_read(lab, scenario)
 
 
 def test_a_cursor_that_moves_is_never_read_as_none(lab: Lab, shared: str) -> None:
