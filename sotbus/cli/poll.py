@@ -17,6 +17,7 @@ from sotbus.wire import message, plain_lines
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from argparse import Namespace
+    from collections.abc import Callable
     from typing import Any
 
     from sotbus.comm.session.client import Client
@@ -41,7 +42,8 @@ def _show_rest(client: Client, given: Namespace) -> int:
     if given.json or given.ack or given.wait is not None:
         raise UsageError("sotbus poll: --rest cannot be combined with --json, --ack or --wait")
     render = _renderer(client, given, messages.Ages(client.clock()))
-    part, is_cut = poll_page.render_part(*find_rest(client, given.rest), render, is_bounded=not given.raw)
+    room = None if given.raw else poll_page.MESSAGE_BYTES
+    part, is_cut = poll_page.render_part(*find_rest(client, given.rest), render, room)
     output.out(part)
     if is_cut:
         output.err(poll_page.INCOMPLETE)
@@ -66,6 +68,12 @@ def _show_subagent(client: Client, child: str, given: Namespace) -> int:
 def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
     """Print the new messages in these mailboxes, then mark them as read. Return the exit status."""
     handle = boxes[0].owner
+    warnings: list[str] = []
+
+    def warn(text: str, emit: Callable[[str], None] = output.err) -> None:
+        warnings.append(text)
+        emit(text)
+
     if given.wait is not None:
         from sotbus.cli.watch import first_mail
         from sotbus.comm.session.autostart import ensure_node
@@ -73,7 +81,7 @@ def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
         gc.enable()
         ensure_node(client, 0)  # notices and the mail of other boxes need it
         if boxes.missing:
-            boxes.read(output.err)
+            boxes.read(warn)
         snapshots = first_mail(boxes, given.wait)
         if snapshots is None:  # an empty result, not an error: --json prints nothing
             output.err(f"No new messages within {given.wait:g}s.")
@@ -86,7 +94,7 @@ def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
         return 0
     else:
         try:
-            snapshots = boxes.read(output.err if given.json else output.out)
+            snapshots = boxes.read(warn if given.json else lambda text: warn(text, output.out))
         except InboxBusy as busy:
             if given.json:
                 raise
@@ -94,7 +102,7 @@ def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
             output.err(f"hint: run 'sotbus {given.subcommand}' again")
             return busy.exit_status
     if snapshots[0].shrank:
-        output.err(
+        warn(
             f"note: the mailbox of @{boxes[0].key} has fewer lines than were read from it, so it was truncated or "
             "replaced; showing all of it. To free space, use 'sotbus prune' instead"
         )
@@ -103,12 +111,13 @@ def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
     render = _renderer(client, given, ages)
     is_bounded = bool(client.session.harness) and not (given.json or given.raw or given.script)
     if is_bounded:
-        snapshots, remaining = poll_page.first_page(snapshots, render)
+        room = poll_page.room_beside([*warnings, _skipped_note(boxes, 10**9)])  # the count is known only later
+        snapshots, remaining = poll_page.first_page(snapshots, render, room)
 
     def format_message(line: bytes, value: dict[str, Any]) -> tuple[str, bool]:
         if given.json:
             return messages.as_json(line), False
-        return poll_page.fit(line, value, render) if is_bounded else (render(value), False)
+        return poll_page.fit(line, value, render, room) if is_bounded else (render(value), False)
 
     is_incomplete = bool(remaining)
     seen_to: list[str] = []
@@ -142,10 +151,7 @@ def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
     if is_incomplete:
         output.err(poll_page.INCOMPLETE)
     if passed_over:
-        output.err(
-            f"note: skipped {passed_over} invalid line{'s' if passed_over > 1 else ''} (not a JSON object) in "
-            f"{' and '.join(output.shown(box.path) for box in boxes)}"
-        )
+        output.err(_skipped_note(boxes, passed_over))
     output.flush()
     boxes.advance(snapshots)
     if remaining and given.subcommand == "poll" and not client.session.subagent:
@@ -156,6 +162,11 @@ def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
     finally:
         _touch(client, handle)
     return 0
+
+
+def _skipped_note(boxes: Mailboxes, count: int) -> str:
+    paths = " and ".join(output.shown(box.path) for box in boxes)
+    return f"note: skipped {count} invalid line{'s' if count > 1 else ''} (not a JSON object) in {paths}"
 
 
 def _acknowledge(client: Client, message_ids: list[str]) -> None:

@@ -28,6 +28,9 @@ MAX_BYTES = 16_000
 MESSAGE_BYTES = MAX_BYTES - 600
 """Maximum size of the messages in one poll. The rest of ``MAX_BYTES`` is reserved for notes."""
 
+PAGE_NOTE_BYTES = 350
+"""Maximum size of the notes that say how to read on: after a cut message, after a full page, and ``INCOMPLETE``."""
+
 INCOMPLETE = (
     "note: the output is incomplete; run the command that its last note names. "
     f"An agent's poll prints at most {MAX_BYTES:,} bytes, unless you add --raw"
@@ -35,8 +38,14 @@ INCOMPLETE = (
 """The note for standard error, which the caller still sees if it has redirected the output."""
 
 
-def first_page(snapshots: Sequence[Snapshot], render: Render) -> tuple[list[Snapshot], int]:
-    """Select the oldest new messages that fit into the output of one poll. At least one is always selected.
+def room_beside(warnings: Sequence[str]) -> int:
+    """Return the bytes for messages in a poll that also prints these warnings. They always get half of the output."""
+    left = MAX_BYTES - PAGE_NOTE_BYTES - sum(map(_size, warnings))
+    return max(min(left, MESSAGE_BYTES), MAX_BYTES // 2)
+
+
+def first_page(snapshots: Sequence[Snapshot], render: Render, room: int) -> tuple[list[Snapshot], int]:
+    """Select the oldest new messages that fit into ``room`` bytes. At least one is always selected.
 
     Return the mailbox snapshots shortened to those messages, and the number of mailbox lines that were left out, not
     counting empty ones.
@@ -45,7 +54,7 @@ def first_page(snapshots: Sequence[Snapshot], render: Render) -> tuple[list[Snap
     used = 0
     for index, line, value in _in_order(snapshots):
         size = 0 if value is None else _size(render(value))
-        if size and used and used + size > MESSAGE_BYTES:
+        if size and used and used + size > room:
             page = [seen.head(lines) for seen, lines in zip(snapshots, taken, strict=True)]
             return page, _count_lines(snapshots) - _count_lines(page)
         used += size
@@ -83,24 +92,24 @@ def fits(text: str) -> bool:
     return _size(text) <= MESSAGE_BYTES
 
 
-def fit(line: bytes, value: dict[str, Any], render: Render) -> tuple[str, bool]:
-    """Format a stored message, or its first part if it is too long for a poll. Also return whether text remains."""
+def fit(line: bytes, value: dict[str, Any], render: Render, room: int) -> tuple[str, bool]:
+    """Format a stored message, or its first part if it exceeds ``room`` bytes. Also return whether text remains."""
     text = render(value)
-    if fits(text):
+    if _size(text) <= room:
         return text, False
     from sotbus.bus.values import parse_message
 
     whole = parse_message(line, "")
     assert whole is not None
-    return render_part(whole, 0, render)
+    return render_part(whole, 0, render, room)
 
 
-def render_part(whole: Message, start: int, render: Render, *, is_bounded: bool = True) -> tuple[str, bool]:
+def render_part(whole: Message, start: int, render: Render, room: int | None) -> tuple[str, bool]:
     """Format one part of a long message: as much of its text as fits into a poll, beginning at character ``start``.
 
     Also return whether text remains. If so, the part ends with a note that gives the command for the next one.
 
-    :param is_bounded: false to format all the remaining text.
+    :param room: the bytes that the part may take, or None to format all the remaining text.
     """
     from bisect import bisect_right
 
@@ -108,14 +117,15 @@ def render_part(whole: Message, start: int, render: Render, *, is_bounded: bool 
 
     text = whole.text[start:]
     head = {"ts": whole.ts[:MAX_FIELD], "from": whole.sender[:MAX_FIELD], "repo": whole.repo[:MAX_FIELD]}
-    if _size(render({**whole.raw, **head, "msg": ""})) < MESSAGE_BYTES // 2:  # otherwise the metadata leaves no room
+    # Longer metadata would leave no room for the text.
+    if _size(render({**whole.raw, **head, "msg": ""})) < (room or MESSAGE_BYTES) // 2:
         head = {**whole.raw, **head}
 
     def part(length: int) -> str:
         return ("note: the message continues here\n" if start else "") + render({**head, "msg": text[:length]})
 
     lengths = range(1, min(len(text), MESSAGE_BYTES) + 1)
-    length = bisect_right(lengths, MESSAGE_BYTES, key=lambda length: _size(part(length))) if is_bounded else len(text)
+    length = len(text) if room is None else bisect_right(lengths, room, key=lambda length: _size(part(length)))
     if length == len(text):
         return part(length), False
     # Break at the end of a line, since the reader could take half a line for a whole one.

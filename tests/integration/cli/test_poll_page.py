@@ -147,6 +147,15 @@ def test_no_line_exceeds_the_bound(desk, agent, stored):
     assert poll(agent).endswith("] next\n")
 
 
+def test_warnings_count_towards_the_bound(desk, agent):
+    inbox(desk, agent).write_text(f"{line('read')}\n" * 9)
+    poll(agent)
+    inbox(desk, agent).write_text(f"{line('x' * 40_000)}\nnot json\n{line('next')}\n")
+    _, out, errors = agent.run("poll")
+    assert ("was truncated" in errors, "skipped 1 invalid line" in errors, "1 more message" in out) == (True,) * 3
+    assert LIMIT - 200 < len((out + errors).encode()) <= LIMIT
+
+
 @pytest.mark.slow
 def test_several_mailboxes_are_shown_once_each_in_order_with_expired_mail_last_on_its_page(desk, agent):
     stored = [line(f"m{number} " + "x" * 700) for number in range(50)]
