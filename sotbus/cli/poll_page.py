@@ -39,7 +39,7 @@ INCOMPLETE = (
 
 
 def room_beside(warnings: Sequence[str]) -> int:
-    """Return the bytes for messages in a poll that also prints these warnings. They always get half of the output."""
+    """Return the bytes left for messages in a poll that prints these warnings, but at least half of ``MAX_BYTES``."""
     left = MAX_BYTES - PAGE_NOTE_BYTES - sum(map(_size, warnings))
     return max(min(left, MESSAGE_BYTES), MAX_BYTES // 2)
 
