@@ -14,6 +14,7 @@ from pathlib import Path
 from netns.boxes import OWN_DISK, Namespace, wait_until
 from support.config_files import load_config
 from support.paths import ROOT
+from support.tools import require_tool
 
 from sotbus.config import peers
 
@@ -55,7 +56,19 @@ SetEnv PYTHONPATH=/run/box/site
 
 SSH_CONFIG = "Host *\n  StrictHostKeyChecking no\n  UserKnownHostsFile /dev/null\n  LogLevel ERROR\n"
 
-NFS_HOME = f"{OWN_DISK}22 21 0:40 / /run/home rw,relatime shared:2 - nfs4 filer:/home rw,vers=4.2,local_lock=none\n"
+FILE_SERVER = "fs"
+
+HOMES = {
+    "disk": None,
+    "server": None,
+    "nfs4": f"nfs4 {FILE_SERVER}:/run/home rw,vers=4.2,local_lock=none",
+    "nfs3": f"nfs {FILE_SERVER}:/run/home rw,vers=3,local_lock=none",
+    "sshfs": None,
+}
+"""Where a box has its homes, and the mount that sotbus is shown there in place of the real one.
+
+All but ``disk`` are the same folders. ``server`` sees them on its own disk, and ``sshfs`` mounts them from that box.
+"""
 
 SIMULATE_NFS = """
 from sotbus.machine.box import Box
@@ -131,7 +144,6 @@ class SshBox(Namespace):
             "resolv.conf": "nameserver 127.0.0.1\n",
             "machine-id": f"{number:032x}\n",
             "sshd_config": SSHD_CONFIG,
-            "mountinfo": NFS_HOME,
         }
         for folder in ("tmp", "site"):
             (self.base / folder).mkdir(parents=True)
@@ -150,6 +162,26 @@ class SshBox(Namespace):
         enter = ["--net", "--mount", "--uts", f"--pid=/proc/{self.pid}/ns/pid_for_children", f"-S{uid}", f"-G{uid}"]
         environ = [f"HOME={home}", f"USER={user}", f"PATH={home}/.local/bin:/usr/bin:/bin", "PYTHONPATH=/run/box/site"]
         return ["nsenter", "--target", str(self.pid), *enter, "env", "-i", *environ, *words]
+
+    def as_root(self, *words):
+        """Run a command among the box's own mounts and processes."""
+        enter = ["--net", "--mount", "--uts", f"--pid=/proc/{self.pid}/ns/pid_for_children"]
+        subprocess.run(["nsenter", "--target", str(self.pid), *enter, *words], stdin=subprocess.DEVNULL, check=True)
+
+    def simulate_mount(self, mount):
+        (self.base / "mountinfo").write_text(f"{OWN_DISK}22 21 0:40 / /run/home rw,relatime shared:2 - {mount}\n")
+        (self.base / "site/sitecustomize.py").write_text(SIMULATE_NFS)
+
+    def mount_sshfs(self, server):
+        """Root mounts each home, because users may not open ``/dev/fuse``. It logs in to the server as the user."""
+        usage = subprocess.run([require_tool("sshfs", "sshfs"), "-h"], capture_output=True, text=True, check=False)
+        # Newer versions refuse an absolute symlink such as ~/.local/bin/sotbus, and older ones refuse this option.
+        options = "allow_other,no_contain_symlinks" if "no_contain_symlinks" in usage.stdout else "allow_other"
+        require_tool("/dev/fuse", "the fuse module of the kernel")
+        (self.base / "ssh_config").write_text(f"{SSH_CONFIG}  IdentityFile /run/box/host_key\n")
+        for user in USERS:
+            home = f"/run/home/{user}"
+            self.as_root("sshfs", "-F", "/run/box/ssh_config", "-o", options, f"{user}@{server}:{home}", home)
 
     def filter(self, rule):
         """Add a firewall rule for incoming packets."""
@@ -202,34 +234,43 @@ class Network(ExitStack):
     """Boxes on one switch. Every user can log in everywhere with one key."""
 
     NAMES = ("desk", "gpu", "laptop", "lab", "node1")
-    """The names that resolve on every box."""
+    """The names that resolve on every box from the start. Any other does once its box exists."""
 
     def __init__(self, base):
         super().__init__()
-        self.base, self.boxes = base, {}
+        self.base, self.boxes, self._names = base, {}, list(self.NAMES)
         subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", base / "key"], check=True)
         self._shells = self.enter_context(ExitStack())
         self.switch = Namespace()
         self.callback(self.switch.close)
         self.switch.run("ip", "link", "add", "switch", "up", "type", "bridge")
 
-    def box(self, name, nfs_home=False):
-        """:param nfs_home: share the homes with the other such boxes, and show sotbus an NFS v4 mount there."""
-        names = list(dict.fromkeys([*self.NAMES, *self.boxes, name]))
-        hosts = "".join(f"10.78.0.{number} {host}\n" for number, host in enumerate(self.NAMES, 1))
-        homes = self._homes("nfs" if nfs_home else name)
-        box = self.boxes[name] = SshBox(self.base, name, names.index(name) + 1, homes, hosts)
+    def box(self, name, home="disk"):
+        """:param home: a key of ``HOMES``. For ``sshfs``, the box ``FILE_SERVER`` is made too if it is missing."""
+        if home == "sshfs" and FILE_SERVER not in self.boxes:
+            self.box(FILE_SERVER, "server")
+        if name not in self._names:
+            self._names.append(name)
+            for other in self.boxes.values():
+                with open(other.base / "hosts", "a") as file:
+                    file.write(f"10.78.0.{len(self._names)} {name}\n")
+        hosts = "".join(f"10.78.0.{number} {host}\n" for number, host in enumerate(self._names, 1))
+        homes = self._homes(name if home == "disk" else "nfs")
+        box = self.boxes[name] = SshBox(self.base, name, self._names.index(name) + 1, homes, hosts)
         self.callback(box.close)
-        if nfs_home:
-            (box.base / "site/sitecustomize.py").write_text(SIMULATE_NFS)
+        if HOMES[home]:
+            box.simulate_mount(HOMES[home])
         self.switch.run("ip", "link", "add", name, "type", "veth", "peer", "name", "eth0", "netns", str(box.pid))
         self.switch.run("ip", "link", "set", "dev", name, "master", "switch", "up")
         box.run("ip", "address", "add", f"{box.address}/24", "dev", "eth0")
         box.run("ip", "link", "set", "eth0", "up")
+        if home == "sshfs":
+            box.mount_sshfs(FILE_SERVER)
         return box
 
-    def shell(self, name, user="ann", nfs_home=False):
-        shell = Shell(self.boxes.get(name) or self.box(name, nfs_home), user)
+    def shell(self, name, user="ann", nfs_home=False, home=None):
+        """:param nfs_home: short for ``home="nfs4"``."""
+        shell = Shell(self.boxes.get(name) or self.box(name, home or ("nfs4" if nfs_home else "disk")), user)
         self._shells.callback(shell.close)
         return shell
 
