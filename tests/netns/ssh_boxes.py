@@ -78,17 +78,30 @@ Box.__init__.__defaults__ = ("/run/box/mountinfo", "/proc")
 END = "--- exit status "
 
 
+def etc_files(homes, hosts):
+    """The files in ``/etc`` that name the users and the boxes."""
+    users = "".join(f"{user}:x:{uid}:{uid}::{homes}/{user}:/bin/bash\n" for user, uid in USERS.items())
+    return {
+        "passwd": f"root:x:0:0::/root:/bin/sh\nsshd:x:100:65534::/run/sshd:/usr/sbin/nologin\n{users}",
+        "shadow": "".join(f"{user}:{PASSWORD_HASH}:::::::\n" for user in USERS),
+        "group": "root:x:0:\n" + "".join(f"{user}:x:{uid}:\n" for user, uid in USERS.items()),
+        "hosts": f"127.0.0.1 localhost\n{hosts}",
+        "resolv.conf": "nameserver 127.0.0.1\n",
+    }
+
+
 class Shell:
     """A user's shell on a box, and one session of sotbus."""
+
+    timeout_s = 90
+    """How long a command may print nothing."""
 
     def __init__(self, box, user):
         self.box, self.user = box, user
         self.home = box.homes / user
         self.folder = self.home / ".config/sotbus"
         self.config = self.folder / f"{box.name}.toml"
-        self.process = subprocess.Popen(
-            box.as_user(user, "setsid", "sh"), stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT
-        )
+        self.process = box.popen(user, "sh")
         self.run(f"mkdir -p ~/{box.name} && cd ~/{box.name} && export SOT_COMM_SELF_FILE=$PWD/self")
 
     def start(self, line):
@@ -99,7 +112,7 @@ class Shell:
         """The output of the command that was started."""
         text = b""
         while END.encode() not in text or not text.endswith(b"\n"):
-            assert select.select([self.process.stdout], [], [], 90)[0], text
+            assert select.select([self.process.stdout], [], [], self.timeout_s)[0], text
             text += (more := os.read(self.process.stdout.fileno(), 65536))
             assert more, text
         output, _, ended = text.decode().rpartition(END)
@@ -135,13 +148,8 @@ class Shell:
 class SshBox(Namespace):
     def __init__(self, base, name, number, homes, hosts):
         self.name, self.address, self.base, self.homes = name, f"10.78.0.{number}", base / name, homes
-        users = "".join(f"{user}:x:{uid}:{uid}::/run/home/{user}:/bin/bash\n" for user, uid in USERS.items())
         files = {
-            "passwd": f"root:x:0:0::/root:/bin/sh\nsshd:x:100:65534::/run/sshd:/usr/sbin/nologin\n{users}",
-            "shadow": "".join(f"{user}:{PASSWORD_HASH}:::::::\n" for user in USERS),
-            "group": "root:x:0:\n" + "".join(f"{user}:x:{uid}:\n" for user, uid in USERS.items()),
-            "hosts": f"127.0.0.1 localhost\n{hosts}",
-            "resolv.conf": "nameserver 127.0.0.1\n",
+            **etc_files("/run/home", hosts),
             "machine-id": f"{number:032x}\n",
             "sshd_config": SSHD_CONFIG,
         }
@@ -162,6 +170,11 @@ class SshBox(Namespace):
         enter = ["--net", "--mount", "--uts", f"--pid=/proc/{self.pid}/ns/pid_for_children", f"-S{uid}", f"-G{uid}"]
         environ = [f"HOME={home}", f"USER={user}", f"PATH={home}/.local/bin:/usr/bin:/bin", "PYTHONPATH=/run/box/site"]
         return ["nsenter", "--target", str(self.pid), *enter, "env", "-i", *environ, *words]
+
+    def popen(self, user, *words):
+        """Start a command as a user, in a session of its own. Its errors go to its standard output."""
+        command = self.as_user(user, "setsid", *words)
+        return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
 
     def as_root(self, *words):
         """Run a command among the box's own mounts and processes."""
