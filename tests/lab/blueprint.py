@@ -83,24 +83,40 @@ class DiskBox(Blueprint):
 
 
 @dataclass(frozen=True)
-class ClientBox(Blueprint):
-    """A machine of its own by every namespace, which mounts the export at /nfs."""
-
-    address: str
-    options: str
+class LoginBox(Blueprint):
+    """A machine of its own by every namespace but the network: it has the address of the guest's NFS server."""
 
     @property
     def own_namespaces(self) -> bool:
         return True
 
     def enter(self) -> None:
-        syscalls.unshare(
-            syscalls.CLONE_NEWUTS
-            | syscalls.CLONE_NEWNS
-            | syscalls.CLONE_NEWNET
-            | syscalls.CLONE_NEWIPC
-            | syscalls.CLONE_NEWPID
-        )
+        syscalls.unshare(syscalls.CLONE_NEWUTS | syscalls.CLONE_NEWNS | syscalls.CLONE_NEWIPC | syscalls.CLONE_NEWPID)
+
+    def furnish(self) -> None:
+        super().furnish()
+        Path("/run/boot_id").write_text(Path("/proc/sys/kernel/random/uuid").read_text())
+        bind("/run/boot_id", "/proc/sys/kernel/random/boot_id")
+        self._boot_now()
+
+    @staticmethod
+    def _boot_now() -> None:
+        """The box's own time of boot: the guest's kernel runs for longer. A moment later, for it has whole seconds."""
+        lines = Path("/proc/stat").read_text().splitlines(keepends=True)
+        booted = f"btime {int(time.time()) + 1}\n"
+        Path("/run/stat").write_text("".join(booted if line.startswith("btime ") else line for line in lines))
+        bind("/run/stat", "/proc/stat")
+
+
+@dataclass(frozen=True)
+class CabledBox(LoginBox):
+    """A machine of its own by every namespace, with a cable to the bridge."""
+
+    address: str
+
+    def enter(self) -> None:
+        super().enter()
+        syscalls.unshare(syscalls.CLONE_NEWNET)
 
     def connect(self, pid: int) -> None:
         octets = "".join(f":{int(octet):02x}" for octet in self.address.split("."))
@@ -112,19 +128,18 @@ class ClientBox(Blueprint):
 
     def furnish(self) -> None:
         super().furnish()
-        Path("/run/boot_id").write_text(Path("/proc/sys/kernel/random/uuid").read_text())
-        bind("/run/boot_id", "/proc/sys/kernel/random/boot_id")
-        self._boot_now()
         ip("link set lo up", "link set dev eth0 up", f"addr add {self.address}/24 dev eth0")
+
+
+@dataclass(frozen=True)
+class ClientBox(CabledBox):
+    """A machine that mounts the export at /nfs."""
+
+    options: str
+
+    def furnish(self) -> None:
+        super().furnish()
         mount_nfs4("/nfs", self.address, self.options)
 
-    @staticmethod
-    def _boot_now() -> None:
-        """The box's own time of boot: the guest's kernel runs for longer. A moment later, for it has whole seconds."""
-        lines = Path("/proc/stat").read_text().splitlines(keepends=True)
-        booted = f"btime {int(time.time()) + 1}\n"
-        Path("/run/stat").write_text("".join(booted if line.startswith("btime ") else line for line in lines))
-        bind("/run/stat", "/proc/stat")
 
-
-KINDS = {"server": ServerBox, "disk": DiskBox, "client": ClientBox}
+KINDS = {"server": ServerBox, "disk": DiskBox, "login": LoginBox, "cabled": CabledBox, "client": ClientBox}

@@ -100,6 +100,12 @@ class Job:
         self.result(timeout_s)
         raise Died(f"{self.title}: it has ended, and has no more notes")
 
+    def output_after(self, offset: int) -> bytes:
+        """Wait for standard output beyond ``offset`` bytes, without a time limit. Return nothing once it has ended."""
+        with self._changed:
+            self._changed.wait_for(lambda: len(self.out) > offset or self.ended)
+            return self.out[offset:]
+
     def send(self, text: str) -> None:
         """Write to its standard input."""
         for start in range(0, len(text), 10_000):

@@ -48,6 +48,8 @@ class Lab:
     the server's lease and grace time.
     """
 
+    preload = PRELOAD
+
     def __init__(
         self, names: Sequence[str] = ("a", "b"), *, options: str = "hard", lease_s: int = 10, memory_mib: int = 1024
     ) -> None:
@@ -145,7 +147,7 @@ class Lab:
             machine = self._machine = Machine(disk, self.memory_mib, self._heard, self._lost)
             on_error.callback(machine.kill)
             with machine.booting():
-                machine.boot(MODULES, PRELOAD, timeout_s)
+                machine.boot(MODULES, self.preload, timeout_s)
                 addresses = list(self.addresses.values())
                 self.server.make(machine, "server", lease_s=self.lease_s, addresses=addresses)
                 self.server.wait_until_up(timeout_s)

@@ -20,17 +20,17 @@ def mount_at(path: str, source: str, kind: str, options: str = "") -> None:
         mount(source, path, kind, options)
 
 
-def mount_nfs4(path: str, address: str, options: str) -> None:
+def mount_nfs4(path: str, address: str, options: str, source: str = f"{SERVER_ADDRESS}:/") -> None:
     """The export by NFSv4.2, from the box with this address. Options are those of nfs(5)."""
     own = f"vers=4.2,addr={SERVER_ADDRESS},clientaddr={address}"
-    mount_at(path, f"{SERVER_ADDRESS}:/", "nfs4", f"{own},{options}")
+    mount_at(path, source, "nfs4", f"{own},{options}")
 
 
-def mount_nfs3(path: str, options: str) -> None:
+def mount_nfs3(path: str, options: str, source: str = f"{SERVER_ADDRESS}:{EXPORT}") -> None:
     """The export by NFSv3 with ``nolock``: every lock is the box's own, ``local_lock=all`` in mountinfo."""
     where = f"addr={SERVER_ADDRESS},port=2049,mountaddr={SERVER_ADDRESS},mountport={MOUNT_PORT}"
     how = "vers=3,mountvers=3,proto=tcp,mountproto=tcp,nolock"
-    mount_at(path, f"{SERVER_ADDRESS}:{EXPORT}", "nfs", f"{how},{where},{options}")
+    mount_at(path, source, "nfs", f"{how},{where},{options}")
 
 
 def unmount_at(path: str) -> None:

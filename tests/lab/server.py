@@ -87,7 +87,7 @@ def _serve_rpc() -> None:
     ready, listening = os.pipe()
     if os.fork() == 0:
         try:
-            rpc.serve(SERVER_ADDRESS, DOMAIN, EXPORT, listening)
+            rpc.serve(SERVER_ADDRESS, DOMAIN, listening)
         finally:
             os._exit(1)
     os.close(listening)
@@ -125,6 +125,11 @@ def remove_link(box: str) -> None:
 def set_link(box: str, state: str) -> None:
     """Pull a box's cable ("down"), or put it in ("up")."""
     ip(f"link set dev {box} {state}")
+
+
+def set_address(present: bool) -> None:
+    """Give the server its address, or take it away. The bridge goes on carrying the other boxes' traffic."""
+    ip(f"addr {'add' if present else 'del'} {SERVER_ADDRESS}/24 dev {BRIDGE}")
 
 
 def set_delay(cable: str, delay_ms: int, jitter_ms: int) -> None:
