@@ -1225,7 +1225,7 @@ def _link(parser: Parser) -> None:
 
     parser.describe(
         "Link this box with another of yours over ssh, or with another person's by invitation. Shows the rights that "
-        "each side grants and the port that will be opened, asks for confirmation, restarts the nodes and checks the "
+        "each side grants and the port that will be opened, asks for confirmation, updates the nodes and checks the "
         "link. If neither box can connect to a port of the other, the link itself runs over ssh. Running it again "
         "keeps your edits.",
         "  sotbus link gpu                   link your own box; both then use the same hub\n"

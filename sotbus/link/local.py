@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import errno
 import os
-import signal
 import subprocess
 import time
 from collections.abc import Sequence
@@ -33,7 +32,7 @@ from sotbus.machine.terminals import wait_until
 from sotbus.node.config import read as read_node_setup
 from sotbus.plugin.own_node import OwnNode
 from sotbus.plugin.protocols import THEN
-from sotbus.setup import defaults, libraries, node_steps
+from sotbus.setup import defaults, libraries, node_steps, node_variables
 from sotbus.setup.control import NodeControl
 from sotbus.setup.plan import SetupPlan
 from sotbus.wire.operations import PeersRequest, StatusRequest
@@ -82,7 +81,7 @@ class LocalBox:
         self._memo = own.removesuffix(".toml") + ".links.json"
         self._probes, self._undo, self._lock = ExitStack(), ExitStack(), ExitStack()
         self._was_set_up = self.node.is_recorded
-        self._restarted = False
+        self._restarted = self._needs_restart = False
         self._were_up: set[str] = set()
 
     @property
@@ -281,6 +280,10 @@ class LocalBox:
             self._remove_unused(memo, peers.read(self._peers))
         memo.save(self._memo)
         self.node.reload()
+        # Another plugin may lack a reload, and a login needs this shell's variables.
+        self._needs_restart = peer.via not in (None, config_edit.DEFAULT, endpoints.FALLBACK) or bool(
+            peer.via and peer.address and node_variables.differing(self.node.record)
+        )
 
     def enter_pool(self, first: str, listen: str) -> None:
         """Write the key and the settings with which this box links to the other hosts of a login pool.
@@ -326,7 +329,7 @@ class LocalBox:
         self._remove_unused(memo, rest)
         for name in nodes:
             peers_edit.remove(self._peers, name)
-        if not documents.read(self._peers).strip():
+        if not (documents.read(self._peers).strip() or self._in_pool):  # a reload ignores a missing file
             remove_quietly(self._peers)
         names = {peer.name for peer in rest}
         memo.callers = sorted(names.intersection(memo.callers))
@@ -357,13 +360,13 @@ class LocalBox:
         memo.added = sorted(set(memo.added) - unused)
 
     def restart(self) -> list[str]:
-        """Restart the node with the changed link settings, setting it up first if necessary.
+        """Run the node with the changed link settings, setting it up first if necessary.
 
         Return notes for the user.
         """
         self._restarted, self._were_up = True, self._links_up()
         if self._was_set_up:
-            node_steps.restart(self.node)
+            self._apply()
             user = self.node.record.node["environ"].get("USER", "")
             stops = self.node.record.unit and not os.path.isfile(f"{LINGER}/{user}")
             return [node_steps.LINGER_NOTE] if stops else []
@@ -378,11 +381,17 @@ class LocalBox:
         """Make the node use the changed config and peers files if it is running. A stopped node is not started."""
         pid = self.node.pid(recorded=True)
         if pid and not self._was_set_up:
-            os.kill(pid, signal.SIGHUP)
+            self.node.reload_peers()
         elif pid:
-            node_steps.restart(self.node)
+            self._apply()
         elif self._was_set_up:
             node_steps.record_config(self.node)
+
+    def _apply(self) -> None:
+        """Reload the node if only its peers have changed, so that mail on its other links goes on; else restart it."""
+        can_reload = not self._needs_restart and os.path.lexists(self._peers) and node_steps.is_current(self.node)
+        if not (can_reload and self.node.reload_peers()):
+            node_steps.restart(self.node)
 
     def round_trip(self, name: str, wait_s: float) -> float:
         """Wait until this box's node is connected to the peer ``name``, and return the round-trip time in seconds.
@@ -430,7 +439,7 @@ class LocalBox:
     def close(self) -> None:
         """Undo this run's changes unless they were committed, and release the lock and any test port.
 
-        Undoing restores the files. It also restarts the node with them, or removes its setup if this run set it up.
+        Undoing restores the files. It also runs the node with them, or removes its setup if this run set it up.
         """
         with self._lock, self._probes:
             restarted, self._restarted = self._restarted, False
@@ -438,7 +447,7 @@ class LocalBox:
                 if restarted and not self._was_set_up:
                     node_steps.forget(self.node)
             if restarted and self._was_set_up:
-                node_steps.restart(self.node)
+                self._apply()
 
     def _begin(self) -> None:
         """Lock out other runs of ``sotbus link``, and remember the current files so that :meth:`close` can restore

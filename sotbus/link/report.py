@@ -63,4 +63,9 @@ def _rows(box: Facts, change: Change) -> Iterator[tuple[str, str]]:
     copy = f" (a new copy of {box.copy_of}, which this host will stop reading)" if box.copy_of else ""
     yield "config", f"{box.config}{copy}{f', and {box.supplement}' if box.supplement else ''}"
     yield from (("", line) for line in box.new_settings.splitlines())
-    yield "node", "restart it" if box.is_set_up else "set it up, start it and keep it running"
+    yield (
+        "node",
+        "reload it, or restart it if its config changes"
+        if box.is_set_up
+        else "set it up, start it and keep it running",
+    )

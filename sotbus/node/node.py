@@ -292,6 +292,7 @@ class Node:
             "inbound": dict(self.inbound.counts),
             "deliveries": {name: link_statistics(delivery) for name, delivery in self.links.deliveries.items()},
             "restarts": dict(self.restarts),
+            "reloaded_at": self.reloading.applied_at,
             "log": self.log.statistics(),
         }
         return NodeStatus.read(status)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+import time
 from contextlib import closing, suppress
 from pathlib import Path
 
@@ -23,11 +24,15 @@ from sotbus.node.sockets.node_lock import is_locked, read_running
 from sotbus.plugin.assembly import assemble
 from sotbus.setup import systemd
 from sotbus.setup.record import SetupRecord
+from sotbus.wire.operations import StatusRequest
 
 STOP_S = 15.0
 """How long a node may take to finish its requests before it is killed, as in the systemd unit."""
 
 START_S = 60.0
+
+RELOAD_S = 12.0
+"""How long to wait for a reload, which the node itself abandons after ten seconds."""
 
 
 class NodeControl:
@@ -64,9 +69,7 @@ class NodeControl:
         *Errors*: SotbusError if the listener is not a sotbus node, or uses another comm folder (the folder of the
         handles' mailboxes).
         """
-        environ = self.record.node["environ"] if recorded and self.record.node else os.environ
-        home = environ.get("SOT_COMM_HOME") or self.client.folder.root
-        daemon = NodeClient(environ, self.box.declared_host, socket=self.config.node_socket, comm_home=home)
+        daemon, home = self._daemon(recorded)
         try:
             with closing(daemon.connect()) as connection:
                 pid = peer_credentials(connection.sock).pid
@@ -81,6 +84,32 @@ class NodeControl:
                 hint="stop it yourself, or set node.socket in the config to another path",
             )
         return pid
+
+    def _daemon(self, recorded: bool) -> tuple[NodeClient, str]:
+        """Return a client that starts no node, and the comm folder that it expects; see :meth:`pid`."""
+        environ = self.record.node["environ"] if recorded and self.record.node else os.environ
+        home = environ.get("SOT_COMM_HOME") or self.client.folder.root
+        return NodeClient(environ, self.box.declared_host, socket=self.config.node_socket, comm_home=home), home
+
+    def reload_peers(self) -> bool:
+        """Make the running node read its peers file and its key again, which keeps its other links up.
+
+        Return whether it has applied them. It has not if no node runs, or if a file is invalid; a node of an older
+        release is signalled, but cannot tell.
+        """
+
+        def reloaded_at() -> float | None:
+            with suppress(SotbusError):
+                status = daemon.call(StatusRequest()).status
+                return status.reloaded_at if status else None
+            return None
+
+        if not (pid := self.pid(recorded=True)):
+            return False
+        (daemon, _), asked_at = self._daemon(recorded=True), time.time()
+        with suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGHUP)
+        return reloaded_at() is not None and wait_until(lambda: (reloaded_at() or 0) >= asked_at, RELOAD_S)
 
     def stop(self, *, recorded: bool = False) -> int | None:
         """Stop the node, and keep commands from starting it automatically.

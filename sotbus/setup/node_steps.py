@@ -155,6 +155,15 @@ def restart(node: NodeControl) -> None:
     node.start()
 
 
+def is_current(node: NodeControl) -> bool:
+    """Return whether the node that ``sotbus setup`` set up runs with the code and the config that are in effect now."""
+    node.reload()
+    pid, saved = node.pid(recorded=True), node.record.node
+    environ, renewed = saved["environ"], plugin_variables(node)
+    wanted = launch.describe(environ, node.config.path or "", environ["SOT_COMM_HOME"], saved["state"], renewed)
+    return bool(pid and environ_at_start(pid).get(launch.FINGERPRINT) == wanted["environ"][launch.FINGERPRINT])
+
+
 def record_config(node: NodeControl) -> None:
     """Update setup's saved start command, and any systemd unit, to use the config file that is in effect now.
 
@@ -295,9 +304,9 @@ def _run(node: NodeControl, environ: Mapping[str, str], unit: str, has_new_setti
     wanted = launch.describe(values | dict(environ), node.config.path or "", node.client.folder.root, state, renewed)
     pid = node.pid(recorded=True)
     running = environ_at_start(pid).get(launch.FINGERPRINT) if pid else None
-    is_current = running == wanted["environ"][launch.FINGERPRINT] and unit == record.unit
-    is_current = is_current and not has_new_settings and values == variables.read(record.path)
-    if not is_current:
+    is_same = running == wanted["environ"][launch.FINGERPRINT] and unit == record.unit
+    is_same = is_same and not has_new_settings and values == variables.read(record.path)
+    if not is_same:
         node.stop(recorded=True)
     variables.write(record.path, values)
     if record.unit not in ("", unit):
@@ -307,7 +316,7 @@ def _run(node: NodeControl, environ: Mapping[str, str], unit: str, has_new_setti
     if unit:
         systemd.install(unit, wanted)
     node.start()
-    return f"{'up to date' if is_current else 'restarted' if pid else 'started'} (pid {node.pid()})"
+    return f"{'up to date' if is_same else 'restarted' if pid else 'started'} (pid {node.pid()})"
 
 
 def propose_state(user: str, mountinfo: str | None) -> str:

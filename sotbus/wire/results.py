@@ -179,6 +179,7 @@ class NodeStatus(Result):
     inbound: dict[str, int]
     deliveries: dict[str, dict[str, "Any"]]
     restarts: dict[str, int]
+    reloaded_at: float | None = None
 
 
 class Status(Result):

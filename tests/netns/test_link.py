@@ -143,12 +143,17 @@ def test_a_spoke_links_a_third_box_with_the_hub(network):
 
     gpu.run("mv ~/keys ~/.ssh/authorized_keys")
     gpu.box.filter(f"ip saddr {node1.box.address} tcp dport 7710 reject")  # so the hub dials this spoke
+    hub_pid = json.loads(gpu.run("sotbus node --json"))["pid"]
     desk.run("sotbus link node1 --yes")
     assert (roles(desk), roles(node1)) == ({"ann.gpu": "hub"}, {"ann.gpu": "hub"})
     assert roles(gpu) == {"ann.desk": "linked", "ann.node1": "linked"}
     assert gpu.peers()["ann.node1"].address == "tcp://node1:7710"
     exchange_mail(desk, node1, "{host}@{user}.{host}")
     assert "already linked" in node1.run("sotbus link desk --yes")
+
+    node1.run("sotbus unlink gpu --yes --ssh gpu")
+    status = json.loads(gpu.run("sotbus node --json"))
+    assert (status["pid"], [link["node"] for link in status["links"]]) == (hub_pid, ["ann.desk"])
 
 
 def test_failures_leave_both_boxes_as_they_were(network):

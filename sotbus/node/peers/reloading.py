@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from typing import TYPE_CHECKING
 
 import trio
@@ -28,12 +29,15 @@ class Reloading:
 
     :param log: its file is reopened at each reload, for log rotation.
     :param done: called after each reload.
+
+    ``applied_at`` is the Unix time at which the last successful reload began, or 0.
     """
 
     def __init__(
         self, setup: Setup, links: Links, log: EventLog, notifier: Notifier, done: Callable[[], object]
     ) -> None:
         self.wanted = trio.Event()
+        self.applied_at = 0.0
         self._setup = setup
         self._links = links
         self._log = log
@@ -60,7 +64,7 @@ class Reloading:
 
         *Cancellation*: nothing has changed.
         """
-        path = self._setup.peers_path
+        path, begun = self._setup.peers_path, time.time()
         try:
             with trio.fail_after(RELOAD_S):
                 peers, updates = await run_in_thread(self._read, self._thread)
@@ -76,6 +80,7 @@ class Reloading:
         except Exception as error:
             self._log.exception("not reloaded", error, config=path)
         else:
+            self.applied_at = begun
             if had and not peers:
                 self._log.warning("every link was cut", reason="the peers file has no entries", count=had, config=path)
             self._log.info("reloaded", peers=len(peers), config=path)
