@@ -1312,6 +1312,7 @@ def _keys(parser: Parser) -> None:
     )
     actions = parser.add_subparsers(dest="action", required=True, metavar="{new,show,trust}")
     new = actions.add_parser("new", help="generate the key pair and print the public key")
+    new.flag("--if-missing", "keep an existing key pair instead of failing, for scripts that run again")
     new.flag("--replace", "replace the existing key pair, and keep a backup of it")
     show = actions.add_parser(
         "show", help="print the public key, its fingerprint, and the command to run on the other box"

@@ -136,6 +136,10 @@ def run_keys(given: Namespace) -> int:
 
 def _new(given: Namespace, here: NodeKeyContext) -> int:
     """Generate and show a key pair. *Errors*: KeyFileError."""
+    if given.if_missing and given.replace:
+        raise UsageError("sotbus keys new: --if-missing cannot be combined with --replace")
+    if given.if_missing and os.path.lexists(here.key_file):
+        return _show(given, here)
     aside = key_file.create(here.key_file, key_file.KeyPair.new, replace=given.replace)
     if aside is not None:
         output.answer(f"old key     {output.shown(aside)} (kept; every peer must be given the new public key)")
@@ -257,7 +261,8 @@ def _build_peer(given: Namespace, here: NodeKeyContext, values: dict[str, Any]) 
         if problem:
             raise BadRequest(f"invalid address {address!r}: {problem}")
     by_identity = bool(address) and here.is_identity(address)
-    user, host = peers.split_node_name(given.name, given.user or (old.user if old else None))
+    is_own = given.same_user and given.name.count(".") > 1 and given.name.startswith(f"{here.user}.")
+    user, host = peers.split_node_name(given.name, given.user or (old.user if old else here.user if is_own else None))
     changed: dict[str, Any] = {name: None if value == "" else value for name, value in values.items()}
     if "view" in values:
         changed["states_view"] = True

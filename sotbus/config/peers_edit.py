@@ -37,8 +37,8 @@ def _replace(path: str, name: str, new: Peer | None) -> Peer | None:
         if problems:
             raise ConfigError(str(problems[0]), hint="fix the file first; nothing was changed")
         old = next((peer for peer in peers if peer.is_called(name)), None)
-        if old is None and new is None:
-            return None
+        if _content(old) == _content(new):
+            return old
         try:
             text = _edited(data.decode("utf-8-sig"), old, new)
         except ValueError as error:
@@ -50,6 +50,10 @@ def _replace(path: str, name: str, new: Peer | None) -> Peer | None:
         except OSError as error:
             raise ConfigError(f"{path}: cannot be written: {error.strerror or error}; nothing was changed") from error
     return old
+
+
+def _content(peer: Peer | None) -> tuple[str, dict[str, Any]] | None:
+    return (peer.name, peer_table(peer)) if peer else None
 
 
 def _edited(text: str, old: Peer | None, new: Peer | None) -> str:

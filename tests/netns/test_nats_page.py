@@ -30,7 +30,7 @@ def test_the_documented_commands_build_a_cluster_that_survives_a_server_failure(
         compileall.compile_dir(ROOT / folder, quiet=1)
     blocks = re.findall(r"```sh\n# (\w+)@(\w+)\n(.*?)```", (ROOT / "docs/nats.md").read_text(), re.DOTALL)
     for command in re.findall(r"^#   (sotbus .*?)  ", (ROOT / "conf/nats.toml").read_text(), re.MULTILINE):
-        assert any(command in block for _, _, block in blocks), command
+        assert any(command.removesuffix(" --yes") in block for _, _, block in blocks), command
     with Lab(tmp_path) as network:
         servers = {name: network.shell(name) for name in SERVERS}
         shells = {"ann": network.shell("desk"), "bob": network.shell("lab", "bob")}

@@ -72,7 +72,7 @@ def test_the_commands_of_the_example_config_work(folder):
     (folder / "config.toml").write_text(example)
     lines = re.findall(r"sotbus keys (trust .*)", re.sub(r"\\\n# +", "", example))
     for host, line in zip(("login1", "laptop"), lines, strict=True):
-        assert run(*shlex.split(line.replace("<user>", "ann").replace("<laptop>", "laptop")), host=host) == 0
+        assert run(*shlex.split(re.sub("<|>", "", line).replace("user.", "ann.")), host=host) == 0
         [peer] = peers.read(peers.peers_file(str(folder), host))
         assert (peer.via, peer.hold, peer.view) == ("ssh", "7d", False)
 
