@@ -648,14 +648,17 @@ def _doctor(parser: Parser) -> None:
     parser.describe(
         "Check this box's installation, and print a remedy for each fault. The checks change nothing and do not wait "
         "for locks. --probe also tests file locking with real processes, on temporary files. --peer tests locking "
-        "between two boxes that share the comm folder; run it on both at the same time.",
+        "between two boxes that share the comm folder; run it on both at the same time. --all asks each of your "
+        "linked boxes whether it can file mail and reply.",
         "  sotbus doctor\n"
+        "  sotbus doctor --all              one line for each of your boxes\n"
         "  sotbus doctor --probe\n"
         "  sotbus doctor --probe --peer     run on both boxes within a minute\n"
         "  sotbus doctor --json | jq '.[] | select(.status == \"fault\")'\n\n"
         "exit status: 0 no faults, 1 at least one fault",
     )
-    parser.flag("--json", "print one JSON array of {name, status, text, remedy}")
+    parser.flag("--all", "check all your linked boxes instead, through this box's node")
+    parser.flag("--json", "print one JSON array of {name, status, text, remedy}, or with --all of the boxes")
     parser.flag("--probe", "test file locking with real processes, and mail through the node; takes about 3 s")
     parser.flag("--peer", "test file locking against another box; implies --probe")
     parser.add("--wait", "how long --peer waits for the other box (default: 1m)", type=seconds, metavar="DURATION")

@@ -37,8 +37,14 @@ COLOURS = {OK: output.GREEN, WARNING: output.YELLOW, SKIPPED: output.DIM, FAULT:
 def run_doctor(given: Namespace) -> int:
     if given.wait is not None and not given.peer:
         raise UsageError("sotbus doctor: --wait requires --peer")
+    if given.all and (given.probe or given.peer):
+        raise UsageError("sotbus doctor: --all cannot be combined with --probe or --peer, which test only this box")
     place = place_here()
     watchdog.stop()  # checks and probes have their own time limits, and waiting for the other box takes long
+    if given.all:
+        from sotbus.cli.doctor_all import report_all
+
+        return report_all(place, as_json=given.json)
     checks = list(checkup.run(place, checkup.checks_for(place)))
     verdict = ""
     with signals.raised():

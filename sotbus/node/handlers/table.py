@@ -18,6 +18,7 @@ from sotbus.comm.settings import GUEST, HUB, LINKED, PEER
 from sotbus.config.peers import RELAYED
 from sotbus.errors import Busy, FilingFailed, FolderError, MountHung, Refused, SotbusError
 from sotbus.node.handlers.agents import AgentService
+from sotbus.node.handlers.boxes import BoxService
 from sotbus.node.handlers.jobs import JobService
 from sotbus.node.handlers.overview import NOTICE_TEXTS
 from sotbus.node.handlers.peers import PeerService
@@ -42,6 +43,7 @@ from sotbus.text import bounded, seconds
 from sotbus.wire import operations as ops
 from sotbus.wire import peer_operations as peer_ops
 from sotbus.wire import results
+from sotbus.wire.boxes import BoxesRequest, PeerBox, PeerSpokeBoxes
 from sotbus.wire.fields import Request
 from sotbus.wire.response import refusal_payload
 
@@ -89,6 +91,7 @@ class NodeService:
         self.for_peers = PeerService(
             pipeline, agents.messages, agents.roster, agents.expectations, agents.asks, agents.notes
         )
+        self.boxes = BoxService(pipeline.router)
         self.links = pipeline.router.links
         self.name = pipeline.router.recipients.node
         self.draining = False
@@ -290,6 +293,10 @@ def _of_jobs(request: type[R], method: Handler[JobService, R]) -> Operation[Node
     return _own(request, AGENTS, lambda service, *arguments: method(service.agents.jobs, *arguments))
 
 
+def _of_boxes(request: type[R], callers: frozenset[str], method: Handler[BoxService, R]) -> Operation[NodeService, R]:
+    return _own(request, callers, lambda service, *arguments: method(service.boxes, *arguments))
+
+
 def _of_peers(request: type[R], method: Handler[PeerService, R]) -> Operation[NodeService, R]:
     return _own(request, NODES, lambda service, *arguments: method(service.for_peers, *arguments))
 
@@ -304,6 +311,7 @@ OPERATIONS: dict[str, Operation[NodeService, Any]] = {
         _own(ops.RowRequest, CLIENTS, NodeService.row),
         _own(ops.StatusRequest, CLIENTS, NodeService.status),
         _own(ops.PeersRequest, CLIENTS, NodeService.peers),
+        _of_boxes(BoxesRequest, CLIENTS, BoxService.boxes),
         _own(ops.OverviewRequest, CLIENTS, NodeService.overview),
         _own(ops.NotifyRequest, CLIENTS, NodeService.notify, math.inf),
         _own(ops.WaitRequest, AGENTS, NodeService.wait, math.inf),
@@ -352,6 +360,8 @@ PEER_OPERATIONS: dict[str, Operation[NodeService, Any]] = {
         _of_peers(peer_ops.PeerSend, PeerService.send),
         _of_peers(peer_ops.PeerRecipients, PeerService.recipients),
         _of_peers(peer_ops.PeerSpokes, PeerService.spokes),
+        _of_boxes(PeerBox, NODES, BoxService.box),
+        _of_boxes(PeerSpokeBoxes, NODES, BoxService.spoke_boxes),
         _of_peers(peer_ops.PeerAck, PeerService.ack),
         _of_peers(peer_ops.PeerMessage, PeerService.message),
     )

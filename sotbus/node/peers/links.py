@@ -17,6 +17,7 @@ from sotbus.node.process import drop_tracebacks
 from sotbus.node.values import FILE_S, GRACE_S
 from sotbus.plugin.protocols import Destination, Filing, NotSentError, OutcomeUnknownError
 from sotbus.text import seconds
+from sotbus.wire.boxes import PeerBox, PeerSpokeBoxes
 from sotbus.wire.message import with_time_left
 from sotbus.wire.operations import FileRequest, HelloRequest
 from sotbus.wire.peer_operations import PeerAck, PeerMessage, PeerRecipients, PeerSend, PeerSpokes
@@ -40,6 +41,8 @@ DEADLINES_S = {
     PeerSend.op: 5.0,
     PeerRecipients.op: LIST_S,
     PeerSpokes.op: LIST_S,
+    PeerBox.op: LIST_S,
+    PeerSpokeBoxes.op: LIST_S,
     PeerAck.op: FOLLOW_UP_S,
     PeerMessage.op: FOLLOW_UP_S,
 }

@@ -63,7 +63,7 @@ class SpokeRelay:
         return Spokes(
             spokes=[
                 Spoke(node=name, selector=peer.host if self._select(peer.host) == [name] else name)
-                for name, peer in self._others(caller).items()
+                for name, peer in other_spokes(self._links, caller).items()
             ]
         )
 
@@ -72,21 +72,13 @@ class SpokeRelay:
 
         *Errors*: UnknownNode; Unavailable if the spoke does not answer, or would refuse forwarded mail.
         """
-        if (spoke := self._others(caller).get(node)) is None:
+        if (spoke := other_spokes(self._links, caller).get(node)) is None:
             raise UnknownNode(f"unknown node {bounded(node)}")
         await self._check_takes_mail(spoke, deadline)
         found = await list_node(self._links, node, deadline, wanted=wanted, states=states)
         if found.answer.status != OK:
             raise Unavailable(found.answer.detail)
         return found if caller.targets is None else Listing(found.answer, _within_targets(caller, found.rows))
-
-    def _others(self, caller: Peer) -> dict[str, Peer]:
-        rights.require(caller, LIST)
-        rights.require(caller, FORWARD)
-        if not _is_own_spoke(caller):
-            raise Refused(f"it does not count {caller.name} as a spoke of the same user", "op_denied")
-        peers = sorted(self._links.federated.items())
-        return {name: peer for name, peer in peers if _is_own_spoke(peer) and name != caller.name}
 
     async def _check_takes_mail(self, spoke: Peer, deadline: float) -> None:
         """Check that a spoke is up and accepts forwarded mail. Its hello says so in every release with addresses."""
@@ -103,6 +95,16 @@ class SpokeRelay:
         for right in (LIST, SEND, RELAYED):
             if not isinstance(granted, list) or right not in granted:
                 raise Unavailable(f"it does not grant its hub the right '{right}'")
+
+
+def other_spokes(links: Links, caller: Peer) -> dict[str, Peer]:
+    """Return the user's spokes other than ``caller``, by name. *Errors*: Refused unless it may see them."""
+    rights.require(caller, LIST)
+    rights.require(caller, FORWARD)
+    if not _is_own_spoke(caller):
+        raise Refused(f"it does not count {caller.name} as a spoke of the same user", "op_denied")
+    peers = sorted(links.federated.items())
+    return {name: peer for name, peer in peers if _is_own_spoke(peer) and name != caller.name}
 
 
 def _is_own_spoke(peer: Peer) -> bool:
@@ -146,6 +148,13 @@ class OtherSpokes:
         """Return the shortest text that selects another spoke after the ``@``, or ``""`` if it is not one."""
         short = self._known.get(node, "") if node not in self._links.federated else ""
         return node if short and self._select(short) else short
+
+    async def names(self, deadline: float) -> list[str]:
+        """Return the names of the other spokes. If the hub does not answer, they are those that it last gave."""
+        if not (hub := self.hub):
+            return []
+        await self._learn_names(hub, deadline)
+        return [node for node in sorted(self._known) if not self._select(node)]
 
     async def with_peers(self, peers: Sequence[str], deadline: float, wanted: Filter) -> dict[str, Listing]:
         """List these peers and the other spokes concurrently, with each row's details. The peers come first.

@@ -80,7 +80,7 @@ async def contact_peers(links: Links, selector: str) -> list[PeerStatus]:
     found: dict[str, PeerStatus] = {}
 
     async def contact(name: str) -> None:
-        found[name] = await _contact(links, peers[name])
+        found[name] = await contact_peer(links, peers[name])
 
     async with trio.open_nursery() as nursery:
         for name in names:
@@ -88,7 +88,8 @@ async def contact_peers(links: Links, selector: str) -> list[PeerStatus]:
     return [found[name] for name in names]
 
 
-async def _contact(links: Links, peer: Peer) -> PeerStatus:
+async def contact_peer(links: Links, peer: Peer) -> PeerStatus:
+    """Greet a peer, and return its status."""
     begun, trip_s, hello = trio.current_time(), None, Hello()
     try:
         response = await links.greet(peer.name)

@@ -1,0 +1,97 @@
+"""``sotbus doctor --all``: one line for each of the user's boxes, with a remedy for each fault."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from dataclasses import asdict
+from typing import TYPE_CHECKING
+
+from sotbus.cli import layout, output
+from sotbus.client.connection import RESTART_HINT
+from sotbus.comm.session.autostart import start_hint
+from sotbus.config.loader import setup_record
+from sotbus.doctor.boxes import ABSENT, THROUGH_HUB, UNCHECKED, WARNING, BoxVerdict, judge
+from sotbus.doctor.check import FAULT, OK, NotChecked
+from sotbus.errors import EX_FAILED, SotbusError
+from sotbus.text import counted
+from sotbus.wire.boxes import BoxesRequest
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from sotbus.doctor.place import Place
+
+TITLES = ("BOX", "STATUS", "VERSION", "ROLE", "TRANSPORT", "FILES MAIL", "REPLIES", "LOCK MANAGER")
+
+COLOURS = {OK: output.GREEN, WARNING: output.YELLOW, FAULT: output.RED, ABSENT: output.DIM, UNCHECKED: output.DIM}
+
+SEE_DOCTOR = "run 'sotbus doctor' for details"
+
+
+def report_all(place: Place, *, as_json: bool) -> int:
+    """Print the verdict on each box, and return the exit status."""
+    verdicts = _verdicts(place)
+    if as_json:
+        output.out(json.dumps([{"status": verdict.status} | asdict(verdict) for verdict in verdicts]))
+    else:
+        _print(verdicts)
+    return EX_FAILED if any(verdict.status == FAULT for verdict in verdicts) else 0
+
+
+def _verdicts(place: Place) -> list[BoxVerdict]:
+    """Ask this box's node, without starting it. If that fails, the only verdict is on this box."""
+    here = BoxVerdict(place.box.declared_host, state="unknown")
+    try:
+        if place.node.status is not None:
+            here.node = place.node.status.node
+            return judge(place.node_client.call(BoxesRequest()))
+        here.node = place.own_node.name
+        if place.node.absent:
+            here.state = "down"
+            text, remedy = "its node is not running", start_hint(setup_record(place.environ, place.box.declared_host))
+        else:
+            text, remedy = place.node.problem or place.node.strange, SEE_DOCTOR
+    except NotChecked as reason:
+        text, remedy = str(place.config_problem or reason), SEE_DOCTOR
+    except SotbusError as error:
+        is_old = error.code == "unknown_op"
+        text = "its running node is too old; it was started before the upgrade" if is_old else str(error)
+        remedy = RESTART_HINT if is_old else error.hint or SEE_DOCTOR
+    here.add(FAULT, f"this box cannot ask the others: {text}", remedy)
+    return [here]
+
+
+def _print(verdicts: Sequence[BoxVerdict]) -> None:
+    """Print the table, then each finding with its remedy, then a summary line."""
+    rows = [TITLES, *([output.shown(cell or "-") for cell in _cells(verdict)] for verdict in verdicts)]
+    titles, *lines = layout.columns(rows, [0] * len(TITLES))
+    output.out(output.colour("  ".join(titles).rstrip(), output.BOLD))
+    for verdict, (node, status, *rest) in zip(verdicts, lines, strict=True):
+        output.out("  ".join([node, output.colour(status, COLOURS[verdict.status]), *rest]).rstrip())
+    for verdict in verdicts:
+        for finding in verdict.findings:
+            output.out(output.fitted(output.shown(f"{verdict.node}: {finding.text}"), 1))
+            output.out(output.fitted(output.shown(f"  -> {finding.remedy}"), 1))
+    counts = Counter(verdict.status for verdict in verdicts)
+    summary = f"{'faults in ' + str(counts[FAULT]) + ' of' if counts[FAULT] else 'no faults in'} "
+    summary += counted(len(verdicts), "box", "boxes")
+    remarks = {WARNING: "with a warning", ABSENT: "absent (roaming or in a pool)", UNCHECKED: "not checked"}
+    summary += "".join(f", {counts[status]} {remark}" for status, remark in remarks.items() if counts[status])
+    output.out(output.colour(summary, output.RED if counts[FAULT] else output.GREEN))
+
+
+def _cells(verdict: BoxVerdict) -> list[str | None]:
+    status = "down" if verdict.state == "down" and verdict.status == FAULT else verdict.status
+    files = "through hub" if verdict.files == THROUGH_HUB else verdict.files
+    replies = None if verdict.replies is None else "yes" if verdict.replies else "no"
+    return [
+        verdict.node,
+        status,
+        verdict.version,
+        verdict.role,
+        verdict.transport,
+        files,
+        replies,
+        verdict.lock_manager,
+    ]

@@ -1,0 +1,190 @@
+"""The handlers that collect the state of the user's boxes, for ``sotbus doctor``.
+
+They only gather facts, which :mod:`sotbus.doctor.boxes` judges. Other users' nodes are neither asked nor answered.
+"""
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING
+
+import trio
+
+from sotbus.comm.lock import gate
+from sotbus.comm.settings import HUB, PEER
+from sotbus.config.peers import LIST
+from sotbus.errors import Refused, SotbusError
+from sotbus.files import error_reason
+from sotbus.node.peers import rights
+from sotbus.node.peers.listing import failed
+from sotbus.node.peers.spokes import other_spokes
+from sotbus.node.peers.status import contact_peer
+from sotbus.node.sessions.registry_view import UNREADABLE
+from sotbus.package import __version__
+from sotbus.plugin.protocols import Destination
+from sotbus.runtime.threads import run_in_thread
+from sotbus.text import seconds
+from sotbus.wire.boxes import (
+    ANSWERED,
+    DOWN,
+    TOO_OLD,
+    WITHHELD,
+    BoxContact,
+    BoxContacts,
+    Boxes,
+    BoxReport,
+    PeerBox,
+    PeerSpokeBoxes,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from sotbus.config.peers import Peer
+    from sotbus.node.send.routing import Router
+    from sotbus.node.values import Caller
+    from sotbus.wire.boxes import BoxesRequest
+
+ASK_S = 4.0
+"""Seconds in which a box must report. A hub that waits this long still answers its spoke within the link's 5 s."""
+
+FOLDER_S = 3.0
+"""Seconds in which the comm folder must respond, so that a box with a hung mount says so instead of seeming down."""
+
+
+class BoxService:
+    """The operations ``sotbus.boxes``, ``box`` and ``spoke_boxes``."""
+
+    def __init__(self, router: Router) -> None:
+        self._router = router
+        self._links = router.links
+        self._thread = trio.CapacityLimiter(1)
+
+    async def boxes(self, request: BoxesRequest, _: Caller, __: float) -> Boxes:
+        """Ask all of the user's boxes at once: this node's peers, and through its hub the other spokes."""
+        found, links = Boxes(own=BoxReport(node=self._router.recipients.node, version=__version__)), self._links
+        own = [peer for peer in links.peers.values() if peer.same_user or peer.role != PEER]
+
+        async def ask_peers() -> None:
+            found["contacts"] = await self._contact_all(p for p in own if p.role == HUB or not request.hub_only)
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(ask_peers)
+            if links.hub and not request.hub_only:
+                nursery.start_soon(self._ask_hub, links.hub, found)
+            await self._complete(found.own)
+        found["role"] = links.called.get(links.hub or "", "")
+        return found
+
+    async def box(self, _: PeerBox, caller: Caller, __: float) -> BoxReport:
+        """Report on this box. *Errors*: Refused unless the peer has ``same_user`` and the right ``list``."""
+        peer = self._links.peers[caller.name]
+        if not peer.same_user:
+            raise Refused(f"it does not count {peer.name} as a node of the same user", "op_denied")
+        rights.require(peer, LIST)
+        report = BoxReport(node=self._router.recipients.node, version=__version__)
+        await self._complete(report)
+        return report
+
+    async def spoke_boxes(self, _: PeerSpokeBoxes, caller: Caller, __: float) -> BoxContacts:
+        """Ask the other spokes, for a spoke that may list them. *Errors*: see :func:`other_spokes`."""
+        spokes = other_spokes(self._links, self._links.peers[caller.name])
+        return BoxContacts(contacts=await self._contact_all(spokes.values()))
+
+    async def _ask_hub(self, hub: str, found: Boxes) -> None:
+        """Add the hub's other spokes to ``found``. A hub that cannot ask them may still name them, or have done so."""
+        async with trio.open_nursery() as nursery:
+
+            async def learn_names() -> None:
+                found["unchecked"] = await self._router.nodes.spokes.names(trio.current_time() + ASK_S)
+
+            nursery.start_soon(learn_names)
+            try:
+                found["spokes"] = (await self._links.call(hub, PeerSpokeBoxes(), float("inf"))).contacts
+            except SotbusError as error:
+                found["unlisted"] = failed(hub, error).answer.detail
+        if not found.unlisted:
+            found["unchecked"] = []
+
+    async def _contact_all(self, peers: Iterable[Peer]) -> list[BoxContact]:
+        found: list[BoxContact] = []
+
+        async def ask(peer: Peer) -> None:
+            contact = BoxContact(node=peer.name, role=peer.role, outcome=DOWN, transport=self._transport(peer.name))
+            contact["may_be_absent"] = not peer.view and peer.role != HUB
+            found.append(contact)
+            with trio.move_on_after(ASK_S) as limit:
+                await self._contact(peer, contact)
+            if limit.cancelled_caught:
+                contact["detail"] = f"no answer within {seconds(ASK_S)}"
+
+        async with trio.open_nursery() as nursery:
+            for peer in peers:
+                nursery.start_soon(ask, peer)
+        return sorted(found, key=lambda contact: contact.node)
+
+    async def _contact(self, peer: Peer, contact: BoxContact) -> None:
+        """Greet a peer and ask for its report, and add what each step yields to ``contact``."""
+        status = await contact_peer(self._links, peer)
+        contact.update(version=status.version, allow=status.allow, granted=status.granted)
+        if status.round_trip_s is None:
+            contact.update(detail=status.detail, hint=status.hint)
+            if peer.name in self._links.names.problems:  # it is not switched off
+                contact["may_be_absent"] = False
+            return
+        contact["clash"] = self._links.clash(peer.name)
+        try:
+            response = await self._links.ask(peer.name, PeerBox())
+            if response.code == "unknown_op":
+                contact["outcome"] = TOO_OLD
+            elif response.code == "op_denied":
+                contact.update(outcome=WITHHELD, detail=str(response.error))
+            else:
+                response.check()
+                contact.update(report=BoxReport.read(response.payload), outcome=ANSWERED)
+        except SotbusError as error:
+            contact["detail"] = failed(peer.name, error).answer.detail
+        except ValueError:
+            contact.update(detail="it sent an invalid response", may_be_absent=False)
+
+    def _transport(self, node: str) -> str:
+        """Return the plugin whose link to a peer is up, or else the first that could reach it."""
+        links = self._links
+        reaching = (name for name, delivery in links.deliveries.items() if delivery.reaches(Destination(node, "")))
+        return next(iter(links.up.get(node) or reaching), "")
+
+    async def _complete(self, report: BoxReport) -> None:
+        """Complete the report on this box, from a fresh look at its comm folder."""
+        router, links = self._router, self._links
+        report.update(hub=links.hub or "", default_route=links.default_route or "")
+        root = router.view.client.folder.root
+        try:
+            with trio.fail_after(FOLDER_S):
+                seen = await router.view.look(since=trio.current_time())
+                manager, record, is_writable = await run_in_thread(self._read_folder, self._thread)
+        except trio.TooSlowError:
+            report["obstacle"] = f"the comm folder {root} did not respond within {seconds(FOLDER_S)}"
+        except OSError as error:
+            report["obstacle"] = f"cannot read the comm folder {root}: {error_reason(error)}"
+        except SotbusError as error:
+            report["obstacle"] = str(error)
+        else:
+            report.update(lock_manager=manager, record=record, is_guest=seen.guest)
+            if seen.trouble == UNREADABLE:
+                report["obstacle"] = f"the registry in {root} cannot be read"
+            elif seen.manager is None and seen.guest:
+                report.update(obstacle="it does not have the folder's lock manager", relies_on_hub=True)
+            elif seen.manager is None:
+                report["obstacle"] = seen.refusal
+            elif not is_writable:
+                report["obstacle"] = f"the inboxes in {root} are read-only, or their file system is full"
+
+    def _read_folder(self) -> tuple[str, str, bool]:
+        """Return this box's lock manager, the lock record, and whether inboxes can be written. *Errors*: OSError."""
+        client = self._router.view.client
+        record, space = gate.read(client.folder), os.statvfs(client.folder.inboxes)
+        return (
+            gate.own_identity(client.folder, client.box) or "",
+            f"{record.manager} {record.writer}" if record else "",
+            os.access(client.folder.inboxes, os.W_OK) and bool(space.f_bavail or not space.f_blocks),
+        )

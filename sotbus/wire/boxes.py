@@ -1,0 +1,85 @@
+"""The requests and results with which ``sotbus doctor`` learns the state of the user's boxes (docs/protocol.md)."""
+
+from sotbus.wire.fields import Request, Result
+
+ANSWERED, DOWN, TOO_OLD, WITHHELD = "answered", "down", "too_old", "withheld"
+"""The outcomes of asking a node for its :class:`BoxReport`."""
+
+
+class BoxReport(Result):
+    """A node's report on how its box files mail for handles.
+
+    ``record`` is the content of its comm folder's lock record, on one line; boxes that share a folder have the same.
+    ``obstacle`` says why the node cannot append, or is ``""`` if it can. ``is_guest`` says that the folder belongs to
+    another box. With ``relies_on_hub``, the obstacle is only that this guest lacks the folder's lock manager.
+
+    ``hub`` and ``default_route`` are names from its peers file, or ``""``.
+    """
+
+    node: str
+    version: str
+    lock_manager: str = ""
+    record: str = ""
+    obstacle: str = ""
+    is_guest: bool = False
+    relies_on_hub: bool = False
+    hub: str = ""
+    default_route: str = ""
+
+
+class BoxContact(Result):
+    """A node's entry for another box of its user, and the outcome of asking that box for its report.
+
+    ``allow`` lists what that box may do on the asking node, and ``granted`` the reverse. Each is None if its entry has
+    no ``allow``. ``detail`` says why there is no report, and ``hint`` is the transport's remedy. ``clash`` says how the
+    roles in the two entries conflict. ``may_be_absent`` is true for a box outside the view, such as a roaming one.
+    """
+
+    node: str
+    role: str
+    outcome: str
+    transport: str = ""
+    version: str = ""
+    detail: str = ""
+    hint: str = ""
+    clash: str = ""
+    may_be_absent: bool = False
+    allow: list[str] | None = None
+    granted: list[str] | None = None
+    report: BoxReport | None = None
+
+
+class BoxContacts(Result):
+    contacts: list[BoxContact]
+
+
+class Boxes(Result):
+    """The reports of a node and of its user's other boxes.
+
+    ``contacts`` are its own peers. ``spokes`` are its hub's other spokes, as the hub sees them. If the hub gave none,
+    ``unlisted`` says why, and ``unchecked`` names those that are known. ``role`` is the one that the hub gives it.
+    """
+
+    own: BoxReport
+    role: str = ""
+    contacts: list[BoxContact] = []
+    spokes: list[BoxContact] = []
+    unlisted: str = ""
+    unchecked: list[str] = []
+
+
+class BoxesRequest(Request[Boxes], op="sotbus.boxes", for_agents=False):
+    """A request that the node ask all boxes of its user for their reports, or with ``hub_only`` just its hub."""
+
+    hub_only: bool = False
+
+    def may_cross(self) -> bool:
+        return True
+
+
+class PeerBox(Request[BoxReport], op="box", for_agents=False):
+    """A request for the report of another node of the same user. Older nodes do not know it."""
+
+
+class PeerSpokeBoxes(Request[BoxContacts], op="spoke_boxes", for_agents=False):
+    """A spoke's request that its hub ask the user's other spokes for their reports. Older nodes do not know it."""

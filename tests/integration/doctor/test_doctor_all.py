@@ -1,0 +1,133 @@
+"""``doctor --all`` with real nodes: a file server as the hub, a guest that cannot append, and a linked box."""
+
+import json
+import shlex
+import signal
+from re import search
+
+import pytest
+from support.federation import TALK
+from support.world import until
+
+NFS4 = "nfs4 fs:/home rw,vers=4.2,local_lock=none"
+
+
+@pytest.fixture
+def lab(federation):
+    fs, ws, gpu = (federation.site(f"ann.{host}") for host in ("fs", "ws", "gpu"))
+    fs.more_environ["TEST_MACHINE_ID"] = "f" * 32
+    ws.home, ws.folder = fs.home, fs.folder
+    ws.mountinfo.write_text(f"{ws.mountinfo.read_text()}22 21 0:50 / {fs.home} rw,relatime - {NFS4}\n")
+    federation.star(fs, gpu)
+    fs.more_config = ""
+    federation.star(fs, ws, role="guest")
+    return fs, ws, gpu
+
+
+def boxes(site, status=0):
+    done = site.command("doctor", "--all", "--json")
+    assert done.returncode == status, done
+    return {box["node"].removeprefix("ann."): box for box in json.loads(done.stdout)}
+
+
+def column(found, key):
+    return {host: box[key] for host, box in found.items()}
+
+
+def follow(remedy, sites):
+    """Run the command of a remedy on the node that it names, and wait until that node has read its peers file."""
+    node, command = search(r"on (\S+), run 'sotbus (.*)'", remedy).groups()
+    site = next(site for site in sites if site.name == node)
+    done = site.command(*shlex.split(command))
+    assert done.returncode == 0, done
+    site.process.tell(signal.SIGHUP)
+
+
+def test_every_box_shows_the_same_lab_and_names_one_that_is_down(federation, lab):
+    fs, ws, gpu = lab
+    (alone,) = boxes(ws, 1).values()
+    assert (alone["state"], "sotbus setup" in alone["findings"][0]["remedy"]) == ("down", True)
+    federation.start()
+    found = boxes(ws)
+    assert found == boxes(fs) == boxes(gpu)
+    assert column(found, "role") == {"fs": "hub", "gpu": "linked", "ws": "guest"}
+    assert column(found, "files") == {"fs": "itself", "gpu": "itself", "ws": "hub"}
+    assert {(box["status"], box["transport"], box["replies"]) for box in found.values()} == {("ok", "zmq", True)}
+    assert (found["fs"]["lock_manager"], found["ws"]["lock_manager"]) == (f"local {'f' * 32}", "nfs4 fs:/home")
+
+    gpu.process.end()
+    fs.until_links(gpu.name, up=False)
+    done = ws.command("doctor", "--all")
+    assert (done.returncode, "--roaming" in done.stdout) == (1, True)
+    assert [line.split()[:2] for line in done.stdout.splitlines()[1:4]] == [
+        ["ann.fs", "ok"],
+        ["ann.gpu", "down"],
+        ["ann.ws", "ok"],
+    ]
+    fs.trust(gpu, role="linked", allow=(*TALK, "forward"), same_user=True, view=False)
+    assert boxes(ws)["gpu"]["status"] == "absent"
+
+    fs.process.end()
+    ws.until_links(up=False)
+    found = boxes(ws, 1)
+    assert column(found, "state") == {"fs": "down", "gpu": "unknown", "ws": "up"}
+    assert (found["ws"]["files"], found["ws"]["replies"]) == ("no", False)
+
+
+@pytest.mark.slow
+def test_each_missing_right_is_named_with_a_remedy_that_restores_it(federation, lab):
+    fs, ws, gpu = lab
+    federation.start()
+    as_spoke = {"role": "linked", "allow": (*TALK, "forward"), "same_user": True}
+    as_hub = {"role": "hub", "allow": (*TALK, "relayed"), "same_user": True, "default_route": True}
+    for site, other, entry, status in (
+        (fs, gpu, as_spoke | {"allow": ("send", "list", "forward")}, "fault"),
+        (fs, gpu, as_spoke | {"allow": TALK}, "warning"),
+        (gpu, fs, as_hub | {"allow": ("send", "list", "relayed")}, "fault"),
+        (gpu, fs, as_hub | {"allow": TALK}, "fault"),
+        (gpu, fs, as_hub | {"default_route": False}, "fault"),
+        (gpu, fs, as_hub | {"same_user": False}, "warning"),
+    ):
+        site.trust(other, **entry)
+        found = boxes(ws, int(status == "fault"))
+        assert column(found, "status") == {"fs": "ok", "gpu": status, "ws": "ok"}
+        assert found["gpu"]["replies"] is (status != "fault")
+        (finding,) = found["gpu"]["findings"]
+        follow(finding["remedy"], lab)
+        until(lambda: json.loads(ws.command("doctor", "--all", "--json").stdout)[1]["status"] == "ok")
+
+
+@pytest.mark.slow
+def test_a_frozen_box_and_a_hung_folder_are_told_apart(federation, lab):
+    fs, ws, gpu = lab
+    ws.more_environ["TEST_HANGS"] = str(ws.hangs)
+    federation.start()
+    ws.hang(ws.home)
+    gpu.process.tell(signal.SIGSTOP)
+    found = boxes(fs, 1)
+    assert column(found, "state") == {"fs": "up", "gpu": "down", "ws": "up"}
+    assert column(found, "files") == {"fs": "itself", "gpu": None, "ws": "no"}
+
+
+@pytest.mark.slow
+def test_a_guest_of_another_folder_does_not_file_through_the_hub(federation, lab):
+    _, ws, gpu = lab
+    gpu.refuse_appends()
+    federation.start()
+    assert column(boxes(ws, 1), "files") == {"fs": "itself", "gpu": "no", "ws": "hub"}
+
+
+def test_another_users_node_learns_nothing(federation):
+    """Bob's entries call Ann's nodes his own, so his node asks. Hers grant him every right, but not ``same_user``."""
+    hub, spoke, bob = (federation.site(name) for name in ("ann.hub", "ann.spoke", "bob.lab"))
+    everything = (*TALK, "forward", "relayed")
+    federation.star(hub, spoke)
+    hub.trust(bob, role="linked", allow=everything)
+    bob.trust(hub, role="hub", allow=everything, same_user=True, default_route=True)
+    federation.start()
+    found = boxes(bob)
+    assert set(found) == {"hub", "bob.lab"}
+    assert (found["hub"]["status"], found["hub"]["lock_manager"], found["hub"]["files"]) == ("warning", None, None)
+    assert set(boxes(spoke)) == {"hub", "spoke"}
+    hub.trust(bob, allow=everything)
+    assert set(boxes(hub)) == {"hub", "spoke"}
