@@ -36,6 +36,7 @@ from sotbus.bus.values import (
 )
 from sotbus.bus.workers import HandleSender, MailboxReader, keep_live, mark_shown
 from sotbus.client.kept import KeptConnections, ReplyWaits
+from sotbus.client.waiting import no_reply_note
 from sotbus.comm.session import join as membership
 from sotbus.comm.session import register
 from sotbus.comm.session.autostart import make_node_client
@@ -55,6 +56,7 @@ if TYPE_CHECKING:
 
     from sotbus.comm.session.client import Client
     from sotbus.comm.session.mail import Mailbox
+    from sotbus.wire.results import SendResult
 
     Filings = list[tuple[str, SotbusError | None]]
     Agents = list[Agent]
@@ -298,20 +300,26 @@ class Bus(Replier):
         return receipt
 
     async def _send(self, request: SendRequest, hold: bool) -> Sent:
+        ts = stamp(self._reading.clock())
+        sent = await self._submit(request, hold)
+        if request.expect_s and (note := no_reply_note(sent)):
+            self._reading.notify(note)
+        return Sent(sent.to.address, ts, sent.outcome, sent.id)
+
+    async def _submit(self, request: SendRequest, hold: bool) -> SendResult:
         if not isinstance(hold, bool):
             raise TypeError(f"hold is {type(hold).__name__}; expected bool; nothing was sent")
         request.hold = hold
         check_text(request.text, self._reading.settings.max_text_bytes)
-        ts = stamp(self._reading.clock())
         self._used.set()
-        sent = await self._kept.call(request)
-        return Sent(sent.to.address, ts, sent.outcome, sent.id)
+        return await self._kept.call(request)
 
     async def ask(self, address: str, text: str, wait_s: float = math.inf, *, hold: bool = True) -> Message | None:
         """Send a message and return the first reply; None if there is none within ``wait_s`` seconds.
 
         This method needs the node, even for ``@handle``. :meth:`poll` and :meth:`messages` return the reply too, with
-        ``unread`` false. The reply no longer wakes the session or counts as unread.
+        ``unread`` false. The reply no longer wakes the session or counts as unread. If no link can carry a reply, this
+        logs a warning and returns None at once.
 
         :param hold: as for :meth:`send`. The wait goes on while the message is held.
 
@@ -322,7 +330,10 @@ class Bus(Replier):
         self._check_open()
         _check_texts(address=address, text=text)
         _check_wait(wait_s)
-        sent = await self._send(SendRequest(address, text), hold)
+        sent = await self._submit(SendRequest(address, text), hold)
+        if note := no_reply_note(sent):
+            self._reading.notify(note)
+            return None
         line = await self._replies.first(sent.id, wait_s)
         reply = parse_message(line.encode(), "") if line else None
         if reply is None:

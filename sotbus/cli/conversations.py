@@ -39,6 +39,8 @@ def run_ask(given: Namespace) -> int:
         output.err(output.shown(f"note: held as {sent.id}: {sent.waits}"))
     if sent.recipient is not None:
         output.err(output.shown(f"note: {sent.recipient.note}"))
+    if note := waiting.no_reply_note(sent):
+        return _report_no_reply(given, sent.id, Refused(note, "no_reply"))
     watchdog.stop()  # the watchdog would treat the wait for a reply as a hung file system
     pin_code()
     is_agent = bool(client.session.harness)

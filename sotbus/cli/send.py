@@ -198,6 +198,10 @@ def _through_node(client: Client, given: Namespace, to: str, text: str, notes: l
         _note_own_handle(given, to)
     elif sent.recipient is not None:
         notes.append(sent.recipient.note)
+    if given.expect and sent.no_reply:
+        from sotbus.client.waiting import no_reply_note
+
+        notes.append(no_reply_note(sent))
     if given.json:
         return dumps({name: value for name, value in sent.items() if name != "recipient"})
     if _is_for_handle(given, to):

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
     from sotbus.client.node import NodeClient
     from sotbus.wire.fields import R, Request
-    from sotbus.wire.results import Receipt
+    from sotbus.wire.results import Receipt, SendResult
 
 STATES = ("shown", "acked", "replied")
 """The message states that can be awaited, in order. Each implies the earlier ones."""
@@ -61,6 +61,16 @@ class AfterSend:
             error.args = (f"the message {self._id} was sent, but waiting for its reply failed: {why}",)
             error.hint = "; ".join(filter(None, ("do not send it again: a reply will arrive as mail", error.hint)))
             error.outcome_unknown = True
+
+
+def no_reply_note(sent: SendResult) -> str:
+    """Tell the sender of a question that no reply can return, and what to do. Return ``""`` if one may."""
+    if not sent.no_reply:
+        return ""
+    return (
+        f"the message was sent, but no reply can return: {sent.no_reply}. Do not send it again; an answer can come "
+        "only as a plain send to your @handle. To allow replies, run 'sotbus link HOST' for the two boxes"
+    )
 
 
 async def until_state(

@@ -17,6 +17,7 @@ from mcp.server.lowlevel.server import Server
 from mcp.server.stdio import stdio_server
 
 from sotbus.client.kept import ReplyWaits
+from sotbus.client.waiting import no_reply_note
 from sotbus.comm.session.foreground import Foreground
 from sotbus.comm.session.record import load_own_record
 from sotbus.comm.session.register import register_session, sync
@@ -29,6 +30,7 @@ from sotbus.mcp.tools import TOOLS, Call, Tool, answered
 from sotbus.package import __version__
 from sotbus.text import quoted
 from sotbus.wire.message import parse, shown
+from sotbus.wire.results import SendResult
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -136,6 +138,8 @@ class McpServer:
 
     async def _await_reply(self, call: Call, sent: dict[str, Any]) -> dict[str, Any]:
         """Wait for the reply to the message that the ``ask`` tool has sent, and return the tool's result."""
+        if note := no_reply_note(SendResult(**sent)):
+            return {**sent, "reply": None, "note": note}
         foreground = Foreground(call.client)
         try:
             with closing(ReplyWaits(call.node, self._run)) as replies:

@@ -175,6 +175,7 @@ class Node:
         """
         setup = self.setup
         client, stamping = clients
+        self.links.awaits_peers = setup.in_pool
         self.links.offer_s = client.settings.inbox_lock_wait_s + OFFER_MORE_S
         async with trio.open_nursery() as background:
             self.heartbeat = Heartbeat(stamping, self.rows, limiter, self.log.warning)

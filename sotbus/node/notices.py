@@ -25,7 +25,7 @@ from sotbus.node.sessions.directory import parse_instance
 from sotbus.node.values import FEDERATED_S, Outgoing, Sender
 from sotbus.node.wake.loop import LOOK_S
 from sotbus.resolve.errors import Gone
-from sotbus.resolve.local import HERE, INSTANCE, SERVICE
+from sotbus.resolve.local import INSTANCE, SERVICE
 from sotbus.runtime.threads import run_in_thread
 from sotbus.runtime.ticks import next_tick
 from sotbus.wire.message import NOTICE_SENDER
@@ -203,7 +203,7 @@ class Notices:
                 return GONE, str(error)
             is_final = error.code in FINAL_CODES or time.time() - notice.at > GIVE_UP_S
             return UNDELIVERED if is_final else PENDING, str(error)
-        return UNREAD if sent.node == HERE else SENT, sent.waits
+        return UNREAD if sent.is_local else SENT, sent.waits
 
     def _outgoing(self, notice: Notice) -> Outgoing:
         to = self.address(notice)

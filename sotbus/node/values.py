@@ -15,7 +15,7 @@ from sotbus.errors import MountHung
 from sotbus.label import ANONYMOUS as ANON
 from sotbus.label import USER, clean, shown
 from sotbus.plugin.protocols import Filing
-from sotbus.resolve.local import HERE, INSTANCE, REMOTE, SUBAGENT, for_parent, subagent_header
+from sotbus.resolve.local import HANDLE, HERE, INSTANCE, REMOTE, SUBAGENT, for_parent, subagent_header
 from sotbus.runtime.threads import run_in_thread
 from sotbus.text import bounded, seconds
 from sotbus.wire.message import stamp
@@ -240,12 +240,17 @@ class Hop(NamedTuple):
     :param offer: ``peer`` is offering the message to several nodes. Only one that has the recipient accepts it.
     :param live_only: refuse the message, instead of queueing it, if the recipient is not live. ``peer`` sets this if it
         relied on a cached location of the recipient, which may be out of date.
+    :param for_guest: a guest has resolved and admitted the message, and this node only appends it. ``peer`` is then the
+        node that brought it to the guest, or the guest if the sender is there.
+    :param others: for an offer, the hosts of the other boxes that get it.
     """
 
     peer: str = ""
     forwarded: bool = False
     offer: bool = False
     live_only: bool = False
+    for_guest: bool = False
+    others: tuple[str, ...] = ()
 
 
 FIRST_HOP = Hop()
@@ -281,6 +286,16 @@ class Dispatch(NamedTuple):
         """Whether the message waits on this node, so that no other node has said what kind of recipient it has."""
         return self.kind == REMOTE and bool(self.waits)
 
+    @property
+    def is_filed_by_hub(self) -> bool:
+        """Whether this node has resolved an address to one of its handles, but leaves the append to its hub."""
+        return self.node != HERE and self.kind == HANDLE and bool(self.mailbox) and not self.address.startswith("@")
+
+    @property
+    def is_local(self) -> bool:
+        """Whether the recipient is this node's, whichever node appends."""
+        return self.node == HERE or self.is_filed_by_hub
+
     def result(self, unreachable: Sequence[str] = ()) -> SendResult:
         """Build the response that tells the sender where its message went, and whether it waits anywhere."""
         to = Addressed(kind=self.kind, address=self.address, live=not self.waits)
@@ -305,6 +320,8 @@ class Outgoing:
     :param unreachable: the user's other nodes that did not answer while the recipient was looked up.
     :param has_failed: the node itself is retrying this message, and has already reported a failure.
     :param describe: the sender wants to know the recipient's state. If another node reports it, it is in ``recipient``.
+    :param taken_by: the peer that has taken this message for an ``@handle``.
+    :param no_reply: the next node's reason why no reply can return; see :mod:`sotbus.node.send.reply_path`.
     :param may_hold: the message may wait on this node if its destination is unreachable.
     :param is_first: no earlier attempt can have filed this message, although it has an ID for later ones.
     :param written_at: when a message that has waited on this node was written, in seconds since the epoch; else 0.
@@ -328,6 +345,8 @@ class Outgoing:
     may_hold: bool = False
     is_first: bool = False
     written_at: float = 0.0
+    taken_by: str = ""
+    no_reply: str = ""
 
     @property
     def is_repeatable(self) -> bool:
@@ -377,7 +396,7 @@ class Outgoing:
         new = cls(sender, f"@{request.to}", request.text, fields, deadline, request.message_id)
         new.broadcast = request.broadcast
         if peer or request.forwarded or request.offer:
-            new.hop = Hop(peer, request.forwarded, request.offer)
+            new.hop = Hop(peer, request.forwarded, request.offer, others=request.others)
         return new
 
     def filing(self, sent: Dispatch, node: str = "") -> Filing:

@@ -46,6 +46,8 @@ class FileRequest(Request[Result], op="comm.file", for_agents=False, is_mail=Tru
     :param offer: the forwarding node does not know which machine has the handle, so it sends this request to all of its
         linked machines. Each files the message only if the handle is in its own registry (list of handles).
     :param more: the message's other fields (:data:`sotbus.wire.message.FIELDS`).
+    :param others: for an offer, the hosts of the other boxes that get it. Some of them may share a registry, so a box
+        leaves the message to the one on which the handle's session runs.
     """
 
     sender: str
@@ -56,6 +58,7 @@ class FileRequest(Request[Result], op="comm.file", for_agents=False, is_mail=Tru
     forwarded: bool = False
     offer: bool = False
     more: "Mapping[str, object]" = NO_FIELDS
+    others: "tuple[str, ...]" = ()
 
     @classmethod
     def read(cls, payload: "Mapping[str, Any]") -> "FileRequest":
@@ -72,17 +75,23 @@ class FileRequest(Request[Result], op="comm.file", for_agents=False, is_mail=Tru
         if not (isinstance(broadcast, bool) and isinstance(forwarded, bool) and isinstance(offer, bool)):
             raise BadRequest("comm.file: 'broadcast', 'forwarded' and 'offer' must be true or false; nothing was filed")
         if "sotbus" not in payload:
-            return cls(sender, to, text, broadcast, None, forwarded, offer)
-        more = check_fields(payload["sotbus"])
-        return cls(sender, to, text, broadcast, more.pop("id", None), forwarded, offer, more)
+            request = cls(sender, to, text, broadcast, None, forwarded, offer)
+        else:
+            more = check_fields(payload["sotbus"])
+            request = cls(sender, to, text, broadcast, more.pop("id", None), forwarded, offer, more)
+        if offer and isinstance(others := get("others"), list):
+            request.others = tuple(host for host in others if isinstance(host, str))
+        return request
 
     def payload(self) -> "dict[str, Any]":
-        """Return the payload to send. Older releases of sotbus ignore its keys ``offer`` and ``sotbus``."""
+        """Return the payload to send. Older releases of sotbus ignore ``offer``, ``others`` and ``sotbus``."""
         payload: dict[str, Any] = {"from": self.sender, "to": self.to, "text": self.text, "broadcast": self.broadcast}
         if self.forwarded:
             payload["forwarded"] = True
         if self.offer:
             payload["offer"] = True
+        if self.others:
+            payload["others"] = [*self.others]
         if self.message_id is not None or self.more:
             payload["sotbus"] = {**self.more} if self.message_id is None else {"id": self.message_id, **self.more}
         return payload

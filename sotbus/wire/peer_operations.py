@@ -27,6 +27,8 @@ class PeerSend(Request[results.SendResult], op="send", for_agents=False, is_mail
     :param first: with ``once``, no earlier attempt can have filed the message, so the node need not search old mail.
     :param live_only: refuse the message, instead of queueing it, if the recipient is not live.
     :param describe: add the recipient's name and state to the result, if the sending node may list recipients.
+    :param asker: for a reply that the node must pass on, the full address of the original's sender. A hub needs it for
+        mail that two spokes have exchanged through their own shared folder, since it has no record of that.
     """
 
     to: str
@@ -37,17 +39,36 @@ class PeerSend(Request[results.SendResult], op="send", for_agents=False, is_mail
     live_only: bool = False
     describe: bool = False
     first: bool = False
+    asker: str = ""
+
+
+class GuestFile(Request[results.Filed], op="file_for_guest", for_agents=False, is_mail=True):
+    """A guest's request that its hub append a message to the inbox of the handle ``to``. Older nodes do not know it.
+
+    The guest has resolved an address to that handle, but cannot append. ``sotbus["id"]`` makes a repeat harmless.
+
+    :param name: the message's ``from`` field.
+    :param via: the peer that brought the message to the guest, or ``""`` if the sender is on the guest.
+    """
+
+    name: str
+    to: str
+    text: str
+    sotbus: dict[str, "Any"]
+    via: str = ""
 
 
 class PeerAck(Request[results.Acknowledged], op="ack", for_agents=False):
     """A request that tells the node of a message's sender that the recipient has acknowledged the message.
 
     ``sotbus["re"]`` is the message's ID. ``got`` identifies the mailbox that received it, for example by a session ID.
+    ``asker`` is as in :class:`PeerSend`.
     """
 
     sotbus: dict[str, "Any"]
     got: str
     note: str = ""
+    asker: str = ""
 
 
 class PeerMessage(Request[results.Receipt], op="message", for_agents=False):
@@ -64,7 +85,8 @@ class PeerMessage(Request[results.Receipt], op="message", for_agents=False):
 class PeerRecipients(Request[results.Recipients], op="recipients", for_agents=False):
     """A request that another node list its own recipients, omitting the first ``skip`` of them.
 
-    If ``to`` is given, only the recipients with that name or ID are listed.
+    If ``to`` is given, only the recipients with that name or ID are listed. A guest leaves its comm folder's handles to
+    the folder's owner, unless ``named`` says that the address names this node.
 
     ``status`` and ``name`` filter the list, as described in :class:`sotbus.wire.listing.Filter`. If ``states`` is true,
     each entry includes its ``harness`` and ``state``, and ``to`` if its label resolves to it. Another node of the same
@@ -79,6 +101,7 @@ class PeerRecipients(Request[results.Recipients], op="recipients", for_agents=Fa
     name: str = ""
     states: bool = False
     node: str = ""
+    named: bool = False
 
 
 class PeerSpokes(Request[results.Spokes], op="spokes", for_agents=False):

@@ -286,13 +286,22 @@ class RecipientNote(Result):
     note: str = ""
 
 
+class Filed(Result):
+    """The response to a request to file mail for a handle. ``no_reply`` is as in :class:`SendResult`."""
+
+    no_reply: str = ""
+
+
 class SendResult(Result):
+    """The result of a send. ``no_reply`` says why no reply can return, if that is certain."""
+
     outcome: str
     id: str
     to: Addressed
     waits: str = ""
     unreachable: list[str] = []
     recipient: RecipientNote | None = None
+    no_reply: str = ""
 
 
 class Listed(Addressed):

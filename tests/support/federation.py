@@ -21,6 +21,8 @@ from support.zmq_ends import reserved
 
 TALK = ("send", "reply", "list")
 
+NFS3, NFS4 = (f"{kind} filer.example:/export rw,vers={v},local_lock=none" for kind, v in (("nfs", 3), ("nfs4", 4.2)))
+
 
 class Site(NodeWorld):
     """One box with a node ``user.host``. Write its peers with :meth:`Federation.link`, then start it."""
@@ -43,11 +45,14 @@ class Site(NodeWorld):
     def environ(self, extra=None):
         return super().environ({"SOT_SELF_HOST": self.host} | self.more_environ | dict(extra or {}))
 
-    def start(self) -> None:
+    def configure(self, *, listen: bool = True) -> None:
         (self.settings / f"{self.host}.toml").write_text(
             f'plugins = ["filesystem", "nfs", "zmq"]\n[node]\nuser = "{self.user}"\n{self.more_config}\n'
-            f'[plugin.zmq]\nlisten = "{self.address}"\nreconnect_min_s = 0.05\nreconnect_max_s = 0.2\n'
+            "[plugin.zmq]\nreconnect_min_s = 0.05\nreconnect_max_s = 0.2\n" + listen * f'listen = "{self.address}"\n'
         )
+
+    def start(self, *, listen: bool = True) -> None:
+        self.configure(listen=listen)
         self.process = self.begin()
 
     def until_linked(self) -> None:
@@ -167,13 +172,22 @@ class Federation:
         one.trust(other, **keys)
         other.trust(one, **keys)
 
-    def star(self, hub: Site, *spokes: Site, role: str = "linked") -> None:
+    def star(self, hub: Site, *spokes: Site, role: str = "linked", **keys: Any) -> None:
         """One user's boxes, as ``sotbus link`` joins them."""
         for site in (hub, *spokes):
             site.more_config += f'[topology]\nhub = "{hub.host}"\n'
         for spoke in spokes:
-            hub.trust(spoke, role=role, allow=(*TALK, "forward"), same_user=True)
-            spoke.trust(hub, role="hub", allow=(*TALK, "relayed"), same_user=True, default_route=True)
+            hub.trust(spoke, role=role, allow=(*TALK, "forward"), same_user=True, **keys)
+            spoke.trust(hub, role="hub", allow=(*TALK, "relayed"), same_user=True, default_route=True, **keys)
+
+    def share_folder(self, owner: Site, mounts: dict[Site, str]) -> None:
+        """Have other machines mount a site's comm folder. The owner has it on its own disk unless it mounts it too."""
+        for site, mount in mounts.items():
+            site.home, site.folder = owner.home, owner.folder
+            site.more_environ["TEST_MACHINE_ID"] = f"{self.sites.index(site) + 1:032x}"
+            site.mountinfo.write_text(f"{site.mountinfo.read_text()}22 21 0:50 / {owner.home} rw,relatime - {mount}\n")
+        owner.configure()
+        assert owner.command("init").returncode == 0
 
     def start(self) -> None:
         for site in self.sites:

@@ -46,6 +46,8 @@ class View:
         self.fresh = False
         """Whether each look is the asker's own, and not one that was under way."""
 
+    last = None
+
     def recent(self) -> RegistrySnapshot | None:
         return None
 

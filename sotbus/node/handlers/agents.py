@@ -21,8 +21,9 @@ from sotbus.node.pauses import name_of
 from sotbus.node.peers.links import FOLLOW_UP_S
 from sotbus.node.pruning.probes import Probes, is_probe
 from sotbus.node.send.pipeline import REPLY
+from sotbus.node.send.reply_path import why_no_reply
 from sotbus.node.store.store import FILED, NOT_FILED
-from sotbus.node.values import GRACE_S, Outgoing, hung, in_thread
+from sotbus.node.values import ANONYMOUS, GRACE_S, Outgoing, hung, in_thread
 from sotbus.resolve.errors import NotFound, Unavailable
 from sotbus.resolve.local import REMOTE, SERVICE, ResolvedTarget, ResolveResult
 from sotbus.text import seconds
@@ -291,6 +292,8 @@ class AgentService:
             new.describe = request.describe
             sent = await self.expectations.send(new, request.expect_s)
             result = sent.result(new.unreachable)
+            if new.sender.kind != ANONYMOUS and (why := why_no_reply(self._router, new, sent)):
+                result["no_reply"] = why
             if new.describe:
                 await self.notes.add_to(result, new, sent)
             return result

@@ -18,10 +18,10 @@ from sotbus.label import SCRIPT
 from sotbus.node.handlers.authentication import NoSession
 from sotbus.node.jobs.job import PID, RUN, TrackedJob, describe
 from sotbus.node.notices import GONE, UNDELIVERED, UNREAD
-from sotbus.node.values import FEDERATED_S, Outgoing, in_thread
+from sotbus.node.values import FEDERATED_S, Dispatch, Outgoing, in_thread
 from sotbus.plugin.protocols import JobStatus
 from sotbus.resolve.errors import Unavailable
-from sotbus.resolve.local import HANDLE, HERE, INSTANCE, REMOTE
+from sotbus.resolve.local import HANDLE, INSTANCE, REMOTE
 from sotbus.text import quoted
 from sotbus.wire import results
 
@@ -213,7 +213,7 @@ class JobService:
             outcome = (await self._router.nodes.inspect(target, deadline)).outcome
             if isinstance(outcome, SotbusError) and not isinstance(outcome, Unavailable):
                 raise outcome
-        if target.node != HERE:
+        if not Dispatch.to(target, "", "").is_local:
             return str(target.address)
         agents = (await self._router.snapshot(deadline)).agents
         self._admission.check(Outgoing(sender, to, "", Outgoing.fields_of(sender, None), deadline), target, agents)

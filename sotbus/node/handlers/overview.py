@@ -22,7 +22,7 @@ from sotbus.node.peers.listing import OK
 from sotbus.node.peers.spokes import ALSO_MISSING
 from sotbus.node.values import GRACE_S, in_thread
 from sotbus.resolve.errors import NotFound
-from sotbus.resolve.local import HANDLE, HERE, SERVICE
+from sotbus.resolve.local import HANDLE, SERVICE
 from sotbus.text import bounded
 from sotbus.wire import message
 from sotbus.wire.listing import LIVE, Filter
@@ -204,8 +204,8 @@ class OverviewService:
 
         Mail to local handles is not counted here but from the inbox files, because much of it bypasses the node.
         """
-        self._filed += sent.node != HERE or sent.kind != HANDLE
-        if sent.waits and sent.node == HERE:
+        self._filed += not sent.is_local or sent.kind != HANDLE
+        if sent.waits and sent.is_local:
             self._sessions.mail_queued()
 
     async def overview(self, status: NodeStatus, skip: int, deadline: float) -> Overview:

@@ -9,8 +9,10 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from sotbus.address import Name, Subagent, parse
+from sotbus.comm.registry.entry import Entry
+from sotbus.comm.registry.handles import is_handle
 from sotbus.comm.settings import GUEST, HUB
-from sotbus.config.peers import LIST, RELAYED, REPLY, SEND
+from sotbus.config.peers import FORWARD, LIST, RELAYED, REPLY, SEND
 from sotbus.errors import BadRequest, Conflict, Refused, SotbusError
 from sotbus.node.expect.asks import CHECK_S
 from sotbus.node.handlers.recipients import fitted_page
@@ -19,11 +21,13 @@ from sotbus.node.messages.messages import unknown
 from sotbus.node.messages.receipts import ACKED, EXPIRED, MUTED
 from sotbus.node.peers import rights
 from sotbus.node.peers.spokes import SpokeRelay
-from sotbus.node.values import GRACE_S, Hop, Outgoing, Sender, hung, in_thread
+from sotbus.node.send.reply_path import why_no_reply
+from sotbus.node.values import GRACE_S, Hop, Indexed, Outgoing, Sender, claimed, hung, in_thread
+from sotbus.resolve.local import REMOTE
 from sotbus.text import bounded
 from sotbus.wire import results
 from sotbus.wire.listing import Filter
-from sotbus.wire.message import HELD_FOR, check_fields
+from sotbus.wire.message import HELD_FOR, check_fields, check_sender
 
 if TYPE_CHECKING:
     from sotbus.config.peers import Peer
@@ -33,8 +37,8 @@ if TYPE_CHECKING:
     from sotbus.node.handlers.recipients import Roster
     from sotbus.node.messages.messages import MessageQueries
     from sotbus.node.send.pipeline import Pipeline
-    from sotbus.node.values import Caller, Indexed
-    from sotbus.wire.peer_operations import PeerAck, PeerMessage, PeerRecipients, PeerSend, PeerSpokes
+    from sotbus.node.values import Caller
+    from sotbus.wire.peer_operations import GuestFile, PeerAck, PeerMessage, PeerRecipients, PeerSend, PeerSpokes
 
 THREADS = 4
 """Maximum number of threads that look up messages for peers. Local agents have a separate limit."""
@@ -58,6 +62,7 @@ class PeerService:
     ) -> None:
         self._expectations = expectations
         self._asks = asks
+        self._pipeline = pipeline
         self._router = pipeline.router
         self._links = pipeline.router.links
         self._node = pipeline.router.recipients.node
@@ -82,7 +87,7 @@ class PeerService:
         wanted = parse(request.to).recipient
         if isinstance(wanted, Subagent):
             raise BadRequest("recipients: 'to' must be a name or an ID")
-        return await self._roster.matches(peer, wanted, deadline)
+        return await self._roster.matches(peer, wanted, deadline, named=request.named)
 
     async def spokes(self, _: PeerSpokes, caller: Caller, __: float) -> results.Spokes:
         """Name the user's other spokes, for one of them."""
@@ -97,7 +102,7 @@ class PeerService:
         with trio.move_on_at(deadline + GRACE_S):
             replied_to, to = None, request.to
             if "re" in given:
-                replied_to = await self._responded_to(peer, sender, given["re"], request.got, deadline)
+                replied_to = await self._responded_to(peer, sender, given["re"], request, deadline)
                 to = f"re:{replied_to.message_id}"
             elif sender.node != peer.name:
                 rights.require(peer, RELAYED)
@@ -116,17 +121,33 @@ class PeerService:
             new.describe = request.describe and peer.may(LIST)
             sent = await self._expectations.send(new)
             result = sent.result()
+            if peer.same_user and (why := why_no_reply(self._router, new, sent)):
+                result["no_reply"] = why
             if new.describe:
                 await self._notes.add_to(result, new, sent)
             return result
         raise hung(bound_s)
+
+    async def file_for_guest(self, request: GuestFile, caller: Caller, bound_s: float) -> None:
+        """Append a message that a guest has resolved and admitted; see :mod:`sotbus.node.send.hub_filing`."""
+        guest, deadline = self._links.peers[caller.name], trio.current_time() + bound_s
+        fields = rights.vouched(_fields(request.sotbus, "id"), guest)
+        message_id, via = fields.pop("id"), request.via or guest.name
+        check_sender(request.name)
+        rights.check_node_name(via)
+        if rights.needs_record(guest, fields["origin"]["node"], self._links.peers, self._node):
+            sent = await in_thread(partial(self._receipts.crossings.on_link, message_id), bound_s, self._threads)
+            rights.require_record(guest, fields["origin"], sent)
+        new = Outgoing(claimed(request.name, guest.name), f"@{request.to}", request.text, fields, deadline)
+        new.id, new.hop = message_id, Hop(via, forwarded=True, for_guest=True)
+        await self._pipeline.send(new)
 
     async def ack(self, request: PeerAck, caller: Caller, bound_s: float) -> results.Acknowledged:
         """Record an acknowledgement, or forward it towards the message's sender."""
         peer, deadline = self._links.peers[caller.name], trio.current_time() + bound_s
         given = rights.vouched(_fields(request.sotbus, "re"), peer)
         sender = rights.make_peer_sender(given["origin"], peer, self._node)
-        entry = await self._responded_to(peer, sender, given["re"], request.got, deadline)
+        entry = await self._responded_to(peer, sender, given["re"], request, deadline)
         if entry.node == self._node:
             await in_thread(partial(self._receipts.ack, [entry.message_id], request.note), bound_s, self._threads)
         else:
@@ -168,26 +189,33 @@ class PeerService:
                 found["recipient"] = await self._asks.describe_for_peer(given["id"], peer.name, CHECK_S)
         return found
 
-    async def _responded_to(self, peer: Peer, sender: Sender, link_id: str, got: str, deadline: float) -> Indexed:
+    async def _responded_to(
+        self, peer: Peer, sender: Sender, link_id: str, response: PeerSend | PeerAck, deadline: float
+    ) -> Indexed:
         """Find the original message that another node's reply or acknowledgement refers to.
 
         :param sender: the author of the reply or acknowledgement.
         :param link_id: the original message's ID, as the other node knows it.
-        :param got: the mailbox in which ``sender`` claims to have received the original.
 
         *Errors*: Refused unless the original was addressed to ``sender``.
         """
         rights.require(peer, REPLY)
-        bound_s = deadline - trio.current_time()
+        got, bound_s, peers = response.got, deadline - trio.current_time(), self._links.peers
         sent = await in_thread(partial(self._receipts.crossings.on_link, link_id), bound_s, self._threads)
-        if sent is not None and rights.may_respond(peer, sender, got, sent):
+        if sent is not None and rights.may_respond(peer, sender, got, sent, peers.get(sent.peer)):
             return sent.indexed(got)
-        is_guest = (await self._router.snapshot(deadline)).guest
-        if peer.role == (HUB if is_guest else GUEST) and (sender.node == peer.name or peer.may(RELAYED)):
-            # Handle mail in a shared comm folder never crosses a link, so look for it in the inbox instead.
+        # Handle mail in a shared comm folder never crosses a link, so look for it in the inbox instead.
+        snapshot = await self._router.snapshot(deadline)
+        is_shared = snapshot.guest or not Entry.find_or_empty(snapshot.agents, got).is_on(self._router.host)
+        is_from_guest = peer.role == GUEST and not snapshot.guest
+        if (is_from_guest or (peer.role == HUB and is_shared)) and (sender.node == peer.name or peer.may(RELAYED)):
             entry = await in_thread(partial(self._messages.find_for_handle, got, link_id), bound_s, self._threads)
-            if entry is not None and (entry.node == self._node or not is_guest):
+            if entry is not None and (entry.node == self._node or is_from_guest):
                 return entry
+        if sent is None and response.asker and is_handle(got) and sender.node == peer.name:
+            asker = parse(response.asker)
+            if peer.may(FORWARD) and rights.may_share_folder(peer, peers.get(asker.node)):  # its node looks there
+                return Indexed(link_id, REMOTE, got, 0, 0, link_id, "", str(asker.recipient), asker.node, "", "", "")
         raise Refused(f"this node did not send {bounded(link_id)} to {sender.identity}", "not_recipient")
 
 

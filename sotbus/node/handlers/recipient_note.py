@@ -18,7 +18,7 @@ from sotbus.node.handlers.overview_rows import UP
 from sotbus.node.sessions.directory import own_entry, session_label
 from sotbus.node.values import in_thread
 from sotbus.node.wake.activity import declared_state
-from sotbus.resolve.local import HANDLE, HERE, INSTANCE, SERVICE, SUBAGENT
+from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
 from sotbus.wire.listing import INBOX, PARKED
 from sotbus.wire.message import PERSON
 from sotbus.wire.results import RecipientNote
@@ -61,7 +61,7 @@ class RecipientNotes:
         if _is_to_itself(new.sender, sent):
             return
         found = new.recipient
-        if sent.node == HERE:
+        if sent.is_local:
             with suppress(SotbusError, OSError), trio.move_on_at(min(new.deadline, trio.current_time() + LOOK_S)):
                 agents = (await self._router.snapshot(new.deadline)).agents
                 found = await in_thread(partial(self._local, sent, agents), LOOK_S, self._threads)
@@ -70,8 +70,8 @@ class RecipientNotes:
         if found is None:
             return
         name, state, pause = (clean(text) or "" for text in (found.name, found.state, found.paused))  # from a peer
-        unwakeable = found.unwakeable if sent.node == HERE else clean(found.unwakeable) or ""
-        where = "" if sent.node == HERE else f" on {self._router.nodes.selector(sent.address.rpartition('@')[2])}"
+        unwakeable = found.unwakeable if sent.is_local else clean(found.unwakeable) or ""
+        where = "" if sent.is_local else f" on {self._router.nodes.selector(sent.address.rpartition('@')[2])}"
         by_person = new.sender.proof == PERSON
         note = state_note(name + where if name else UNNAMED, state, pause, by_person=by_person, unwakeable=unwakeable)
         result["recipient"] = RecipientNote(name=name, state=state, paused=pause, unwakeable=unwakeable, note=note)
@@ -117,4 +117,4 @@ class RecipientNotes:
 
 def _is_to_itself(sender: Sender, sent: Dispatch) -> bool:
     own = {(sender.kind, str(sender.recipient)), *([(HANDLE, sender.handle)] if sender.kind == INSTANCE else ())}
-    return sent.node == HERE and not sender.is_remote and (sent.kind, sent.mailbox) in own
+    return sent.is_local and not sender.is_remote and (sent.kind, sent.mailbox) in own

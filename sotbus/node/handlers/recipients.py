@@ -110,6 +110,7 @@ class Roster:
         snapshot = await self._router.snapshot(deadline, since=trio.current_time())
         is_limited = peer.targets is not None  # such a peer must not learn even the number of hidden recipients
         rows, omitted = await self._own(snapshot, deadline, EVERYBODY if is_limited else wanted)
+        rows = [row for row in rows if _is_own(row.kind, snapshot)]
         rows, more_omitted = wanted.apply(self._visible(peer, rows, snapshot))
         page = _page(rows, skip, omitted + more_omitted)
 
@@ -122,10 +123,12 @@ class Roster:
             await in_thread(add_details, deadline - trio.current_time(), self._threads)
         return page
 
-    async def matches(self, peer: Peer, wanted: Instance | Name, deadline: float) -> Recipients:
+    async def matches(self, peer: Peer, wanted: Instance | Name, deadline: float, *, named: bool = False) -> Recipients:
         """Return the local recipients that best match a name or an ID, limited to those that ``peer`` may send to.
 
         A registered service can match even if it is not running.
+
+        :param named: the address names this node, so a guest's handles match too.
         """
         snapshot = await self._router.snapshot(deadline)
         claims = claims_on(wanted, self._recipients.directory(snapshot.agents, self._router.is_live))
@@ -137,7 +140,7 @@ class Roster:
                 live=claim.live,
                 parked=claim.parked,
             )
-            for claim in rank(wanted, (claim for claim in claims if claim.kind != HANDLE or not snapshot.guest))[1]
+            for claim in rank(wanted, (claim for claim in claims if named or _is_own(claim.kind, snapshot)))[1]
         ]
         return Recipients(recipients=self._visible(peer, rows, snapshot))
 
@@ -145,15 +148,8 @@ class Roster:
         return str(self._recipients.person.expand(Address(Name(name))))
 
     def _visible(self, peer: Peer, rows: list[Listed], snapshot: RegistrySnapshot) -> list[Listed]:
-        """Return the recipients in ``rows`` that the node ``peer`` may send to.
-
-        Handles are left out if this machine only mounts another machine's mail folder. The node of the machine that
-        owns the folder lists them.
-        """
-        listed = (row for row in rows if row.kind != HANDLE or not snapshot.guest)
-        return [
-            row for row in listed if self._router.is_target(peer, row.kind, row.address.partition("@")[0], snapshot)
-        ]
+        """Return the recipients in ``rows`` that the node ``peer`` may send to."""
+        return [row for row in rows if self._router.is_target(peer, row.kind, row.address.partition("@")[0], snapshot)]
 
     async def _own(self, snapshot: RegistrySnapshot, deadline: float, wanted: Filter) -> tuple[list[Listed], int]:
         work = partial(self._recipients.selected, snapshot.agents, self._router.is_live, wanted)
@@ -171,6 +167,11 @@ class Roster:
                 if count := reader.unread(seen, key):
                     first = parse(next((line for line in seen.each_line() if counts(line, key)), b"")) or {}
                     row.update(unread=count, unread_since=str(first.get("ts", "")))
+
+
+def _is_own(kind: str, snapshot: RegistrySnapshot) -> bool:
+    """Check whether this node lists a kind of recipient to its peers. A comm folder's owner lists its handles."""
+    return kind != HANDLE or not snapshot.guest
 
 
 def fitted_page(rows: list[Listed], skip: int, omitted: int) -> Recipients:

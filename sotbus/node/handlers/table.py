@@ -26,6 +26,7 @@ from sotbus.node.messages.mutes import Muted
 from sotbus.node.peers import rights
 from sotbus.node.peers.status import contact_peers
 from sotbus.node.process import drop_tracebacks
+from sotbus.node.send.reply_path import why_no_reply
 from sotbus.node.values import (
     AGENT,
     ANSWER_S,
@@ -140,18 +141,20 @@ class NodeService:
         self.outcomes[known, "ok"] += 1
         return result or {}
 
-    async def file(self, request: ops.FileRequest, caller: Caller, bound_s: float) -> None:
+    async def file(self, request: ops.FileRequest, caller: Caller, bound_s: float) -> results.Filed:
         """Handle a ``comm.file`` request, which sends mail to a handle, through :meth:`Pipeline.send`."""
         peer = "" if caller.kind == SESSION else caller.name
         new = Outgoing.of_file(request, self.name, peer, trio.current_time() + bound_s, partial(self._relays, peer))
         if new.fields:
             new.fields = rights.vouched(new.fields, self.links.peers.get(peer))
         try:
-            await self.pipeline.send(new)
+            sent = await self.pipeline.send(new)
         except Muted as error:
             if request.offer:  # a hub would not understand from op_denied that this box has the handle
                 raise FilingFailed(str(error)) from error
             raise
+        why = why_no_reply(self.pipeline.router, new, sent) if "origin" in request.more and caller.kind in BOXES else ""
+        return results.Filed(no_reply=why) if why else results.Filed()
 
     def _relays(self, peer: str, node: str) -> bool:
         return self.links.may(peer, RELAYED) and node.lower() != self.name.lower()
@@ -297,8 +300,10 @@ def _of_boxes(request: type[R], callers: frozenset[str], method: Handler[BoxServ
     return _own(request, callers, lambda service, *arguments: method(service.boxes, *arguments))
 
 
-def _of_peers(request: type[R], method: Handler[PeerService, R]) -> Operation[NodeService, R]:
-    return _own(request, NODES, lambda service, *arguments: method(service.for_peers, *arguments))
+def _of_peers(
+    request: type[R], method: Handler[PeerService, R], callers: frozenset[str] = NODES
+) -> Operation[NodeService, R]:
+    return _own(request, callers, lambda service, *arguments: method(service.for_peers, *arguments))
 
 
 OPERATIONS: dict[str, Operation[NodeService, Any]] = {
@@ -358,6 +363,7 @@ PEER_OPERATIONS: dict[str, Operation[NodeService, Any]] = {
     operation.name: operation
     for operation in (
         _of_peers(peer_ops.PeerSend, PeerService.send),
+        _of_peers(peer_ops.GuestFile, PeerService.file_for_guest, frozenset([GUEST])),
         _of_peers(peer_ops.PeerRecipients, PeerService.recipients),
         _of_peers(peer_ops.PeerSpokes, PeerService.spokes),
         _of_boxes(PeerBox, NODES, BoxService.box),

@@ -20,7 +20,7 @@ from sotbus.text import seconds
 from sotbus.wire.boxes import PeerBox, PeerSpokeBoxes
 from sotbus.wire.message import with_time_left
 from sotbus.wire.operations import FileRequest, HelloRequest
-from sotbus.wire.peer_operations import PeerAck, PeerMessage, PeerRecipients, PeerSend, PeerSpokes
+from sotbus.wire.peer_operations import GuestFile, PeerAck, PeerMessage, PeerRecipients, PeerSend, PeerSpokes
 from sotbus.wire.response import Response, read_response, refusal_payload
 
 if TYPE_CHECKING:
@@ -38,6 +38,7 @@ FOLLOW_UP_S = 3.0
 DEADLINES_S = {
     HelloRequest.op: 5.0,
     FileRequest.op: FILE_S,
+    GuestFile.op: FILE_S,
     PeerSend.op: 5.0,
     PeerRecipients.op: LIST_S,
     PeerSpokes.op: LIST_S,
@@ -86,6 +87,7 @@ class Links:
     - ``offer_s``: the seconds that a linked box has to answer when it is asked to file mail for a handle.
     - ``federated``: the peers that can be reached by ``NAME@NODE`` addresses.
     - ``in_view``: the peers on which names without ``@node`` are looked up.
+    - ``awaits_peers``: whether peers appear by themselves, as the hosts of a login pool do.
     """
 
     def __init__(self, deliveries: Mapping[str, Delivery], peers: Iterable[Peer], here: str = "") -> None:
@@ -95,6 +97,7 @@ class Links:
         self.clients: dict[str, SocketLink] = {}
         self.peers: dict[str, Peer] = {}
         self.hub: str | None = None
+        self.awaits_peers = False
         self.up: dict[str, dict[str, float]] = {}
         self.called: dict[str, str] = {}
         self.asked: dict[str, Rate] = {}

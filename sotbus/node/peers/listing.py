@@ -94,13 +94,17 @@ async def list_node(
     wanted: Filter = EVERYBODY,
     states: bool = False,
     via: str = "",
+    named: bool = False,
 ) -> Listing:
-    """List one node's recipients, as :func:`list_nodes` does. With ``via``, ask that hub for them."""
+    """List one node's recipients, as :func:`list_nodes` does. With ``via``, ask that hub for them.
+
+    :param named: see :class:`PeerRecipients`.
+    """
     rows: list[Listed] = []
     most, taken = MAX_MATCHES if to else MAX_ROWS, 0
     try:
         while True:
-            request = PeerRecipients(taken, to, wanted.status, wanted.name, states, node if via else "")
+            request = PeerRecipients(taken, to, wanted.status, wanted.name, states, node if via else "", named)
             page = await links.call(via or node, request, deadline - trio.current_time())
             taken += len(page.recipients)
             if taken > most or (page.more and (to or not page.recipients)):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from sotbus.address import NODE, Name, parse
-from sotbus.comm.settings import LINKED
+from sotbus.comm.settings import LINKED, PEER
 from sotbus.config.peers import MAX_NAME, RELAYED
 from sotbus.errors import BadRequest, Refused
 from sotbus.label import ANONYMOUS as ANON
@@ -41,9 +41,40 @@ def origin_node(origin: Mapping[str, Any], peer: Peer, here: str) -> str:
     node: str = origin["node"]
     if peer.is_called(node):
         return peer.name
-    if not NODE.fullmatch(node) or "." not in node or len(node) > MAX_NAME or node.lower() == here.lower():
+    if not _is_node_name(node) or node.lower() == here.lower():
         raise BadRequest(f"{peer.name} cannot send on behalf of the node {quoted(node)}; nothing was filed")
     return node
+
+
+def _is_node_name(node: str) -> bool:
+    return NODE.fullmatch(node) is not None and "." in node and len(node) <= MAX_NAME
+
+
+def check_node_name(node: str) -> None:
+    """Check that a text from a peer is a node's full name. *Errors*: BadRequest."""
+    if not _is_node_name(node):
+        raise BadRequest(f"{quoted(node)} is not the name of a node; nothing was filed")
+
+
+def needs_record(guest: Peer, origin: str, peers: Mapping[str, Peer], here: str) -> bool:
+    """Check whether a hub may file a guest's message from the node ``origin`` only if it sent that message there.
+
+    A line in a shared inbox lets its recipient reply to the hub and its boxes. So a guest must not invent mail from
+    them. It may name its own peers, which accept a reply only to what they have sent.
+    """
+    if guest.is_called(origin) or guest.may(RELAYED):
+        return False
+    return origin.lower() in {here.lower(), *(name.lower() for name, peer in peers.items() if peer.role != PEER)}
+
+
+def require_record(guest: Peer, origin: Mapping[str, Any], sent: Crossing | None) -> None:
+    """Raise Refused unless ``sent`` records a message from this origin that went to this guest."""
+    if sent is None or (sent.peer, sent.sender, sent.origin) != (guest.name, origin["id"], origin["node"]):
+        raise Refused(
+            f"the hub did not pass this message from {quoted(origin['node'])} to {guest.name}; nothing was filed",
+            "op_denied",
+            hint=f"remove the direct link between those two boxes, or grant {guest.name} '{RELAYED}' on the hub",
+        )
 
 
 def vouched(fields: Mapping[str, Any], peer: Peer | None) -> dict[str, Any]:
@@ -84,17 +115,25 @@ def make_peer_sender(origin: Mapping[str, Any], peer: Peer, here: str) -> Sender
     return Sender(kind, address.recipient, origin_node(origin, peer, here), label, proof=proof, is_remote=True)
 
 
-def may_respond(peer: Peer, sender: Sender, got: str, crossing: Crossing) -> bool:
+def may_share_folder(one: Peer, other: Peer | None) -> bool:
+    """Check whether two of a hub's peers might share a comm folder that is not the hub's. The hub cannot see that."""
+    return other is not None and other is not one and all(box.role == LINKED and box.same_user for box in (one, other))
+
+
+def may_respond(peer: Peer, sender: Sender, got: str, crossing: Crossing, filer: Peer | None = None) -> bool:
     """Check that a reply or acknowledgement comes from the peer, node and recipient that the message was sent to.
 
     The peer may have passed mail for a handle on to another box. So for such mail the node is not checked, provided
-    that the peer has the right to relay other nodes' mail.
+    that the peer has the right to relay other nodes' mail. A handle's session may also run on another box of the
+    folder in which the mail was filed.
 
     :param sender: the sender of the reply or acknowledgement.
     :param got: the mailbox in which ``sender`` claims to have received the message.
     :param crossing: this node's record of the message.
+    :param filer: the peer that the message was sent to.
     """
-    if crossing.peer == ANY_BOX and peer.role == LINKED:
+    is_offered = crossing.peer == ANY_BOX and peer.role == LINKED
+    if is_offered or (crossing.kind == HANDLE and may_share_folder(peer, filer)):
         crossing = crossing._replace(peer=peer.name, node=peer.name)
     is_selector = (
         crossing.kind == REMOTE and crossing.node != crossing.peer

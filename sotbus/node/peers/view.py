@@ -8,7 +8,8 @@ import trio
 
 from sotbus.address import Address, Instance, Name
 from sotbus.errors import SotbusError
-from sotbus.node.peers.listing import OK, Listing, list_nodes
+from sotbus.node.peers.links import LIST_S
+from sotbus.node.peers.listing import OK, Listing, list_node, list_nodes
 from sotbus.node.peers.spokes import OtherSpokes
 from sotbus.resolve.directory import Claim
 from sotbus.resolve.errors import Ambiguous, NotFound, Unavailable, UnknownNode
@@ -120,12 +121,12 @@ class View:
         A send does not ask first: it lets ``NODE`` resolve the name.
         """
         assert isinstance(to.address, Address)
-        wanted, node = to.address.recipient, to.address.node
+        wanted, node, deadline = to.address.recipient, to.address.node, min(deadline, trio.current_time() + LIST_S)
         if node != to.node:
             return ResolveResult(
                 to, [("node", f"not a peer; a send would be forwarded by the default route {to.node}")]
             )
-        listing = (await list_nodes(self._links, [node], deadline, str(looked_up(wanted))))[node]
+        listing = await list_node(self._links, node, deadline, str(looked_up(wanted)), named=True)
         steps = [_step(node, listing.claims(), listing.answer.detail)]
         if listing.answer.status != OK:
             down = Unavailable(f"cannot query {node} ({listing.answer.detail})")
@@ -144,8 +145,8 @@ class View:
         node. If they are, the caller makes the final choice by resolving the name locally.
 
         :param claims: the matching recipients of this node.
-        :param is_guest: true if this box mounts the registry of another box (the hub). Both nodes then list the same
-            handles, which must be counted only once.
+        :param is_guest: true if this box mounts the registry of another box. If that is the hub, both nodes list the
+            same handles, which must be counted only once.
         """
         here, links = self._own.name, self._links
         users = {
@@ -156,10 +157,12 @@ class View:
 
         def answers(found: dict[str, Listing]) -> list[Answer]:
             hub = found.get(links.hub or "") if is_guest else None
-            owner = hub.answer.node if hub is not None and hub.answer.status == OK else here
+            handles = {c.recipient for c in claims if c.kind == HANDLE}
+            twice = [c for c in hub.claims() if c.kind == HANDLE and c.recipient in handles] if hub else []
+            owner = twice[0].node if twice else here
             several = [Answer(here, OWN_USER, [c._replace(node=owner) if c.kind == HANDLE else c for c in claims])]
             for node, listing in sorted(found.items()):
-                listed = [claim for claim in listing.claims() if not (node == owner and claim.kind == HANDLE)]
+                listed = [claim for claim in listing.claims() if claim not in twice]
                 several.append(Answer(node, users[node], listed, listing.answer.detail))
             return several
 

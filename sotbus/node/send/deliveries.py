@@ -17,6 +17,7 @@ from sotbus.comm.folder import Folder
 from sotbus.errors import Refused, SotbusError
 from sotbus.node.messages.receipts import MAX_KEPT
 from sotbus.node.peers.links import deliver_by
+from sotbus.node.send.hub_filing import file_by_hub
 from sotbus.node.send.remote import Remote
 from sotbus.node.values import ANONYMOUS
 from sotbus.plugin.folder_delivery import NODE_WRITER, FolderDelivery
@@ -50,6 +51,7 @@ class Deliveries:
         self, node: str, links: Links, writers: Mapping[str, FolderWriter], receipts: Receipts, hand_over: HandOver
     ) -> None:
         self._node = node
+        self._links = links
         self.remote = Remote(links, receipts)
         self._writers = writers
         self._receipts = receipts
@@ -64,6 +66,8 @@ class Deliveries:
         *Errors*: SotbusError: not filed, unless ``outcome_unknown``.
         """
         bound_s = max(0.0, new.deadline - trio.current_time())
+        if sent.is_filed_by_hub:
+            return self._by_hub(new, sent)
         if sent.node != HERE:
             return self.remote.file(new, sent)
         if sent.kind == HANDLE:
@@ -73,6 +77,10 @@ class Deliveries:
         if sent.kind == SUBAGENT:
             return self._to_subagent(new.filing(sent), bound_s)
         return self._writers[sent.kind].write(new.filing(sent), bound_s)
+
+    async def _by_hub(self, new: Outgoing, sent: Dispatch) -> None:
+        if not await file_by_hub(self._links, new, sent):
+            await self.remote.file(new, sent)
 
     async def _to_anonymous(self, reply: Outgoing, sent: Dispatch) -> None:
         if not await self.keep(reply, sent.message_id):

@@ -60,7 +60,7 @@ MAX_FACTS = 8
 """Maximum number of entries accepted in a delivery receipt from another node."""
 
 MAX_WAITS = 200
-"""Maximum length of another node's reason for queueing a message, in characters."""
+"""Maximum length of another node's reason why a message is queued or gets no reply, in characters."""
 
 
 class Offered:
@@ -70,18 +70,19 @@ class Offered:
     whether it filed it. ``unsure`` is true if the box may have filed the message.
     """
 
-    __slots__ = ("code", "hint", "node", "result", "unsure", "words")
+    __slots__ = ("code", "hint", "no_reply", "node", "result", "unsure", "words")
 
     def __init__(self, node: str, response: Response | SotbusError) -> None:
         self.node = node
         self.words, self.code, self.hint = str(response), response.code, response.hint
         self.unsure = response.outcome_unknown
+        self.no_reply = ""
         if isinstance(response, SotbusError):
             self.result = NO_ANSWER if response.outcome_unknown else NOT_SENT
             return
         self.words = response.error or ""
         if response.ok:
-            self.result = FILED
+            self.result, self.no_reply = FILED, _why(response.payload.get("no_reply"))
         elif response.code in LISTED or response.code.startswith("bad_"):
             self.result = REFUSED
         elif response.code == NOT_HERE and not response.outcome_unknown:
@@ -90,7 +91,18 @@ class Offered:
             self.result, self.unsure = NO_ANSWER, True
 
 
-async def forward(links: Links, hub: str, request: FileRequest, deadline: float) -> None:
+def _why(reason: object) -> str:
+    """Check another node's reason why no reply can return."""
+    return message.shown(reason[:MAX_WAITS]) if isinstance(reason, str) else ""
+
+
+def hub_failure(hub: str, error: SotbusError) -> FilingFailed:
+    """Build the error for a request to file mail that the hub has not answered."""
+    text = f"the hub did not answer at {hub}: {error}"
+    return FilingFailed(text, hint=error.hint, outcome_unknown=error.outcome_unknown)
+
+
+async def forward(links: Links, hub: str, request: FileRequest, deadline: float) -> Offered:
     """Forward a message for a handle to the hub, the central box that files it or passes it on.
 
     *Errors*: the error that the hub answers with; FilingFailed if it does not answer.
@@ -100,23 +112,25 @@ async def forward(links: Links, hub: str, request: FileRequest, deadline: float)
     except (Busy, BadRequest):
         raise
     except SotbusError as error:
-        text = f"the hub did not answer at {hub}: {error}"
-        raise FilingFailed(text, hint=error.hint, outcome_unknown=error.outcome_unknown) from error
+        raise hub_failure(hub, error) from error
     response.check()
+    return Offered(hub, response)
 
 
-async def offer(links: Links, boxes: Sequence[str], request: FileRequest, deadline: float) -> str:
-    """Ask all these boxes at once to file a message if they have its handle. Return the first box that files it.
+async def offer(links: Links, boxes: Sequence[str], request: FileRequest, deadline: float) -> Offered:
+    """Ask all these boxes at once to file a message if they have its handle. Return the first answer that it is filed.
 
     *Errors*: see :func:`_refusal`.
     """
     write_s = WRITE_WAIT_S if links.clients else 0.0
     bound_s = min(links.offer_s, deadline - write_s - trio.current_time())
     results: dict[str, Offered] = {}
+    hosts = {box: links.peers[box].host for box in boxes if box in links.up and box in links.peers}
 
     async def ask(box: str) -> None:
+        others = tuple(host for other, host in hosts.items() if other != box and box in links.peers)
         try:
-            results[box] = Offered(box, await links.ask(box, request, bound_s))
+            results[box] = Offered(box, await links.ask(box, request.replace(others=others), bound_s))
         except SotbusError as error:
             results[box] = Offered(box, error)
         if results[box].result == FILED:
@@ -125,9 +139,9 @@ async def offer(links: Links, boxes: Sequence[str], request: FileRequest, deadli
     async with trio.open_nursery() as nursery:
         for box in boxes:
             nursery.start_soon(ask, box)
-    for box, outcome in results.items():
+    for outcome in results.values():
         if outcome.result == FILED:
-            return box
+            return outcome
     raise _refusal(request.to, [results[box] for box in boxes])
 
 
@@ -211,6 +225,8 @@ class Remote:
         to = "" if new.replied_to else recipient if node == sent.node else sent.address
         got = new.replied_to.mailbox if new.replied_to else ""
         request = PeerSend(to, new.text, fields, got, once or new.is_repeatable, live_only, new.describe, new.is_first)
+        if new.replied_to and node != sent.node:
+            request.asker = sent.address
 
         async def ask(crossing: Crossing) -> Crossing:
             try:
@@ -223,7 +239,7 @@ class Remote:
             if address is None or not (kind == ANONYMOUS or is_kind(kind, address.recipient)):
                 raise OutcomeUnknownError(f"{sent.node} sent an invalid response; the outcome is unknown")
             waits = "" if result.to.live else result.waits[:MAX_WAITS] or "it will be read later"
-            new.recipient = result.recipient
+            new.recipient, new.no_reply = result.recipient, _why(result.no_reply)
             filed_on = node if node == sent.node else address.node
             return crossing._replace(kind=kind, recipient=str(address.recipient), node=filed_on, waits=waits)
 
@@ -247,9 +263,11 @@ class Remote:
 
         async def deliver() -> str:
             if is_offer:
-                return await offer(links, boxes, request, new.deadline)
-            await forward(links, sent.node, request, new.deadline)
-            return sent.node
+                filed = await offer(links, boxes, request, new.deadline)
+            else:
+                filed = await forward(links, sent.node, request, new.deadline)
+            new.taken_by, new.no_reply = filed.node, filed.no_reply
+            return filed.node
 
         async def ask(crossing: Crossing) -> Crossing:
             return crossing._replace(node=await deliver())
@@ -292,6 +310,8 @@ class Remote:
         if (peer := self._links.way_back(entry.via, entry.node)) is None:
             raise Unavailable(f"no link to {entry.node}")
         request = PeerAck({"origin": origin, "re": entry.message_id}, entry.mailbox, note)
+        if entry.node != peer:
+            request.asker = f"{entry.sender}@{entry.node}"
         await self._links.call(peer, request, deadline - trio.current_time())
 
     async def ask_receipt(self, crossing: Crossing, deadline: float, *, with_recipient: bool = False) -> Receipt:

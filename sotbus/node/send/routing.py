@@ -55,6 +55,21 @@ if TYPE_CHECKING:
 STEPS = {HERE: "live", ANY_BOX: "not registered here; a send would be offered to the linked boxes"}
 
 
+def appender(snapshot: RegistrySnapshot, links: Links) -> str | SotbusError:
+    """Choose the node that appends to the inboxes of this box's comm folder, for handles and addresses alike.
+
+    Return ``HERE``, the hub's name if this box is a guest that may not append, or the error to report.
+    """
+    if snapshot.manager is not None:
+        return HERE
+    if not snapshot.guest:
+        return FilingFailed(snapshot.refusal)
+    return links.hub or FilingFailed(
+        "this box is not its folder's hub and has no link to it, so nothing was filed",
+        hint="run 'sotbus link HUB', where HUB is the box that owns the comm folder",
+    )
+
+
 def route(
     handle: str, hop: Hop, snapshot: RegistrySnapshot, links: Links, host: str, is_live: Callable[[str, Entry], bool]
 ) -> str | SotbusError:
@@ -63,35 +78,34 @@ def route(
     The hub is the central box, to which the others link. The checks are in the order that sot-comm specifies:
 
     - A box that mounts the hub's mailboxes, but may not append to them, forwards the mail to the hub.
-    - Mail for a handle in this box's registry is filed ``HERE``, or refused if the handle is not live.
+    - Mail for a handle in this box's registry is filed ``HERE``, or refused if the handle is not live. Of several
+      boxes that share a registry and are offered the mail, only the one with the handle's session files it.
     - Any other mail is forwarded to the hub. The hub itself offers it to every box linked to it (``ANY_BOX``).
 
     A message is never forwarded twice or offered twice, whatever the nodes' roles. Otherwise mail for a mistyped handle
-    could circle for ever among nodes that are all linked to each other.
+    could circle for ever among nodes that are all linked to each other. Mail that a guest has resolved is not passed on
+    at all, and the guest has judged whether its handle may get it.
 
     :param host: this box's host name; see :attr:`Router.host`.
     :param is_live: see :meth:`Router.is_live`.
     """
     hub = links.hub
     handed_on = hop.forwarded or hop.offer
-    if snapshot.manager is None:
-        if not snapshot.guest:
-            return FilingFailed(snapshot.refusal)
-        if handed_on:
+    if (node := appender(snapshot, links)) != HERE:
+        if snapshot.guest and handed_on:
             return FilingFailed(f"a forwarded frame reached a daemon that is not its folder's hub ({host})")
-        if hub is None:
-            return FilingFailed(
-                "this box is not its folder's hub and has no link to it, so nothing was filed",
-                hint="run 'sotbus keys trust USER.HUB KEY --role hub --address tcp://HUB:PORT'",
-            )
-        return hub
+        return node
     if snapshot.trouble == UNREADABLE:
         return FilingFailed(f"the registry could not be read, so @{handle} is unverified; nothing was filed")
     entry = Entry.find(snapshot.agents, handle)
     if entry is not None and entry.host:
-        if is_live(handle, entry):
+        if not entry.is_on(host) and any(map(entry.is_on, hop.others)):
+            return NotHere(f"@{handle} is left to {bounded(entry.host)}, which shares this comm folder")
+        if hop.for_guest or is_live(handle, entry):
             return HERE
         return NoLiveSession(f"no live session holds @{handle}")
+    if hop.for_guest:
+        return NotHere(f"@{handle} is not in the comm folder of the hub {host}, which is not the guest's folder")
     if hub is not None and not handed_on and hop.peer != hub:
         return hub
     if hub is None and not hop.offer and links.linked(hop.peer):
@@ -268,7 +282,7 @@ class Router:
 
     def _find(self, target: Target, hop: Hop, snapshot: RegistrySnapshot) -> ResolveResult:
         if isinstance(target, AtHandle):
-            node = self._route(target.name, hop, snapshot)
+            node = route(target.name, hop, snapshot, self.links, self.host, self.is_live)
             if isinstance(node, SotbusError):
                 return ResolveResult(node, [("handle", str(node))])
             step = STEPS.get(node) or f"a send would be forwarded to the hub {node}"
@@ -278,12 +292,9 @@ class Router:
         if isinstance(outcome, NotFound) and (handle := _polled_handle(target, snapshot)):
             return self._find(AtHandle(handle), hop, snapshot)
         if isinstance(outcome, ResolvedTarget) and outcome.kind == HANDLE and snapshot.manager is None:
-            node = self._route(outcome.mailbox, hop, snapshot)  # only the folder's hub may append
+            node = appender(snapshot, self.links)
             found.outcome = node if isinstance(node, SotbusError) else replace(outcome, node=node)
         return found
-
-    def _route(self, handle: str, hop: Hop, snapshot: RegistrySnapshot) -> str | SotbusError:
-        return route(handle, hop, snapshot, self.links, self.host, self.is_live)
 
     def _local(self, address: Address, snapshot: RegistrySnapshot, *, exact: bool = False) -> ResolveResult:
         directory = self.recipients.directory(snapshot.agents, self.is_live)

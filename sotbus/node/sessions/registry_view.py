@@ -80,6 +80,11 @@ class FolderView:
         age_s = RECENT_S if self._looked is None else 2 * RECENT_S
         return max(trio.current_time() - age_s, self._changed_at)
 
+    @property
+    def last(self) -> RegistrySnapshot | None:
+        """The latest snapshot, however old, or None if the folder was never read."""
+        return self._seen
+
     def recent(self) -> RegistrySnapshot | None:
         """Return the cached snapshot if it is still valid (see ``RECENT_S`` and :meth:`changed`), without I/O."""
         seen = self._seen

@@ -30,7 +30,6 @@ from sotbus.node.wake.mail import holds, request_notice
 from sotbus.node.wake.retries import SELDOM_S, SOON_S, Retries, Retry
 from sotbus.node.wake.wakers import RETURN_S, wake_key, watcher_key
 from sotbus.plugin.protocols import WakeOutcome
-from sotbus.resolve.local import HERE
 from sotbus.runtime.threads import run_in_thread
 from sotbus.runtime.ticks import next_tick
 from sotbus.text import ago
@@ -229,7 +228,7 @@ class WakeLoop:
 
     def filed(self, _: Outgoing, sent: Dispatch) -> None:
         """Schedule a check of the mailbox that a message was just written to, in case its session must be woken."""
-        client = self._mail.clients.get(sent.kind) if sent.node == HERE else None
+        client = self._mail.clients.get(sent.kind) if sent.is_local else None
         if client is not None and self._changes.is_read(path := client.folder.inbox(sent.mailbox)):
             self._filed.add(path)
             self._pause_s = PAUSE_S
@@ -237,7 +236,7 @@ class WakeLoop:
 
     def expect_backlog(self, sent: Dispatch) -> None:
         """Put off wakes for a mailbox in which held mail is about to be filed, so that a backlog wakes only once."""
-        if sent.node == HERE and (client := self._mail.clients.get(sent.kind)) is not None:
+        if sent.is_local and (client := self._mail.clients.get(sent.kind)) is not None:
             path, now = client.folder.inbox(sent.mailbox), self._clock()
             current = {key: span for key, span in self._backlogs.items() if span[0] <= now < span[1]}
             began = current.get(path, (now, now))[0]

@@ -5,7 +5,7 @@ import signal
 
 import pytest
 from support.agents import U
-from support.federation import TALK, converse
+from support.federation import NFS4, TALK, converse
 from support.http_client import HttpClient
 from support.world import until
 
@@ -78,11 +78,7 @@ def test_boxes_on_one_comm_folder_converse_with_each_other_and_with_a_linked_box
     far.more_config = hub.more_config
     hub.trust(far, role="linked", allow=(*TALK, "forward"), same_user=True)
     far.trust(hub, role="hub", allow=(*TALK, "relayed"), same_user=True, default_route=True)
-    for site in (hub, one, two):
-        site.home, site.folder = hub.home, hub.folder
-        nfs = "nfs4 filer.example:/export rw,vers=4.2,local_lock=none"
-        site.mountinfo.write_text(f"{site.mountinfo.read_text()}22 21 0:50 / {hub.home} rw,relatime - {nfs}\n")
-    assert hub.command("init").returncode == 0
+    federation.share_folder(hub, dict.fromkeys((hub, one, two), NFS4))
     federation.start()
     boss, first, second, third = hub.agent("boss"), one.agent("first"), two.agent("second"), far.agent("third")
     for asker, to, responder in (

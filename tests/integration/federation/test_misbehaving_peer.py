@@ -64,6 +64,30 @@ def scene(federation):
     return Scene(federation)
 
 
+@pytest.mark.slow
+def test_only_a_guest_has_mail_filed_for_it_and_gains_no_right_by_that(scene):
+    def file(to="reader", sotbus=None, **more):
+        return scene.ask("file_for_guest", sotbus, to=to, text="t", name="someone", **more)
+
+    def work():
+        assert file() == "unknown_op"
+        (eve,) = (peer for peer in peers.validate("", Path(scene.ann.peers_file).read_bytes())[0] if peer.name == EVE)
+        peers_edit.put(scene.ann.peers_file, replace(eve, role="guest"))
+        scene.ann.trust(scene.bob, role="linked")
+        scene.bob.trust(scene.ann, role="hub")
+        far, _ = scene.bob.agent("far"), scene.ann.service("guard")
+        assert [file(to) for to in ("far", "guard", "../reader")] == ["not_here", "not_here", "bad_handle"]
+        assert [file(node=node) for node in ("ann.alpha", "BOB.beta")] == ["op_denied", "op_denied"]
+        assert file(via="no node") == "bad_request"
+        assert far.mail() == scene.reader.mail() == []
+        person = {"kind": "service", "id": "human", "node": "cid.own", "proof": "person"}
+        assert file(sotbus={"origin": person, "same_user": True}, via="cid.own") is None
+        (fields,) = (line["sotbus"] for line in scene.reader.mail())
+        assert (fields["via"], fields["origin"].get("proof"), fields.get("same_user")) == ("cid.own", None, None)
+
+    scene.run(work)
+
+
 def test_a_false_origin_and_relaying_without_the_grant_are_refused(scene):
     def work():
         for claim, code in (

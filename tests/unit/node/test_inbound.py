@@ -116,7 +116,7 @@ async def test_only_the_senders_own_node_can_attest_it(world: World) -> None:
     origin = {"kind": "instance", "id": "i", "node": "u.linked", "label": "x"}
     for node in ("u.linked", "u.else"):
         given = {**MESSAGE, "sotbus": {"origin": {**origin, "node": node, "unknown": 1}}}
-        assert await near.ask("u.linked", given) == {"ok": True}
+        assert (await near.ask("u.linked", given))["ok"]
         assert FileRequest.read(given).attested_by(None).more == {}, "a session's own word"
     assert [filing.more for filing in near.appended] == [{"origin": {**origin, "attested": True}}, {}]
     for wrong in (7, {}, {**origin, "label": 7}, {**origin, "label": "x" * 257}):

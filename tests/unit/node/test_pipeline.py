@@ -262,7 +262,7 @@ async def test_a_guest_without_a_link_says_so(world: World) -> None:
     answer = await Bench(View(world, {}, manager=None, refusal="x", guest=True)).ask()
     assert answer["code"] == "file_failed"
     assert "has no link to it" in answer["error"]
-    assert "sotbus keys trust" in answer["hint"]
+    assert "sotbus link HUB" in answer["hint"]
 
 
 async def test_a_guest_that_may_append_asks_the_hub_only_about_unlisted_handles(listed: View) -> None:

@@ -76,3 +76,20 @@ def test_a_request_has_one_destination_or_one_refusal(
     links = Links({}, [Peer("u", node.removeprefix("u."), "", role) for node, role in peers.items()])
     found = route(to, Hop(origin or "", *marks), folder, links, "vm", lambda _handle, entry: entry.is_live(NOW_S))
     assert (found.code if isinstance(found, SotbusError) else found) == expected
+
+
+@pytest.mark.parametrize(
+    ("folder", "to", "hop", "host", "expected"),
+    [
+        (OWN, "stale", Hop("u.guest", True, for_guest=True), "vm", HERE),
+        (OWN, "far", Hop("u.guest", True, for_guest=True), "vm", "not_here"),
+        (GUEST, "b", Hop("u.guest", True, for_guest=True), "vm", "file_failed"),
+        (OWN, "b", Hop("u.hub", True, True, others=("VM",)), "other", "not_here"),
+        (OWN, "b", Hop("u.hub", True, True, others=("third",)), "other", HERE),
+        (OWN, "b", Hop("u.hub", True, True, others=("vm",)), "vm", HERE),
+    ],
+)
+def test_a_guests_mail_is_not_passed_on_and_one_box_of_a_folder_takes_an_offer(folder, to, hop, host, expected):
+    links = Links({}, [Peer("u", node.removeprefix("u."), "", role) for node, role in HUB.items()])
+    found = route(to, hop, folder, links, host, lambda _handle, entry: entry.is_live(NOW_S))
+    assert (found.code if isinstance(found, SotbusError) else found) == expected
