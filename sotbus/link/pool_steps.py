@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import json
 import os
-import secrets
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 
 from sotbus.comm.folder import remove_quietly
 from sotbus.comm.session.pool import HOST_VARIABLES, VERSION, LoginPool, matches, members, pool_path, read_pool
-from sotbus.config import documents, loader
+from sotbus.config import documents, loader, variables
 from sotbus.errors import ConfigError
 from sotbus.link import endpoints, folder_owner, probes, report
 from sotbus.link import pool as hosts
@@ -44,7 +43,7 @@ def install(plan: SetupPlan, node: NodeControl, agents: Sequence[str], state: st
             )
         return
     first = old.first if old else host
-    fields = {"hosts": pattern, "first": first, "stamp": secrets.token_hex(8), "systemd": True, "permissions": True}
+    fields = {"hosts": pattern, "first": first, "stamp": old.stamp if old else "", "systemd": True, "permissions": True}
     signs = batch_systems.job_signs(plan, node.config)
     pool = LoginPool(fields | signs | {"node": {}, "agents": sorted({*agents, *(old.agents if old else ())})})
     _check(node, pool, is_new=old is None)
@@ -173,7 +172,8 @@ def _save(plan: SetupPlan, node: NodeControl, pool: LoginPool) -> str:
     own = (*HOST_VARIABLES, *record.node.get("renewed", ()), "SOTBUS_CONFIG", launch.FINGERPRINT)
     environ = {name: value for name, value in record.node["environ"].items() if name not in own}
     pool.node = {"command": record.node["command"], "environ": environ, "place": record.node["place"]}
-    record.pool, pool.systemd, pool.permissions = pool.stamp, record.systemd, record.permissions
+    pool.systemd, pool.permissions = record.systemd, record.permissions
+    record.pool = pool.stamp = _stamp(pool)
     record.save()
     documents.write(pool_path(hosts.config_folder()), json.dumps({"version": VERSION, **vars(pool)}, indent=2) + "\n")
     if node.box.declared_host == pool.first and not record.unit:
@@ -182,3 +182,12 @@ def _save(plan: SetupPlan, node: NodeControl, pool: LoginPool) -> str:
             "'sotbus node restart' from an @reboot line in its crontab."
         )
     return "saved"
+
+
+def _stamp(pool: LoginPool) -> str:
+    """Return a hash of all that a host gets when it enrols, so that a setup that changes nothing disturbs no host."""
+    first = (os.environ, pool.first)
+    files = (loader.host_file(*first), loader.supplement_file(*first))
+    saved = variables.read(loader.setup_record(*first))
+    fields = vars(pool) | {"stamp": "", "node": pool.node | {"place": {}}}
+    return launch.fingerprint([fields, saved], filter(os.path.exists, files))

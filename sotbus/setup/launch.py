@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import json
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
@@ -56,12 +56,17 @@ def describe(
     }
     launch = {"command": installation.command(), "environ": own, "state": state}
     launch |= {"renewed": list(renewed)} if renewed else {}
-    digest = hashlib.sha256(json.dumps(launch).encode())
-    supplement = Path(supplement_file(environ, Box.here(environ).declared_host, config))
-    for path in (Path(config), *filter(Path.exists, [supplement]), *_source_files()):
-        digest.update(read_whole(path))
-    own[FINGERPRINT] = digest.hexdigest()[:16]
+    supplement = supplement_file(environ, Box.here(environ).declared_host, config)
+    own[FINGERPRINT] = fingerprint(launch, [config, *filter(os.path.exists, [supplement])])
     return launch
+
+
+def fingerprint(value: object, files: Iterable[str]) -> str:
+    """Return a hash of a JSON value, the content of some files, and the installed code. *Errors*: OSError."""
+    digest = hashlib.sha256(json.dumps(value).encode())
+    for path in (*map(Path, files), *_source_files()):
+        digest.update(read_whole(path))
+    return digest.hexdigest()[:16]
 
 
 def _source_files() -> list[Path]:

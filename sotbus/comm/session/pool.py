@@ -38,7 +38,7 @@ class LoginPool:
 
     - ``hosts``: the shell patterns of the hosts' names, separated by commas.
     - ``first``: the host that is the hub of the others.
-    - ``stamp``: changes with each run of setup. A host whose setup record has another stamp enrols again.
+    - ``stamp``: changes if setup finds new settings or code. A host whose setup record has another stamp enrols again.
     - ``node``: the ``command``, ``environ`` and ``place`` that setup saw, without the variables of one host.
     - ``agents``: the agents' plugins that a node needs.
     - ``systemd``, ``permissions``: False if the user declined systemd units, or permission rules.
