@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 import trio
 
 from sotbus.address import NODE
-from sotbus.comm.settings import GUEST, LINKED
-from sotbus.config.peers import FORWARD, LIST, MAX_NAME, RELAYED, SEND
+from sotbus.comm.settings import GUEST, HUB, LINKED
+from sotbus.config.peers import FORWARD, LIST, MAX_NAME, RELAYED, REPLY, SEND
 from sotbus.errors import Refused, SotbusError
 from sotbus.node.peers import rights
 from sotbus.node.peers.links import LIST_S
@@ -74,6 +74,8 @@ class SpokeRelay:
         """
         if (spoke := other_spokes(self._links, caller).get(node)) is None:
             raise UnknownNode(f"unknown node {bounded(node)}")
+        if lacks := _lacking_options(spoke):
+            raise Unavailable(f"on its hub, run 'sotbus keys trust {node} {lacks}'")
         await self._check_takes_mail(spoke, deadline)
         found = await list_node(self._links, node, deadline, wanted=wanted, states=states)
         if found.answer.status != OK:
@@ -98,17 +100,30 @@ class SpokeRelay:
 
 
 def other_spokes(links: Links, caller: Peer) -> dict[str, Peer]:
-    """Return the user's spokes other than ``caller``, by name. *Errors*: Refused unless it may see them."""
+    """Return the user's spokes except ``caller``, also those whose entries keep them from being listed.
+
+    *Errors*: Refused unless it may see them.
+    """
     rights.require(caller, LIST)
     rights.require(caller, FORWARD)
-    if not _is_own_spoke(caller):
-        raise Refused(f"it does not count {caller.name} as a spoke of the same user", "op_denied")
-    peers = sorted(links.federated.items())
-    return {name: peer for name, peer in peers if _is_own_spoke(peer) and name != caller.name}
+    spokes = {name: peer for name, peer in sorted(links.peers.items()) if peer.role in (LINKED, GUEST)}
+    if spokes.pop(caller.name, None) is None:
+        raise Refused(f"it does not count {caller.name} as a spoke", "op_denied")
+    others = {name: peer for name, peer in spokes.items() if peer.same_user or peer.user == caller.user}
+    if others and not caller.same_user:
+        remedy = f"if both boxes are yours, run 'sotbus keys trust {caller.name} --same-user' there"
+        raise Refused(f"it does not count this node as the same user's; {remedy}", "op_denied")
+    return others
 
 
-def _is_own_spoke(peer: Peer) -> bool:
-    return peer.same_user and peer.role in (LINKED, GUEST)
+def _lacking_options(peer: Peer) -> str:
+    """Return the options of ``keys trust`` that a hub's or a spoke's entry needs for listing through the hub."""
+    needed = {
+        "--same-user": peer.same_user,
+        "--default-route": peer.default_route or peer.role != HUB,
+        f"--allow {SEND},{REPLY},{LIST},{FORWARD}": peer.is_federated or peer.role == HUB,
+    }
+    return " ".join(option for option, is_set in needed.items() if not is_set)
 
 
 def _within_targets(caller: Peer, rows: list[Listed]) -> list[Listed]:
@@ -130,10 +145,12 @@ class OtherSpokes:
     """A spoke's side. It remembers the hub's last answer, so that it can name the spokes while the hub is down.
 
     :param select: returns the names of the nodes that a selector matches on this node, which includes itself.
+    :param user: the user in this node's name.
     """
 
-    def __init__(self, links: Links, select: Callable[[str], list[str]]) -> None:
+    def __init__(self, links: Links, select: Callable[[str], list[str]], user: str) -> None:
         self._links = links
+        self._user = user
         self._select = select
         self._known: dict[str, str] = {}
         self._known_from = ""
@@ -143,6 +160,14 @@ class OtherSpokes:
         """The user's own hub, if mail for unknown nodes goes there; otherwise ``""``."""
         links = self._links
         return links.hub if links.hub and links.hub == links.default_route and links.peers[links.hub].same_user else ""
+
+    @property
+    def remedy(self) -> str:
+        """How to complete the entry for a hub that has this node's user, but is not :attr:`hub`; otherwise ``""``."""
+        entry = self._links.federated.get(self._links.hub or "")
+        if entry and (entry.same_user or entry.user == self._user) and (lacks := _lacking_options(entry)):
+            return f"run 'sotbus keys trust {entry.name} {lacks}' on this box"
+        return ""
 
     def selector(self, node: str) -> str:
         """Return the shortest text that selects another spoke after the ``@``, or ``""`` if it is not one."""
@@ -166,10 +191,15 @@ class OtherSpokes:
         async def list_peers() -> None:
             found.update(await list_nodes(self._links, peers, deadline, wanted=wanted, states=True))
 
-        hub = self.hub
+        hub, remedy, problem = self._links.hub or "", self.remedy, ""
+        spokes: dict[str, Listing] = {}
         async with trio.open_nursery() as nursery:
             nursery.start_soon(list_peers)
-            spokes, problem = await self._list(hub, "", deadline, wanted) if hub in peers else ({}, "")
+            if self.hub in peers:
+                spokes, problem = await self._list(hub, "", deadline, wanted)
+            elif remedy and hub in peers:
+                names, problem = await self._ask_names(hub, min(deadline, trio.current_time() + LIST_S))
+                problem = "; also, ".join(filter(None, (remedy, problem))) if names or problem else ""
         if problem:
             answer = found[hub].answer
             answer["detail"] = (
@@ -212,21 +242,26 @@ class OtherSpokes:
         """Ask the hub for its other spokes, and remember them. Return why that failed, or ``""``."""
         if hub != self._known_from:
             self._known, self._known_from = {}, hub
+        names, problem = await self._ask_names(hub, deadline)
+        if names is not None:
+            self._known = names
+        return problem
+
+    async def _ask_names(self, hub: str, deadline: float) -> tuple[dict[str, str] | None, str]:
+        """Return the selector of each other spoke, or None without an answer; and why any are missing, or ``""``."""
         try:
             response = await self._links.ask(hub, PeerSpokes(), deadline - trio.current_time())
             if response.code == "unknown_op":
-                return "its sotbus is too old; upgrade it"
-            if response.code == "op_denied":
-                self._known = {}
+                return None, "its sotbus is too old; upgrade it"
             response.check()
             spokes = Spokes.read(response.payload).spokes
         except SotbusError as error:
-            return failed(hub, error).answer.detail
+            return {} if error.code == "op_denied" else None, failed(hub, error).answer.detail
         except ValueError:
-            return "it sent an invalid response"
-        self._known = {
+            return None, "it sent an invalid response"
+        names = {
             spoke.node: spoke.selector if may_select(spoke.selector, spoke.node) and spoke.selector else spoke.node
             for spoke in spokes[:MAX_SPOKES]
             if len(spoke.node) <= MAX_NAME and "." in spoke.node and NODE.fullmatch(spoke.node)
         }
-        return f"it has more than {MAX_SPOKES} spokes" if len(spokes) > MAX_SPOKES else ""
+        return names, f"it has more than {MAX_SPOKES} spokes" if len(spokes) > MAX_SPOKES else ""

@@ -53,7 +53,7 @@ class View:
         self._cached_for = links.peers
         self._named: dict[tuple[str, bool], list[str]] = {}
         self._named_for = links.federated
-        self.spokes = OtherSpokes(links, self.select)
+        self.spokes = OtherSpokes(links, self.select, own.user)
 
     def select(self, selector: str, *, nicknames: bool = True) -> list[str]:
         """Return the names of the nodes that match ``selector``, the part of an address after the ``@``.
@@ -85,6 +85,8 @@ class View:
             hint += f"; run 'sotbus link' to enable addresses on the link to {named[0]}; {HANDLE_HINT}"
         elif self.spokes.hub:
             hint += f"; its hub {self.spokes.hub} has no such spoke of yours"
+        elif self.spokes.remedy:
+            hint += f"; to list the other spokes of {links.hub}, {self.spokes.remedy}"
         elif links.default_route:
             hint += f"; {links.default_route} forwards mail for NAME@{selector}, but cannot list its recipients"
         elif links.federated:

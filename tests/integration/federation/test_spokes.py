@@ -1,6 +1,7 @@
 """A spoke's list of the user's other spokes, through their hub."""
 
 import json
+import re
 import signal
 
 import pytest
@@ -45,6 +46,30 @@ def test_another_spoke_is_listed_with_addresses_that_work_and_named_when_missing
     left.until_links(up=False)
     assert [line.split()[0] for line in listing(me)[1].splitlines()] == ["ann.hub", "ann.right"]
     assert "ann.right: sessions not listed" in me.ok("top", "--once")
+
+
+@pytest.mark.slow
+def test_entries_without_same_user_are_named_with_commands_that_complete_the_list(federation, star):
+    hub, left, right = star
+    for spoke in (left, right):
+        hub.trust(spoke, role="linked", allow=(*TALK, "forward"))
+    left.trust(hub, role="hub", allow=(*TALK, "relayed"))
+    federation.start()
+    me, _ = left.agent("me"), right.agent("worker")
+    for sites in ((left, hub), (hub,)):
+        rows, errors = listing(me)
+        assert set(rows) == {"me"}
+        for site, command in zip(sites, re.findall(r"'sotbus (keys trust [^']*)'", errors), strict=True):
+            assert site.command(*command.split()).returncode == 0
+            site.process.tell(signal.SIGHUP)
+            site.process.until_said("READY=1")
+    rows, errors = listing(me)
+    assert (set(rows), errors) == ({"me", "worker@right"}, "")
+
+    hub.trust(right)  # no other spoke is left to miss
+    hub.trust(left, role="linked", allow=(*TALK, "forward"))
+    left.trust(hub, role="hub", allow=(*TALK, "relayed"))
+    assert listing(me)[1] == ""
 
 
 @pytest.mark.slow
