@@ -1310,13 +1310,13 @@ def _keys(parser: Parser) -> None:
         "  sotbus keys trust ann.gpu --via ssh --address ssh:gpu --role hub    no key is needed\n"
         "  sotbus keys trust a.b.box3 'KEY' --user a.b    specify the user part of an ambiguous name\n"
         "  sotbus keys trust bob.box2 --remove        stop trusting a node\n\n"
-        "A running node applies the changes when it receives SIGHUP.\n\n"
+        "A running node applies --replace at once, and other changes after SIGHUP or 'sotbus setup'.\n\n"
         "exit status: 0 success, 1 refused, 2 usage error",
     )
     actions = parser.add_subparsers(dest="action", required=True, metavar="{new,show,trust}")
     new = actions.add_parser("new", help="generate the key pair and print the public key")
     new.flag("--if-missing", "keep an existing key pair instead of failing, for scripts that run again")
-    new.flag("--replace", "replace the existing key pair, and keep a backup of it")
+    new.flag("--replace", "replace the key pair, also in a running node, and print what its peers must do")
     show = actions.add_parser(
         "show", help="print the public key, its fingerprint, and the command to run on the other box"
     )
@@ -1333,7 +1333,7 @@ def _keys(parser: Parser) -> None:
         elif name != "public_key":
             metavar = {"nickname": "NAME", "hold": "TIME", "via": "PLUGIN"}.get(name, "LIST")
             trust.add(f"--{name}", key.about, metavar=metavar, type=_peer_value(name))
-    trust.flag("--replace", "replace the key of a node that is already trusted")
+    trust.flag("--replace", "replace the key of a trusted node, and cut connections with the old one")
     trust.flag("--remove", "remove the node from the peers file")
     # A key may begin with a hyphen.
     trust.read = lambda _, words: trust.parse_intermixed(

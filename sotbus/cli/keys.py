@@ -18,15 +18,16 @@ from sotbus.comm.settings import GUEST, HUB, LINKED, PEER, Topology
 from sotbus.config import key_file, peers, peers_edit
 from sotbus.config import loader as configuration
 from sotbus.config.peers import Peer
-from sotbus.errors import BadRequest, FolderError, SotbusError, UsageError
+from sotbus.errors import BadRequest, ConfigError, FolderError, SotbusError, UsageError
 from sotbus.link.config_edit import DEFAULT
-from sotbus.link.planning import GRANTS
+from sotbus.link.planning import GRANTS, HOLD
 from sotbus.machine.mounts import find_mount
 from sotbus.plugin.own_node import OwnNode
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from argparse import Namespace
+    from collections.abc import Iterator
     from typing import Any
 
     from sotbus.machine.box import Box
@@ -140,10 +141,76 @@ def _new(given: Namespace, here: NodeKeyContext) -> int:
         raise UsageError("sotbus keys new: --if-missing cannot be combined with --replace")
     if given.if_missing and os.path.lexists(here.key_file):
         return _show(given, here)
+    trusted = peers.read(here.peers_file)  # first, because a node cannot take a new key while this file is invalid
     aside = key_file.create(here.key_file, key_file.KeyPair.new, replace=given.replace)
-    if aside is not None:
-        output.answer(f"old key     {output.shown(aside)} (kept; every peer must be given the new public key)")
-    return _show(given, here)
+    if aside is None:
+        return _show(given, here)
+    output.answer(f"old key     {output.shown(aside)} (kept; every peer must be given the new public key)")
+    if _reload_node(here):
+        output.answer("reloaded    this box's node no longer uses the old key")
+    elif pid := _node_pid(here):
+        output.err(
+            f"warning: the node (pid {pid}) did not confirm the new key, and may still use the old one; "
+            "run 'sotbus node restart', or 'sotbus node stop'"
+        )
+    pool, keyed = _publish_key(here), [peer for peer in trusted if peer.public_key]
+    if not keyed:
+        return _show(given, here)
+    public = key_file.load_key_pair(here.key_file).public
+    output.answer(f"public key  {public}")
+    output.answer(f"fingerprint {key_file.fingerprint(public)}")
+    for line in _revocation_steps(here, public, keyed, pool):
+        output.answer(output.shown(line))
+    return 0
+
+
+def _reload_node(here: NodeKeyContext) -> bool:
+    """Make a running node read its key and peers again, and return whether it has confirmed that."""
+    from sotbus.setup.control import NodeControl
+
+    try:
+        node = NodeControl(here.box)
+        return node.reload_peers(recorded=node.is_recorded)
+    except (SotbusError, OSError):  # the caller says how to do it by hand
+        return False
+
+
+def _publish_key(here: NodeKeyContext) -> list[str]:
+    """If this host is in a login pool, put its key on its card, and return the pool's hosts. *Errors*: ConfigError."""
+    from sotbus.comm.session.pool import members
+    from sotbus.link.pool import write_card
+    from sotbus.setup.control import NodeControl
+
+    try:
+        if here.host not in (hosts := members(configuration.config_folder(os.environ))):
+            return []
+        write_card(NodeControl(here.box))
+    except (SotbusError, OSError) as error:
+        raise ConfigError(
+            f"the key was replaced, but the login pool still trusts the old one: {error}",
+            hint="fix that, then run this command again",
+        ) from error
+    return hosts
+
+
+def _revocation_steps(here: NodeKeyContext, public: str, keyed: list[Peer], pool: list[str]) -> Iterator[str]:
+    """Yield the lines that say how the peers ``keyed`` stop trusting this node's old key."""
+    followers = [peer for peer in keyed if any(peer.is_called(f"{here.user}.{host}") for host in pool)]
+    others = [peer for peer in keyed if peer not in followers]
+    if followers:
+        names = ", ".join(peer.name for peer in followers)
+        yield f"In the login pool, {names} will drop the old key within seconds, or when a stopped node starts."
+    if not others:
+        return
+    yield "Until you do the following, these nodes still trust the old key and refuse the new one:"
+    yield f"  {', '.join(peer.name for peer in others)}"
+    yield "On each of them, run this. It keeps the entry's rights, and cuts any connection with the old key:"
+    yield f"  {shlex.join(['sotbus', 'keys', 'trust', here.name, public, '--replace'])}"
+    yield "If it prints a 'kill -HUP' command, run that too. Then check the links here with 'sotbus peers'."
+    if len(own := [peer for peer in others if peer.same_user]) > 1:
+        logins = shlex.join(f"{peer.user}@{peer.host}" for peer in own)
+        yield "Or update your own boxes from here, if you can log in to them:"
+        yield f'  for box in {logins}; do sotbus link "$box" --replace --yes; done'
 
 
 def _show(given: Namespace, here: NodeKeyContext) -> int:
@@ -192,6 +259,11 @@ def _show(given: Namespace, here: NodeKeyContext) -> int:
         say("to link two boxes in one step: sotbus link [USER@]HOST, or sotbus link --invite")
         say("to trust this node manually, run on the other box:")
         say(f"  {output.shown(shlex.join([*words, *here.grant_words()]))}")
+    say(f"if both boxes are yours, add: --same-user --hold {HOLD}")
+    say("  without --same-user, 'sotbus recipients' and 'top' on a spoke omit your other spokes")
+    say("  without --hold, mail fails while this node is unreachable, instead of waiting")
+    if here.role() is None:
+        say("  this box has no hub, so no mail to @handles crosses the link; 'sotbus link' sets one up")
     _hint(here)
     return 0
 
@@ -239,7 +311,7 @@ def _trust(given: Namespace, here: NodeKeyContext) -> int:
     if peer.role == LINKED and here.role() != HUB:
         output.err(f"hint: {peers.BOTH_LINKED}")
     is_new = old is None or old.address != peer.address
-    return _done(here, servers=is_new and not (peer.public_key or peer.via))
+    return _done(here, servers=is_new and not (peer.public_key or peer.via), revokes=given.replace)
 
 
 def _build_peer(given: Namespace, here: NodeKeyContext, values: dict[str, Any]) -> tuple[Peer | None, Peer]:
@@ -307,16 +379,18 @@ def _fingerprint(peer: Peer) -> str:
     return key_file.fingerprint(peer.public_key)
 
 
-def _done(here: NodeKeyContext, *, servers: bool) -> int:
+def _done(here: NodeKeyContext, *, servers: bool, revokes: bool = False) -> int:
     """Print the path of the changed peers file, and how to make a running node reload it. Return exit status 0.
 
     :param servers: also remind the user to update the access lists of the message servers, such as NATS.
+    :param revokes: reload the node now, so that it does not go on trusting a replaced key.
     """
     output.answer(f"peers file  {output.shown(here.peers_file)}")
     if servers:
         output.answer("servers     to update their access lists, reload them with the output of 'sotbus config server'")
-    pid = _node_pid(here)
-    if pid is not None:
+    if revokes and _reload_node(here):
+        output.answer("reloaded    this box's node no longer accepts the old key")
+    elif (pid := _node_pid(here)) is not None:
         output.answer(f"next        kill -HUP {pid}    (reloads the peers file; check with 'sotbus node')")
     return 0
 

@@ -222,11 +222,12 @@ def connect(node: NodeControl, first: str, listen: str) -> None:
         local.enter_pool(first, listen)
         local.commit()
     node.reload()
-    _write_card(node)
+    write_card(node)
     trust_members(config_folder(), node.box.declared_host)
 
 
-def _write_card(node: NodeControl) -> None:
+def write_card(node: NodeControl) -> None:
+    """Publish this host's key and address to the other hosts. *Errors*: SotbusError, OSError."""
     host, folder = node.box.declared_host, config_folder()
     own, role = OwnNode.of(node.config, host), HUB if node.client.topology.names(host) else GUEST
     key = key_file.load_key_pair(key_file.key_path(node.config.node_key_file, folder, host)).public
@@ -264,7 +265,8 @@ def prepare_start(box: Box) -> None:
         moved = probes.free_listen(host=endpoints.split(listen)[0])
         editing.edit(node.config.path or "", node.config.supplement or "", partial(config_edit.add, "", moved))
         node.reload()
-    _write_card(node)
+    write_card(node)
+    trust_members(config_folder(), box.declared_host)  # another host may have replaced a leaked key meanwhile
 
 
 def _is_taken(listen: str) -> bool:

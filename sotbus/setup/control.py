@@ -91,11 +91,13 @@ class NodeControl:
         home = environ.get("SOT_COMM_HOME") or self.client.folder.root
         return NodeClient(environ, self.box.declared_host, socket=self.config.node_socket, comm_home=home), home
 
-    def reload_peers(self) -> bool:
+    def reload_peers(self, *, recorded: bool = True) -> bool:
         """Make the running node read its peers file and its key again, which keeps its other links up.
 
         Return whether it has applied them. It has not if no node runs, or if a file is invalid; a node of an older
         release is signalled, but cannot tell.
+
+        :param recorded: see :meth:`pid`.
         """
 
         def reloaded_at() -> float | None:
@@ -104,9 +106,9 @@ class NodeControl:
                 return status.reloaded_at if status else None
             return None
 
-        if not (pid := self.pid(recorded=True)):
+        if not (pid := self.pid(recorded=recorded)):
             return False
-        (daemon, _), asked_at = self._daemon(recorded=True), time.time()
+        (daemon, _), asked_at = self._daemon(recorded), time.time()
         with suppress(ProcessLookupError):
             os.kill(pid, signal.SIGHUP)
         return reloaded_at() is not None and wait_until(lambda: (reloaded_at() or 0) >= asked_at, RELOAD_S)

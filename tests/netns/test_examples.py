@@ -1,6 +1,8 @@
 """The steps in the headers of ``conf/*.toml`` give addresses and replies, and repeating them changes nothing."""
 
+import json
 import re
+from dataclasses import replace
 
 import pytest
 from netns.examples import follow_examples
@@ -33,12 +35,16 @@ def ask(sender, recipient):
     assert "step 4200" in sender.finish()
 
 
-def test_a_hub_on_a_shared_home_gets_another_box_without_a_restart(network):
+def test_a_hub_on_a_shared_home_gets_another_box_and_a_new_key_without_a_restart(network):
     gpu, desk = network.shell("gpu", home="nfs4"), network.shell("desk", home="nfs4")
     follow_twice({gpu: "hub", desk: "shared-home"})
     assert [load_config(shell.config).node_state for shell in (gpu, desk)] == ["/var/tmp/sotbus-state-1000"] * 2
     before, laptop = node_pid(gpu), network.shell("laptop")
     follow_examples({gpu: "hub", laptop: "laptop-dial-out"})
+    entries = [shell.peers()["ann.gpu"] for shell in (desk, laptop)]
+    gpu.run(re.search(r"for box in .*", gpu.run("sotbus keys new --replace"))[0])
+    key = json.loads(gpu.run("sotbus keys show --json"))["public_key"]
+    assert [shell.peers()["ann.gpu"] for shell in (desk, laptop)] == [replace(old, public_key=key) for old in entries]
     ask(laptop, desk)
     assert node_pid(gpu) == before
 

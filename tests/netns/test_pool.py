@@ -1,6 +1,7 @@
 """Login pools: hosts with one home, ordinary users, and a laptop behind a jump host."""
 
 import json
+import re
 import subprocess
 import sys
 
@@ -105,6 +106,25 @@ def test_hosts_enrol_at_once_and_outlive_the_first_host_and_its_port(network):
     wait_until(lambda: first.box.open_ports() == {7710}, "the other user's program")
     assert "later" in first.run("sotbus poll --wait 60")
     assert first.box.open_ports() == {7710, 7711}
+
+
+def test_a_repeated_setup_changes_nothing_and_a_replaced_key_needs_no_step(network):
+    first, second = hosts(network, FIRST, SECOND)
+    results = []
+    for _ in range(2):
+        for shell in (first, second):
+            shell.run(POOL)
+        wait_for_link(first, SECOND)
+        results.append((first.run("grep -r '' ~/.config/sotbus | sort"), node_pid(first), node_pid(second)))
+    assert results[0] == results[1]
+
+    for shell, other in ((second, first), (first, second)):
+        said = shell.run("sotbus keys new --replace")
+        assert "keys trust" not in said
+        key, name = re.search(r"public key +(\S+)", said)[1], f"ann.{shell.box.name}"
+        wait_until(lambda other=other, name=name, key=key: other.peers()[name].public_key == key, "the new key")
+        wait_for_link(other, shell.box.name)
+    assert (node_pid(first), node_pid(second)) == results[0][1:]
 
 
 def test_a_host_gets_the_proxy_that_was_saved_on_the_first_host(network):

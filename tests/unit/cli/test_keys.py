@@ -70,6 +70,37 @@ def test_keys_new_never_overwrites_a_key(folder: Path, capsys: Out) -> None:
     assert os.listdir(folder) == ["vm.key"]
 
 
+def test_if_missing_creates_a_key_once(folder: Path) -> None:
+    assert run("new", "--if-missing") == 0
+    before = (folder / "vm.key").read_bytes()
+    assert (run("new", "--if-missing"), run("new", "--if-missing", "--replace")) == (0, 2)
+    assert [path.read_bytes() for path in folder.iterdir()] == [before]
+
+
+def test_trusting_again_leaves_the_file_as_it_is(folder: Path) -> None:
+    run("trust", "bob.box2", ONE, "--allow", "send")
+    run("trust", "cy.box3", TWO)
+    before = (folder / "vm.peers.toml").stat().st_ino, (folder / "vm.peers.toml").read_text()
+    assert run("trust", "bob.box2", ONE, "--allow", "send") == 0
+    assert ((folder / "vm.peers.toml").stat().st_ino, (folder / "vm.peers.toml").read_text()) == before
+
+
+def test_a_box_of_the_same_user_needs_no_user_option(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("sotbus.plugin.own_node.own_user", lambda *_: "ann.lee")
+    assert run("trust", "ann.lee.desk", ONE, "--same-user") == 0
+    assert trusted(folder) == (Peer("ann.lee", "desk", ONE, same_user=True),)
+
+
+def test_show_names_the_options_for_a_box_of_ones_own(folder: Path, capsys: Out) -> None:
+    run("new")
+    line, options = re.search(
+        r"^  sotbus keys (.*)\n.*yours, add: (.*)", capsys.readouterr().out, re.MULTILINE
+    ).groups()
+    assert run(*shlex.split(f"{line} {options}"), host="other") == 0
+    [entry] = peers.read(str(folder / "other.peers.toml"))
+    assert (entry.same_user, entry.hold) == (True, "7d")
+
+
 def test_replace_keeps_the_old_key_aside_and_says_where(folder: Path, capsys: Out) -> None:
     run("new")
     before = (folder / "vm.key").read_bytes()
