@@ -104,6 +104,7 @@ def _check(given: Namespace, here: Box) -> int:
         except ConfigError as error:
             file = next((file for file in files if str(error).startswith(f"{file}: ")), named)
             problems, ignored = [Problem(file or "", None, str(error).removeprefix(f"{file}: "))], []
+        ignored += _missed_edits(files[0], here.declared_host)
         found = [file for file in files if file and (file == named or os.path.lexists(file))]
         if not (found or given.json):
             output.out("no config file: ok, using the defaults")
@@ -119,6 +120,17 @@ def _check(given: Namespace, here: Box) -> int:
     if given.json:
         output.out(json.dumps(results))
     return 0 if all(result["ok"] for result in results) else EX_FAILED
+
+
+def _missed_edits(file: str | None, host: str) -> list[Problem]:
+    """Return the edit of the common config file that this host misses, if ``file`` is that file or the host's."""
+    from sotbus.config.common_file import missed_edit
+
+    own = configuration.host_file(os.environ, host)
+    missed = missed_edit(os.environ, host, own)
+    if missed and file and os.path.abspath(file) in (own, missed.path):
+        return [Problem(missed.path, None, f"{missed.text}; {missed.remedy}")]
+    return []
 
 
 def _with_partner(file: str | None, host: str) -> tuple[str | None, str]:

@@ -217,7 +217,9 @@ def _write_own(client: Client, new_id: str, path: str, own: str) -> None:
 
     If the copy cannot be made or would not be used, ask the user to add the ID by hand instead.
     """
-    text = _with_machine_id(read_whole(path).decode("utf-8-sig"), new_id)
+    from sotbus.config.common_file import mark_copy
+
+    text = _with_machine_id(mark_copy(read_whole(path).decode("utf-8-sig")), new_id)
     if text is None or os.environ.get("SOTBUS_CONFIG") or os.path.lexists(own):
         _propose(new_id, f"other boxes may also read {path}, so add this to {own} and use that file on this box")
         return

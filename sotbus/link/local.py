@@ -19,7 +19,7 @@ from sotbus.comm.lock.managers import acquire
 from sotbus.comm.session import autostart
 from sotbus.comm.session.pool import card_path, members
 from sotbus.comm.settings import HUB, PEER
-from sotbus.config import documents, editing, key_file, loader, peers, peers_edit
+from sotbus.config import common_file, documents, editing, key_file, loader, peers, peers_edit
 from sotbus.config.pool_cards import read_card
 from sotbus.errors import ConfigError, SotbusError
 from sotbus.files import read_whole
@@ -270,7 +270,7 @@ class LocalBox:
                 memo.rename(old.name, peer.name)
         replaced = peers_edit.put(self._peers, peer)
         if not os.path.lexists(self._config):
-            documents.write(self._config, documents.read(self._common))
+            common_file.copy(self._common, self._config)
             memo.added.append(COPIED)
         edit = partial(config_edit.add, hub, listen, own_folder=own_folder, plugin=peer.via or config_edit.DEFAULT)
         memo.added = sorted({*memo.added, *editing.edit(self._config, self._supplement, edit)})
@@ -294,7 +294,7 @@ class LocalBox:
         self._begin()
         self._save_key()
         if not os.path.lexists(self._config):
-            documents.write(self._config, documents.read(self._common))
+            common_file.copy(self._common, self._config)
         memo = self.memo
         added = editing.edit(self._config, self._supplement, partial(config_edit.add, first, listen))
         memo.added = sorted({*memo.added, *added})
@@ -353,7 +353,7 @@ class LocalBox:
         if self._listen and not (by_default or self._in_pool):
             unused.add(config_edit.LISTEN)
         if unused and not os.path.lexists(self._config):
-            documents.write(self._config, documents.read(self._common))
+            common_file.copy(self._common, self._config)
         editing.edit(self._config, self._supplement, partial(config_edit.remove, unused))
         if COPIED in unused and os.path.exists(self._common) and _settings(self._config) == _settings(self._common):
             os.unlink(self._config)

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from sotbus.comm.folder import remove_quietly
 from sotbus.comm.mailbox.state_folder import state_path
 from sotbus.comm.session.autostart import stop_marker
-from sotbus.config import documents, editing, loader, variables
+from sotbus.config import common_file, editing, loader, variables
 from sotbus.config.node_name import own_user
 from sotbus.errors import ConfigError, PluginError
 from sotbus.machine import confinement
@@ -287,7 +287,7 @@ def _configure(node: NodeControl, shared: bool, changes: _Changes) -> str:
         make_folder(str(changes.node["state"]))
     record, path = node.record, _config_path(node, shared)
     if node.config.path and not os.path.lexists(path):
-        documents.write(path, documents.read(node.config.path))
+        common_file.copy(node.config.path, path)
     record.defaults |= changes.defaults
     record.plugins = sorted({*record.plugins, *changes.plugins})
     batch_systems.remember(record, changes.tables)

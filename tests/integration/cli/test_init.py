@@ -102,7 +102,7 @@ def test_a_machine_id_never_goes_into_the_common_file_but_into_a_copy_for_this_h
     for host, machine in made.items():
         loaded = home.loaded(f"{host}.toml")
         assert (loaded.machine_id, loaded.hub) == (machine, "one")
-        assert home.files()[f"{host}.toml"].startswith(before["config.toml"])
+        assert before["config.toml"] in home.files()[f"{host}.toml"]
     assert home.record.read_text() == f"local {made['one']}\n{made['one']}\n"
 
 
