@@ -103,8 +103,11 @@ def _rename(old: str) -> None:
     client = open_client(environ={**default, **os.environ})
     folder, config_folder = client.folder, configuration.config_folder(os.environ)
     agents = client.registry.agents() if is_there(folder.registry) else {}
-    known = former_hosts.former_hosts(folder, client.box, config_folder, agents)
-    if old not in known and not was_kept:
+    names = former_hosts.other_names(folder, client.box, config_folder, agents)
+    if (doubt := names.get(old)) and not was_kept:
+        raise BadRequest(f"{doubt.text}; nothing was moved", hint=doubt.hint)
+    if old not in names and not was_kept:
+        known = [host for host, doubt in names.items() if doubt is None]
         raise BadRequest(
             f"found no record that this machine was named {quoted(old)}; nothing was moved",
             hint=f"former host names: {', '.join(known)}" if known else "",

@@ -98,17 +98,10 @@ class Boots:
         except OSError:
             return False
 
-    def is_own(self, path: str, live: bool) -> bool:
-        """Check whether this machine, and not a clone of it, wrote the stamp file at ``path``.
-
-        A stamp file holds its writer's boot id, and its name holds a host name and a machine id. Return True if the
-        boot id is the current one, or if the file predates this boot and ``live`` is false.
-
-        :param live: whether a session is live under the host name in the file's name. If so, a file with another boot
-            id was written by a clone, and not by an earlier boot of this machine.
-        """
+    def is_current(self, path: str) -> bool:
+        """Check whether the stamp file at ``path`` was written in this boot of this machine."""
         found = _stamp_at(path)
-        return found is not None and (found[0] == self.box.boot_id or (not live and self.is_over(path, time.time())))
+        return found is not None and found[0] == self.box.boot_id
 
     def clone(self) -> str:
         """Describe a running clone of this machine, or return ``""`` if there is none.

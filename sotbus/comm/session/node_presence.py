@@ -15,6 +15,7 @@ from sotbus.machine.processes import INITIAL_PID_NAMESPACE, pid_namespace
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.comm.context import Context
+    from sotbus.comm.folder import Folder
 
 FRESH_S = 300.0
 """Seconds for which a node counts as running after a renewal. That allows for a few missed heartbeats."""
@@ -33,7 +34,7 @@ class NodePresence:
         self.pidns: str | None = None
         self.runs = False
         try:
-            with open(open_regular(_path(context, host)), "rb", buffering=0) as file:
+            with open(open_regular(_path(context.folder, host)), "rb", buffering=0) as file:
                 self.pidns = file.read(MAX_BYTES).decode("ascii", "replace")
                 self.runs = os.fstat(file.fileno()).st_mtime > context.clock() - FRESH_S
         except (OSError, ValueError):
@@ -85,7 +86,7 @@ def announce(context: Context) -> None:
     host, pidns = context.box.declared_host, pid_namespace(os.getpid(), context.box.proc) or ""
     if NodePresence(context, host).pidns != pidns:
         make_folder(context.folder.state)
-        replace_file(_path(context, host), pidns.encode())
+        replace_file(_path(context.folder, host), pidns.encode())
     _set_time(context, context.clock())
 
 
@@ -95,8 +96,13 @@ def withdraw(context: Context) -> None:
 
 
 def _set_time(context: Context, at_s: float) -> None:
-    os.utime(_path(context, context.box.declared_host), (at_s, at_s), follow_symlinks=False)
+    os.utime(_path(context.folder, context.box.declared_host), (at_s, at_s), follow_symlinks=False)
 
 
-def _path(context: Context, host: str) -> str:
-    return f"{context.folder.state}/node.{host.lower().replace('/', '_')}"
+def has_run(folder: Folder, host: str) -> bool:
+    """Return whether a node of this host has ever reported in the comm folder."""
+    return os.path.lexists(_path(folder, host))
+
+
+def _path(folder: Folder, host: str) -> str:
+    return f"{folder.state}/node.{host.lower().replace('/', '_')}"

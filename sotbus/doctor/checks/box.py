@@ -7,7 +7,7 @@ import shlex
 from contextlib import suppress
 
 from sotbus.comm.lock.boots import ALIVE_S, PREFIX, REMEDY
-from sotbus.comm.session.former_hosts import former_hosts
+from sotbus.comm.session.former_hosts import other_names
 from sotbus.config import loader as configuration
 from sotbus.doctor.check import Check, NotChecked, fault, ok, some, warning
 from sotbus.doctor.checks.locks import machine_id_remedy
@@ -16,6 +16,7 @@ from sotbus.errors import SotbusError
 from sotbus.machine.box import host_problem
 from sotbus.plugin.manager import Plugins
 from sotbus.plugin.own_node import WITHOUT_IDENTITY
+from sotbus.text import duration
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -90,12 +91,14 @@ def former_host(place: Place) -> Check:
     Sessions and the node look only for files with the current host name, so they would not find those.
     """
     config_folder = configuration.config_folder(place.environ)
-    found = former_hosts(place.folder, place.box, config_folder, place.agents)
-    if found:
+    names = other_names(place.folder, place.box, config_folder, place.agents)
+    if found := [host for host, doubt in names.items() if doubt is None]:
         return fault(
             f"this machine is now named {place.box.declared_host}, but has files under its former name {some(found)}",
             f"run: sotbus init --rename {shlex.quote(found[0])}",
         )
+    if doubt := next((doubt for doubt in names.values() if doubt and doubt.passes), None):
+        return warning(f"this machine may have been renamed: {doubt.text}", doubt.hint)
     return ok("no files under a former host name")
 
 
@@ -125,12 +128,19 @@ def one_machine(place: Place) -> Check:
     for name in place.names_in("state"):
         if not name.startswith(host) or name == own or ".tmp." in name:
             continue
+        path = f"{place.folder.state}/{name}"
         try:
-            age_s = now_s - os.stat(f"{place.folder.state}/{name}").st_mtime
+            age_s = now_s - os.stat(path).st_mtime
         except OSError:
             continue
-        if age_s < ALIVE_S:
+        if age_s < ALIVE_S and not boots.is_over(path, now_s):  # an older one may be from before a reinstallation
             machine = name.removeprefix(host)
+            if boots.is_current(path):
+                return warning(
+                    f"this kernel used the comm folder under the machine ID {machine} {duration(max(0, age_s))} ago: "
+                    "this machine has a new ID, or a container has its host name",
+                    "after a change of ID, restart the node and the agents; give a container its own host name",
+                )
             return fault(
                 f"machine {machine} uses this comm folder with the same host name, {place.box.declared_host}; "
                 "their sessions share self files, and an NFS server may treat them as one client and drop its "

@@ -15,6 +15,7 @@ from support.world import EXT4, MACHINE, World
 from sotbus.comm.lock.boots import ALIVE_S, Boots
 from sotbus.comm.registry.lock import RegistryLock
 from sotbus.comm.registry.registry import Registry
+from sotbus.comm.session.former_hosts import other_names
 from sotbus.comm.session.join import join
 from sotbus.comm.session.outbox import Outbox
 from sotbus.doctor.check import FAULT, OK
@@ -25,6 +26,7 @@ from sotbus.errors import FilingFailed, RegistryLockFailed, RegistryWriteFailed
 from sotbus.machine.box import Box
 from sotbus.machine.processes import ancestry
 from sotbus.node.sessions.registry_view import FolderView
+from sotbus.wire.message import stamp
 
 NFS = "22 21 0:50 / {} rw,relatime - nfs4 filer:/home rw,vers=4.2,local_lock=none\n"
 SETTLE_S = 0.02
@@ -280,3 +282,31 @@ def test_doctor_does_not_report_a_clones_lock_as_pre_reboot(shared: Shared) -> N
         assert lock_checks.registry_lock_holder(place_of(shared, clone)).status == OK
         shared.age(shared.path, 3600)
         assert "has rebooted since" in lock_checks.registry_lock_holder(place_of(shared, clone)).text
+
+
+def test_a_reinstalled_machine_is_not_taken_for_a_namesake(shared: Shared) -> None:
+    before = shared.machine("boot-a")
+    shared.registry(before).create()
+    assert shared.registry(before).update(count_up, 0)
+    shared.age(shared.boots(before).path, 120)
+    found = box_checks.one_machine(place_of(shared, shared.machine("boot-b", up_s=60, machine="f" * 32)))
+    assert (found.status, found.remedy) == (OK, "")
+    before.machine_id = "f" * 32  # without a reboot
+    found = box_checks.one_machine(place_of(shared, before))
+    assert (found.status, "a new ID" in found.text) == (OK, True)
+
+
+def test_a_machine_that_was_renamed_by_a_reboot_is_told_how_long_to_wait(shared: Shared) -> None:
+    before = shared.machine("boot-a", name="old")
+    shared.registry(before).create()
+    assert shared.registry(before).update(count_up, 0)
+    shared.age(shared.boots(before).path, 120)
+    after = shared.machine("boot-b", up_s=60, name="new")
+
+    def doubt(seen_ago_s: float):
+        agents = {"me": {"host": "old", "last_seen": stamp(time.time() - seen_ago_s)}}
+        return other_names(shared.world.folder, after, str(shared.world.base), agents)["old"]
+
+    assert (doubt(120).passes, "--rename old' in 8m" in doubt(90).hint) == (True, True)
+    assert (doubt(10).passes, "another box" in doubt(10).text) == (False, True)
+    assert doubt(601) is None

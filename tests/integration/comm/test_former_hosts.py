@@ -121,3 +121,63 @@ def test_a_config_that_names_another_comm_folder_is_found_by_the_machines_id(wor
 def test_the_not_joined_error_mentions_the_old_host_name(renamed: World) -> None:
     done = run(renamed, "poll", host="new")
     assert "this machine has files under its former name old; run 'sotbus init --rename old'" in done.stderr
+
+
+def client_files(world: World, *hosts: str) -> Path:
+    """The config folder of a home on this machine's disk, with the keys of hosts that mount it."""
+    config = world.base / ".config" / "sotbus"
+    config.mkdir(parents=True, exist_ok=True)
+    world.folder.ensure()
+    Path(world.folder.state).mkdir(exist_ok=True)
+    for host in hosts:
+        for ending in (".toml", ".key"):
+            (config / f"{host}{ending}").write_text("# of a workstation\n")
+    return config
+
+
+LOCAL = f"local {MACHINE}\n{MACHINE}\n"
+
+SIGNS_OF_SHARING = {
+    "no record": {},
+    "a client's record": {"inbox-lock-manager": f"nfs4 fs:/home\n{'f' * 32}\n"},
+    "a client's node": {"inbox-lock-manager": LOCAL, "state/node.ws3": ""},
+    "a client's stamp": {"inbox-lock-manager": LOCAL, f"state/box.ws1.{'f' * 32}": "boot\n"},
+    "a second key": {"inbox-lock-manager": LOCAL, "ws1.key": ""},
+    "the server's config": {"inbox-lock-manager": LOCAL, "fs.toml": ""},
+    "a guest": {"inbox-lock-manager": LOCAL, "fs.peers.toml": '[peers."ann.ws1"]\nrole = "guest"\n'},
+    "a link, and a copied config": {"fs.peers.toml": '[peers."ann.ws3"]\n', "ws3.toml": f"# {MACHINE}\n"},
+}
+
+
+@pytest.mark.parametrize("sign", SIGNS_OF_SHARING)
+def test_a_file_servers_client_is_no_former_name(world: World, sign: str) -> None:
+    config = client_files(world, "ws3")
+    for name, text in SIGNS_OF_SHARING[sign].items():
+        (config / name if name.endswith((".toml", ".key")) else world.home / name).write_text(text)
+    assert former_hosts(world.folder, world.box("fs"), str(config), {}) == []
+
+
+def test_a_file_server_does_not_take_the_files_of_a_client_with_a_session(renamed: World) -> None:
+    """All machines give their first PID namespace the same number, so the session looks like one of this machine."""
+    config = client_files(renamed)
+    (renamed.home / "state" / "node.old").touch()
+    before = sorted(os.listdir(config)), entries(renamed)
+    done = run(renamed, "init", "--rename", "old", host="fs")
+    assert (done.returncode, "another box" in done.stderr) == (1, True)
+    assert (sorted(os.listdir(config)), entries(renamed)) == before
+    assert "--rename" not in run(renamed, "doctor", host="fs").stdout
+
+
+def test_a_renamed_file_server_finds_only_its_own_name(world: World) -> None:
+    config = client_files(world, "old", "ws3")
+    (config / "old.peers.toml").write_text('[peers."ann.ws3"]\nrole = "guest"\n')
+    (config / "ws3.peers.toml").write_text('[peers."ann.old"]\nrole = "hub"\n')
+    for name in ("node.old", "node.ws3", f"sotbus-node.old.{MACHINE}.lock"):
+        (world.home / "state" / name).touch()
+    assert former_hosts(world.folder, world.box("fs"), str(config), {}) == ["old"]
+
+
+def test_the_only_key_on_an_unshared_disk_is_this_machines(world: World) -> None:
+    config = client_files(world, "old")
+    (world.home / "inbox-lock-manager").write_text(LOCAL)
+    assert former_hosts(world.folder, world.box("new"), str(config), {}) == ["old"]
