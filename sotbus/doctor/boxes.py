@@ -154,10 +154,9 @@ def _reached(contact: BoxContact, asker: str) -> BoxVerdict:
     if contact.outcome == DOWN:
         verdict.state = "down"
         if not contact.may_be_absent:
-            remedy = f"run 'sotbus doctor' on {node}"
+            remedy = f"start {node}, and run 'sotbus doctor' there"
             if contact.role != HUB:
-                remedy += f"; if it is often switched off, link it again from there with --roaming, or {no_view(node)}"
-                remedy += f" on {asker}"
+                remedy += f"; if it is often switched off, {roaming_remedy([node], asker)}"
             verdict.add(FAULT, f"it is down: {contact.detail or 'no link'}", contact.hint or remedy)
     elif contact.outcome == TOO_OLD:
         text = "its sotbus is too old to report"
@@ -172,9 +171,10 @@ def _reached(contact: BoxContact, asker: str) -> BoxVerdict:
     return _reported(verdict, contact.report) if contact.report is not None else verdict
 
 
-def no_view(node: str) -> str:
-    """Return the step that keeps an absent node from blocking bare names."""
-    return f"run 'sotbus keys trust {node} --no-view'"
+def roaming_remedy(nodes: Sequence[str], hub: str) -> str:
+    """Return the two ways to keep absent nodes from blocking bare names on the node ``hub``."""
+    name = nodes[0] if len(nodes) == 1 else "NAME"
+    return f"link it again from there with --roaming, or on {hub} run 'sotbus keys trust {name} --no-view'"
 
 
 def _reported(verdict: BoxVerdict, report: BoxReport) -> BoxVerdict:
@@ -186,9 +186,9 @@ def _check_filing(verdict: BoxVerdict, report: BoxReport, hub: BoxReport | None)
     """Judge how a box files mail for handles. ``hub`` is the report of its hub, or None if that is unknown."""
     if not report.obstacle:
         verdict.files = ITSELF
-    elif not report.relies_on_hub or not report.hub:
+    elif not report.relies_on_hub:
         verdict.files = NOT_AT_ALL
-        verdict.add(FAULT, f"it cannot file mail: {report.obstacle}", f"run 'sotbus doctor' on {report.node}")
+        verdict.add(FAULT, f"it cannot file mail: {report.obstacle}", _filing_remedy(report))
     elif hub is not None:
         finding = hand_over_fault(report, verdict.role or "", hub)
         verdict.files = THROUGH_HUB if finding is None else NOT_AT_ALL
@@ -202,7 +202,7 @@ def hand_over_fault(guest: BoxReport, role: str, hub: BoxReport) -> Finding | No
     """
     if hub.obstacle:
         text = f"its mail is filed by {hub.node}, which cannot file mail: {hub.obstacle}"
-        return Finding(FAULT, text, f"run 'sotbus doctor' on {hub.node}")
+        return Finding(FAULT, text, _filing_remedy(hub))
     if guest.record != hub.record:
         text = f"it cannot append to its comm folder, which is not that of its hub {hub.node}"
         return Finding(FAULT, text, f"run 'sotbus doctor' on {guest.node}, and see shared-folders.md in the manual")
@@ -210,6 +210,10 @@ def hand_over_fault(guest: BoxReport, role: str, hub: BoxReport) -> Finding | No
         text = f"it cannot append, and {hub.node} files mail by address only for a guest"
         return Finding(FAULT, text, f"on {hub.node}, run 'sotbus keys trust {guest.node} --role guest'")
     return None
+
+
+def _filing_remedy(report: BoxReport) -> str:
+    return report.hint or f"run 'sotbus doctor' on {report.node}"
 
 
 def _check_rights(

@@ -10,10 +10,11 @@ class BoxReport(Result):
     """A node's report on how its box files mail for handles.
 
     ``record`` is the content of its comm folder's lock record, on one line; boxes that share a folder have the same.
-    ``obstacle`` says why the node cannot append, or is ``""`` if it can. ``is_guest`` says that the folder belongs to
-    another box. With ``relies_on_hub``, the obstacle is only that this guest lacks the folder's lock manager.
+    ``obstacle`` says why the node cannot append, or is ``""`` if it can; ``hint`` may add the cause and a remedy.
+    ``is_guest`` says that the folder belongs to another box. With ``relies_on_hub``, the obstacle is only that this
+    guest lacks the folder's lock manager.
 
-    ``hub`` and ``default_route`` are names from its peers file, or ``""``.
+    ``default_route`` is a name from its peers file, or ``""``.
     """
 
     node: str
@@ -21,9 +22,9 @@ class BoxReport(Result):
     lock_manager: str = ""
     record: str = ""
     obstacle: str = ""
+    hint: str = ""
     is_guest: bool = False
     relies_on_hub: bool = False
-    hub: str = ""
     default_route: str = ""
 
 

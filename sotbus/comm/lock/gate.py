@@ -189,10 +189,13 @@ def explain(folder: Folder, box: Box, own: str | None, record: ManagerRecord | N
 
 def refusal_hint(folder: Folder, box: Box, own: str | None, record: ManagerRecord | None, topology: Topology) -> str:
     """Return the advice to show beside a :func:`refusal` that says to delete the record, or ``""``."""
-    is_foreign = record is not None and own not in (None, NONE) and record.writer != box.machine_id
-    return (
-        MOUNT_ALIKE if is_foreign and not (topology.configured or explain(folder, box, own, record, topology)) else ""
-    )
+    if record is None or own is None or own == NONE or record.writer == box.machine_id:
+        return ""
+    from sotbus.comm.lock import mismatch
+
+    if explain(folder, box, own, record, topology):
+        return ""
+    return mismatch.changed_machine_id(folder, box, own, record.manager) or ("" if topology.configured else MOUNT_ALIKE)
 
 
 def refusal(
@@ -349,8 +352,11 @@ def _hub_reason(folder: Folder, box: Box, own: str | None, record: ManagerRecord
     if own is not None and record is not None:
         if box.machine_id and record.writer == box.machine_id:
             return reason + "; or run 'sotbus init'"
-        if not topology.configured:  # this box might not be the hub, and only the hub may delete the record
+        hint = refusal_hint(folder, box, own, record, topology)
+        if hint == MOUNT_ALIKE:  # this box might not be the hub, and only the hub may delete the record
             return f"{MOUNT_ALIKE}. If it belongs to this box: {reason}"
+        if hint:
+            return f"{_differs(own, record)}: {hint}"
     return reason
 
 

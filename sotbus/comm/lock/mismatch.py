@@ -76,6 +76,21 @@ def _used_by_another(folder: Folder, box: Box, mount: Mount, own: str, recorded:
     return f"the locks of {mount.name} are not known to work between machines; {PROBE}; or {AS_GUEST}"
 
 
+def changed_machine_id(folder: Folder, box: Box, own: str, recorded: str) -> str:
+    """Say what to do if the folder is on this machine's disk, and the record names another machine's; else ``""``.
+
+    No other machine can have this disk as its own, so the record is outdated. Guests do not append to such a folder,
+    and need not be stopped.
+    """
+    if not (mounts.of_lock(own).own_disk and mounts.of_lock(recorded).own_disk):
+        return ""
+    host = box.declared_host
+    return (
+        f"the folder is on the disk of {host}, so {host} has a new machine ID, or the folder was moved there; on "
+        f"{host}, delete {folder.manager_record}, then run 'sotbus init' and restart its node ('sotbus node restart')"
+    )
+
+
 def advise_guest(folder: Folder, box: Box, recorded: str, hub: str) -> str:
     """Say how declared locks would let a guest append to its hub's folder. Return ``""`` if they do not apply."""
     mount = box.mount_of(folder.inboxes)

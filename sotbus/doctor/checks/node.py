@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import os
 import shlex
 
 from sotbus.comm.lock import gate
 from sotbus.comm.session.autostart import start_hint
 from sotbus.comm.settings import ENDPOINT, HUB
 from sotbus.config.loader import setup_record
+from sotbus.doctor.boxes import UPGRADE, hand_over_fault, roaming_remedy
 from sotbus.doctor.check import FAULT, Check, NotChecked, fault, ok, some, warning
 from sotbus.doctor.checks.hooks import programs_with_hooks
 from sotbus.doctor.checks.node_start import misplaced, obstacle
@@ -16,6 +18,7 @@ from sotbus.errors import SotbusError
 from sotbus.machine import NO_NODE, system
 from sotbus.text import clock_difference, counted
 from sotbus.times import DAY_S
+from sotbus.wire.boxes import DOWN, TOO_OLD, BoxesRequest
 from sotbus.wire.message import shown
 from sotbus.wire.operations import PeersRequest
 
@@ -46,16 +49,46 @@ def node(place: Place) -> Check:
     found = (place.node.status and misplaced(place)) or _check_running(place)
     if place.node.absent:
         found = obstacle(place, is_needed=found.status == FAULT) or found
-    if found.status == FAULT:
+    if found.status == FAULT and not any(link.hint for link in place.node.links):
         return found
     in_view = {peer.name for peer in place.peers if peer.in_view}
-    if down := next((link for link in place.node.links if link.node in in_view and not link.up), None):
+    down = [link for link in place.node.links if link.node in in_view and not link.up]
+    if found.status == FAULT:  # about one link, which must not hide the others
+        others = ", ".join(link.node for link in down if f" {link.node} " not in found.text)
+        return fault(f"{found.text}; also down: {others}", found.remedy) if others else found
+    if down:
+        names = [link.node for link in down]
+        reasons = "; ".join(dict.fromkeys(link.why or "no link" for link in down))
         return fault(
-            f"running (pid {place.node.pid}), but bare names fail while {down.node} is down: {down.why or 'no link'}",
-            "start its node, and check both nodes' entries for each other; if it is often offline, run 'sotbus "
-            f"keys trust {down.node} --no-view'",
+            f"running (pid {place.node.pid}), but bare names fail while {', '.join(names)} "
+            f"{'are' if names[1:] else 'is'} down: {reasons}",
+            "start each one's node, and run 'sotbus doctor' there; if a box is often switched off, "
+            + roaming_remedy(names, place.box.declared_host),
         )
     return found
+
+
+def hub_obstacle(place: Place, text: str) -> Check | None:
+    """Ask the hub of a guest that cannot append whether it would file that guest's mail. Return what prevents it.
+
+    Return None also if the hub does not say. ``text`` begins the finding.
+    """
+    if place.node.status is None:
+        return None
+    try:
+        boxes = place.node_client.call(BoxesRequest(hub_only=True))
+    except SotbusError:  # the node check reports a node that is older or does not answer
+        return None
+    for hub in boxes.contacts:
+        if hub.outcome == TOO_OLD and hub.allow is not None:
+            old = f"{text}, and the sotbus of {hub.node} is too old to file its mail by address"
+            return warning(old, UPGRADE.format(node=hub.node))
+        if hub.outcome == DOWN:
+            silent = f"{text}, and its hub {hub.node} does not answer: {hub.detail}"
+            return fault(silent, hub.hint or f"run 'sotbus doctor' on {hub.node}")
+        if hub.report is not None and (finding := hand_over_fault(boxes.own, boxes.role, hub.report)):
+            return fault(f"{text}; {finding.text}", finding.remedy)
+    return None
 
 
 def link_clocks(place: Place) -> Check:
@@ -145,7 +178,7 @@ def _check_hub(place: Place) -> Check:
     view = place.node
     if view.absent:
         if _listens(place) or _has_peer(place):
-            return fault(f"this box is the hub, but other boxes cannot reach it: {view.absent}", SERVE)
+            return fault(f"this box is the hub, but other boxes cannot reach it: {view.absent}", _start_remedy(place))
         return ok(f"{NONE_NEEDED}: no other box is linked to this one")
     if not view.serves(place.folder.root):
         return _wrong_folder(place)
@@ -177,7 +210,7 @@ def way_to_hub(place: Place) -> tuple[str, Check]:
             way = f"to the daemon at ${ENDPOINT}"
             return way, ok(f"no node is running; mail for other boxes goes {way}")
         why = view.absent if relay is view else f"{view.absent}; ${ENDPOINT}: {relay.absent or relay.problem}"
-        return "", fault(f"no node is running, but mail for {topology.hub_name} needs one: {why}", SERVE)
+        return "", fault(f"no node is running, but mail for {topology.hub_name} needs one: {why}", _start_remedy(place))
     if view.problem:
         return "", fault(view.problem, AGAIN)
     if view.strange:
@@ -209,6 +242,12 @@ def way_to_hub(place: Place) -> tuple[str, Check]:
         f"check that the node {link.node} is running and trusts this one (run 'sotbus node' there), and that its "
         "address and key in this box's peers file are correct (run 'sotbus keys show' here)",
     )
+
+
+def _start_remedy(place: Place) -> str:
+    """Return how to start this box's node. After ``setup``, one that is started by hand would not be managed."""
+    record = setup_record(place.environ, place.box.declared_host)
+    return start_hint(record) if os.path.exists(record) else SERVE
 
 
 def _trust_first(host: str) -> str:

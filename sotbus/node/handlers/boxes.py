@@ -19,9 +19,11 @@ from sotbus.node.peers import rights
 from sotbus.node.peers.listing import failed
 from sotbus.node.peers.spokes import other_spokes
 from sotbus.node.peers.status import contact_peer
+from sotbus.node.send.routing import appender
 from sotbus.node.sessions.registry_view import UNREADABLE
 from sotbus.package import __version__
 from sotbus.plugin.protocols import Destination
+from sotbus.resolve.local import HERE
 from sotbus.runtime.threads import run_in_thread
 from sotbus.text import seconds
 from sotbus.wire.boxes import (
@@ -156,7 +158,7 @@ class BoxService:
     async def _complete(self, report: BoxReport) -> None:
         """Complete the report on this box, from a fresh look at its comm folder."""
         router, links = self._router, self._links
-        report.update(hub=links.hub or "", default_route=links.default_route or "")
+        report["default_route"] = links.default_route or ""
         root = router.view.client.folder.root
         try:
             with trio.fail_after(FOLDER_S):
@@ -170,12 +172,13 @@ class BoxService:
             report["obstacle"] = str(error)
         else:
             report.update(lock_manager=manager, record=record, is_guest=seen.guest)
+            node = appender(seen, links)
             if seen.trouble == UNREADABLE:
                 report["obstacle"] = f"the registry in {root} cannot be read"
-            elif seen.manager is None and seen.guest:
+            elif isinstance(node, SotbusError):
+                report.update(obstacle=str(node), hint=node.hint)
+            elif node != HERE:
                 report.update(obstacle="it does not have the folder's lock manager", relies_on_hub=True)
-            elif seen.manager is None:
-                report["obstacle"] = seen.refusal
             elif not is_writable:
                 report["obstacle"] = f"the inboxes in {root} are read-only, or their file system is full"
 

@@ -63,7 +63,7 @@ def appender(snapshot: RegistrySnapshot, links: Links) -> str | SotbusError:
     if snapshot.manager is not None:
         return HERE
     if not snapshot.guest:
-        return FilingFailed(snapshot.refusal)
+        return FilingFailed(snapshot.refusal, hint=snapshot.hint)
     return links.hub or FilingFailed(
         "this box is not its folder's hub and has no link to it, so nothing was filed",
         hint="run 'sotbus link HUB', where HUB is the box that owns the comm folder",

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from sotbus.comm.lock.boots import REMEDY, clone_in
-from sotbus.comm.lock.gate import allows, read, refusal
+from sotbus.comm.lock.gate import allows, read, refusal, refusal_hint
 from sotbus.comm.lock.managers import NONE, inbox_lock_manager
 from sotbus.comm.registry.registry import RegistryFile
 from sotbus.comm.settings import GUEST
@@ -35,20 +35,21 @@ class RegistrySnapshot:
     """A snapshot of the registry of handles, and of whether this node may append to their inboxes.
 
     :param manager: the object that locks the inboxes, or None if this node must not append to them. ``refused`` then
-        says why.
+        says why, and ``hint`` may add the cause and a remedy.
     :param guest: whether the folder with the registry and inboxes belongs to another box.
     :param agents: the registry's entries.
     :param trouble: ``MISSING`` or ``UNREADABLE`` if the registry could not be read.
     :param at: when the snapshot was taken, on trio's clock.
     """
 
-    __slots__ = ("agents", "at", "guest", "manager", "refusal", "trouble")
+    __slots__ = ("agents", "at", "guest", "hint", "manager", "refusal", "trouble")
 
     def __init__(
         self, manager: LockManager | None, refused: str, guest: bool, agents: dict[str, Any], trouble: str, at: float
     ) -> None:
         self.manager = manager
         self.refusal = refused
+        self.hint = ""
         self.guest = guest
         self.agents = agents
         self.trouble = trouble
@@ -131,7 +132,10 @@ class FolderView:
                 self._registry.forget()
                 missing = str(error).endswith("is missing")
                 self._agents, self._trouble = {}, MISSING if missing else UNREADABLE
-        self._seen = RegistrySnapshot(
+        seen = RegistrySnapshot(
             manager if may and own != NONE else None, refused, role == GUEST, self._agents, self._trouble, at
         )
-        return self._seen
+        if not (may or clone or seen.guest):
+            seen.hint = refusal_hint(folder, box, own, record, topology)
+        self._seen = seen
+        return seen

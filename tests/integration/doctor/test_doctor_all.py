@@ -1,6 +1,7 @@
 """``doctor --all`` with real nodes: a file server as the hub, a guest that cannot append, and a linked box."""
 
 import json
+import os
 import shlex
 import signal
 from re import search
@@ -131,3 +132,45 @@ def test_another_users_node_learns_nothing(federation):
     assert set(boxes(spoke)) == {"hub", "spoke"}
     hub.trust(bob, allow=everything)
     assert set(boxes(hub)) == {"hub", "spoke"}
+
+
+def faults(site):
+    checks = json.loads(site.command("doctor", "--json").stdout)
+    return {check["name"]: check for check in checks if check["remedy"]}
+
+
+@pytest.mark.slow
+def test_a_file_server_with_a_new_machine_id_is_named_everywhere(federation, lab):
+    fs, ws, gpu = lab
+    federation.start()
+    assert [faults(site) for site in lab] == [{}, {}, {}]
+    sender, reader = ws.agent("sender"), ws.agent("reader")
+    fs.process.end()
+    fs.more_environ["TEST_MACHINE_ID"] = "e" * 32
+    fs.start()
+    fs.until_linked()
+    for site in (ws, gpu):
+        site.until_links(up=True)
+    status, _, errors = sender.run("send", "@reader", "lost")
+    found = boxes(gpu, 1)
+    assert (status, column(found, "files")) == (1, {"fs": "no", "gpu": "itself", "ws": "no"})
+    remedies = {faults(site)["record-manager"]["remedy"] for site in (fs, ws)}
+    (remedy,) = remedies | {found[host]["findings"][0]["remedy"] for host in ("fs", "ws")}
+    assert "fs has a new machine ID" in remedy
+    assert remedy in errors
+
+    os.unlink(search(r"delete (\S+),", remedy)[1])
+    assert fs.command("init").returncode == 0
+    sender.ok("send", "@reader", "filed")
+    assert [line["msg"] for line in reader.mail()] == ["filed"]
+    boxes(gpu)
+
+
+def test_plain_doctor_names_every_box_that_blocks_bare_names(federation):
+    hub, *spokes = (federation.site(f"ann.box{number}") for number in range(8))
+    federation.star(hub, *spokes)
+    hub.start()
+    hub.process.until_said("READY=1")
+    found = faults(hub)["node"]
+    assert [spoke.name for spoke in spokes if spoke.name not in found["text"]] == []
+    assert "--roaming" in found["remedy"]
