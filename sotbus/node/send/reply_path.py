@@ -30,7 +30,8 @@ def why_no_reply(router: Router, new: Outgoing, sent: Dispatch) -> str:
             return f"{here} exchanges only mail for handles with {peer}"
     holder = Entry.find_or_empty(snapshot.agents if snapshot and sent.kind == HANDLE else {}, sent.mailbox)
     if holder.host:
-        if holder.is_on(router.host) or _takes_replies(router, holder):
+        is_here = holder.is_on(router.host) or router.recipients.instances.knows(holder.instance)  # a renamed host
+        if is_here or _takes_replies(router, holder):
             return ""
         return f"@{sent.mailbox} runs on {bounded(holder.host)}, and no link carries replies from there to {here}"
     if (taker := new.taken_by or sent.node) != HERE and not links.may(taker, REPLY):
