@@ -8,6 +8,7 @@ from types import SimpleNamespace
 import pytest
 from compat.machine import Machine, Session, kill
 from compat.releases import WORKING_TREE
+from support.federation import NFS3
 from support.world import until
 from support.zmq_ends import reserved
 
@@ -20,6 +21,7 @@ WITHOUT_ADDRESSES = pytest.mark.before("882dd3d")
 INDEX_VERSIONS = {"3c96f41": 1, "882dd3d": 3, "ebf5243": 3}
 
 RIGHTS = ("--allow", "send,reply,list,forward,relayed")
+SPOKES_RIGHTS = ("--allow", "send,reply,list,forward")
 
 
 @pytest.fixture(params=["hub", "laptop"], ids=["new hub", "new linked box"])
@@ -210,3 +212,48 @@ def test_doctor_names_the_box_that_is_too_old(link):
     old = boxes.pop(both.old_node)
     assert (old["state"], old["status"], "too old" in old["findings"][0]["text"]) == ("up", "fault", True)
     assert [box["files"] for box in boxes.values()] == ["itself"]
+
+
+MOUNTED = """
+import os
+from sotbus.machine.box import Box
+Box.__init__.__defaults__ = (os.environ["TEST_MOUNTINFO"], "/proc")
+"""
+
+
+@pytest.mark.since("ebf5243")
+def test_a_new_guest_that_cannot_append_gets_the_mail_that_it_got_before_from_an_old_hub(release, tmp_path):
+    with ExitStack() as stack:
+        address = stack.enter_context(reserved())
+        hub, guest, spoke = (
+            stack.enter_context(Machine(tmp_path / host, version, host))
+            for host, version in (("hub", release), ("guest", WORKING_TREE), ("spoke", WORKING_TREE))
+        )
+        comm = guest.environ["SOT_COMM_HOME"] = hub.environ["SOT_COMM_HOME"]
+        with open(guest.environ["TEST_MOUNTINFO"], "a") as mounts:
+            mounts.write(f"22 21 0:50 / {comm} rw - {NFS3}\n")
+        (guest.bin / "sitecustomize.py").write_text(MOUNTED)
+        guest.environ["PYTHONPATH"] = str(guest.bin)
+        config = 'plugins = ["filesystem", "nfs", "zmq"]\n[node]\nuser = "ann"\n[topology]\nhub = "hub"\n[plugin.zmq]\n'
+        for machine in (hub, guest, spoke):
+            machine.config.write_text(
+                config + (f'listen = "{address}"' if machine is hub else "reconnect_min_s = 0.05")
+            )
+        boss, worker, far = sessions = [Session(machine, "project") for machine in (hub, guest, spoke)]
+        for session in sessions:
+            session("keys", "new")
+        keys = [json.loads(session("keys", "show", "--json")) for session in sessions]
+        boss("init")
+        for session, key, role in zip((worker, far), keys[1:], ("guest", "linked"), strict=True):
+            boss("keys", "trust", *SPOKES_RIGHTS, "--role", role, "--", key["node"], key["public_key"])
+            as_hub = ("--role", "hub", "--address", address, "--default-route")
+            session("keys", "trust", *RIGHTS, *as_hub, "--", keys[0]["node"], keys[0]["public_key"])
+        for session, name in zip(sessions, ("boss", "worker", "far"), strict=True):
+            session.machine.serve()
+            session("join", "--name", name)
+        until_linked(worker, far)
+        boss("send", "worker@guest", "from the hub")
+        worker("send", "boss@guest", "from the guest")
+        assert (texts(worker), texts(boss)) == (["from the hub"], ["from the guest"])
+        assert "upgrade sotbus on ann.hub" in refusal(far, "send --json worker@guest forwarded")["hint"]
+        assert texts(worker) == []

@@ -7,7 +7,7 @@ from collections import Counter
 import pytest
 from netns.boxes import wait_until
 
-pytestmark = pytest.mark.lab
+pytestmark = [pytest.mark.lab, pytest.mark.slow]
 
 KILLS, PER_KILL = 5, 200
 
