@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
+from typing import Any
 
 from sotbus.comm.folder import remove_quietly
 from sotbus.comm.session.pool import HOST_VARIABLES, VERSION, LoginPool, matches, members, pool_path, read_pool
@@ -34,7 +35,7 @@ def install(plan: SetupPlan, node: NodeControl, agents: Sequence[str], state: st
     elif pattern is None and old and _uses_own_config(host):
         pattern = old.hosts if old.admits(host) else None
         if pattern is None:
-            plan.notes.append(f"{host} is not in the login pool {quoted(old.hosts)}, so its node is not linked.")
+            plan.notes.append(f"{host} is not in the login pool {quoted(old.hosts)}, so the pool does not link it.")
     if not pattern:
         node_steps.install(plan, node, agents, state)
         if pattern is None and not (old or node.record.node) and _is_home_shared(node):
@@ -57,7 +58,8 @@ def install(plan: SetupPlan, node: NodeControl, agents: Sequence[str], state: st
     else:
         details = [f"set up and run the node of {host}, which connects to {first} and opens no port"]
         plan.add("pool", what, partial(_enrol, plan, node, pool, state), details)
-    plan.add("pool", f"save the pool in {pool_path(hosts.config_folder())}", partial(_save, plan, node, pool))
+    kept = old.node if old and not node.record.node else {}
+    plan.add("pool", f"save the pool in {pool_path(hosts.config_folder())}", partial(_save, plan, node, pool, kept))
 
 
 def _is_home_shared(node: NodeControl) -> bool:
@@ -136,6 +138,8 @@ def _check(node: NodeControl, pool: LoginPool, *, is_new: bool) -> None:
         )
     if sign := pool.job_sign(os.environ):
         raise ConfigError(f"this process is part of a batch job ({sign})", hint="run setup outside the job")
+    if host != pool.first:
+        hosts.check_guest(node, pool)
     if not is_new:
         return
     if owner := folder_owner.find_owner(hosts.config_folder(), loader.host_file(os.environ, host)):
@@ -166,16 +170,23 @@ def _enrol(plan: SetupPlan, node: NodeControl, pool: LoginPool, state: str | Non
     return f"running (pid {node.pid()})"
 
 
-def _save(plan: SetupPlan, node: NodeControl, pool: LoginPool) -> str:
-    """Write ``pool.json`` with the way in which this host's node was just started."""
+def _save(plan: SetupPlan, node: NodeControl, pool: LoginPool, kept: Mapping[str, Any]) -> str:
+    """Write ``pool.json`` with the way in which this host's node was just started.
+
+    :param kept: the pool's present way, if this host is new. Another ``PATH`` here must not restart the other nodes.
+    """
     record = node.record
     own = (*HOST_VARIABLES, *record.node.get("renewed", ()), "SOTBUS_CONFIG", launch.FINGERPRINT)
     environ = {name: value for name, value in record.node["environ"].items() if name not in own}
     pool.node = {"command": record.node["command"], "environ": environ, "place": record.node["place"]}
+    if kept.get("command") == pool.node["command"]:
+        pool.node = dict(kept)
     pool.systemd, pool.permissions = record.systemd, record.permissions
     record.pool = pool.stamp = _stamp(pool)
     record.save()
-    documents.write(pool_path(hosts.config_folder()), json.dumps({"version": VERSION, **vars(pool)}, indent=2) + "\n")
+    path, text = pool_path(hosts.config_folder()), json.dumps({"version": VERSION, **vars(pool)}, indent=2) + "\n"
+    if text != documents.read(path):
+        documents.write(path, text)
     if node.box.declared_host == pool.first and not record.unit:
         plan.notes.append(
             f"Replies between the pool's hosts pass through {pool.first}. To start its node after a reboot, run "
@@ -189,5 +200,6 @@ def _stamp(pool: LoginPool) -> str:
     first = (os.environ, pool.first)
     files = (loader.host_file(*first), loader.supplement_file(*first))
     saved = variables.read(loader.setup_record(*first))
-    fields = vars(pool) | {"stamp": "", "node": pool.node | {"place": {}}}
+    home = json.dumps(pool.node["environ"].get("HOME", "~")).strip('"')  # hosts may have it at different paths
+    fields = vars(pool) | {"stamp": "", "node": json.dumps(pool.node | {"place": {}}).replace(home, "~")}
     return launch.fingerprint([fields, saved], filter(os.path.exists, files))

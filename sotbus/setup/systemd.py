@@ -52,13 +52,17 @@ NAME = "sotbus.service"
 """The name of a unit that the user wrote, or that an older release wrote for a home folder on a local disk."""
 
 
+def units_folder(environ: Mapping[str, str]) -> str:
+    return os.path.join(os.path.dirname(config_folder(environ)), "systemd/user")
+
+
 def unit_path(environ: Mapping[str, str]) -> str:
     """Return the path for the node's systemd user unit file.
 
     Each host has its own unit, since even a home folder on a local disk may be exported to other hosts.
     Return ``""`` if no systemd user manager runs, or if it does not read units from this user's config folder.
     """
-    folder = os.path.join(os.path.dirname(config_folder(environ)), "systemd/user")
+    folder = units_folder(environ)
     try:
         searched = shlex.split(systemctl("show", "--property=UnitPath", "--value").replace("\\$", "$"))
     except (SotbusError, ValueError):

@@ -122,7 +122,30 @@ def read_pool(config_folder: str) -> LoginPool | None:
         fields = json.loads(read_file(path, follow=True))
         if not isinstance(fields, dict) or fields.get("version") != VERSION:
             raise ValueError("its format is unknown, and may be that of a newer sotbus")
-        return LoginPool(fields)
+        return LoginPool(fields | {"node": _in_this_home(fields.get("node"), config_folder)})
     except (OSError, ValueError) as error:
         hint = "upgrade sotbus, or delete the file and run 'sotbus setup --pool PATTERN' again"
         raise ConfigError(f"{path} cannot be used: {error}", hint=hint) from error
+
+
+def _in_this_home(node: Any, config_folder: str) -> object:
+    """Rewrite the paths in :attr:`LoginPool.node` for a host that has the home folder elsewhere.
+
+    A file server may have ``/export/home/ann`` where its clients have ``/home/ann``. This host's path follows from
+    that of the config folder, in which the pool was found.
+    """
+    match node:
+        case {"command": [*command], "environ": {"HOME": str(saved)} as environ}:
+            saved = saved.rstrip("/")
+        case _:
+            return node
+    inside = f"{environ.get('XDG_CONFIG_HOME') or f'{saved}/.config'}".rstrip("/").removeprefix(saved) + "/sotbus"
+    home = config_folder.removesuffix(inside)
+    if home in (saved, config_folder, "") or os.path.realpath(home) == os.path.realpath(saved):
+        return node
+
+    def moved(text: object) -> str:
+        parts = str(text).split(":")  # as in PATH
+        return ":".join(home + part[len(saved) :] if f"{part}/".startswith(f"{saved}/") else part for part in parts)
+
+    return dict(node, command=[*map(moved, command)], environ={name: moved(environ[name]) for name in environ})

@@ -133,3 +133,15 @@ def test_a_new_key_and_port_keep_the_users_changes_to_an_entry(tmp_path):
     new = publish(folder, "a", "hub", "tcp://a:7711")
     trust_members(folder, "b")
     assert peers.read(path) == (replace(new, nickname="first"),)
+
+
+@pytest.mark.parametrize("config", [".config", "etc"])
+def test_a_host_with_the_home_at_another_path_reads_its_own_paths(tmp_path, config):
+    def node(home):
+        environ = {"HOME": home, "PATH": f"{home}/bin:/export/anna/bin:/bin", "SOT_COMM_HOME": f"{home}/.sot-comm"}
+        environ |= {"XDG_CONFIG_HOME": f"{home}/etc"} if config == "etc" else {}
+        return {"command": [f"{home}/venv/bin/sotbus"], "environ": environ, "place": {}}
+
+    folder = f"{tmp_path}/{config}/sotbus"
+    documents.write(pool_path(folder), json.dumps({"version": VERSION, **FIELDS, "node": node("/export/ann")}))
+    assert read_pool(folder).node == node(str(tmp_path))
