@@ -23,11 +23,11 @@ from sotbus.comm.folder import (
 from sotbus.comm.lock import declared, gate
 from sotbus.comm.session import former_hosts
 from sotbus.comm.session.client import Client
-from sotbus.comm.settings import GUEST
+from sotbus.comm.settings import GUEST, HUB
 from sotbus.config import loader as configuration
 from sotbus.errors import BadRequest, ConfigError, FilingFailed, FolderError
 from sotbus.files import first_line, is_there, read_whole
-from sotbus.machine import installation, system
+from sotbus.machine import installation, mounts, system
 from sotbus.machine.box import host_problem
 from sotbus.package import FOLDER, __version__
 from sotbus.plugin.entry_points import require_installed
@@ -72,6 +72,14 @@ SLOW_LINES = ("import re\n", "    sys.argv[0] = re.sub(r'(-script\\.pyw|\\.exe)?
 def run_init(given: Namespace) -> int:
     if given.rename is not None:
         _rename(given.rename)
+    return initialise()
+
+
+def initialise(*, may_claim: bool = True) -> int:
+    """Create what is missing, and return the exit status.
+
+    :param may_claim: false if the comm folder is another box's, although the config names no hub yet.
+    """
     client = open_client(new_config=True)
     problem = host_problem(client.box.declared_host)
     if problem:
@@ -85,8 +93,10 @@ def run_init(given: Namespace) -> int:
     output.answer(f"folder   {client.folder.root}")
     if warning := client.folder.tighten():
         output.err(output.shown(warning))
-    status = _write_record(client)
-    write_wrappers(client)
+    status = 0
+    if may_claim:
+        status = _write_record(client)
+        write_wrappers(client)
     write_shim(client.environ)
     trim_script(sys.argv[0])
     return status
@@ -157,20 +167,32 @@ def _write_record(client: Client) -> int:
         role = topology.described(own, box.declared_host)
         output.answer(f"record   {folder.manager_record} ({done}{'; ' if role else ''}{role})")
         return 0
-    hint = ""
+    hint = may = ""
     try:
         record = gate.read(folder)
     except OSError as error:
         remedy = gate.mend(topology, GUEST, "inspect the file")
         hint = f"{folder.manager_record} cannot be read: {error.strerror or error}; {remedy}"
     else:
-        if not gate.allows(record, own):
+        if gate.allows(record, own):
+            may = "; this box can file mail directly"
+        elif record and mounts.of_lock(record.manager).own_disk and _is_linked_with_hub(client):
+            may = ", whose node files this box's mail"  # no client of a file server can, so there is nothing to fix
+        else:
             hint = gate.guest_reason(folder, own, record, topology, box)
-    may = "" if hint else "; this box can file mail directly"
     output.answer(f"record   {folder.manager_record} (managed by {topology.hub_name}{may})")
     if hint:
         output.err(f"hint: {output.shown(hint)}")
     return 0
+
+
+def _is_linked_with_hub(client: Client) -> bool:
+    from sotbus.config import peers
+
+    path = peers.peers_file(configuration.config_folder(os.environ), client.box.declared_host)
+    with suppress(ConfigError):  # doctor reports it
+        return any(peer.role == HUB for peer in peers.read(path))
+    return False
 
 
 def _write_config(client: Client) -> None:

@@ -9,7 +9,7 @@ from functools import partial
 from sotbus.cli import output
 from sotbus.cli.context import this_box
 from sotbus.cli.doctor import place_here
-from sotbus.cli.init import run_init
+from sotbus.cli.init import initialise
 from sotbus.cli.watchdog import watchdog
 from sotbus.comm.folder import remove_quietly
 from sotbus.comm.session.autostart import stop_marker, uses_host_node
@@ -18,7 +18,7 @@ from sotbus.doctor.check import FAULT, OK, NotChecked
 from sotbus.doctor.checks.agents import after_upgrade
 from sotbus.doctor.prove import round_trip
 from sotbus.errors import EX_FAILED, SotbusError, UsageError
-from sotbus.link import pool, pool_steps
+from sotbus.link import guest_steps, pool, pool_steps
 from sotbus.machine import system
 from sotbus.setup import agent_steps, kept_host_name, legacy, libraries, node_steps, trial_steps
 from sotbus.setup.control import NodeControl
@@ -61,10 +61,12 @@ def run_setup(given: Namespace) -> int:
         agents = agent_steps.find_agents(plan)
         what = f"create the config file, the comm folder {node.client.folder.root} and ~/.local/bin/sotd, if missing"
         joins_pool = not is_guest and pool_steps.is_guest(node, given.pool)
+        needs_link = not (is_guest or joins_pool) and system.SHARES_FOLDERS
+        hub = guest_steps.find_hub(node, starts_pool=bool(given.pool)) if needs_link else ""
         if is_guest:
             plan.notes.append("This container uses its host's node, so only its agents were set up.")
         elif not joins_pool:
-            plan.add("init", what, _init)
+            plan.add("init", what, partial(_init, may_claim=not hub))
         if has_node := not is_guest and trial_steps.install(plan, node):
             pool_steps.install(plan, node, [agent.name for agent in agents], given.state, given.pool)
         if joins_pool:  # only now does its config name the hub
@@ -72,6 +74,8 @@ def run_setup(given: Namespace) -> int:
         agent_steps.install(plan, record, agents)
         if has_node:
             legacy.remember_old_servers(record)
+            if hub:  # after the steps that save this process's copy of the record
+                guest_steps.install(plan, node, hub, partial(_line, "link"), group="test")
             what = "send a message and a reply through the node, between two temporary sessions"
             plan.add("test", what, partial(_test_node, plan), group="test")  # a failure in a group shows the notes
     if not plan.steps:
@@ -129,8 +133,8 @@ def apply(plan: SetupPlan) -> list[str]:
     return list(dict.fromkeys(failed))
 
 
-def _init() -> str:
-    if run_init(Namespace(rename=None)):
+def _init(*, may_claim: bool = True) -> str:
+    if initialise(may_claim=may_claim):
         raise SotbusError("setup stopped, because 'sotbus init' failed", hint="run 'sotbus doctor'")
     return "done"
 

@@ -26,6 +26,8 @@ OLDER = {
     "knows_via": False,
     "in_pool": False,
     "supplement": "",
+    "lock": "",
+    "folder_owner": "",
 }
 """The values of the facts that older releases do not send."""
 
@@ -50,6 +52,8 @@ class Facts:
     :param knows_via: whether the box's release can link over other transports than the default one.
     :param in_pool: whether the box is a host of a login pool.
     :param supplement: the path of the config's supplement, which linking edits too.
+    :param lock: the box's lock manager for its comm folder.
+    :param folder_owner: if the box cannot file, the host that has set its comm folder up; ``""`` if unknown.
 
     *Errors*: ValueError or BadRequest for an invalid value.
     """
@@ -73,6 +77,8 @@ class Facts:
     knows_via: bool = True
     in_pool: bool = False
     supplement: str = ""
+    lock: str = ""
+    folder_owner: str = ""
 
     def __post_init__(self) -> None:
         peers.split_node_name(self.name, self.user)

@@ -1,4 +1,4 @@
-"""Whether a spoke may declare a comm folder that is not on its local disk to be its own (``[topology] folder``).
+"""The owner of a comm folder that several boxes share, and whether a spoke may become it (``[topology] folder``).
 
 A folder needs one owner, whose node answers for its handles. Boxes that share a home must not all claim it.
 """
@@ -8,12 +8,70 @@ from __future__ import annotations
 import glob
 import os
 from contextlib import suppress
+from typing import NamedTuple
 
+from sotbus.comm.folder import Folder
+from sotbus.comm.lock import gate
 from sotbus.comm.lock.gate import ManagerRecord
-from sotbus.config import loader
+from sotbus.comm.lock.holder import name_in_record
+from sotbus.comm.lock.managers import identity_of
+from sotbus.comm.session.autostart import hosts_set_up
+from sotbus.config import documents, loader
 from sotbus.errors import ConfigError
 from sotbus.machine import mounts
 from sotbus.machine.box import Box
+
+
+class FolderAccess(NamedTuple):
+    """A box's standing in its comm folder, which need not exist yet.
+
+    :param lock: the box's lock manager there.
+    :param can_file: whether the lock record allows that one, or will once the box has written it.
+    :param on_own_disk: whether the folder is on a disk of the box.
+    :param owner: if the box cannot file, the other host of this home that has set the folder up; ``""`` if unknown.
+    """
+
+    lock: str
+    record: ManagerRecord | None
+    can_file: bool
+    on_own_disk: bool
+    owner: str
+
+    @classmethod
+    def of(cls, folder: Folder, box: Box) -> FolderAccess:
+        """*Errors*: OSError."""
+        mount, record = box.mount_of(folder.root), gate.read(folder)
+        lock = gate.own_identity(folder, box) or identity_of(mount, box.machine_id)
+        on_own_disk = mounts.of_lock(lock).own_disk or mounts.of_mount(mount).own_disk
+        if record is None or gate.allows(record, lock) or gate.may_replace(folder, box, record):
+            return cls(lock, record, True, on_own_disk, "")
+        own = loader.host_file(os.environ, box.declared_host)
+        owner = find_owner(os.path.dirname(own), own) or _find_writer(folder, record, box.declared_host)
+        return cls(lock, record, False, on_own_disk, owner)
+
+
+def _find_writer(folder: Folder, record: ManagerRecord, own_host: str) -> str:
+    """Return the other host of this home whose machine ID the lock record has, or ``""``.
+
+    A host's ID is in the config that ``sotbus init`` wrote for it, and in the names of its lock or stamp files.
+    """
+    names = " ".join(glob.glob("*", root_dir=folder.state))
+    for host in hosts_set_up(loader.config_folder(os.environ)) if record.writer else ():
+        with suppress(OSError, ValueError):
+            in_config = record.writer in documents.read(loader.host_file(os.environ, host))
+            if host != own_host and (in_config or f".{name_in_record(host)}.{record.writer}" in names):
+                return host
+    return ""
+
+
+def late_server(host: str, owner: str) -> ConfigError:
+    """Return the error for a file server whose comm folder one of its clients, ``owner``, uses without it."""
+    return ConfigError(
+        f"{host} could not send by handle: the comm folder is on its own disk, whose locks do not exclude those of "
+        f"{owner}, which uses the folder; nothing was changed",
+        hint=f"give {host} a comm folder of its own, or make it the hub: see 'Adding the file server' in the "
+        "manual's lab.md",
+    )
 
 
 def obstacle(box: Box, config: str, config_folder: str, record: ManagerRecord | None, can_file: bool) -> str:

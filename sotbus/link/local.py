@@ -13,7 +13,6 @@ from functools import cached_property, partial
 import tomli
 
 from sotbus.comm.folder import remove_quietly
-from sotbus.comm.lock import gate
 from sotbus.comm.lock.flock import LockTimeoutError
 from sotbus.comm.lock.managers import acquire
 from sotbus.comm.session import autostart
@@ -26,7 +25,7 @@ from sotbus.files import read_whole
 from sotbus.link import config_edit, endpoints, folder_owner, probes, transports
 from sotbus.link.facts import Facts, read_peers
 from sotbus.link.memo import Memo
-from sotbus.machine import NO_NODE, installation, mounts, system, user_manager
+from sotbus.machine import NO_NODE, installation, system, user_manager
 from sotbus.machine.box import Box
 from sotbus.machine.terminals import wait_until
 from sotbus.node.config import read as read_node_setup
@@ -108,14 +107,11 @@ class LocalBox:
 
     def facts(self) -> dict[str, object]:
         config, box, folder = self.node.config, self.node.box, self.node.client.folder
-        identity, record = gate.own_identity(folder, box), gate.read(folder)
-        own = OwnNode.of(config, box.declared_host)
-        on_own_disk = config.own_folder or mounts.of_lock(identity).own_disk
-        can_file = record is None or gate.allows(record, identity)
-        # A folder that does not exist yet has no lock identity.
-        needs_own = not (on_own_disk or mounts.of_mount(box.mount_of(folder.root)).own_disk)
-        configs = loader.config_folder(os.environ)
-        obstacle = folder_owner.obstacle(box, self._config, configs, record, can_file) if needs_own else ""
+        own, access = OwnNode.of(config, box.declared_host), folder_owner.FolderAccess.of(folder, box)
+        on_own_disk, configs = config.own_folder or access.on_own_disk, loader.config_folder(os.environ)
+        obstacle = (
+            "" if on_own_disk else folder_owner.obstacle(box, self._config, configs, access.record, access.can_file)
+        )
         try:
             return Facts(
                 own.user,
@@ -129,8 +125,10 @@ class LocalBox:
                 copy_of=self._common if config.path == self._common else "",
                 is_set_up=self._was_set_up,
                 on_own_disk=on_own_disk,
-                can_file=can_file,
-                needs_own_folder=needs_own,
+                can_file=access.can_file,
+                lock=access.lock,
+                folder_owner=access.owner,
+                needs_own_folder=not on_own_disk,
                 folder_obstacle=obstacle,
                 in_pool=self._in_pool,
                 new_settings="" if self._was_set_up else "\n".join(defaults.describe(defaults.find_missing(self.node))),
@@ -421,6 +419,9 @@ class LocalBox:
     def held_for(self, name: str) -> int:
         """Return the number of messages that this box's node holds for a peer; 0 if the node is not running."""
         return sum(link.held.count for link in self._links() if link.node == name and link.held)
+
+    def is_up(self, name: str) -> bool:
+        return name in self._links_up()
 
     def _links_up(self) -> set[str]:
         return {link.node for link in self._links() if link.up}

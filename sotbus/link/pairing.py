@@ -66,6 +66,9 @@ class Pairing:
         joining = [side for side in (here, there) if not side.facts.hub_entry]
         if not joining:
             self.say(f"{here.facts.name} and {there.facts.name} are already linked through the hub {spoke.hub_host}.")
+            if not self.local.is_up(spoke.hub_entry.name if spoke.hub_entry else ""):
+                steps = " and ".join(planning.way_out(side.facts) for side in (here, there))
+                self.say(f"This box is not connected to it. If it is gone for good, {steps}; then link again.")
             return
         names = " and ".join(side.facts.name for side in joining)
         self.say(f"The hub of {spoke.name} is {spoke.hub_host}; linking {names} with it.")
@@ -104,7 +107,10 @@ class Pairing:
                 f"or on {entry.host} run 'sotbus link {side.facts.user}@{side.facts.host}{flag}'"
                 for side in joining
             )
-            raise SotbusError(f"cannot reach the hub {entry.name} with ssh; nothing was changed", hint="; ".join(steps))
+            raise SotbusError(
+                f"cannot reach the hub {entry.name} with ssh; nothing was changed",
+                hint=f"{'; '.join(steps)}. If {entry.host} is gone for good, {planning.way_out(spoke)}, and link again",
+            )
         if entry.address and endpoints.can_dial(entry.address):
             hub.hosts.append(endpoints.split(entry.address)[0])
         return hub
@@ -186,6 +192,8 @@ class Pairing:
         halves = [(first, changes[0]), (second, changes[1])]
         if reason:
             self.say(f"The nodes will be linked as peers, because {reason}.")
+            if not planning.are_foreign(first.facts, second.facts, options):
+                self._say_how_to_change_hubs(first.facts, second.facts)
         for side, change in halves:
             self._show(report.describe(side.facts, change, side.title))
         self.confirm()
@@ -212,6 +220,13 @@ class Pairing:
         if transport and transport.method.dial and changes[1].entry.view:
             notes.append("- If this box sleeps or travels, link again with --roaming, or bare names fail meanwhile.")
         self._show(notes)
+
+    def _say_how_to_change_hubs(self, spoke: Facts, other: Facts) -> None:
+        if spoke.hub_entry and not self.local.is_up(spoke.hub_entry.name):
+            self.say(
+                f"The hub {spoke.hub_host} is not connected. If it is gone for good, {planning.way_out(spoke)}, undo "
+                f"any link as peers with 'sotbus unlink {other.name}', and link again."
+            )
 
     def _undo(self, *sides: Side) -> None:
         for side in sides:

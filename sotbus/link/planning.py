@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
+from sotbus.comm.lock.mismatch import IF_GONE, RENEWING
 from sotbus.comm.settings import GUEST, HUB, LINKED, PEER
 from sotbus.config.key import is_dotted
 from sotbus.config.key_file import fingerprint
@@ -17,6 +18,7 @@ from sotbus.errors import BadRequest
 from sotbus.link.config_edit import DEFAULT
 from sotbus.link.endpoints import FALLBACK
 from sotbus.link.facts import Change, Facts
+from sotbus.link.folder_owner import late_server
 
 if TYPE_CHECKING:
     from sotbus.link.transports import LinkTransport
@@ -145,7 +147,7 @@ def plan(
     :param routes: by node name, how each box can be reached from the other.
     :param transport: the plugin that carries the link, unless that is the default one.
 
-    *Errors*: BadRequest.
+    *Errors*: BadRequest, ConfigError.
     """
     if not routes:
         raise BadRequest(
@@ -154,6 +156,8 @@ def plan(
             "with --port; give that box's name or IP address with --address",
         )
     hub = None if why_peers(first, second, options) else _choose_hub(first, second, routes, options, same_folder)
+    if hub and not (first.entry_for(second) and second.entry_for(first)):
+        _check_filing(hub, second if hub is first else first, same_folder)
     listener = _choose_listener(first, second, routes, hub)
     is_foreign = are_foreign(first, second, options)
     if is_foreign and transport and not transport.method.between_users:
@@ -249,6 +253,42 @@ def _choose_hub(
     if options.roaming and hub is first:
         raise BadRequest(f"{first.name} owns the shared comm folder, so it must be the hub", hint="omit --roaming")
     return hub
+
+
+def _check_filing(hub: Facts, spoke: Facts, same_folder: bool) -> None:
+    """Check that each box can file mail in its comm folder, or is the guest of a hub that can.
+
+    A box that has the folder on its own disk is never a guest (sot-comm v1, The lock manager).
+
+    *Errors*: BadRequest, ConfigError.
+    """
+    for box, other in ((hub, spoke), (spoke, hub)):
+        owner = other.host if same_folder and other.can_file else box.folder_owner
+        is_late = same_folder and box is spoke and bool(box.lock and other.lock) and box.lock != other.lock
+        if box.on_own_disk and owner and (is_late or not box.can_file):
+            raise late_server(box.host, owner)
+        if box.can_file or (same_folder and box is spoke):
+            continue
+        if not owner:
+            hint = f"make that machine the hub. If it is gone, or was {box.host} before a reinstallation, {RENEWING}"
+        elif hub.hub_host:
+            hint = f"make {owner} the hub: see 'Moving the hub' in the manual's lab.md. {IF_GONE}"
+        else:
+            hint = f"link each of the two boxes with {owner} instead: sotbus link {owner}. {IF_GONE}"
+        raise BadRequest(
+            f"{box.host} could not send by handle: {owner or 'another machine'} has set up its comm folder with other "
+            f"locks, and {'is not' if hub.hub_host else 'would not be'} the hub; nothing was changed",
+            hint=hint,
+        )
+
+
+def way_out(spoke: Facts) -> str:
+    """Return the step that frees a box from its hub without contacting the hub."""
+    if spoke.in_pool:
+        return f"run 'sotbus setup --no-pool' on {spoke.host}"
+    if spoke.hub_entry:
+        return f"run 'sotbus unlink --local {spoke.hub_entry.name}' on {spoke.host}"
+    return f"delete the key 'hub' from [topology] in {spoke.copy_of or spoke.config} on {spoke.host}"
 
 
 def _choose_listener(first: Facts, second: Facts, routes: Mapping[str, DialRoute], hub: Facts | None) -> Facts:

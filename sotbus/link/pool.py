@@ -28,6 +28,7 @@ from sotbus.errors import ConfigError, SotbusError
 from sotbus.label import HUMAN
 from sotbus.link import config_edit, endpoints, planning, probes
 from sotbus.link.facts import write_peers
+from sotbus.link.folder_owner import FolderAccess, late_server
 from sotbus.link.local import LocalBox
 from sotbus.machine.box import Box
 from sotbus.machine.runtime_folder import runtime_folder
@@ -110,7 +111,7 @@ def enrol(node: NodeControl, pool: LoginPool, state: str | None = None) -> list[
     """
     record, host = node.record, node.box.declared_host
     if host != pool.first:
-        _check_guest(node, pool)
+        check_guest(node, pool)
         if record.enrolled or not (record.node or os.path.lexists(loader.host_file(os.environ, host))):
             _copy_config(node, pool, needs_state=not state)
             _copy_variables(node, pool)
@@ -124,13 +125,16 @@ def enrol(node: NodeControl, pool: LoginPool, state: str | None = None) -> list[
     return plan.notes
 
 
-def _check_guest(node: NodeControl, pool: LoginPool) -> None:
+def check_guest(node: NodeControl, pool: LoginPool) -> None:
+    """Check that this host can be a guest of the pool's first host. *Errors*: ConfigError, OSError."""
     host, folder, hub = node.box.declared_host, node.client.folder, node.config.hub or pool.first
     if hub.lower() != pool.first.lower():
         raise ConfigError(
             f"{host} already has the hub {hub}, so it cannot join the pool of {pool.first}",
             hint=f"remove its links with 'sotbus unlink' on {host}, or leave it out of the pattern",
         )
+    if (access := FolderAccess.of(folder, node.box)).on_own_disk and not access.can_file:
+        raise late_server(host, pool.first)
     identity = gate.own_identity(folder, node.box)
     if identity and is_fallback(identity) and gate.allows(gate.read(folder), identity):
         raise ConfigError(
@@ -192,14 +196,15 @@ def _transports(names: Collection[str], host: str) -> list[str]:
 def _choose_state(node: NodeControl, first: loader.Config) -> str:
     """Choose a state folder beside the path that the first host uses, or else where setup would propose one.
 
-    Its name ends with the host, in case the folder above it is shared after all.
+    Its name ends with the host, in case the folder above it is shared after all. An earlier one is kept.
     """
     host, mounts = node.box.declared_host, node.box.mountinfo()
+    earlier = node_steps.find_earlier_state(own_user(first, host), host, mounts)
     if first.node_state:
         path = f"{first.node_state.rstrip('/')}-{host}"
-        if not network_mount(path, mounts) and (os.path.isdir(path) or not why_not_makeable(path)):
+        if not network_mount(path, mounts) and (os.path.isdir(path) or not (earlier or why_not_makeable(path))):
             return path
-    return f"{node_steps.propose_state(own_user(first, host), mounts)}-{host}"
+    return earlier or f"{node_steps.propose_state(own_user(first, host), mounts)}-{host}"
 
 
 def _configured_listen(node: NodeControl) -> str:
@@ -325,8 +330,8 @@ def _stop_following(host: str, nodes: Collection[str]) -> None:
 
 def _delete_setup(host: str, unit: str) -> None:
     folder, record = config_folder(), loader.setup_record(os.environ, host)
-    if unit:
-        systemd.remove(unit)
+    if unit:  # that host may know the home folder by another path
+        systemd.remove(f"{systemd.units_folder(os.environ)}/{os.path.basename(unit)}")
     own, trusted = loader.host_file(os.environ, host), peers.peers_file(folder, host)
     memo = own.removesuffix(".toml") + ".links.json"
     locks = (f"{path}.lock" for path in (trusted, memo))

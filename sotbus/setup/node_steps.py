@@ -231,7 +231,8 @@ def _new_state(plan: SetupPlan, node: NodeControl, environ: Mapping[str, str], w
             "node stop', move that folder to DIR, and run 'sotbus setup --state DIR'."
         )
     elif not node.config.node_state and network_mount(current, mounts):
-        wanted = propose_state(own_user(node.config, node.box.declared_host), mounts)
+        user, host = own_user(node.config, node.box.declared_host), node.box.declared_host
+        wanted = find_earlier_state(user, host, mounts) or propose_state(user, mounts)
         if os.path.dirname(wanted) == STATE_FALLBACK:
             plan.notes.append(
                 f"Your home is on a network mount, so the node keeps its mail in {wanted}. If this system deletes old "
@@ -332,6 +333,19 @@ def propose_state(user: str, mountinfo: str | None) -> str:
         "the home folder is on a network mount, and no local folder is available for the node's state",
         hint="run 'sotbus setup --state DIR' with a folder on a local disk",
     )
+
+
+def find_earlier_state(user: str, host: str, mountinfo: str | None) -> str:
+    """Return the state folder that was proposed for this host before its config was deleted, or ``""``.
+
+    A login pool adds the host to the name, and deletes the config when the host leaves, as when the hub is moved.
+    """
+    with suppress(ConfigError):
+        plain = propose_state(user, mountinfo)
+        for path in (f"{plain}-{host}", plain):
+            if was_last_used_here(path) and os.stat(path).st_uid == os.geteuid():
+                return path
+    return ""
 
 
 def _is_durable(path: str, mountinfo: str | None) -> bool:

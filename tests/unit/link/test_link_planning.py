@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from sotbus.config.peers import Peer
-from sotbus.errors import BadRequest
+from sotbus.errors import BadRequest, SotbusError
 from sotbus.link import planning
 from sotbus.link.facts import Facts
 from sotbus.link.planning import DialRoute, Options
@@ -229,3 +229,61 @@ def test_an_invitation_offers_the_rename_of_a_peer():
 def test_only_a_spoke_with_a_folder_that_nobody_else_owns_claims_it(obstacle, options, owns):
     boxes = (replace(box, needs_own_folder=True, folder_obstacle=obstacle) for box in (DESK, GPU))
     assert [change.own_folder for change in plan(*boxes, **options)] == [owns, False]
+
+
+def on_home(host, lock, recorded=None, owner="", **more):
+    """A box on a shared home whose lock record names ``recorded``."""
+    can_file, on_disk = recorded in (None, lock), lock.startswith("local")
+    fields = {"lock": lock, "can_file": can_file, "on_own_disk": on_disk, "needs_own_folder": not on_disk}
+    return Facts("ann", host, (host * 40)[:40], folder_owner="" if can_file else owner, **fields, **more)
+
+
+SERVER, V4, V3 = "local 1", "nfs4 fs:/home", "none@3"
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "same_folder", "hub"),
+    [
+        (on_home("fs", SERVER), on_home("ws1", V4), True, "fs"),
+        (on_home("ws1", V4, SERVER, "fs"), on_home("fs", SERVER, SERVER), True, "fs"),
+        (on_home("ws1", V4, V4), on_home("old", V3, V4, "ws1"), True, "ws1"),
+        (on_home("old", V3, V3), on_home("ws1", V4, V3, "old"), True, "old"),
+        (on_home("ws2", V4, V4), replace(GPU, hub="gpu"), False, "gpu"),
+        (on_home("old", V3, V3), GPU, False, "gpu"),
+        (on_home("fs", SERVER, SERVER), GPU, False, "gpu"),
+    ],
+)
+def test_a_link_after_which_both_boxes_can_send_by_handle_is_accepted(first, second, same_folder, hub):
+    assert [change.hub for change in plan(first, second, same_folder=same_folder)] == [hub, hub]
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "same_folder", "unable", "remedy"),
+    [
+        (on_home("fs", SERVER, V4, "ws1"), on_home("ws1", V4, V4, hub="ws1"), True, "fs", "Adding the file server"),
+        (on_home("ws1", V4, V4), on_home("fs", SERVER, V4), True, "fs", "Adding the file server"),
+        (on_home("fs", SERVER), on_home("ws1", V4, hub="ws1"), True, "fs", "Adding the file server"),
+        (on_home("fs", SERVER, V4, "ws1"), GPU, False, "fs", "Adding the file server"),
+        (on_home("ws1", V4, SERVER, "fs"), on_home("ws2", V4, SERVER, "fs"), True, "ws2", "sotbus link fs"),
+        (GPU, on_home("ws1", V4, SERVER, "fs"), False, "ws1", "sotbus link fs"),
+        (on_home("old", V3, V4, "ws1"), replace(GPU, hub="gpu"), False, "old", "make ws1 the hub"),
+        (on_home("desk", SERVER, "local 2"), GPU, False, "desk", "Renewing the lock record"),
+    ],
+)
+def test_a_new_link_that_leaves_a_box_unable_to_send_by_handle_is_refused(first, second, same_folder, unable, remedy):
+    with pytest.raises(SotbusError, match=f"^{unable} could not send by handle") as refusal:
+        plan(first, second, same_folder=same_folder)
+    assert remedy in refusal.value.hint
+    assert [change.entry.role for change in plan(first, second, peer=True)] == ["peer", "peer"]
+
+
+def test_an_existing_link_is_renewed_even_if_a_box_cannot_file():
+    desk, gpu = linked(DESK, GPU)
+    assert plan(replace(desk, can_file=False), gpu)[0].hub == "gpu"
+
+
+def test_the_way_out_of_a_lost_hub_depends_on_how_the_box_got_it():
+    desk, _ = linked(DESK, GPU)
+    assert "'sotbus unlink --local ann.gpu' on desk" in planning.way_out(desk)
+    assert "'sotbus setup --no-pool' on desk" in planning.way_out(replace(desk, in_pool=True))
+    assert "/c/config.toml" in planning.way_out(replace(DESK, hub="gpu", copy_of="/c/config.toml"))
