@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from sotbus.comm.folder import fresh_stat
 from sotbus.comm.mailbox import cursor, shown_replies
 from sotbus.comm.mailbox.cursor import Cursor
 from sotbus.comm.mailbox.reader import take_snapshot
@@ -328,9 +329,10 @@ class Changes:
         """
         changed = self._reindex()
         paths = {*filed, *(path for key in changed for path in self._paths[key])}
-        paths.update(self._written(), self._unwatched() if is_full else ())
-        for path in paths & self._readers.keys():
-            size = self._size(path)
+        paths.update(self._written())
+        polled = self._unwatched() if is_full else set()
+        for path in (paths | polled) & self._readers.keys():
+            size = self._size(path, is_polled=path in polled)
             if size != self._sizes.get(path):
                 self._sizes[path] = size
                 changed.update(self._readers[path])
@@ -379,8 +381,10 @@ class Changes:
             folders, self._sweep_at = tuple(self._watches), time.monotonic() + SWEEP_S
         return self._links.union(path for path in (self._readers if folders else ()) if path.startswith(folders))
 
-    def _size(self, path: str) -> int:
+    def _size(self, path: str, *, is_polled: bool) -> int:
         self._links.discard(path)
+        if is_polled and (fresh := fresh_stat(path)):  # stat(2) lags by up to 60 s on NFS, and 20 s on sshfs
+            return fresh.st_size
         try:
             found = os.lstat(path)
             if stat.S_ISLNK(found.st_mode):

@@ -115,10 +115,22 @@ def test_only_the_sessions_with_new_mail_are_reported(client, coherent, monkeypa
     append(inbox("nobody"))
     assert sessions.changed(inbox("h2"), is_full=False) == (["h2", "h3"] if coherent else ["h2"])
     assert sessions.changed() == ([] if coherent else ["h3"])
-    checked, lstat = [], os.lstat
-    monkeypatch.setattr(os, "lstat", lambda path: checked.append(path) or lstat(path))
+    checked, lstat, fresh_stat = set(), os.lstat, changes_module.fresh_stat
+    monkeypatch.setattr(os, "lstat", lambda path: checked.add(path) or lstat(path))
+    monkeypatch.setattr(changes_module, "fresh_stat", lambda path: checked.add(path) or fresh_stat(path))
     assert sessions.changed() == []
     assert len(checked) == (0 if coherent else 50)
+
+
+@pytest.mark.parametrize("coherent", [False], indirect=True)
+def test_another_boxs_mail_is_noticed_although_stat_gives_a_cached_size(client, coherent, monkeypatch):
+    sessions, inbox = Sessions(client, 1), client.folder.inbox("h0")
+    append(inbox)
+    sessions.changed()
+    cached, lstat = os.lstat(inbox), os.lstat
+    monkeypatch.setattr(os, "lstat", lambda path: cached if path == inbox else lstat(path))
+    append(inbox)
+    assert sessions.changed() == ["h0"]
 
 
 def test_a_new_session_finds_the_mail_that_came_before_it_and_an_ended_one_is_forgotten(client, coherent):
