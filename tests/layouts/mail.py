@@ -1,0 +1,154 @@
+"""The matrix's table of kinds of mail. A feature that crosses boxes adds a row to ``MAIL``.
+
+An exchange gets the sender's box, the recipient's box, the target and a unique text. The recipient answers only with
+what it was shown. To share their waits, the exchanges of a batch take turns: each runs to its next ``yield``, and a
+function that they yield is then called once for all of them.
+"""
+
+import json
+import re
+from collections.abc import Callable
+from typing import NamedTuple
+
+from layouts.layouts import Layout
+
+
+def answer(session, asker, text):
+    """Read a message, check its sender, and reply to its ID."""
+    message = session.read(text)
+    assert message.id, f"it arrived without an ID: {message}"
+    assert re.fullmatch(rf"{asker.handle} · \S+@(\w+\.)?{asker.box.name}", message.sender), message
+    session.run("reply", message.id, f"re {text}", says="delivered")
+
+
+def plain(sender, recipient, target, text):
+    sender.terminal.run("send", target, text, says="filed")
+    yield
+    recipient.agent.run("send", recipient.agent.read(text).sender, f"re {text}")
+    yield
+    sender.terminal.read(f"re {text}")
+
+
+def letter(sender, recipient, target, text):
+    """The answer is a new message, to the sender as it was shown."""
+    sender.terminal.run("send", target, text, says="delivered")
+    yield
+    recipient.agent.run("send", recipient.agent.read(text).sender, f"re {text}", says="delivered")
+    yield
+    sender.terminal.read(f"re {text}")
+
+
+def ask(sender, recipient, target, text):
+    asking = sender.terminal.start("ask", target, text)
+    yield
+    try:
+        answer(recipient.terminal if recipient.service in target else recipient.agent, sender.terminal, text)
+    except AssertionError as error:
+        raise AssertionError(f"{error}; ask printed: {asking(None, 0.1)}") from None
+    printed = asking(0, sender.timeout_s)
+    assert f"re {text}" in printed, printed
+
+
+def expect_answer(sender, recipient, target, text):
+    sent = json.loads(sender.agent.run("send", "--json", "--expect", "1h", target, text))
+    yield
+    answer(recipient.terminal, sender.agent, text)
+    yield
+    sender.agent.read(f"re {text}")
+    receipt = sender.agent.run("message", sent["id"])
+    assert "replied" in receipt, receipt
+
+
+def expect_notice(sender, recipient, target, text):
+    sender.agent.run("send", "--expect", "1s", target, text)
+    yield
+    recipient.terminal.read(text)
+    notice = sender.agent.read(text)
+    assert notice.sender.startswith("sotbus@"), notice
+
+
+def wake(sender, recipient, target, text):
+    woken = recipient.agent.sleep()
+    yield
+    try:
+        sender.terminal.run("send", target, text)
+        yield
+    finally:
+        woken()
+    recipient.agent.read(text)
+
+
+def held(sender, recipient, target, text):
+    yield recipient.stop_node
+    result = sender.terminal.run("send", target, text, status=None)
+    yield recipient.start_node
+    assert "held -> " in result, result
+    answer(recipient.agent, sender.terminal, text)
+    yield
+    sender.terminal.read(f"re {text}")
+
+
+def job(sender, recipient, target, text):
+    sender.terminal.run("run", "--to", target, "--", "echo", text)
+    yield
+    notice = recipient.agent.read(text)
+    assert notice.sender.startswith("sotbus@"), notice
+
+
+def person(sender, recipient, target, text):
+    sender.agent.run("send", target, text, says="delivered")
+    inbox = recipient.terminal.run("human")
+    numbers = re.findall(rf"#(\d+) from {sender.agent.handle} .*\n +{text}", inbox)
+    assert len(numbers) == 1, inbox
+    recipient.terminal.run("human", "reply", numbers[0], f"re {text}")
+    yield
+    sender.agent.read(f"re {text}")
+
+
+def not_found(sender, _recipient, target, text):
+    refusal = json.loads(sender.terminal.run("send", "--json", target, text, status=1))
+    assert refusal["error"] == "not_found", refusal
+    yield
+
+
+def all_at_once(_sender, _recipient, _boxes):
+    return 0
+
+
+def by_recipient(_sender, recipient, _boxes):
+    return recipient
+
+
+def one_for_each_recipient(sender, recipient, boxes):
+    return (recipient - sender) % boxes
+
+
+class Mail(NamedTuple):
+    name: str
+    exchange: Callable
+    target: str
+    """A template, in which ``to`` is the recipient's box."""
+    reaches: Callable[[Layout, str, str], bool] = lambda _layout, _sender, _recipient: True
+    """Whether this mail passes between two boxes. If not, the target must be reported as not found."""
+    batch: Callable[[int, int, int], int] = all_at_once
+    """Gives the number of a cell's batch, from those of its two boxes and the number of boxes."""
+
+
+MAIL = (
+    Mail("send-handle", plain, "@{to.agent.handle}"),
+    Mail("send-address", letter, "{to.agent.handle}@{to.name}"),
+    Mail("ask-handle", ask, "@{to.agent.handle}"),
+    Mail("ask-address", ask, "{to.agent.handle}@{to.name}"),
+    Mail("ask-bare-name", ask, "{to.agent.handle}", Layout.sees_handles),
+    Mail("ask-bare-id", ask, "{to.agent.id}", Layout.sees),
+    Mail("ask-id", ask, "{to.agent.id}@{to.name}"),
+    Mail("ask-bare-service", ask, "{to.service}", Layout.sees),
+    Mail("ask-service", ask, "{to.service}@{to.name}"),
+    Mail("expect-answer", expect_answer, "@{to.terminal.handle}"),
+    Mail("expect-notice", expect_notice, "{to.terminal.handle}@{to.name}"),
+    Mail("wake-handle", wake, "@{to.agent.handle}", batch=one_for_each_recipient),
+    Mail("wake-address", wake, "{to.agent.handle}@{to.name}", batch=one_for_each_recipient),
+    Mail("job", job, "{to.agent.handle}@{to.name}"),
+    Mail("person", person, "human@{to.name}", Layout.has_inbox),
+    Mail("held", held, "{to.agent.handle}@{to.name}", batch=by_recipient),
+)

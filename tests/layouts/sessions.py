@@ -1,0 +1,139 @@
+"""A terminal and an agent on each box, as the matrix sees them through the box's driver."""
+
+import json
+import os
+import re
+import select
+import sys
+import time
+import uuid
+from typing import NamedTuple
+
+from support.paths import TESTS
+
+HEADER = re.compile(r"^\[[^]]*?(?:, id (?P<id>\w+)[^]]*)?\] \[(?P<sender>[^]]*)\] ", re.MULTILINE)
+
+COMMAND_S = 150
+"""When a command counts as hung."""
+
+
+class Shown(NamedTuple):
+    """A message as ``poll`` printed it."""
+
+    id: str | None
+    sender: str
+    text: str
+
+
+class Box:
+    """:param shell: the user's shell. Its ``box.popen`` starts the driver."""
+
+    def __init__(self, name, shell, timeout_s):
+        self.name, self.shell, self.timeout_s = name, shell, timeout_s
+        self._driver = shell.box.popen(shell.user, "env", "-C", str(TESTS), sys.executable, "-m", "layouts.driver")
+        self.terminal = Session(self, f"term-{name}", "bash", {})
+        self.agent = Agent(self, f"agent-{name}")
+        self.service = f"service-{name}"
+
+    def open_sessions(self):
+        self.agent.hook("start")
+        self.agent.hook("prompt")
+        self.terminal.run("join", "--name", self.terminal.handle)
+        self.terminal.run("service", "register", self.service)
+
+    def stop_node(self):
+        self.terminal.run("node", "stop")
+
+    def start_node(self):
+        self.terminal.run("node", "restart")
+        self.wait_for_links()
+
+    def wait_for_links(self):
+        deadline, pause_s = time.monotonic() + COMMAND_S, 0.1
+        while True:
+            peers = self.terminal.run("peers", "--json")
+            if {json.loads(line)["state"] for line in peers.splitlines()} == {"up"}:
+                return
+            assert time.monotonic() < deadline, peers
+            time.sleep(pause_s := min(2 * pause_s, 1))
+
+    def request(self, request):
+        self._driver.stdin.write(json.dumps(request).encode() + b"\n")
+        self._driver.stdin.flush()
+        line = b""
+        while not line.endswith(b"\n"):
+            assert select.select([self._driver.stdout], [], [], 2 * COMMAND_S)[0], f"{self.name} hangs: {line}"
+            line += (more := os.read(self._driver.stdout.fileno(), 65536))
+            assert more, f"the driver on {self.name} ended: {line}"
+        assert line.startswith(b"{"), line.decode()
+        return json.loads(line)
+
+    def close(self):
+        self._driver.stdin.close()
+        self._driver.wait(self.timeout_s)
+        self._driver.stdout.close()
+
+
+class Session:
+    def __init__(self, box, handle, program, environ):
+        self.box, self.handle, self._shown = box, handle, []
+        self._identity = {"session": handle, "program": program, "environ": environ}
+
+    def start(self, *words, input=""):
+        """Start ``sotbus WORDS``, and return a function that waits for its exit status and returns its output."""
+        pid = self.box.request(self._identity | {"words": words, "input": input})["pid"]
+
+        def finish(status=0, timeout_s=COMMAND_S):
+            done = self.box.request(self._identity | {"pid": pid, "timeout_s": timeout_s})
+            assert status in (None, done["status"]), f"{self.handle}: sotbus {' '.join(words)}: {done['output']}"
+            return done["output"]
+
+        return finish
+
+    def run(self, *words, status=0, says=None):
+        """:param says: the outcome that a send must print."""
+        output = self.start(*words)(status)
+        assert not says or f"{says} -> " in output, output
+        return output
+
+    def read(self, text):
+        """Poll until a message with this text has been shown, and return it. It must be the only one."""
+        deadline, wait = time.monotonic() + self.box.timeout_s, ()
+        while not (found := [message for message in self._shown if text in message.text]):
+            assert not wait or time.monotonic() < deadline, f"{self.handle} was not shown {text}"
+            output = self.run("poll", *wait, status=None)
+            wait = "--wait", f"{max(deadline - time.monotonic(), 0) + 1:.0f}s"
+            _, *parts = HEADER.split(output)
+            assert parts or "FAILED" not in output, output
+            self._shown += map(Shown, parts[::3], parts[1::3], parts[2::3])
+        assert len(found) == 1, found
+        return found[0]
+
+
+class Agent(Session):
+    """A stand-in for Claude Code, which runs the real hooks. It is in a turn except during :meth:`sleep`."""
+
+    def __init__(self, box, handle):
+        self.id = str(uuid.uuid4())
+        super().__init__(box, handle, "claude", {"SOT_COMM_NAME": handle, "CLAUDE_CODE_SESSION_ID": self.id})
+
+    def _start_hook(self, event):
+        return self.start("hook", event, "--harness", "claude", input=json.dumps({"session_id": self.id}))
+
+    def hook(self, event):
+        return self._start_hook(event)()
+
+    def sleep(self):
+        """End the turn. Return a function that waits for the wake, and begins the next turn."""
+        if self.hook("turn-end"):  # a failed cell has left mail, which would wake it
+            self.run("poll")
+            self.hook("turn-end")
+        watcher = self._start_hook("wait")
+
+        def woken():
+            try:
+                watcher(2, self.box.timeout_s)
+            finally:
+                self.hook("prompt")
+
+        return woken
