@@ -75,6 +75,8 @@ def terminate(box, unit=UNIT):
 def test_the_node_comes_back_unless_the_user_stopped_it(box):
     box.write(f".config/systemd/user/{UNIT}.d/slow.conf", "[Service]\nRestartSec=1h\n")
     assert "systemd user unit" in box.run("sotbus setup --yes")
+    started = pid(box)
+    assert f"up to date (pid {started})" in box.run("sotbus setup --yes")
     for command in (NEEDS_NODE, "sotbus bridge --transport ssh"):
         terminate(box)
         assert box.show("SubState") == "auto-restart"
