@@ -44,11 +44,9 @@ LAYOUTS = (
         steps=(
             ("fs", SETUP),
             ("ws1", "sotbus link fs --yes"),
-            ("ws2", "sotbus link fs --yes"),
-            ("gpu", SETUP),
-            ("gpu", "sotbus link ws1 --yes"),
             ("ws1", SETUP),
-            ("ws2", SETUP),
+            ("ws2", SETUP),  # it links by itself
+            ("gpu", "sotbus link ws1 --yes"),
         ),
     ),
     Layout(
@@ -60,7 +58,8 @@ LAYOUTS = (
             ("ws2", SETUP),
             ("ws2", "sotbus link ws1 --yes"),
             ("ws1", "sotbus link ws3 --yes"),
-            ("fs", r"""printf '[comm]\nhome = "%s"\n' ~/.sot-comm-fs >~/.config/sotbus/fs.toml"""),
+            ("fs", "sotbus link ws1 --yes 2>&1 | grep 'could not send by handle'"),
+            ("fs", r"""printf '[comm]\nhome = "~/.sot-comm-fs"\n' >~/.config/sotbus/fs.toml"""),
             ("fs", "sotbus link ws1 --via ssh --yes"),
         ),
         own_folder=("fs",),
@@ -77,7 +76,6 @@ LAYOUTS = (
         hub="fs",
         steps=(
             ("fs", f"{SETUP} --pool 'fs,ws*'"),
-            ("laptop", SETUP),
             ("laptop", "sotbus link fs --via ssh --roaming --yes"),
         ),
         pool=("fs", "ws1", "ws2"),

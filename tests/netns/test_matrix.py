@@ -1,0 +1,30 @@
+"""Every kind of mail between every two boxes of each layout (tests/layouts), in namespaces."""
+
+import pytest
+from layouts.layouts import LAYOUTS
+from layouts.matrix import Matrix, cells
+from netns.ssh_boxes import Network
+
+pytestmark = [pytest.mark.lab, pytest.mark.usefixtures("tools")]
+
+
+def make_tests(layout):
+    """Make a class, so that the layout is set up once. pytest would interleave the cases of a single test."""
+
+    class Tests:
+        @pytest.fixture(scope="class")
+        @classmethod
+        def matrix(cls, tmp_path_factory):
+            with Network(tmp_path_factory.mktemp(layout.name)) as network:
+                shells = {name: network.shell(name, home=home) for name, home in layout.homes.items()}
+                with Matrix(layout, shells) as matrix:
+                    yield matrix
+
+        @pytest.mark.parametrize("cell", cells(layout), ids=str)
+        def test_mail(self, matrix, cell):
+            matrix.check(cell)
+
+    return Tests
+
+
+globals().update({f"Test_{layout.name}": make_tests(layout) for layout in LAYOUTS})
