@@ -29,6 +29,8 @@ SINGLE = "single"
 
 UPGRADE = "upgrade sotbus on {node}, and run 'sotbus setup' there"
 
+SAME_USER = " --same-user"
+
 NEEDED_FOR = {
     SEND: "mail by address",
     REPLY: "replies",
@@ -232,7 +234,8 @@ def _check_rights(
             verdict.replies &= not stops_replies
             effects = "; ".join(f"'{right}' ({NEEDED_FOR[right]})" for right in missing)
             granted = [*((LIST,) if end.grants is None else end.grants), *missing]
-            remedy = _trust(end.node, other.node, granted, same_user=end.grants is None)
+            more = "" if end.grants is not None else SAME_USER + " --default-route" * (has_several and end is spoke)
+            remedy = _trust(end.node, other.node, granted, more)
             verdict.add(
                 FAULT if stops_replies else WARNING, f"{end.node} does not grant {other.node} {effects}", remedy
             )
@@ -245,10 +248,10 @@ def _check_rights(
         )
 
 
-def _trust(node: str, peer: str, granted: Sequence[str], *, same_user: bool = True) -> str:
-    """Return the step that gives ``peer`` these rights on ``node``."""
+def _trust(node: str, peer: str, granted: Sequence[str], more: str = SAME_USER) -> str:
+    """Return the step that gives ``peer`` these rights on ``node``, with the further options ``more``."""
     allow = ",".join(right for right in RIGHTS if right in granted)
-    return f"on {node}, run 'sotbus keys trust {peer} --allow {allow}{' --same-user' if same_user else ''}'"
+    return f"on {node}, run 'sotbus keys trust {peer} --allow {allow}{more}'"
 
 
 def _transports(contacts: Sequence[BoxContact]) -> str | None:

@@ -257,3 +257,7 @@ def test_a_new_guest_that_cannot_append_gets_the_mail_that_it_got_before_from_an
         assert (texts(worker), texts(boss)) == (["from the hub"], ["from the guest"])
         assert "upgrade sotbus on ann.hub" in refusal(far, "send --json worker@guest forwarded")["hint"]
         assert texts(worker) == []
+        old, *_ = refusal(worker, "doctor --all --json")
+        assert (old["role"], "mail by address" in old["findings"][0]["text"]) == ("hub", True)
+        worker.begin("sotbus doctor")
+        assert "upgrade sotbus on ann.hub" in worker.result()[1]

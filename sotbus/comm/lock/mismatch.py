@@ -143,8 +143,13 @@ def in_container(mount: Mount, box: Box, writer: str) -> str:
     needs_id = not box.machine_id or (mounts.of_mount(mount).own_disk and writer != box.machine_id)
     if not (writer and needs_id and _is_container(mount, box)):
         return ""
-    has = "another machine ID" if box.machine_id else "no machine ID"
-    return f"this seems to be a container, and it has {has}; {FROM_CONTAINER}. {IF_GONE}"
+    if not box.machine_id:
+        return f"this seems to be a container, and it has no machine ID; {FROM_CONTAINER}. {IF_GONE}"
+    host = box.declared_host  # a guest may be shown this
+    return (
+        f"either {host} has a new machine ID, or it is a container with another ID than its host's. For a container, "
+        f"{FROM_CONTAINER}. Otherwise {RENEWING}"
+    )
 
 
 def _is_container(mount: Mount, box: Box) -> bool:

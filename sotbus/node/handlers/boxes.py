@@ -79,19 +79,24 @@ class BoxService:
         return found
 
     async def box(self, _: PeerBox, caller: Caller, __: float) -> BoxReport:
-        """Report on this box. *Errors*: Refused unless the peer has ``same_user`` and the right ``list``."""
-        peer = self._links.peers[caller.name]
-        if not peer.same_user:
-            raise Refused(f"it does not count {peer.name} as a node of the same user", "op_denied")
-        rights.require(peer, LIST)
+        """Report on this box. *Errors*: see :meth:`_admit`."""
+        self._admit(caller)
         report = BoxReport(node=self._router.recipients.node, version=__version__)
         await self._complete(report)
         return report
 
     async def spoke_boxes(self, _: PeerSpokeBoxes, caller: Caller, __: float) -> BoxContacts:
-        """Ask the other spokes, for a spoke that may list them. *Errors*: see :func:`other_spokes`."""
-        spokes = other_spokes(self._links, self._links.peers[caller.name])
+        """Ask the other spokes, for a spoke that may list them. *Errors*: Refused."""
+        spokes = other_spokes(self._links, self._admit(caller))
         return BoxContacts(contacts=await self._contact_all(spokes.values()))
+
+    def _admit(self, caller: Caller) -> Peer:
+        """Return the caller's entry. *Errors*: Refused unless it has ``same_user`` and the right ``list``."""
+        peer = self._links.peers[caller.name]
+        if not peer.same_user:
+            raise Refused(f"it does not count {peer.name} as a node of the same user", "op_denied")
+        rights.require(peer, LIST)
+        return peer
 
     async def _ask_hub(self, hub: str, found: Boxes) -> None:
         """Add the hub's other spokes to ``found``. A hub that cannot ask them may still name them, or have done so."""

@@ -297,7 +297,8 @@ def _of_jobs(request: type[R], method: Handler[JobService, R]) -> Operation[Node
 
 
 def _of_boxes(request: type[R], callers: frozenset[str], method: Handler[BoxService, R]) -> Operation[NodeService, R]:
-    return _own(request, callers, lambda service, *arguments: method(service.boxes, *arguments))
+    """These change nothing and have their own time limits, so a node that has just resumed need not refuse them."""
+    return _own(request, callers, lambda service, *arguments: method(service.boxes, *arguments), math.inf)
 
 
 def _of_peers(

@@ -7,21 +7,18 @@ import signal
 from re import search
 
 import pytest
-from support.federation import TALK
+from support.federation import NFS4, TALK
 from support.world import until
-
-NFS4 = "nfs4 fs:/home rw,vers=4.2,local_lock=none"
 
 
 @pytest.fixture
 def lab(federation):
     fs, ws, gpu = (federation.site(f"ann.{host}") for host in ("fs", "ws", "gpu"))
     fs.more_environ["TEST_MACHINE_ID"] = "f" * 32
-    ws.home, ws.folder = fs.home, fs.folder
-    ws.mountinfo.write_text(f"{ws.mountinfo.read_text()}22 21 0:50 / {fs.home} rw,relatime - {NFS4}\n")
     federation.star(fs, gpu)
     fs.more_config = ""
     federation.star(fs, ws, role="guest")
+    federation.share_folder(fs, {ws: NFS4})
     return fs, ws, gpu
 
 
@@ -36,11 +33,11 @@ def column(found, key):
 
 
 def follow(remedy, sites):
-    """Run the command of a remedy on the node that it names, and wait until that node has read its peers file."""
+    """Run the command of a remedy on the node that it names, and then the step that this command prints."""
     node, command = search(r"on (\S+), run 'sotbus (.*)'", remedy).groups()
     site = next(site for site in sites if site.name == node)
     done = site.command(*shlex.split(command))
-    assert done.returncode == 0, done
+    assert f"kill -HUP {site.process.pid} " in done.stdout, done
     site.process.tell(signal.SIGHUP)
 
 
@@ -54,7 +51,10 @@ def test_every_box_shows_the_same_lab_and_names_one_that_is_down(federation, lab
     assert column(found, "role") == {"fs": "hub", "gpu": "linked", "ws": "guest"}
     assert column(found, "files") == {"fs": "itself", "gpu": "itself", "ws": "hub"}
     assert {(box["status"], box["transport"], box["replies"]) for box in found.values()} == {("ok", "zmq", True)}
-    assert (found["fs"]["lock_manager"], found["ws"]["lock_manager"]) == (f"local {'f' * 32}", "nfs4 fs:/home")
+    assert (found["fs"]["lock_manager"], found["ws"]["lock_manager"]) == (
+        f"local {'f' * 32}",
+        "nfs4 filer.example:/export",
+    )
 
     gpu.process.end()
     fs.until_links(gpu.name, up=False)
@@ -88,6 +88,8 @@ def test_each_missing_right_is_named_with_a_remedy_that_restores_it(federation, 
         (gpu, fs, as_hub | {"allow": TALK}, "fault"),
         (gpu, fs, as_hub | {"default_route": False}, "fault"),
         (gpu, fs, as_hub | {"same_user": False}, "warning"),
+        (gpu, fs, {"role": "hub", "allow": None}, "fault"),
+        (fs, gpu, {"role": "linked", "allow": None}, "fault"),
     ):
         site.trust(other, **entry)
         found = boxes(ws, int(status == "fault"))
@@ -108,6 +110,9 @@ def test_a_frozen_box_and_a_hung_folder_are_told_apart(federation, lab):
     found = boxes(fs, 1)
     assert column(found, "state") == {"fs": "up", "gpu": "down", "ws": "up"}
     assert column(found, "files") == {"fs": "itself", "gpu": None, "ws": "no"}
+    gpu.process.tell(signal.SIGCONT)
+    fs.until_links(up=True)
+    assert boxes(fs, 1)["gpu"]["status"] == "ok"
 
 
 @pytest.mark.slow
