@@ -1,5 +1,7 @@
 """Every kind of mail between every two boxes of each layout (tests/layouts), in namespaces."""
 
+import json
+
 import pytest
 from layouts.layouts import LAYOUTS
 from layouts.matrix import Matrix, cells
@@ -19,6 +21,16 @@ def make_tests(layout):
                 shells = {name: network.shell(name, home=home) for name, home in layout.homes.items()}
                 with Matrix(layout, shells) as matrix:
                     yield matrix
+
+        def test_doctor_lists_every_box_and_finds_nothing(self, matrix):
+            tables = [json.loads(box.terminal.run("doctor", "--all", "--json")) for box in matrix.boxes.values()]
+            assert tables == [tables[0]] * len(tables)
+            assert {row["node"]: (row["status"], row["role"] == "hub", row["replies"]) for row in tables[0]} == {
+                f"ann.{name}": ("ok", name == layout.hub, True) for name in layout.homes
+            }
+            for box in matrix.boxes.values():
+                checks = json.loads(box.terminal.run("doctor", "--json", status=None))
+                assert [check for check in checks if check["remedy"]] == [], box.name
 
         @pytest.mark.parametrize("cell", cells(layout), ids=str)
         def test_mail(self, matrix, cell):
