@@ -22,6 +22,12 @@ def lab_tools() -> None:
 
 
 @pytest.fixture(scope="session")
+def site_tools(lab_tools: None) -> None:
+    require_tool("sshd", "openssh-server")
+    require_tool("ssh", "openssh-client")
+
+
+@pytest.fixture(scope="session")
 def booted_lab(lab_tools: None) -> Iterator[Lab]:
     """One guest for each pytest worker; tests take `lab`."""
     with Lab() as lab:

@@ -65,9 +65,12 @@ class GuestProcess:
                 offset += pipe.write(data)
                 pipe.flush()
 
-    def communicate(self, timeout=60):
+    def wait(self, timeout):
+        return self.job.wait(timeout)
+
+    def communicate(self, timeout):
         self.stdin.close()
-        self.job.wait(timeout)
+        self.wait(timeout)
         with self.stdout:
             return self.stdout.read(), None
 
