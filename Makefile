@@ -12,7 +12,7 @@ KILL_TESTS := tests/faults/test_kill.py $(wildcard tests/faults/test_kill_*.py)
 
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: demo test slow compat faults kills other-faults lab slurm macos soak harness bench bench-tiny spec-map versions docs plugin-index pictures lint types clean
+.PHONY: demo test slow compat faults kills other-faults lab lab-slow slurm macos soak harness bench bench-tiny spec-map versions docs plugin-index pictures lint types clean
 
 demo: $(VENV)/.run        ## sessions ask, wake and reply, on one node and across two; a job wakes its session
 	@$(BIN)/python demo/demo.py
@@ -36,6 +36,9 @@ other-faults: $(VENV)/.dev  ## the remaining fault tests, in one process
 
 lab: $(VENV)/.dev         ## many boxes in a guest kernel
 	$(PYTEST) -m "lab and not slow" -q -n 2 --dist loadfile tests/lab tests/netns tests/faults tests/soak
+
+lab-slow: $(VENV)/.dev    ## the lab's long runs, such as seven boxes with each kind of hub; ONLY=hub-fs selects by name
+	$(PYTEST) -m "lab and slow" -q -n 2 --dist loadgroup $(ONLY:%=-k %) tests/lab tests/netns tests/faults
 
 slurm: $(VENV)/.dev       ## jobs on real Slurm, in private namespaces; it mostly waits
 	$(PYTEST) -q -n 3 --dist loadfile tests/slurm
