@@ -15,6 +15,7 @@ from sotbus.comm.lock import gate
 from sotbus.comm.lock.gate import ManagerRecord
 from sotbus.comm.lock.holder import name_in_record
 from sotbus.comm.lock.managers import identity_of
+from sotbus.comm.lock.mismatch import IF_GONE, RENEWING
 from sotbus.comm.session.autostart import hosts_set_up
 from sotbus.config import documents, loader
 from sotbus.errors import ConfigError
@@ -71,6 +72,25 @@ def late_server(host: str, owner: str) -> ConfigError:
         f"{owner}, which uses the folder; nothing was changed",
         hint=f"give {host} a comm folder of its own, or make it the hub: see 'Adding the file server' in the "
         "manual's lab.md",
+    )
+
+
+def other_locks(host: str, owner: str, *, has_hub: bool) -> ConfigError:
+    """Return the error for a box that cannot append to its comm folder, and whose hub could not either.
+
+    :param owner: the host that has set the folder up, or ``""`` if it is unknown.
+    :param has_hub: whether the hub is one already.
+    """
+    if not owner:
+        hint = f"make that machine the hub. If it is gone, or was {host} before a reinstallation, {RENEWING}"
+    elif has_hub:
+        hint = f"make {owner} the hub: see 'Moving the hub' in the manual's lab.md. {IF_GONE}"
+    else:
+        hint = f"link each of the two boxes with {owner} instead: sotbus link {owner}. {IF_GONE}"
+    return ConfigError(
+        f"{host} could not send by handle: {owner or 'another machine'} has set up its comm folder with other locks, "
+        f"and {'is not' if has_hub else 'would not be'} the hub; nothing was changed",
+        hint=hint,
     )
 
 

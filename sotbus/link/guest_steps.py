@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 from contextlib import ExitStack, closing
 from functools import partial
 
 from sotbus.comm.lock.mismatch import IF_GONE
+from sotbus.comm.session.autostart import hosts_set_up
+from sotbus.config import loader
 from sotbus.errors import ConfigError, SotbusError
 from sotbus.link import probes
-from sotbus.link.folder_owner import FolderAccess, late_server
+from sotbus.link.folder_owner import FolderAccess, late_server, other_locks
 from sotbus.link.local import LocalBox
 from sotbus.link.pairing import Pairing
 from sotbus.link.planning import Options
@@ -36,7 +39,19 @@ def find_hub(node: NodeControl, *, starts_pool: bool) -> str:
             f"{access.owner} owns the comm folder, so it must be the pool's first host",
             hint=f"run this command on {access.owner}, with a pattern that matches it. {IF_GONE}",
         )
+    if access.owner and _has_hub_elsewhere(access.owner):
+        raise other_locks(host, access.owner, has_hub=True)
     return access.owner
+
+
+def _has_hub_elsewhere(owner: str) -> bool:
+    """Return whether a host of this home has a hub that does not share the home."""
+    path = loader.host_file(os.environ, owner)
+    try:
+        hub = loader.load(path, None, loader.supplement_file(os.environ, owner, path)).hub or owner
+    except ConfigError:  # linking reports it
+        return False
+    return hub.lower() not in map(str.lower, (owner, *hosts_set_up(os.path.dirname(path))))
 
 
 def install(plan: SetupPlan, node: NodeControl, hub: str, say: Callable[[str], None], group: str) -> None:

@@ -9,7 +9,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
-from sotbus.comm.lock.mismatch import IF_GONE, RENEWING
 from sotbus.comm.settings import GUEST, HUB, LINKED, PEER
 from sotbus.config.key import is_dotted
 from sotbus.config.key_file import fingerprint
@@ -18,7 +17,7 @@ from sotbus.errors import BadRequest
 from sotbus.link.config_edit import DEFAULT
 from sotbus.link.endpoints import FALLBACK
 from sotbus.link.facts import Change, Facts
-from sotbus.link.folder_owner import late_server
+from sotbus.link.folder_owner import late_server, other_locks
 
 if TYPE_CHECKING:
     from sotbus.link.transports import LinkTransport
@@ -260,26 +259,15 @@ def _check_filing(hub: Facts, spoke: Facts, same_folder: bool) -> None:
 
     A box that has the folder on its own disk is never a guest (sot-comm v1, The lock manager).
 
-    *Errors*: BadRequest, ConfigError.
+    *Errors*: ConfigError.
     """
     for box, other in ((hub, spoke), (spoke, hub)):
         owner = other.host if same_folder and other.can_file else box.folder_owner
         is_late = same_folder and box is spoke and bool(box.lock and other.lock) and box.lock != other.lock
         if box.on_own_disk and owner and (is_late or not box.can_file):
             raise late_server(box.host, owner)
-        if box.can_file or (same_folder and box is spoke):
-            continue
-        if not owner:
-            hint = f"make that machine the hub. If it is gone, or was {box.host} before a reinstallation, {RENEWING}"
-        elif hub.hub_host:
-            hint = f"make {owner} the hub: see 'Moving the hub' in the manual's lab.md. {IF_GONE}"
-        else:
-            hint = f"link each of the two boxes with {owner} instead: sotbus link {owner}. {IF_GONE}"
-        raise BadRequest(
-            f"{box.host} could not send by handle: {owner or 'another machine'} has set up its comm folder with other "
-            f"locks, and {'is not' if hub.hub_host else 'would not be'} the hub; nothing was changed",
-            hint=hint,
-        )
+        if not (box.can_file or (same_folder and box is spoke)):
+            raise other_locks(box.host, owner, has_hub=bool(hub.hub_host))
 
 
 def way_out(spoke: Facts) -> str:

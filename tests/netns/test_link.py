@@ -283,6 +283,10 @@ def test_one_spoke_on_a_home_that_the_hub_does_not_share_owns_the_folder(network
     assert 'folder = "own"' in gpu.run("sotbus link desk --yes")
     assert "gpu owns it" in lab.run("sotbus link desk --yes")
     assert [load_config(shell.config).own_folder for shell in (desk, gpu, lab)] == [False, True, False]
+    old, before = network.shell("old", home="nfs3"), gpu.files()
+    for command in ("setup", "link desk"):
+        assert "make gpu the hub" in old.run(f"sotbus {command} --yes", 1)
+    assert gpu.files() == before
     exchange_mail(desk, gpu, "{host}")
     gpu.run("sotbus unlink desk --yes")
     assert not load_config(gpu.config).own_folder
