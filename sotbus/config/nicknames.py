@@ -6,9 +6,11 @@ Stored lines keep canonical names, so changing a nickname never misattributes ol
 from __future__ import annotations
 
 import os
+import stat
 
 from sotbus.config.loader import config_folder, peers_file
 from sotbus.errors import ConfigError
+from sotbus.files import read_whole
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -41,10 +43,10 @@ class Nicknames:
         try:
             found = os.stat(self._path)
             if self._version != (version := (found.st_ino, found.st_mtime_ns)):
-                from sotbus.config import peers  # slow to import, and most boxes have no such file
-
                 self._version, self._by_node = version, {}
-                if b"nickname" in peers.read_bytes(self._path):
+                if stat.S_ISREG(found.st_mode) and b"nickname" in read_whole(self._path):
+                    from sotbus.config import peers  # slow to import, and most boxes have no nicknames
+
                     self._by_node = {peer.name: peer.nickname for peer in peers.read(self._path) if peer.nickname}
         except (OSError, ConfigError):
             return {}

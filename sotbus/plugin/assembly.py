@@ -50,10 +50,8 @@ def assemble(
     topology = Topology.of(environ, config.hub, config.own_folder).at(folder.root, box)
 
     def has_others() -> bool:
-        from sotbus.config.peers import peers_file
-
         folder = configuration.config_folder(environ)
-        return topology.configured or os.path.lexists(peers_file(folder, box.declared_host))
+        return topology.configured or os.path.lexists(configuration.peers_file(folder, box.declared_host))
 
     def reread() -> None:
         if configuration.find(environ, box.declared_host) != config.path:

@@ -98,6 +98,7 @@ def cold(desk: Desk) -> Cold:
     (desk.nodes.base / ".cache").mkdir(exist_ok=True)
     (desk.nodes.config / "sotbus").mkdir(parents=True, exist_ok=True)
     (desk.nodes.config / "sotbus/vm.toml").write_text("[node]\nautostart = true\n")
+    (desk.nodes.config / "sotbus/vm.peers.toml").write_text("# Every linked box has this file.\n")
     session = desk.claude(conversation(1), lost=["wait"])
     session.begin_turn()
     return Cold(session)
@@ -131,6 +132,8 @@ def test_the_commands_of_a_conversation_import_nothing_slow(desk: Desk, cold: Co
     run("ack", message_id)
     run("status", "working", "on it", expect="[working]")
     run("recipients", expect="sender")
+    unlisted = cold.run("send", "@elsewhere", TEXT, under=("sh", "-c", '! "$@"', "sh"))[1]
+    assert "sotbus.config.peers" not in unlisted
     assert cold.run("list")[1] & SLOW <= {"zlib", "datetime"}
 
 
