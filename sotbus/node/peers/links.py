@@ -92,6 +92,7 @@ class Links:
 
     def __init__(self, deliveries: Mapping[str, Delivery], peers: Iterable[Peer], here: str = "") -> None:
         self.deliveries = deliveries
+        self.here = here
         self.names = NameCheck(here)
         self.offer_s = Settings().inbox_lock_wait_s + OFFER_MORE_S
         self.clients: dict[str, SocketLink] = {}

@@ -107,8 +107,9 @@ def other_spokes(links: Links, caller: Peer) -> dict[str, Peer]:
     rights.require(caller, LIST)
     rights.require(caller, FORWARD)
     spokes = {name: peer for name, peer in sorted(links.peers.items()) if peer.role in (LINKED, GUEST)}
-    if spokes.pop(caller.name, None) is None:
-        raise Refused(f"it does not count {caller.name} as a spoke", "op_denied")
+    may_be_own = caller.same_user or links.here.startswith(f"{caller.user}.")
+    if spokes.pop(caller.name, None) is None or not may_be_own:  # another user must not learn whether there are any
+        raise Refused(f"it does not count {caller.name} as a spoke of the same user", "op_denied")
     others = {name: peer for name, peer in spokes.items() if peer.same_user or peer.user == caller.user}
     if others and not caller.same_user:
         remedy = f"if both boxes are yours, run 'sotbus keys trust {caller.name} --same-user' there"
