@@ -12,7 +12,7 @@ HOMES = {"fs": "server", "ws1": "nfs4", "ws2": "nfs4", "ws3": "nfs4", "old": "nf
 
 EXPORT = "/run/export"
 
-SENDING = "until [ -e stop ]; do sotbus send @trainer again || echo FAILED; sleep 0.2; done"
+SENDING = "until [ -e stop ]; do sotbus send @trainer again || echo FAILED; sleep 0.5; done"
 
 
 class Lab(dict):
