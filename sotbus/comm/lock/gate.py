@@ -356,7 +356,7 @@ def _hub_reason(folder: Folder, box: Box, own: str | None, record: ManagerRecord
         if hint == MOUNT_ALIKE:  # this box might not be the hub, and only the hub may delete the record
             return f"{MOUNT_ALIKE}. If it belongs to this box: {reason}"
         if hint:
-            return f"{_differs(own, record)}: {hint}"
+            return f"{reason}. Here, {hint}"
     return reason
 
 

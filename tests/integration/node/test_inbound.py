@@ -24,7 +24,7 @@ def test_a_guests_node_keeps_the_record_and_reports_its_route_to_the_hub(nodes: 
         answer = wire.greet().ask("comm.file", MESSAGE | {"to": "far"})
     assert answer["code"] == "file_failed"
     assert "has no link to it" in answer["error"]
-    assert "sotbus keys trust" in answer["hint"]
+    assert "sotbus link HUB" in answer["hint"]
     assert not os.path.exists(nodes.folder.manager_record)
     assert nodes.lines("far") == []
     assert node.end() == 0

@@ -206,10 +206,8 @@ def test_the_second_box_of_one_folder_is_refused_with_the_recovery(folder: Folde
     with pytest.raises(FilingFailed) as caught:
         writer_manager(folder.folder, folder.world.box("far", OTHER), NO_TOPOLOGY)
     assert str(caught.value) == CANNOT
-    assert caught.value.hint == (
-        "if the folder belongs to another machine, mount it here as that machine does (same server name, export and "
-        f"options). If it belongs to this box: {foreign(folder, LOCAL, f'machine {MACHINE}', f'local {OTHER}')}"
-    )
+    recovery = foreign(folder, LOCAL, f"machine {MACHINE}", f"local {OTHER}")
+    assert caught.value.hint.startswith(f"{recovery}. Here, the folder is on the disk of far, so far has a new machine")
     assert folder.path.read_text() == f"{LOCAL}\n{MACHINE}\n"
 
 

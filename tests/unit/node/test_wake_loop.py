@@ -120,7 +120,7 @@ class Session:
 
 
 def filed_for(mailbox):
-    return SimpleNamespace(node="", kind="handle", mailbox=mailbox)
+    return SimpleNamespace(is_local=True, kind="handle", mailbox=mailbox)
 
 
 async def at_once(work: Callable[[], T], _: trio.CapacityLimiter) -> T:
