@@ -27,7 +27,7 @@ from sotbus.comm.settings import GUEST, HUB
 from sotbus.config import loader as configuration
 from sotbus.errors import BadRequest, ConfigError, FilingFailed, FolderError
 from sotbus.files import first_line, is_there, read_whole
-from sotbus.machine import installation, mounts, system
+from sotbus.machine import installation, system
 from sotbus.machine.box import host_problem
 from sotbus.package import FOLDER, __version__
 from sotbus.plugin.entry_points import require_installed
@@ -176,8 +176,8 @@ def _write_record(client: Client) -> int:
     else:
         if gate.allows(record, own):
             may = "; this box can file mail directly"
-        elif record and mounts.of_lock(record.manager).own_disk and _is_linked_with_hub(client):
-            may = ", whose node files this box's mail"  # no client of a file server can, so there is nothing to fix
+        elif record and _is_linked_with_hub(client):
+            may = ", whose node files this box's mail"
         else:
             hint = gate.guest_reason(folder, own, record, topology, box)
     output.answer(f"record   {folder.manager_record} (managed by {topology.hub_name}{may})")

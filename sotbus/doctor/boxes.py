@@ -111,6 +111,8 @@ def _check_as_spoke(here: BoxVerdict, boxes: Boxes, hub: BoxContact, has_several
     here.transport = hub.transport or None
     if hub.outcome == DOWN:
         here.replies = False
+        lost = "file mail for handles or reach other boxes" if own.relies_on_hub else "reach other boxes"
+        here.add(WARNING, f"it cannot {lost} while its hub is down", f"see {hub.node}")
         if own.relies_on_hub:
             here.files = NOT_AT_ALL
             return

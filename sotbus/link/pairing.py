@@ -64,12 +64,14 @@ class Pairing:
             self._pair(here, there, options, way)
             return
         joining = [side for side in (here, there) if not side.facts.hub_entry]
-        if not joining:
-            self.say(f"{here.facts.name} and {there.facts.name} are already linked through the hub {spoke.hub_host}.")
-            if not self.local.is_up(spoke.hub_entry.name if spoke.hub_entry else ""):
-                steps = " and ".join(planning.way_out(side.facts) for side in (here, there))
-                self.say(f"This box is not connected to it. If it is gone for good, {steps}; then link again.")
-            return
+        if not joining and (entry := here.facts.hub_entry):
+            is_up = self.local.is_up(entry.name)
+            if is_up or here.facts.in_pool:
+                self.say(f"{here.facts.name} and {there.facts.name} are already linked through the hub {entry.host}.")
+                if not is_up:
+                    self.say(f"This box is not connected to it; run 'sotbus doctor'. {_if_gone(entry, here.facts)}.")
+                return
+            spoke, joining = there.facts, [here]  # the hub may have unlinked this box while it was off
         names = " and ".join(side.facts.name for side in joining)
         self.say(f"The hub of {spoke.name} is {spoke.hub_host}; linking {names} with it.")
         hub = self._reach_hub(spoke, joining, way, options)
@@ -107,9 +109,10 @@ class Pairing:
                 f"or on {entry.host} run 'sotbus link {side.facts.user}@{side.facts.host}{flag}'"
                 for side in joining
             )
+            linked = (side.facts for side in joining if side.facts.hub_entry)
             raise SotbusError(
                 f"cannot reach the hub {entry.name} with ssh; nothing was changed",
-                hint=f"{'; '.join(steps)}. If {entry.host} is gone for good, {planning.way_out(spoke)}, and link again",
+                hint=f"{'; '.join(steps)}. {_if_gone(entry, spoke, *linked)}",
             )
         if entry.address and endpoints.can_dial(entry.address):
             hub.hosts.append(endpoints.split(entry.address)[0])
@@ -350,6 +353,11 @@ class Pairing:
         if not (entry.public_key or entry.via):  # known by a certificate, which the transport's servers check
             self.say(f"The servers still accept the certificate of {entry.name}.")
             self.say("To revoke it, reload them with the output of 'sotbus config server'.")
+
+
+def _if_gone(hub: Peer, *spokes: Facts) -> str:
+    """Say how these boxes leave a hub that no longer exists."""
+    return f"If {hub.host} is gone for good, {' and '.join(map(planning.way_out, spokes))}, and link again"
 
 
 def _restart_warnings(halves: Sequence[tuple[Side, Change]], transport: LinkTransport | None) -> Iterator[str]:

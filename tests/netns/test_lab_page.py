@@ -86,6 +86,8 @@ def test_the_lab_is_set_up_and_changed_as_the_page_says(network):
     for name in ("ws1", "ws2", "ws3", "old", "gpu1", "gpu2"):
         lab[name].run(f"export PATH=$PATH:/opt/{name}")  # no reason to restart the other nodes
     assert len(list(transcript(f"```console\n{console_blocks('The shortest way')[0]}```"))) <= 10
+    lab["ws3"].run("(umask 77; mkdir -p ~/.sot-comm/state)")
+    lab["ws3"].run("printf 'pid:[1]' >~/.sot-comm/state/node.ws3")  # its earlier node, in another PID namespace
     lab.follow("The shortest way")
     hub_pid, boxes = lab.pid("fs"), set(lab)
 
@@ -119,6 +121,7 @@ def test_the_lab_is_set_up_and_changed_as_the_page_says(network):
     lab.follow("Moving the hub")
     assert {name: lab[name].run("ls -d /var/tmp/sotbus-state*") for name in states} == states
     before = lab["fs"].files()
+    assert "must keep the record" in lab["fs"].run("sotbus send --from script @eval text", 1)
     lab.follow("Adding the file server", slice(1), status=1)
     assert "Adding the file server" in lab["fs"].run("sotbus setup --yes --pool 'fs,ws[1-2],old'", 1)
     assert lab["fs"].files() == before
@@ -144,5 +147,11 @@ def test_setup_on_a_client_links_it_with_the_file_server_and_a_lost_hub_can_be_l
     assert "Linked ann.ws1 and ann.fs" in ws1.run("sotbus setup --yes")
     lab.pass_mail("linked", "ws1", "fs")
 
+    gpu1.run("sotbus link fs --yes")
+    fs.run("sotbus unlink --local gpu1 --yes")
+    wait_until(lambda: '"up": true' not in gpu1.run("sotbus node --json"), "the end of the link")
+    assert "Linked ann.gpu1 and ann.fs" in gpu1.run("sotbus link ws1 --yes")
+
+    network.box("gpu2")
     fs.box.filter("tcp dport 22 reject with tcp reset")
-    assert "gone for good, run 'sotbus unlink --local ann.fs' on ws1" in ws1.run("sotbus link gpu1 --yes", 1)
+    assert "gone for good, run 'sotbus unlink --local ann.fs' on ws1" in ws1.run("sotbus link gpu2 --yes", 1)

@@ -46,6 +46,12 @@ MOUNT_ALIKE = (
 It is given if no hub is configured, because a file server may then be taking the folder from its own clients.
 """
 
+AS_FILE_SERVER = (
+    "if other boxes use the folder, this box is their file server and must keep the record: see 'Adding the file "
+    "server' in the manual's lab.md"
+)
+"""The advice instead of ``MOUNT_ALIKE`` for a machine that has the folder on its own disk."""
+
 RECENT_S = 0.2
 """How long :class:`WriterGate` reuses its result unchecked, in seconds: a tenth of the inbox lock's timeout."""
 
@@ -195,7 +201,9 @@ def refusal_hint(folder: Folder, box: Box, own: str | None, record: ManagerRecor
 
     if explain(folder, box, own, record, topology):
         return ""
-    return mismatch.changed_machine_id(folder, box, own, record.manager) or ("" if topology.configured else MOUNT_ALIKE)
+    if cause := mismatch.changed_machine_id(folder, box, own, record.manager):
+        return cause
+    return "" if topology.configured else AS_FILE_SERVER if mounts.of_lock(own).own_disk else MOUNT_ALIKE
 
 
 def refusal(
@@ -353,8 +361,8 @@ def _hub_reason(folder: Folder, box: Box, own: str | None, record: ManagerRecord
         if box.machine_id and record.writer == box.machine_id:
             return reason + "; or run 'sotbus init'"
         hint = refusal_hint(folder, box, own, record, topology)
-        if hint == MOUNT_ALIKE:  # this box might not be the hub, and only the hub may delete the record
-            return f"{MOUNT_ALIKE}. If it belongs to this box: {reason}"
+        if hint in (MOUNT_ALIKE, AS_FILE_SERVER):  # this box might not be the hub, which alone may delete the record
+            return f"{hint}. Otherwise: {reason}"
         if hint:
             return f"{reason}. Here, {hint}"
     return reason

@@ -280,12 +280,18 @@ def uses_host_node(client: Client) -> bool:
     """Check whether the caller is in a container whose node runs outside it, and is managed there.
 
     A restarted container that has a node of its own does not count, although that node last ran in another namespace.
+    Nor does a host of a login pool that has yet to enrol again.
     """
     from sotbus.comm.session import node_presence
 
     path = client.settings.setup_record
+
+    def has_own_node() -> bool:
+        pool = _read_pool(path) if path else None
+        return bool(path and read_record(path).get("node")) or (pool is not None and is_in(pool, client))
+
     try:
-        return node_presence.is_contained(client) and (is_up(client) or not (path and read_record(path).get("node")))
+        return node_presence.is_contained(client) and (is_up(client) or not has_own_node())
     except RECORD_ERRORS:
         return False
 

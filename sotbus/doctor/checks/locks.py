@@ -13,7 +13,7 @@ from contextlib import suppress
 from sotbus.comm.lock import declared, gate, mismatch
 from sotbus.comm.lock.holder import ALIVE, DEAD, Holder, check_holder, own_record, parse, read_first_line
 from sotbus.comm.lock.managers import NONE, fresh_read_doubt, is_fallback
-from sotbus.comm.settings import GUEST
+from sotbus.comm.settings import GUEST, HUB
 from sotbus.doctor.check import Check, NotChecked, fault, ok
 from sotbus.doctor.checks import node as node_checks
 from sotbus.doctor.place import Place
@@ -26,11 +26,6 @@ LONG_S = 60
 FIX_CONFIG = "fix the config first; it may name the folder's hub (see config)"
 FIX_MOUNT = "fix the lock manager first; this box's role depends on it (see lock-manager)"
 """Remedies for a bad ``inbox-lock-manager`` file when doctor cannot tell whether this box owns the comm folder."""
-
-AS_FILE_SERVER = (
-    "it is the file server of the boxes that do, whose locks do not exclude its own: keep the record, and use sotbus "
-    "here only with another folder ([comm] home)"
-)
 
 TRIES = 3
 """Number of attempts to read the registry lock if its holder keeps changing."""
@@ -114,6 +109,8 @@ def record_manager(place: Place) -> Check:
         if way:
             text = f"the record names {found.manager}, so this box cannot file mail directly"
             return node_checks.hub_obstacle(place, text) or ok(f"{text}; its mail goes {way}{place.role_described}")
+        if any(peer.role == HUB for peer in place.peers):
+            return fault(f"{differs}, so its mail goes through its hub", problem.remedy)
         remedy = gate.guest_remedy(place.folder, found, place.topology, place.box)
         return fault(differs, f"{remedy}; or forward mail through this box's node: {problem.remedy}")
     if cause := _explain(place):
@@ -129,8 +126,9 @@ def record_manager(place: Place) -> Check:
     renewal = _remedy(place, f"stop every daemon that uses the folder, rm {shlex.quote(place.folder.manager_record)}")
     if place.topology.configured:
         return fault(differs, renewal)
-    otherwise = AS_FILE_SERVER if mounts.of_lock(own).own_disk else "mount it the same way as that machine"
-    return fault(differs, f"if this box owns the folder: {renewal}; otherwise {otherwise}")
+    if mounts.of_lock(own).own_disk:
+        return fault(differs, f"{gate.AS_FILE_SERVER}. Otherwise {renewal}")
+    return fault(differs, f"if this box owns the folder: {renewal}; otherwise mount it the same way as that machine")
 
 
 def machine_id_remedy(place: Place) -> str:

@@ -168,7 +168,9 @@ def _refusal(to: str, results: Sequence[Offered]) -> SotbusError:
             return Busy(f"{outcome.node} was not asked: {outcome.words}")
     unknown = f"no box knows that handle: {to}"
     if not_sent:
-        unknown += f" (no link is up to {', '.join(sorted(outcome.node for outcome in not_sent))})"
+        down = ", ".join(sorted(outcome.node for outcome in not_sent))
+        hint = f"if it runs there, send to {to}@BOX instead; such mail can wait for the box"
+        return NotHere(f"{unknown} (no link is up to {down})", hint=hint)
     return NotHere(unknown)
 
 

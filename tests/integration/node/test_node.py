@@ -228,7 +228,7 @@ def test_serve_check_reports_each_fault(nodes: NodeWorld) -> None:
     assert checked.returncode == 1
     assert faults(checked) == ["socket", "state"]
     assert "record     WARNING: " in checked.stdout, "a start serves all the same, and its filings are FAILED"
-    assert "hint: if the folder belongs to another machine, mount it here as that machine does" in checked.stdout
+    assert "hint: if other boxes use the folder, this box is their file server" in checked.stdout
     assert f"chmod 700 {state}" in checked.stdout
     assert f"hint: chmod 700 {nodes.socket.parent}\n" in checked.stdout
     assert checked.stderr == ""

@@ -211,6 +211,15 @@ def test_the_second_box_of_one_folder_is_refused_with_the_recovery(folder: Folde
     assert folder.path.read_text() == f"{LOCAL}\n{MACHINE}\n"
 
 
+def test_a_file_server_is_told_to_keep_the_record_of_its_clients(folder: Folder) -> None:
+    folder.path.write_text(f"{NFS}\n{OTHER}\n")
+    with pytest.raises(FilingFailed) as caught:
+        writer_manager(folder.folder, folder.world.box(), NO_TOPOLOGY)
+    advice, _, recovery = caught.value.hint.partition(". Otherwise: ")
+    assert "is their file server and must keep the record" in advice
+    assert recovery == foreign(folder, NFS, f"machine {OTHER}", LOCAL)
+
+
 @pytest.mark.spec("S63", "S66")
 def test_a_stand_in_does_not_replace_its_machines_record_after_a_remount(folder: Folder) -> None:
     writer_manager(folder.folder, folder.world.box(), NO_TOPOLOGY)

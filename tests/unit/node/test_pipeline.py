@@ -350,6 +350,7 @@ async def test_a_box_that_does_not_answer_an_offer_is_named_after_the_lock_wait_
 async def test_boxes_that_should_hold_a_link_and_hold_none_are_named(listed: View) -> None:
     answer = await offered(listed, DOWN, UNKNOWN, DOWN).ask("far")
     words = "no box knows that handle: far (no link is up to u.n0, u.n2)"
+    assert "send to far@BOX" in answer.pop("hint")
     assert answer == {"error": words, "code": "not_here"}
 
 
