@@ -58,8 +58,8 @@ def install(plan: SetupPlan, node: NodeControl, agents: Sequence[str], state: st
     else:
         details = [f"set up and run the node of {host}, which connects to {first} and opens no port"]
         plan.add("pool", what, partial(_enrol, plan, node, pool, state), details)
-    kept = old.node if old and not node.record.node else {}
-    plan.add("pool", f"save the pool in {pool_path(hosts.config_folder())}", partial(_save, plan, node, pool, kept))
+    save = partial(_save, plan, node, pool, old.node if old else {}, is_new_host=not node.record.node)
+    plan.add("pool", f"save the pool in {pool_path(hosts.config_folder())}", save)
 
 
 def _is_home_shared(node: NodeControl) -> bool:
@@ -170,17 +170,19 @@ def _enrol(plan: SetupPlan, node: NodeControl, pool: LoginPool, state: str | Non
     return f"running (pid {node.pid()})"
 
 
-def _save(plan: SetupPlan, node: NodeControl, pool: LoginPool, kept: Mapping[str, Any]) -> str:
+def _save(plan: SetupPlan, node: NodeControl, pool: LoginPool, before: Mapping[str, Any], *, is_new_host: bool) -> str:
     """Write ``pool.json`` with the way in which this host's node was just started.
 
-    :param kept: the pool's present way, if this host is new. Another ``PATH`` here must not restart the other nodes.
+    :param before: the pool's present way. A new host keeps it, so that another ``PATH`` there restarts no other node.
+        Nor does a guest replace it only because each host has its own namespaces.
     """
     record = node.record
     own = (*HOST_VARIABLES, *record.node.get("renewed", ()), "SOTBUS_CONFIG", launch.FINGERPRINT)
     environ = {name: value for name, value in record.node["environ"].items() if name not in own}
     pool.node = {"command": record.node["command"], "environ": environ, "place": record.node["place"]}
-    if kept.get("command") == pool.node["command"]:
-        pool.node = dict(kept)
+    is_alike = before.get("environ") == environ and node.box.declared_host != pool.first
+    if before.get("command") == pool.node["command"] and (is_new_host or is_alike):
+        pool.node = dict(before)
     pool.systemd, pool.permissions = record.systemd, record.permissions
     record.pool = pool.stamp = _stamp(pool)
     record.save()
