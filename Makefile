@@ -34,8 +34,8 @@ kills: $(VENV)/.dev       ## SIGKILL between each pair of system calls; prints p
 other-faults: $(VENV)/.dev  ## the remaining fault tests, in one process
 	$(PYTEST) -m "faults and not lab" -q -s $(addprefix --ignore=,$(KILL_TESTS)) tests
 
-lab: $(VENV)/.dev         ## many boxes in a guest kernel
-	$(PYTEST) -m "lab and not slow" -q -n 2 --dist loadfile tests/lab tests/netns tests/faults tests/soak
+lab: $(VENV)/.dev         ## many boxes, in namespaces and in a guest kernel; they often wait for leases and links
+	$(PYTEST) -m "lab and not slow" -q -n 3 --dist loadfile tests/lab tests/netns tests/faults tests/soak
 
 lab-slow: $(VENV)/.dev    ## the lab's long runs, such as seven boxes with each kind of hub; ONLY=hub-fs selects by name
 	$(PYTEST) -m "lab and slow" -q -n 2 --dist loadgroup $(ONLY:%=-k %) tests/lab tests/netns tests/faults

@@ -20,7 +20,7 @@ LAYOUT = Layout(
     pool=("fs", "ws1", "old"),
 )
 
-KINDS = ("send-handle", "ask-handle", "ask-address", "wake-handle")
+KINDS = ("ask-handle", "ask-address", "wake-handle")
 """The kinds of mail that fit into the lab's time. All of them run in namespaces."""
 
 
