@@ -15,6 +15,9 @@ NOT_LIVE = "not_live"
 That happens for a closed conversation that can be resumed. Only the sending node sees the code, never the sender.
 """
 
+LEFT_TO_OTHER = "left_to_other"
+"""The error code with which a box leaves an offer to another box of its comm folder. Only the hub sees it."""
+
 
 class PeerSend(Request[results.SendResult], op="send", for_agents=False, is_mail=True):
     """A request that another node deliver a message.

@@ -27,7 +27,7 @@ from sotbus.resolve.nodes import may_select
 from sotbus.runtime.threads import run_in_thread
 from sotbus.wire import message
 from sotbus.wire.operations import FileRequest
-from sotbus.wire.peer_operations import NOT_LIVE, PeerAck, PeerMessage, PeerSend
+from sotbus.wire.peer_operations import LEFT_TO_OTHER, NOT_LIVE, PeerAck, PeerMessage, PeerSend
 from sotbus.wire.response import NOT_HERE
 from sotbus.wire.results import HELD, RETURNED, Fact, Receipt
 
@@ -85,7 +85,7 @@ class Offered:
             self.result, self.no_reply = FILED, _why(response.payload.get("no_reply"))
         elif response.code in LISTED or response.code.startswith("bad_"):
             self.result = REFUSED
-        elif response.code == NOT_HERE and not response.outcome_unknown:
+        elif response.code in (NOT_HERE, LEFT_TO_OTHER) and not response.outcome_unknown:
             self.result = NOT_LISTED
         else:
             self.result, self.unsure = NO_ANSWER, True
@@ -120,6 +120,9 @@ async def forward(links: Links, hub: str, request: FileRequest, deadline: float)
 async def offer(links: Links, boxes: Sequence[str], request: FileRequest, deadline: float) -> Offered:
     """Ask all these boxes at once to file a message if they have its handle. Return the first answer that it is filed.
 
+    If the box with the handle's session certainly has not filed it, as when it cannot append, another box of its comm
+    folder is asked again.
+
     *Errors*: see :func:`_refusal`.
     """
     write_s = WRITE_WAIT_S if links.clients else 0.0
@@ -142,6 +145,9 @@ async def offer(links: Links, boxes: Sequence[str], request: FileRequest, deadli
     for outcome in results.values():
         if outcome.result == FILED:
             return outcome
+    left = [box for box in boxes if results[box].code == LEFT_TO_OTHER]
+    if left and len(boxes) > 1 and not any(outcome.unsure for outcome in results.values()):
+        return await offer(links, left[:1], request, deadline)
     raise _refusal(request.to, [results[box] for box in boxes])
 
 

@@ -39,7 +39,7 @@ from sotbus.resolve.local import (
 from sotbus.resolve.view import looked_up
 from sotbus.text import bounded, quoted
 from sotbus.wire.message import NOTICE_SENDER
-from sotbus.wire.peer_operations import NOT_LIVE
+from sotbus.wire.peer_operations import LEFT_TO_OTHER, NOT_LIVE
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -100,7 +100,7 @@ def route(
     entry = Entry.find(snapshot.agents, handle)
     if entry is not None and entry.host:
         if not entry.is_on(host) and any(map(entry.is_on, hop.others)):
-            return NotHere(f"@{handle} is left to {bounded(entry.host)}, which shares this comm folder")
+            return Refused(f"@{handle} is left to {bounded(entry.host)}, which shares this comm folder", LEFT_TO_OTHER)
         if hop.for_guest or is_live(handle, entry):
             return HERE
         return NoLiveSession(f"no live session holds @{handle}")

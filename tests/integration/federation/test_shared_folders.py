@@ -105,6 +105,16 @@ def test_two_spokes_on_a_folder_that_is_not_the_hubs_converse_and_file_one_copy(
     assert one.texts().count("plain") == 1
 
 
+@pytest.mark.slow
+def test_the_owner_of_such_a_folder_files_an_offer_for_a_spoke_that_cannot_append(federation):
+    hub, one, two = (federation.site(f"ann.{host}") for host in ("hub", "one", "two"))
+    federation.star(hub, one, two)
+    federation.share_folder(one, {two: NFS3})
+    federation.start()
+    boss, second = hub.agent("boss"), two.agent("second")
+    converse(boss, "@second", second)
+
+
 def says_no_reply(asker, to):
     """Ask, and return why no reply can return. The question must not wait."""
     status, out, _ = asker.run("ask", "--json", "--wait", "1h", to, "question")

@@ -84,7 +84,7 @@ def test_a_request_has_one_destination_or_one_refusal(
         (OWN, "stale", Hop("u.guest", True, for_guest=True), "vm", HERE),
         (OWN, "far", Hop("u.guest", True, for_guest=True), "vm", "not_here"),
         (GUEST, "b", Hop("u.guest", True, for_guest=True), "vm", "file_failed"),
-        (OWN, "b", Hop("u.hub", True, True, others=("VM",)), "other", "not_here"),
+        (OWN, "b", Hop("u.hub", True, True, others=("VM",)), "other", "left_to_other"),
         (OWN, "b", Hop("u.hub", True, True, others=("third",)), "other", HERE),
         (OWN, "b", Hop("u.hub", True, True, others=("vm",)), "vm", HERE),
     ],
