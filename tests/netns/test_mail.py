@@ -148,7 +148,6 @@ def test_a_box_that_does_not_answer(boxes: Boxes) -> None:
 
 def test_a_failed_send_names_a_box_whose_link_is_down(boxes: Boxes) -> None:
     failed = "FAILED -> @l2: no box knows that handle: l2 (no link is up to root.lab)\n"
-    failed += "hint: if it runs there, send to l2@BOX instead; such mail can wait for the box\n"
     with ended(boxes["lab"]):
         answers, _ = send_at_once(boxes, {"hub": "l2", "lin": "l2", "gst": "l2"})
     assert answers == dict.fromkeys(answers, (1, "", failed))
