@@ -139,17 +139,25 @@ class Registry:
         return self._load().document()
 
     def _load(self) -> json_text.RegistryText:
-        """Read the file, and parse it unless it is unchanged. *Errors*: RegistryUnreadable."""
-        data, text = self._bytes(), self._text
-        if text is None or text.data != data:
+        """Read the file, and parse it unless it is unchanged. *Errors*: RegistryUnreadable.
+
+        Except on a local disk, invalid text is read again: sshfs may cut off a file that is replaced during the read.
+        """
+        pauses = iter(READ_PAUSES_S)
+        while True:
+            data = self._bytes()
             try:
-                text = self._text = json_text.RegistryText(data)
+                if (text := self._text) is None or text.data != data:
+                    text = self._text = json_text.RegistryText(data)
+                return text
             except json_text.NotARegistryError as error:
-                raise RegistryUnreadable(
-                    f"{self.folder.registry}: {error}",
-                    hint=f"move {self.folder.registry} aside; the next command creates an empty registry",
-                ) from error
-        return text
+                pause = next(pauses, None)
+                if pause is None or mounts.of_mount(self.box.mount_of(self.folder.root)).own_disk:
+                    raise RegistryUnreadable(
+                        f"{self.folder.registry}: {error}",
+                        hint=f"move {self.folder.registry} aside; the next command creates an empty registry",
+                    ) from error
+            time.sleep(pause)
 
     def agents(self) -> dict[str, Any]:
         """Return the raw entries by handle. A value may be any JSON type, so access it with :meth:`Entry.find`."""

@@ -149,6 +149,20 @@ def test_a_failed_read_opens_the_folder_and_retries(
     assert reads.log == ["folder", "read", 0.0, "folder", "read"]
 
 
+def test_a_registry_that_a_network_mount_has_cut_off_is_read_again(registry, world, monkeypatch):
+    Reads(monkeypatch, GOOD[:-5], GOOD)
+    with pytest.raises(RegistryUnreadable, match="it is not JSON"):
+        registry.read()
+    world.mountinfo.write_text(f"{world.mountinfo.read_text()}22 21 0:50 / {world.home} rw - fuse.sshfs fs:/home rw\n")
+    mounted = Registry(world.folder, world.box())
+    Reads(monkeypatch, GOOD[:-5], GOOD)
+    assert list(mounted.agents()) == ["a"]
+    reads = Reads(monkeypatch, GOOD[:-5])
+    with pytest.raises(RegistryUnreadable, match="it is not JSON"):
+        Registry(world.folder, world.box()).read()
+    assert reads.log.count("read") == 4
+
+
 @pytest.mark.spec("S25", "S26")
 @pytest.mark.parametrize(
     ("outcomes", "why"),
