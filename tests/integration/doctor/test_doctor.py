@@ -534,10 +534,9 @@ def test_a_hub_is_told_to_renew_its_record_or_to_begin_another(seeded: World, to
 
 def test_a_lone_box_with_another_machines_record_gets_both_remedies(seeded: World) -> None:
     check = differing(seeded, f"nfs4 srv:/x\n{OTHER_MACHINE}\n", NO_TOPOLOGY)
-    assert check.remedy.startswith(
-        "if this box owns the folder: stop every daemon that uses the folder, rm "
-        f"{seeded.folder.manager_record}; then run 'sotbus init'; otherwise it is the file server"
-    )
+    keep, _, renew = check.remedy.partition(". Otherwise ")
+    assert "is their file server and must keep the record" in keep
+    assert renew == f"stop every daemon that uses the folder, rm {seeded.folder.manager_record}; then run 'sotbus init'"
 
 
 def test_an_unknown_role_must_be_fixed_first(seeded: World) -> None:
