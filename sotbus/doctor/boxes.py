@@ -37,7 +37,7 @@ NEEDED_FOR = {
     FORWARD: "mail by address to other spokes",
     RELAYED: "mail by address from other spokes, and replies to their mail",
 }
-"""What fails without each right."""
+"""The kind of mail that each right allows, for the text of a finding."""
 
 
 @dataclass
