@@ -140,7 +140,7 @@ class Router:
     async def snapshot(self, deadline: float, since: float | None = None) -> RegistrySnapshot:
         """Return a snapshot of the registry, which may come from the cache.
 
-        :param since: the earliest acceptable snapshot time, on trio's clock. If None, any recent snapshot will do.
+        :param since: see :meth:`FolderView.look`. If None, any recent snapshot will do.
         """
         return (self.view.recent() if since is None else None) or await self._look(since, deadline)
 
@@ -205,7 +205,7 @@ class Router:
         begun = trio.current_time()
         snapshot = await self.snapshot(deadline)
         found = self._find(target, hop, snapshot)
-        if not found.is_here and snapshot.at < begun:  # the recipient may have just joined
+        if not found.is_here and snapshot.at <= begun:  # the recipient may have just joined
             snapshot = await self.snapshot(deadline, begun)
             found = self._find(target, hop, snapshot)
         return found, snapshot

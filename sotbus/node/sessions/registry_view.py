@@ -89,18 +89,19 @@ class FolderView:
     def recent(self) -> RegistrySnapshot | None:
         """Return the cached snapshot if it is still valid (see ``RECENT_S`` and :meth:`changed`), without I/O."""
         seen = self._seen
-        return seen if seen is not None and seen.at >= self._oldest() else None
+        return seen if seen is not None and seen.at > self._oldest() else None
 
     async def look(self, *, since: float | None = None) -> RegistrySnapshot:
         """Return a snapshot no older than ``RECENT_S``, reading the folder if necessary.
 
-        :param since: the earliest acceptable snapshot time on trio's clock, in place of ``RECENT_S``.
+        :param since: a time on trio's clock after which the snapshot must be taken, in place of ``RECENT_S``. The same
+            time is not enough, because the clock may have stood still.
 
         *Errors*: OSError where the folder cannot be read; NoThread.
         *Cancellation*: a thread that has begun to read goes on; the next call waits for it.
         """
         oldest = self._oldest() if since is None else since
-        while self._seen is None or self._seen.at < oldest:
+        while self._seen is None or self._seen.at <= oldest:
             if self._looked is not None:
                 await self._looked.wait()  # with a lock, each waiter would take a pass of the scheduler
                 continue

@@ -106,3 +106,12 @@ async def test_a_reported_change_ends_the_use_of_a_recent_snapshot(view, world, 
     view.changed()
     assert view.recent() is None
     assert "a" not in (await view.look()).agents
+
+
+async def test_a_clock_that_stands_still_does_not_make_an_earlier_snapshot_fresh(view, world, mock_clock):
+    await view.look()
+    join.join(world.client("b"), name="b")
+    assert "b" in (await view.look(since=trio.current_time())).agents
+    join.leave(world.client("b"))
+    view.changed()
+    assert view.recent() is None
