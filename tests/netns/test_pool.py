@@ -127,6 +127,21 @@ def test_a_repeated_setup_changes_nothing_and_a_replaced_key_needs_no_step(netwo
     assert (node_pid(first), node_pid(second)) == results[0][1:]
 
 
+def test_sends_wait_while_new_settings_of_the_pool_restart_the_node(network):
+    first, second = hosts(network, FIRST, SECOND)
+    for shell, handle in ((first, "one"), (second, "two")):
+        shell.run(f"{POOL} && sotbus join --name {handle}")
+    first.run(f"PATH=$PATH:/opt/new {POOL}")
+    wait_for_link(second, FIRST)
+    old = node_pid(second)
+
+    def has_restarted():
+        assert "no box knows" in second.run("sotbus send @nobody text", 1)
+        return node_pid(second) not in (old, None)
+
+    wait_until(has_restarted, "the restart", 60)
+
+
 def test_a_host_gets_the_proxy_that_was_saved_on_the_first_host(network):
     first, second = hosts(network, FIRST, SECOND)
     first.write(".config/sotbus/config.toml", 'plugins = ["filesystem", "nfs", "apprise"]\n')

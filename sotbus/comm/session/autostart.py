@@ -21,7 +21,7 @@ from sotbus.machine.runtime_folder import find_node_sockets, find_own_lock_socke
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping
     from typing import Any
 
     from sotbus.client.node import NodeClient
@@ -143,8 +143,7 @@ def ensure_node(client: Client, wait_s: float) -> bool:
         if pool := _own_pool(client):
             if barrier(pool, client):
                 return is_up(client)
-            is_due = read_record(path).get("pool") != pool.stamp and not is_stopped(path)
-            is_running = is_due and start(enrolment(pool, client), client, wait_s)
+            is_running = _enrol_if_due(pool, path, client, wait_s)
             client.settings.reread()
             if is_running:
                 return True
@@ -167,6 +166,18 @@ def ensure_node(client: Client, wait_s: float) -> bool:
         return not wrong_place(launch, client) and start(launch, client, wait_s)
     except RECORD_ERRORS:
         return False
+
+
+def _enrol_if_due(pool: LoginPool, record_path: str, client: Client, wait_s: float) -> bool:
+    """Enrol this host unless it has the pool's current settings. Return True if it was enrolled and its node runs.
+
+    An enrolment may restart the node, so this waits for its end even if a node answers or is marked as stopped.
+    """
+
+    def is_enrolled() -> bool:
+        return read_record(record_path).get("pool") == pool.stamp
+
+    return not is_enrolled() and start(enrolment(pool, client), client, wait_s, is_done=is_enrolled)
 
 
 def _has_lock_file(client: Client) -> bool:
@@ -436,13 +447,21 @@ def is_up(client: Client) -> bool:
     return True
 
 
-def start(launch: Mapping[str, Any], client: Client, wait_s: float, *, force: bool = False) -> bool:
+def start(
+    launch: Mapping[str, Any],
+    client: Client,
+    wait_s: float,
+    *,
+    force: bool = False,
+    is_done: Callable[[], bool] = lambda: True,
+) -> bool:
     """Start the node as ``sotbus setup`` configured it, unless another process is already doing so.
 
     Return whether the node accepts connections within ``wait_s`` seconds. Nothing is started shortly after a failed
     start, and the wait is cut short if the node has been starting for more than ``START_S`` seconds.
 
     :param force: start even after a recent failure, and do not cut the wait short.
+    :param is_done: whether the started command has done its work. Until then, a running node does not end the wait.
 
     *Errors*: OSError, for example in an agent's sandbox, where the node's state folder is read-only. That is intended:
     a node should not start in a sandbox.
@@ -470,7 +489,7 @@ def start(launch: Mapping[str, Any], client: Client, wait_s: float, *, force: bo
         if time.monotonic() - began >= wait_s:
             return False
         time.sleep(POLL_S)
-        if is_up(client):
+        if is_done() and is_up(client):
             return True
 
 
