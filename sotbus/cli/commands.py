@@ -568,7 +568,8 @@ def _ask(parser: Parser) -> None:
         "Send a message, wait for the first reply, and print it. A reply that arrives after the timeout is delivered "
         "as ordinary mail. In a coding agent's session, it also stops waiting if the recipient is waiting for that "
         "agent's reply; 'sotbus send --expect' does not wait at all.",
-        "  sotbus ask --wait 10m guard 'may I deploy?'\n\nexit status: 0 reply received, 1 failure, 75 no reply yet",
+        "  sotbus ask --wait 10m guard 'may I deploy?'\n\n"
+        "exit status: 0 reply received, 1 failure, 75 no reply yet, or none can return",
     )
     parser.add("--wait", "give up after this time, such as 10m (default: no limit)", type=seconds, metavar="DURATION")
     _add_message(parser, "TARGET", "@handle or an address", "handle")

@@ -68,8 +68,9 @@ def no_reply_note(sent: SendResult) -> str:
     if not sent.no_reply:
         return ""
     return (
-        f"the message was sent, but no reply can return: {sent.no_reply}. Do not send it again; an answer can come "
-        "only as a plain send to your @handle. To allow replies, run 'sotbus link HOST' for the two boxes"
+        f"the message was sent, but no reply can return by 'sotbus reply': {sent.no_reply}. Mail for your @handle "
+        "may still arrive. Unless you have already done so, tell the recipient to answer with 'sotbus send' to that "
+        "handle. The owner of the boxes can allow replies with 'sotbus link'"
     )
 
 
