@@ -147,6 +147,7 @@ MAIL = (
     Mail("expect-answer", expect_answer, "@{to.terminal.handle}"),
     Mail("expect-notice", expect_notice, "{to.terminal.handle}@{to.name}"),
     Mail("wake-handle", wake, "@{to.agent.handle}", batch=one_for_each_recipient),
+    Mail("wake-address", wake, "{to.agent.handle}@{to.name}", batch=one_for_each_recipient),
     Mail("job", job, "{to.agent.handle}@{to.name}"),
     Mail("person", person, "human@{to.name}", Layout.has_inbox),
     Mail("held", held, "{to.agent.handle}@{to.name}", batch=by_recipient),
