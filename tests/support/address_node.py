@@ -47,12 +47,12 @@ BOUND_S = 20.0
 
 
 class Folder:
-    """In place of the comm folder, in which nobody is listed."""
+    """In place of the comm folder, in which nobody is ever listed, so that its snapshot is always fresh."""
 
     client = SimpleNamespace(settings=Settings(), box=SimpleNamespace(declared_host="vm"), clock=time.time)
 
     def recent(self):
-        return SimpleNamespace(agents={}, routes={}, guest=False, at=trio.current_time())
+        return SimpleNamespace(agents={}, routes={}, guest=False, at=float("inf"))
 
 
 def outgoing(sender, request, replied_to=None):
