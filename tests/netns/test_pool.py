@@ -127,7 +127,7 @@ def test_a_repeated_setup_changes_nothing_and_a_replaced_key_needs_no_step(netwo
     assert (node_pid(first), node_pid(second)) == results[0][1:]
 
 
-def test_sends_wait_while_new_settings_of_the_pool_restart_the_node(network):
+def test_new_settings_of_the_pool_restart_a_node_while_sends_wait_but_not_a_stopped_one(network):
     first, second = hosts(network, FIRST, SECOND)
     for shell, handle in ((first, "one"), (second, "two")):
         shell.run(f"{POOL} && sotbus join --name {handle}")
@@ -140,6 +140,11 @@ def test_sends_wait_while_new_settings_of_the_pool_restart_the_node(network):
         return node_pid(second) not in (old, None)
 
     wait_until(has_restarted, "the restart", 60)
+
+    second.run("sotbus node stop")
+    first.run(f"PATH=$PATH:/opt/newer {POOL}")
+    assert "the node is not running" in second.run("sotbus send @nobody text", 1)
+    assert not node_pid(second)
 
 
 def test_a_host_gets_the_proxy_that_was_saved_on_the_first_host(network):
