@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 
 from sotbus.errors import BadHandle, SotbusError
-from sotbus.text import quoted
+from sotbus.text import SEPARATOR, quoted
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -47,6 +47,22 @@ def component(text: str, max_bytes: int, *, leading: bool = False) -> str:
             dashed = dashed.replace(mark * 2, mark)
     dashed = dashed.lstrip("-.") if leading else dashed.removeprefix("-")
     return dashed.removesuffix("-")[:max_bytes].removesuffix("-") or "x"
+
+
+def for_sender(name: str) -> str:
+    """Return a sender's name as a valid handle, which sot-comm's daemon requires. A handle stays as it is.
+
+    ``ci · anon@ann.vm`` becomes ``anon--ci--ann.vm``. No derived handle contains ``--``, so the result cannot pass for
+    the handle of a project's session.
+    """
+    if is_handle(name):
+        return name
+    label, _, address = name.rpartition(SEPARATOR)
+    who, _, node = address.partition("@")
+    who = component(who, MAX_BYTES - FOLDER_BYTES, leading=True)
+    node = component(node, MAX_BYTES - len(who) - 2)
+    room = MAX_BYTES - len(who) - len(node) - 4
+    return "--".join([who, component(label, room), node] if label and room > 0 else [who, node])
 
 
 def short_hash(text: str) -> str:
