@@ -28,6 +28,7 @@ TOO_DEEP = f"nested more than {MAX_DEPTH} levels deep"
 
 
 VERSION = 1
+"""The ``v`` of a frame that answers no other. Any positive ``v`` is read: it is its writer's protocol number."""
 
 KINDS = frozenset(["req", "res", "evt"])
 
@@ -113,18 +114,20 @@ class Frame:
     """One unit of the socket protocol: a request, a response or an event.
 
     ``kind`` is ``req``, ``res`` or ``evt`` accordingly. An event that was sent without an ``id`` has the ID 0.
+    ``version`` is the frame's ``v``, which its response repeats.
     """
 
     id: int
     kind: str
     op: str
     payload: dict[str, Any] = field(repr=False)
+    version: int = VERSION
 
     def response(self, payload: dict[str, Any]) -> bytes:
         """Encode a response to this request. *Errors*: see :func:`encode`."""
         if self.op == "comm.file" and len(payload) == 1 and payload.get("ok") is True:  # the most frequent response
-            return b'{"v":1,"id":%d,"kind":"res","op":"comm.file","payload":{"ok":true}}\n' % self.id
-        return encode(self.id, "res", self.op, payload)
+            return b'{"v":%d,"id":%d,"kind":"res","op":"comm.file","payload":{"ok":true}}\n' % (self.version, self.id)
+        return encode(self.id, "res", self.op, payload, self.version)
 
     answer = response  # the former name of this method
 
@@ -132,7 +135,7 @@ class Frame:
         """Encode an error response to this request. Lone surrogates become ``?``. *Errors*: see :func:`encode`."""
         payload = {"error": error.encode("utf-8", "replace").decode("utf-8"), "code": code, **more}
         op = self.op if len(self.op) <= MAX_OP else bounded(self.op)
-        return encode(self.id, "res", op, payload)
+        return encode(self.id, "res", op, payload, self.version)
 
 
 class Decoder:
@@ -172,13 +175,13 @@ class Decoder:
         return found
 
 
-def encode(number: int, kind: str, op: str, payload: dict[str, Any]) -> bytes:
+def encode(number: int, kind: str, op: str, payload: dict[str, Any], version: int = VERSION) -> bytes:
     """Encode a frame as compact UTF-8 JSON, with the keys in sot-comm's order and a final line feed.
 
     *Errors*: :class:`FrameError` if the frame exceeds ``MAX_FRAME_BYTES`` with its line feed, contains invalid Unicode
     or NaN, or announces a blob.
     """
-    frame = {"v": VERSION, "id": number, "kind": kind, "op": op, "payload": payload}
+    frame = {"v": version, "id": number, "kind": kind, "op": op, "payload": payload}
     try:
         if blob_bytes(payload):
             raise LineError("blobs are not supported")
@@ -198,8 +201,8 @@ def _frame(line: bytes) -> Frame:
         raise LineError("not a JSON object")
     version, number, kind = value.get("v"), value.get("id"), value.get("kind")
     op, payload = value.get("op"), value.get("payload")
-    if type(version) is not int or version != VERSION:
-        raise LineError(f"v is not {VERSION}")
+    if type(version) is not int or version < 1:
+        raise LineError("v is not a positive integer")
     if not isinstance(kind, str) or kind not in KINDS:
         raise LineError("kind is not req, res or evt")
     if number is None and kind == "evt":
@@ -212,4 +215,4 @@ def _frame(line: bytes) -> Frame:
         payload = {}
     if not isinstance(payload, dict):
         raise LineError("payload is not an object")
-    return Frame(number, kind, op, payload)
+    return Frame(number, kind, op, payload, version)

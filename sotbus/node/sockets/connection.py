@@ -22,7 +22,7 @@ from sotbus.plugin.protocols import NotSentError, OutcomeUnknownError
 from sotbus.runtime.ticks import tick
 from sotbus.text import quoted, seconds
 from sotbus.wire.frame_lines import PROTOCOLS
-from sotbus.wire.frames import Decoder, Frame, FrameError, encode
+from sotbus.wire.frames import VERSION, Decoder, Frame, FrameError, encode
 from sotbus.wire.operations import FileRequest, SendRequest, WaitRequest
 
 if TYPE_CHECKING:
@@ -94,6 +94,7 @@ class Connection:
         self._stream = stream
         self._wire = wire
         self._decoder = Decoder()
+        self._version = VERSION  # the node's own requests and events repeat the v of the hello
         self._write_turn = trio.Semaphore(1)
         self._torn = False  # a frame was cut off, so the client would misread any further one
         self._writes_since = math.inf
@@ -140,7 +141,8 @@ class Connection:
                     tasks.start_soon(self._respond, frame, since)
             if framing_error:
                 self._wire.malformed += 1
-                await self._send(encode(0, "evt", "error", {"error": framing_error, "code": "bad_frame"}))
+                event = {"error": framing_error, "code": "bad_frame"}
+                await self._send(encode(0, "evt", "error", event, self._version))
                 return
         self._read_all.set()
 
@@ -171,7 +173,7 @@ class Connection:
                 return False
             refusal = (f"the node has no transport plugin {quoted(plugin)}", "unknown_op")
         else:
-            self.hello = frame.payload
+            self.hello, self._version = frame.payload, frame.version
             name = frame.payload.get("name")
             self.name = name if isinstance(name, str) and name else self.name
             self.is_link = self.process is None and frame.payload.get("role") == "link"
@@ -251,7 +253,7 @@ class Connection:
         """
         self._next_id += 1
         number, over, responses = self._next_id, trio.Event(), list[dict[str, Any]]()
-        data = encode(number, "req", op, payload)
+        data = encode(number, "req", op, payload, self._version)
         with trio.move_on_after(WRITE_WAIT_S) as waiting:
             await enter(self._write_turn)
         if waiting.cancelled_caught:

@@ -218,9 +218,10 @@ BAD: dict[str, tuple[bytes, str]] = {
     "an id twice": (line(payload='{},"id":8'), "duplicate key"),
     "deep": (with_a(MANY), f"more than {MAX_DEPTH}"),
     "very deep": (with_a("[" * 100_000 + "]" * 100_000), f"more than {MAX_DEPTH}"),
-    "another version": (line(v="2"), "v is not 1"),
-    "no version": (line(v=""), "v is not 1"),
-    "a version that is true": (line(v="true"), "v is not 1"),
+    "version zero": (line(v="0"), "v is not a positive"),
+    "a fractional version": (line(v="4.0"), "v is not a positive"),
+    "no version": (line(v=""), "v is not a positive"),
+    "a version that is true": (line(v="true"), "v is not a positive"),
     "no id": (line(id=""), "id is not"),
     "an id that is true": (line(id="true"), "id is not"),
     "an id below 0": (line(id="-1"), "id is not"),
@@ -347,3 +348,10 @@ def test_a_payload_too_deep_for_the_stack_is_not_sent() -> None:
 @pytest.mark.parametrize("payload", [{"ok": True}, {"ok": 1}, {"ok": True, "more": 1}, {"error": "x"}])
 def test_a_response_to_comm_file_is_encoded_like_any_frame(payload):
     assert Frame(2**64 - 1, "req", "comm.file", {}).response(payload) == encode(2**64 - 1, "res", "comm.file", payload)
+
+
+@pytest.mark.parametrize("version", [1, 3, 4, 99])
+def test_any_positive_version_is_read_and_repeated_in_the_response(version):
+    (frame,) = Decoder().feed(line(v=str(version), op='"comm.file"', rev="7"))
+    responses = frame.response({"ok": True}), frame.response({"ok": True, "more": 1}), frame.refuse("no", "not_here")
+    assert [json.loads(response)["v"] for response in responses] == [version] * 3
