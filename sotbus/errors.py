@@ -220,7 +220,12 @@ class NeedsNode(SotbusError):
 class PluginError(SotbusError):
     """A plugin cannot be loaded, or raised an unexpected exception.
 
-    The message names the plugin and the package that installed it.
+    The message names the plugin and the package that installed it. Its lines are joined, because it quotes the
+    exceptions of other programs.
     """
 
     code = "internal"
+
+    def __init__(self, text: str, *, hint: str = "", outcome_unknown: bool = False) -> None:
+        joined = " ".join(filter(None, map(str.strip, text.splitlines())))
+        super().__init__(joined, hint=hint, outcome_unknown=outcome_unknown)

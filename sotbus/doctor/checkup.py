@@ -27,6 +27,7 @@ from sotbus.doctor.checks import self_files as self_checks
 from sotbus.doctor.checks.access import unreadable
 from sotbus.doctor.place import Place
 from sotbus.errors import SotbusError
+from sotbus.plugin.error_text import one_line
 from sotbus.runtime.daemon_thread import start_daemon_thread
 
 CHECK_BOUND_S = 20.0
@@ -120,7 +121,7 @@ def examine(name: str, check: Callable[[Any], Check], subject: Any) -> Check:
     except OSError as error:
         return replace(unreadable(str(error.filename or "the comm folder"), error), name=name)
     except Exception as error:
-        text = f"the check itself failed: {type(error).__name__}: {error}"
+        text = one_line(f"the check itself failed: {type(error).__name__}: {error}")
         return Check(name, FAULT, text, "run 'sotbus doctor' again; if this persists, report it as a bug", proved=False)
 
 

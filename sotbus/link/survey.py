@@ -15,6 +15,7 @@ from sotbus.link import endpoints
 from sotbus.link.planning import DialRoute, Options
 from sotbus.link.side import Side
 from sotbus.link.transports import LinkTransport
+from sotbus.plugin.error_text import one_line
 from sotbus.text import quoted
 
 
@@ -54,7 +55,7 @@ def plugin_routes(first: Side, second: Side, transport: LinkTransport, way: Sequ
         try:
             own = {second.facts.name: transport.method.dial(*way)}
         except ValueError as error:
-            raise BadRequest(f"cannot link with {way[0]} over {transport.name}: {error}") from None
+            raise BadRequest(f"cannot link with {way[0]} over {transport.name}: {one_line(str(error))}") from None
     if not any(own.values()):
         hint = f"set its address in [plugin.{transport.name}] on one box"
         raise BadRequest(f"neither box listens for links over {transport.name}; nothing was changed", hint=hint)

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 from sotbus.comm.lock.flock import LockTimeoutError
 from sotbus.errors import PluginError, SotbusError
 from sotbus.plugin.base_harness import BaseHarness
+from sotbus.plugin.error_text import flatten, one_line
 from sotbus.plugin.protocols import (
     BoxFacts,
     Delivery,
@@ -54,7 +55,7 @@ UNKNOWN = "; the outcome is unknown"
 
 def error_hint(error: BaseException) -> str:
     """Return the hint (the suggested remedy) of a SotbusError; ``""`` for any other exception."""
-    return error.hint if isinstance(error, SotbusError) else ""
+    return one_line(str(error.hint or "")) if isinstance(error, SotbusError) else ""
 
 
 class _Guard(Generic[Inner]):
@@ -87,6 +88,7 @@ class _Guard(Generic[Inner]):
             yield
         except Exception as error:
             if isinstance(error, (SotbusError, *own)):
+                flatten(error)
                 raise
             raise self._error(method, error, acts) from error
 
@@ -183,7 +185,7 @@ class GuardedTransport(_Guard[Transport]):
             return dataclasses.asdict(found) if dataclasses.is_dataclass(found) else found  # type: ignore[arg-type]
 
         found: Any = self._ask("statistics", read, {})
-        return found if isinstance(found, dict) else {}
+        return _on_one_line(found) if isinstance(found, dict) else {}
 
     def prepare(self, box: BoxFacts) -> Callable[[], None]:
         with self._naming("prepare"):
@@ -209,6 +211,14 @@ class GuardedTransport(_Guard[Transport]):
         with self._naming("accept"):
             if (accept := getattr(self.inner, "accept", None)) is not None:
                 await accept(stream)
+
+
+def _on_one_line(statistics: dict[str, Any]) -> dict[str, Any]:
+    """Join the lines of the texts in a transport's statistics and in those of its peers, which often quote errors."""
+    found = {key: one_line(value) if isinstance(value, str) else value for key, value in statistics.items()}
+    if isinstance(peers := found.get("peers"), (list, tuple)):
+        found["peers"] = [_on_one_line(peer) if isinstance(peer, dict) else peer for peer in peers]
+    return found
 
 
 class GuardedWaker(_Guard[Waker]):
@@ -239,14 +249,15 @@ class GuardedWaker(_Guard[Waker]):
         """Return the waker's warnings about its notifications; none if it has no ``check_notify`` method."""
         with self._naming_type("check_notify"):
             found = await self.inner.check_notify() if hasattr(self.inner, "check_notify") else None
-            return [SotbusError(str(warning), hint=error_hint(warning)) for warning in found or ()]
+            return [SotbusError(one_line(str(warning)), hint=error_hint(warning)) for warning in found or ()]
 
     @contextmanager
     def _naming_type(self, method: str) -> Iterator[None]:
         """Convert an exception like :meth:`_naming`, but omit its message, which may quote a secret URL."""
         try:
             yield
-        except SotbusError:
+        except SotbusError as error:
+            flatten(error)
             raise
         except Exception as error:
             raise PluginError(f"{self.plugin}: {method} raised {type(error).__name__}") from None

@@ -21,6 +21,7 @@ from sotbus.machine import harnesses, mounts
 from sotbus.machine.mounts import Mount
 from sotbus.plugin import hookspecs
 from sotbus.plugin.entry_points import GROUP, LOCK_GROUP, EntryPoint, described, entry_points, not_installed, offers
+from sotbus.plugin.error_text import flatten, one_line
 from sotbus.plugin.guards import (
     GuardedDelivery,
     GuardedHarness,
@@ -169,6 +170,7 @@ class Plugins:
             reader.wrong((PLUGIN, name), f"[plugin.{name}] belongs to a plugin that has no settings", is_unknown=True)
         for problem in reader.problems:
             problem.file, problem.line = config.locate(problem.keys)
+            problem.text = one_line(problem.text)
         return reader.by_line()
 
     def add_installed(self, name: str, installed: list[EntryPoint] | None = None) -> None:
@@ -268,7 +270,7 @@ class Plugins:
                 try:
                     addresses.check(address)
                 except ValueError as error:
-                    return f"expected {error}"
+                    return one_line(f"expected {error}")
                 return ""
         if not known:  # the hook is optional, so a transport may dial addresses that it does not declare
             return ""
@@ -406,6 +408,7 @@ class Plugins:
             try:
                 answer = self._caller(hook, plugin.name)(**arguments(plugin.name))
             except SotbusError as error:  # it already names the user's setting or file that is at fault
+                flatten(error)
                 report(error)
                 continue
             except Exception as error:

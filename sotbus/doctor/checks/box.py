@@ -14,6 +14,7 @@ from sotbus.doctor.checks.locks import machine_id_remedy
 from sotbus.doctor.place import Place
 from sotbus.errors import SotbusError
 from sotbus.machine.box import host_problem
+from sotbus.plugin.error_text import flattening, one_line
 from sotbus.plugin.manager import Plugins
 from sotbus.plugin.own_node import WITHOUT_IDENTITY
 from sotbus.text import duration
@@ -72,7 +73,8 @@ def identity(place: Place) -> Check:
     found = None if WITHOUT_IDENTITY.issuperset(place.config.plugins) else place.own_node.identity
     if found is None:
         raise NotChecked("no plugin gives this node a certificate")
-    return ok(f"{found.name}: {found.check()}" if found.check else found.name)
+    with flattening():
+        return ok(one_line(f"{found.name}: {found.check()}") if found.check else found.name)
 
 
 def host_name(place: Place) -> Check:

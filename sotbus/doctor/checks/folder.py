@@ -15,6 +15,7 @@ from sotbus.doctor.place import PROBE_FILES, Place
 from sotbus.errors import FolderError
 from sotbus.files import is_there
 from sotbus.machine import mounts
+from sotbus.plugin.error_text import flattening, one_line
 from sotbus.text import counted
 
 SPACE_BYTES = 1 << 20
@@ -138,7 +139,8 @@ def file_system_checks() -> dict[str, Callable[[Place], Check]]:
         check = dict(mounts.of_mount(place.mount).checks).get(name)
         if check is None:
             raise NotChecked(f"the folder is not on {file_system}")
-        return ok(str(check(place.mount)))
+        with flattening():
+            return ok(one_line(str(check(place.mount))))
 
     return {name: partial(run, name, kind.name) for kind in mounts.known() for name, _ in kind.checks}
 

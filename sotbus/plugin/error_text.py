@@ -1,0 +1,33 @@
+"""Conversion of plugins' error texts to one line, since a line break in an error is shown as an escape sequence."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from sotbus.errors import SotbusError
+
+
+def one_line(text: str) -> str:
+    """Join the lines of a text with single spaces."""
+    return " ".join(filter(None, map(str.strip, text.splitlines())))
+
+
+def flatten(error: BaseException) -> None:
+    """Join the lines of an error that a plugin raised and that is shown as it is: a SotbusError or an OSError."""
+    if isinstance(error, OSError) and isinstance(error.strerror, str):
+        error.strerror = one_line(error.strerror)
+    elif isinstance(error, (SotbusError, OSError)):
+        error.args = tuple(one_line(str(part)) for part in error.args)
+    if isinstance(error, SotbusError):
+        error.hint = one_line(str(error.hint or ""))
+
+
+@contextmanager
+def flattening() -> Iterator[None]:
+    """Apply :func:`flatten` to an error that the ``with`` block raises."""
+    try:
+        yield
+    except SotbusError as error:
+        flatten(error)
+        raise
