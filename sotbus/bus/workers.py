@@ -20,6 +20,7 @@ from sotbus.comm.mailbox.reader import Position, Snapshot, take_snapshot
 from sotbus.comm.registry.registry import RegistryFile
 from sotbus.comm.session.mail import own_mailboxes
 from sotbus.comm.session.outbox import Outbox, touch
+from sotbus.comm.session.relay import Relay
 from sotbus.comm.session.subagent_mail import child_mailboxes
 from sotbus.errors import FilingFailed, NotJoined, RegistryUnreadable, SotbusError
 from sotbus.files import is_there
@@ -48,7 +49,7 @@ class HandleSender:
     def send(self, to: str, text: str, *, broadcast: bool = False) -> tuple[Sent, NoDaemonError | None]:
         """Append a message to the recipient's inbox, if this process is allowed to write there.
 
-        Return ``(sent, None)`` if the message was appended. Return ``(sent, alone)`` if nothing was written because a
+        Return ``(sent, None)`` if the message was filed. Return ``(sent, alone)`` if nothing was written because a
         node must append it. The caller then passes ``alone`` to :meth:`hand_over`, which uses it to build the error if
         no node can be reached.
 
@@ -61,6 +62,9 @@ class HandleSender:
             alone = outbox.file_here(to, text, broadcast=broadcast)
         except OSError as error:  # raised before the append, which converts its own errors
             raise FilingFailed(f"the append failed: {error.strerror or error}") from error
+        if alone is not None and Relay.chosen(self.client, to, outbox.agents):  # the kept connection is to the node
+            outbox.hand_over(to, text, alone, broadcast=broadcast)
+            alone = None
         if alone is not None:
             if time.monotonic() >= self._asked_at + RECENT_S:
                 self._for_node, self._asked_at = {}, time.monotonic()

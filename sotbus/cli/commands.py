@@ -279,7 +279,7 @@ def _read_send(parser: Parser, words: list[str], *, script: bool = False) -> Nam
     The target may also be ``--broadcast``, or several recipients before ``--``.
 
     :param script: true for ``sotbus comm send``. In that case a leading ``--`` is not reported as a misplaced target,
-        because :func:`_from_comm_send` inserted it, not the user.
+        because :func:`_read_comm_send` inserted it, not the user.
     """
     options, rest = parser.split_options(words, until="--broadcast")
     to, first = [*rest, "", ""][:2]
@@ -418,11 +418,19 @@ def _read_comm_send(parser: Parser, words: list[str]) -> Namespace:
     at = 0
     while words[at:] and parser.option(words[at]) == "--config":
         at += 1 if "=" in words[at] else 2
-    return _read_send(parser, [*parser.config_first(words[:at]), *_from_comm_send(words[at:])], script=True)
+    options, text = _from_comm_send(words[at:])
+    if text[:1] == ["--file"] and len(text) != 2:
+        raise _not_sent(
+            parser, "--file takes one path, and no other text", "run 'sotbus comm send @HANDLE --file PATH'"
+        )
+    literal = text if text in ([], ["-"]) else ["--", *text]
+    given = _read_send(parser, [*parser.config_first(words[:at]), *options, *literal], script=True)
+    given.file = text[1] if text[:1] == ["--file"] else None
+    return given
 
 
-def _from_comm_send(words: list[str]) -> list[str]:
-    """Translate the arguments of sot-comm's ``comm-send.sh`` into arguments for ``sotbus send``.
+def _from_comm_send(words: list[str]) -> tuple[list[str], list[str]]:
+    """Split the arguments of sot-comm's ``comm-send.sh`` into the options and target of ``sotbus send``, and the text.
 
     ``--broadcast`` is recognized anywhere. An ``@word`` before any text is the target. Every other word is text,
     including ``--``.
@@ -431,7 +439,7 @@ def _from_comm_send(words: list[str]) -> list[str]:
     it sends nothing if one of them comes first. So no command line that works with that script changes its meaning.
     """
     if words[:1] in (["-h"], ["--help"]):
-        return words[:1]
+        return words[:1], []
     first = 2 if words[:1] == ["--id"] else 0
     target: list[str] = []
     text: list[str] = []
@@ -440,7 +448,7 @@ def _from_comm_send(words: list[str]) -> list[str]:
             target = [word]
         elif word or text:
             text.append(word)
-    return [*words[:first], *target, *(text if text in ([], ["-"]) else ["--", *text])]
+    return [*words[:first], *target], text
 
 
 def _read_comm_join(parser: Parser, words: list[str]) -> Namespace:
@@ -1465,5 +1473,6 @@ def _comm(parser: Parser) -> None:
         "These commands and the comm-*.sh wrappers parse arguments as the sot-comm scripts do:\n"
         "  join NAME       the first argument is the handle\n"
         "  send            --broadcast can appear anywhere; all else after the target is text, even '--';\n"
-        "                  '-' alone sends the piped input, or a dash if there is none\n\n",
+        "                  '-' alone sends the piped input, or a dash if there is none;\n"
+        "                  '--file PATH' instead of a text sends that file\n\n",
     )

@@ -15,6 +15,7 @@ from sotbus.cli.watchdog import EX_INTERRUPTED, interrupts, watchdog
 from sotbus.comm.registry.handles import is_handle
 from sotbus.errors import EX_FAILED, BadRequest, NeedsNode, NotHere, Refused, RegistryUnreadable, SotbusError
 from sotbus.lean_json import dumps
+from sotbus.text import quoted
 from sotbus.wire import message
 
 TYPE_CHECKING = False
@@ -33,6 +34,8 @@ NOTHING_SENT = "nothing was sent"
 
 NAMED_AT_MOST = 20
 """Maximum number of skipped handles that a broadcast's note lists."""
+
+STDIN = "standard input"
 
 READ_BYTES = 1 << 16
 
@@ -268,7 +271,13 @@ def send_request(client: Client, given: Namespace, to: str, text: str, sender: s
         describe=_takes_notes(given),
         hold=not given.no_hold,
     )
-    sent = make_node_client(client).send(request.replace(to="", re=to) if given.subcommand == "reply" else request)
+    try:
+        sent = make_node_client(client).send(request.replace(to="", re=to) if given.subcommand == "reply" else request)
+    except Refused as error:
+        from sotbus.comm.session.relay import explain
+
+        explain(client, to, error)
+        raise
     if sent.recipient is not None and not (sent.recipient.unwakeable or _wants_state(client, given)):
         del sent["recipient"]
     return sent
@@ -320,11 +329,13 @@ def _broadcast(outbox: Outbox, results: Results, send: Callable[[str], str], *, 
 
 
 def read_text(client: Client, given: Namespace) -> str:
-    """Return the validated message text, from the arguments or standard input. *Errors*: BadRequest, TooLarge."""
+    """Return the validated message text, from the arguments, a file or the input. *Errors*: BadRequest, TooLarge."""
     max_bytes = client.settings.max_text_bytes
     text: str | None = given.text
     # Sot-comm sends "-" as text, so here "-" means standard input only if that has data.
-    if text is None and given.script:
+    if given.script and given.file is not None:
+        text = _from_file(given.file, max_bytes)
+    elif text is None and given.script:
         text = "-" if sys.stdin is None or os.isatty(0) else _from_stdin(max_bytes) or "-"
     elif text is None:
         text = _from_stdin(max_bytes)
@@ -333,13 +344,34 @@ def read_text(client: Client, given: Namespace) -> str:
 
 
 def _from_stdin(max_bytes: int) -> str:
-    """Read standard input unchanged, keeping at most ``max_bytes`` in memory.
+    return _read_whole(0, STDIN, max_bytes)
 
-    *Errors*: BadRequest if it is not UTF-8; TooLarge.
+
+def _from_file(path: str, max_bytes: int) -> str:
+    """Return the text of the file that ``--file`` names, or of standard input for ``-``. *Errors*: as for the text."""
+    name = STDIN if path == "-" else f"the file {quoted(path)}"
+    watchdog.pause()  # a FIFO opens only when it has a writer
+    try:
+        fd = os.dup(0) if path == "-" else os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    except OSError as error:
+        raise _unreadable(name, error) from error
+    try:
+        text = _read_whole(fd, name, max_bytes)
+    finally:
+        os.close(fd)
+    if not text:
+        raise BadRequest(f"{name} is empty; {NOTHING_SENT}")
+    return text
+
+
+def _read_whole(fd: int, name: str, max_bytes: int) -> str:
+    """Read a file unchanged, keeping at most ``max_bytes`` in memory.
+
+    *Errors*: BadRequest if it cannot be read or is not UTF-8; TooLarge.
     """
     parts: list[bytes] = []
     size = 0
-    while part := _read_stdin():
+    while part := _read_part(fd, name):
         size += len(part)
         if size <= max_bytes:
             parts.append(part)
@@ -350,17 +382,21 @@ def _from_stdin(max_bytes: int) -> str:
     try:
         return b"".join(parts).decode("utf-8")
     except UnicodeDecodeError as error:
-        raise BadRequest(f"standard input is not UTF-8 at byte {error.start + 1}; nothing was sent") from error
+        raise BadRequest(f"{name} is not UTF-8 at byte {error.start + 1}; {NOTHING_SENT}") from error
 
 
-def _read_stdin() -> bytes:
+def _read_part(fd: int, name: str) -> bytes:
     watchdog.pause()
     try:
-        return os.read(0, READ_BYTES)
+        return os.read(fd, READ_BYTES)
     except OSError as error:
-        raise BadRequest(f"standard input cannot be read ({error.strerror}); nothing was sent") from error
+        raise _unreadable(name, error) from error
     finally:
         watchdog.progress()
+
+
+def _unreadable(name: str, error: OSError) -> BadRequest:
+    return BadRequest(f"{name} cannot be read ({error.strerror}); {NOTHING_SENT}")
 
 
 class Interrupted(SotbusError):

@@ -58,6 +58,8 @@ On a Unix socket, poll(2) cannot wait for room in the backlog.
 
 UNKNOWN = "the outcome is unknown: the node may have carried out the request"
 
+NOTHING_SENT = "nothing was sent"
+
 RESTART_HINT = "run 'sotbus node restart', or restart 'sotbus serve' if you started the node that way"
 
 
@@ -80,7 +82,8 @@ class NodeConnection:
     """A non-blocking connection to the Unix socket of a daemon that runs as this user.
 
     ``ended`` is empty while responses can still arrive, and afterwards says why they cannot. ``has_unread`` is true if
-    the daemon closed the connection without reading everything that was sent.
+    the daemon closed the connection without reading everything that was sent. ``version`` is the daemon's version of
+    sotbus once it has accepted the greeting, and stays empty for another program.
 
     :param hello: the greeting frame to send before the first request.
     :param deadline: a ``time.monotonic`` value. If there is no connection by then, ``ended`` is set and nothing is
@@ -94,7 +97,7 @@ class NodeConnection:
         self.hello = hello
         self.ended = ""
         self.has_unread = False
-        self._version = ""
+        self.version = ""
         self._is_accepted = False
         self._lines = FrameLines()
         self._refusal: Response | None = None
@@ -169,6 +172,11 @@ class NodeConnection:
             self.receive()
         return self._is_accepted
 
+    def check_admitted(self) -> None:
+        """Check that the daemon has not refused the greeting, except for its protocol version. *Errors*: Refused."""
+        if (refusal := self._refusal) is not None and refusal.code != PROTOCOL_MISMATCH:
+            raise Refused(f"hello refused: {refusal.error}", refusal.code or FILE_FAILED, hint=NOTHING_SENT)
+
     def why_not_greeted(self) -> str:
         """Return the reason why :meth:`greet` failed."""
         return str(self._refusal.error) if self._refusal else f"the node did not answer: {self.ended or 'timed out'}"
@@ -201,7 +209,7 @@ class NodeConnection:
                     self.ended = "" if self._refusal.code == PROTOCOL_MISMATCH else "it refused the hello"
                 elif isinstance(payload, dict):
                     self._is_accepted = True
-                    self._version = str(payload.get("app_version")).partition("sotbus ")[2]
+                    self.version = str(payload.get("app_version")).partition("sotbus ")[2]
         except LineError as error:
             self.ended = f"it sent an invalid response: {error}"
         return found
@@ -216,9 +224,12 @@ class NodeConnection:
                 text = f"the daemon sent an invalid response: {invalid}"
                 raise _error(Refused, request, text, unknown=True) from None
         hint = RESTART_HINT if request.for_agents and response.code == "unknown_op" else response.hint
-        if request.for_agents and response.code == BadRequest.code and (problem := version_problem(self._version)):
+        if request.for_agents and response.code == BadRequest.code and (problem := version_problem(self.version)):
             hint = f"{problem}; {RESTART_HINT}"  # the daemon might be too old for this request
-        error = _error(Refused, request, response.error, response.code, hint, unknown=response.outcome_unknown)
+        unknown = response.outcome_unknown
+        if not self.version and response.code == FILE_FAILED:  # sot-comm's daemon has only words for a silent box
+            unknown |= "did not answer" in response.error
+        error = _error(Refused, request, response.error, response.code, hint, unknown=unknown)
         for name in ("candidates", "nodes"):
             if isinstance(listed := response.payload.get(name), list):
                 setattr(error, name, tuple(map(str, listed)))
@@ -232,7 +243,7 @@ class NodeConnection:
             code, text = self._refusal.code, f"hello refused: {self._refusal.error}"
             if code == PROTOCOL_MISMATCH:
                 return _error(ProtocolMismatch, request, text, code, unknown=written)
-            return _error(Refused, request, text, code, unknown=False)
+            return _error(Refused, request, text, code, NOTHING_SENT, unknown=False)
         why = f": {self.ended}" if self.ended else ""
         return _error(NoResponse, request, f"the daemon did not answer at unix:{self.path}{why}", unknown=written)
 

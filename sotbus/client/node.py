@@ -158,6 +158,9 @@ class NodeClient:
         If it does, the client uses that version from now on, and the failed request may be sent again. The check sends
         only the ``hello`` greeting. It sends no request, because an older daemon would carry out the request even after
         rejecting the greeting.
+
+        *Errors*: Refused if the daemon speaks the newer version, but refuses this client for another reason. It has
+        then carried out nothing.
         """
         older, newer = PROTOCOLS
         try:
@@ -166,8 +169,22 @@ class NodeClient:
             return False
         is_accepted = connection.greet(deadline)
         connection.close()
+        connection.check_admitted()
         self._hello["protocol"] = newer if is_accepted else older
         return is_accepted
+
+    def is_other_program(self, request: Request[R]) -> bool:
+        """Greet the daemon before sending it a request, and return whether it is not a sotbus node.
+
+        *Errors*: NoDaemonError, Refused, NoResponse; nothing was sent.
+        """
+        deadline = time.monotonic() + RESPONSE_WAIT_S
+        connection = self._open(False, deadline)
+        is_accepted = connection.greet(deadline)
+        connection.close()
+        if not is_accepted and not isinstance(error := connection.failure(request, written=False), ProtocolMismatch):
+            raise error
+        return not connection.version
 
     def send(self, request: SendRequest) -> SendResult:
         """Send a message. An older node, which cannot describe the recipient, sends it without doing so.
@@ -328,6 +345,7 @@ def _socket_path(endpoint: str) -> str:
     if endpoint.startswith(("ssh:", "pipe:")):
         raise NoDaemonError(
             f"{endpoint.partition(':')[0]} endpoints are not supported: {what}",
-            hint="run 'sotbus serve' with a link to that node, or give its socket as unix:/path",
+            hint="sotbus does not dial a sot-comm hub, but a sotbus node can be the hub instead, also of sot-comm "
+            "boxes: run 'sotbus setup' on the hub, and 'sotbus link HUB' here",
         )
     raise NoDaemonError(f"{what!r} is not a valid endpoint", hint="use unix:/path, with an absolute path")

@@ -92,6 +92,15 @@ def socket_path(environ: Mapping[str, str]) -> str:
     return os.path.join(runtime_folder(environ), SOCKET)
 
 
+def sotd_socket_path(environ: Mapping[str, str]) -> str:
+    """Return the path at which this user's ``sotd``, the daemon of sot-comm, listens if it runs."""
+    uid = os.geteuid()
+    for parent in filter(os.path.isabs, (environ.get("XDG_RUNTIME_DIR", ""), f"{RUN_USER}/{uid}")):
+        if _is_own_folder(parent, uid, forbidden=OTHERS):
+            return f"{parent}/sot/sessions/sot.sock"
+    return f"{TMP}/sot-{uid}/sessions/sot.sock"
+
+
 def find_node_sockets(environ: Mapping[str, str], comm_home: str) -> Iterator[str]:
     """Yield the socket paths of the nodes that serve the mail folder ``comm_home``.
 
@@ -209,9 +218,9 @@ def peer_credentials(sock: HasOptions) -> PeerProcess:
     return PeerProcess(*system.peer_credentials(sock))
 
 
-def _is_own_folder(path: str, uid: int) -> bool:
+def _is_own_folder(path: str, uid: int, forbidden: int = 0) -> bool:
     try:
         found = os.stat(path)
     except (OSError, ValueError):
         return False
-    return stat.S_ISDIR(found.st_mode) and found.st_uid == uid
+    return stat.S_ISDIR(found.st_mode) and found.st_uid == uid and not found.st_mode & forbidden

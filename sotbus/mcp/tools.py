@@ -10,6 +10,8 @@ from sotbus.bus.workers import pass_over
 from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.outbox import Outbox, touch
 from sotbus.comm.session.record import load_own_record
+from sotbus.comm.session.relay import Relay, explain
+from sotbus.errors import Refused
 from sotbus.machine import system
 from sotbus.mcp import mail
 from sotbus.wire.operations import AckRequest, MessageRequest, NodeRequest, ResolveRequest, SendRequest, TrackRequest
@@ -62,19 +64,20 @@ class Call:
 
     def send(self) -> SendResult:
         """Send the message in the call's arguments. *Errors*: SotbusError."""
-        if (
-            not system.may_run_node()
-            and not self.wait_s
-            and self.given.keys() == {"to", "text"}
-            and self.given["to"].startswith("@")
-        ):
-            outbox, to = Outbox(self.client), self.given["to"]
+        to = self.given.get("to", "")
+        is_plain = not self.wait_s and self.given.keys() == {"to", "text"} and to.startswith("@")
+        if is_plain and (not system.may_run_node() or Relay.chosen(self.client, to[1:], self.client.entries())):
+            outbox = Outbox(self.client)
             outbox.send(to[1:], self.given["text"])
             touch(self.client, outbox.sender.handle)
             return SendResult(outcome="delivered", id="", to=Addressed(kind="handle", address=to, live=True))
         if self.thread and not self.tool:  # with a tool use's ID, the node finds the subagent itself
             self.given["child"] = self.child
-        return self.node.send(SendRequest(self.given.pop("to", ""), tool=self.tool, describe=True, **self.given))
+        try:
+            return self.node.send(SendRequest(self.given.pop("to", ""), tool=self.tool, describe=True, **self.given))
+        except Refused as error:
+            explain(self.client, to, error)
+            raise
 
 
 @dataclass(frozen=True)

@@ -73,8 +73,7 @@ class Outbox:
         """Send a message. Return True if this process wrote it to the inbox, or False if a daemon did.
 
         A daemon (a node, or another sot-comm server) is asked if this process may not append to the inbox, or the
-        recipient is not in the registry. This machine's daemon is tried first, then the one at ``$SOT_RELAY_ENDPOINT``.
-        There is no retry (sot-comm v1, The wire).
+        recipient is not in the registry; see :meth:`hand_over`. There is no retry (sot-comm v1, The wire).
 
         :param to: the recipient's handle.
         :param broadcast: mark the message as part of a broadcast, by leaving the stored ``to`` field empty.
@@ -149,25 +148,36 @@ class Outbox:
     def hand_over(
         self, to: str, text: str, alone: NoDaemonError, *, broadcast: bool = False, message_id: str | None = None
     ) -> None:
-        """Ask a daemon to deliver the message: first this machine's, then the one at ``$SOT_RELAY_ENDPOINT``.
+        """Ask a daemon to deliver the message; :meth:`Relay.chosen` says which.
+
+        If this box's own daemon is not running, the mail goes to ``$SOT_RELAY_ENDPOINT``, or for a listed handle also
+        to a local ``sotd``.
 
         *Errors*: the daemon's error, or the one that ``alone()`` returns if no daemon is reachable.
         """
-        from sotbus.client.node import NodeClient
+        from sotbus.client.node import SOCKET
         from sotbus.comm.session.autostart import START_S, ensure_node, make_node_client
+        from sotbus.comm.session.relay import Relay, file_by
         from sotbus.wire.operations import FileRequest
 
         client, sender = self.client, self.sender.handle
+        request = FileRequest(sender, to, text, broadcast, message_id, more=self.fields)
         if message_id is not None or client.has_others():  # on a single box, a mistyped handle must not start a node
             ensure_node(client, START_S)
-        relay = NodeClient.relay(client.environ, client.box.declared_host, name=sender)
-        for node in filter(None, (make_node_client(client, sender), relay)):
-            try:
-                node.call(FileRequest(sender, to, text, broadcast, message_id, more=self.fields))
-                return
-            except NeedsNode as error:
-                missing = error
-        raise alone() from missing
+        if relay := Relay.chosen(client, to, self.agents):
+            relay.send(request)
+            return
+        try:
+            node = make_node_client(client, sender)
+            if client.environ.get(SOCKET):
+                file_by(node, request)
+            else:
+                node.call(request)
+        except NeedsNode as missing:
+            relay = Relay.find(client)
+            if relay is None or not (relay.is_named or (to in self.agents and message_id is None)):
+                raise alone() from missing
+            relay.send(request, unreachable=alone)
 
     def _not_listed(self, to: str) -> SotbusError:
         """Return the error for a handle that is not in this comm folder, when no daemon is reachable."""

@@ -7,6 +7,7 @@ import shlex
 
 from sotbus.comm.lock import gate
 from sotbus.comm.session.autostart import start_hint
+from sotbus.comm.session.relay import has_boxes
 from sotbus.comm.settings import ENDPOINT, HUB
 from sotbus.config.loader import setup_record
 from sotbus.doctor.boxes import UPGRADE, hand_over_fault, roaming_remedy
@@ -204,13 +205,18 @@ def way_to_hub(place: Place) -> tuple[str, Check]:
     *Errors*: :class:`NotChecked` if the config or the comm folder is unusable.
     """
     view, topology = place.node, place.topology
-    if view.absent:
-        relay = place.relay if topology.relayed else view
+    if topology.relayed and (view.absent or (view.status and not has_boxes(link.role for link in view.links))):
+        node, relay = "no node is running" if view.absent else f"running (pid {view.pid})", place.relay
         if not relay.absent and not relay.problem:
             way = f"to the daemon at ${ENDPOINT}"
-            return way, ok(f"no node is running; mail for other boxes goes {way}")
-        why = view.absent if relay is view else f"{view.absent}; ${ENDPOINT}: {relay.absent or relay.problem}"
-        return "", fault(f"no node is running, but mail for {topology.hub_name} needs one: {why}", _start_remedy(place))
+            return way, ok(f"{node}; mail for other boxes goes {way}")
+        return "", fault(
+            f"{node}, and mail cannot reach {topology.hub_name}: {relay.absent or relay.problem}",
+            relay.hint or f"check the daemon at ${ENDPOINT}",
+        )
+    if view.absent:
+        text = f"no node is running, but mail for {topology.hub_name} needs one: {view.absent}"
+        return "", fault(text, _start_remedy(place))
     if view.problem:
         return "", fault(view.problem, AGAIN)
     if view.strange:

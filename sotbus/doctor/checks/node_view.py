@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from sotbus.client.connection import NoDaemonError, NoResponse, version_problem
 from sotbus.client.node import RELAY_ENDPOINT, NodeClient
+from sotbus.comm.session.relay import endpoint_hint
 from sotbus.comm.settings import HUB
 from sotbus.errors import Busy, Refused, SotbusError
 from sotbus.machine.runtime_folder import NODE_LOCK, find_node_sockets, folders
@@ -35,6 +36,7 @@ class NodeView:
     :param problem: the reason why a running node gave no valid response.
     :param strange: a response that contains no status. It comes from another program, or from a node that is stopping.
     :param version_problem: how the node's sotbus version differs from this process's, if it does.
+    :param hint: the remedy if the daemon at ``$SOT_RELAY_ENDPOINT`` is ``absent``.
     """
 
     status: NodeStatus | None = None
@@ -42,6 +44,7 @@ class NodeView:
     problem: str = ""
     strange: str = ""
     version_problem: str = ""
+    hint: str = ""
 
     @property
     def pid(self) -> object:
@@ -151,7 +154,7 @@ def ask_relay(environ: Mapping[str, str], host: str) -> NodeView:
             return NodeView(absent=f"${RELAY_ENDPOINT} is not set")
         return _request_status(daemon)
     except NoDaemonError as error:
-        return NodeView(absent=str(error))
+        return NodeView(absent=str(error), hint=endpoint_hint(error))
 
 
 def _request_status(node: NodeClient) -> NodeView:

@@ -387,10 +387,11 @@ def test_a_relay_daemon_is_enough_for_sending(mounted: World, runtime: Path) -> 
         assert check.text == "no node is running; mail for other boxes goes to the daemon at $SOT_RELAY_ENDPOINT"
         assert "its mail goes to the daemon at $SOT_RELAY_ENDPOINT" in checked(place, "record-manager").text
     check = checked(place_of(mounted, relayed, env={"SOT_RELAY_ENDPOINT": f"unix:{path}"}))
-    assert (check.status, check.remedy) == (FAULT, "run 'sotbus serve'")
-    assert f"; $SOT_RELAY_ENDPOINT: cannot connect to the node at unix:{path}" in check.text
+    assert (check.status, check.remedy) == (FAULT, "start that daemon, or unset SOT_RELAY_ENDPOINT")
+    assert f"$SOT_RELAY_ENDPOINT: cannot connect to the node at unix:{path}" in check.text
     check = checked(place_of(mounted, relayed, env={"SOT_RELAY_ENDPOINT": "ssh:hub"}))
     assert "ssh endpoints are not supported" in check.text
+    assert "a sotbus node can be the hub" in check.remedy
 
 
 def test_a_silent_daemon_times_out(own: World, runtime: Path, monkeypatch: pytest.MonkeyPatch) -> None:

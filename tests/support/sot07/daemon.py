@@ -201,7 +201,7 @@ class Daemon:
             try:
                 got = answers.get(timeout=max(deadline - time.monotonic(), 0))
             except queue.Empty:
-                return refusal or {"error": f"a link was silent; @{request['to']} may be filed", "code": "file_failed"}
+                return refusal or {"error": "a linked box did not answer in time", "code": "file_failed"}
             if got.get("ok") is True:
                 return OK
             if got.get("code") != "not_here" and "error" in got:
