@@ -345,7 +345,7 @@ def _socket_path(endpoint: str) -> str:
     if endpoint.startswith(("ssh:", "pipe:")):
         raise NoDaemonError(
             f"{endpoint.partition(':')[0]} endpoints are not supported: {what}",
-            hint="sotbus does not dial a sot-comm hub, but a sotbus node can be the hub instead, also of sot-comm "
+            hint="sotbus reaches a daemon only at unix:/path. A sotbus node can be the hub instead, also of sot-comm "
             "boxes: run 'sotbus setup' on the hub, and 'sotbus link HUB' here",
         )
     raise NoDaemonError(f"{what!r} is not a valid endpoint", hint="use unix:/path, with an absolute path")

@@ -156,7 +156,7 @@ class Settings:
 
     ``config_path`` is the config file in use; if it is None, the client starts no systemd unit. ``may_enrol`` says
     whether the client may give its host a node in a login pool. The host then gets a config file, and ``reread``
-    updates the client from it.
+    updates the client from it. ``peer_roles`` reads the roles of the box's peers from its peers file.
     """
 
     def __init__(
@@ -196,6 +196,7 @@ class Settings:
         self.config_path: str | None = None
         self.may_enrol = False
         self.reread: Callable[[], None] = lambda: None
+        self.peer_roles: Callable[[], list[str]] = list
 
     @classmethod
     def of(cls, environ: Mapping[str, str], max_text_bytes: int = MAX_TEXT_BYTES, **configured: Any) -> Settings:

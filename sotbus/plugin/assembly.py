@@ -49,9 +49,16 @@ def assemble(
     folder = Folder.of(environ, config.comm_home, config.trust_owner)
     topology = Topology.of(environ, config.hub, config.own_folder).at(folder.root, box)
 
+    def peers_path() -> str:
+        return configuration.peers_file(configuration.config_folder(environ), box.declared_host)
+
     def has_others() -> bool:
-        folder = configuration.config_folder(environ)
-        return topology.configured or os.path.lexists(configuration.peers_file(folder, box.declared_host))
+        return topology.configured or os.path.lexists(peers_path())
+
+    def peer_roles() -> list[str]:
+        from sotbus.config import peers
+
+        return [peer.role for peer in peers.read(peers_path())]
 
     def reread() -> None:
         if configuration.find(environ, box.declared_host) != config.path:
@@ -64,7 +71,7 @@ def assemble(
     # A program may pass a config file that the environment does not select.
     own = configuration.host_file(environ, box.declared_host)
     settings.may_enrol = config.path in (None, own, f"{os.path.dirname(own)}/{configuration.COMMON_LEAF}")
-    settings.config_path, settings.reread = config.path, reread
+    settings.config_path, settings.reread, settings.peer_roles = config.path, reread, peer_roles
     return kind(folder, box, environ, settings=settings, notify=notify, topology=topology, has_others=has_others)
 
 

@@ -66,7 +66,7 @@ class Relay:
         elif is_listed or (client.environ.get(SOCKET) and not relay.is_named):
             return None  # the box's own daemon may be another program's, and comes first
         else:
-            roles = _configured_roles(client)
+            roles = client.settings.peer_roles()
         return None if has_boxes(roles) else relay
 
     def send(self, request: FileRequest, unreachable: Callable[[], SotbusError] | None = None) -> None:
@@ -131,11 +131,3 @@ def _own_status(client: Client) -> NodeStatus | None:
         return make_node_client(client).call(StatusRequest(), STATUS_S).status
     except SotbusError:
         return None
-
-
-def _configured_roles(client: Client) -> list[str]:
-    """Return the roles of the peers in this box's peers file. *Errors*: ConfigError."""
-    from sotbus.config import loader, peers
-
-    path = loader.peers_file(loader.config_folder(client.environ), client.box.declared_host)
-    return [peer.role for peer in peers.read(path)]

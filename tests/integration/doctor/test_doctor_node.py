@@ -391,7 +391,7 @@ def test_a_relay_daemon_is_enough_for_sending(mounted: World, runtime: Path) -> 
     assert f"$SOT_RELAY_ENDPOINT: cannot connect to the node at unix:{path}" in check.text
     check = checked(place_of(mounted, relayed, env={"SOT_RELAY_ENDPOINT": "ssh:hub"}))
     assert "ssh endpoints are not supported" in check.text
-    assert "a sotbus node can be the hub" in check.remedy
+    assert "A sotbus node can be the hub" in check.remedy
 
 
 def test_a_silent_daemon_times_out(own: World, runtime: Path, monkeypatch: pytest.MonkeyPatch) -> None:

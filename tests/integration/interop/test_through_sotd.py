@@ -165,7 +165,7 @@ def test_an_ssh_endpoint_is_refused_with_the_alternative(nodes):
     nodes.join("a")
     refused = failure(nodes.sotbus("a", "send", "@far", "x", env={"SOT_RELAY_ENDPOINT": "ssh:hub"}))
     assert "ssh endpoints are not supported: ssh:hub; nothing was sent\n" in refused
-    assert "a sotbus node can be the hub instead" in refused
+    assert "A sotbus node can be the hub instead" in refused
 
 
 @pytest.mark.parametrize("lab", ["relay"], indirect=True)

@@ -249,7 +249,12 @@ def test_failures_at_the_agent_socket_of_an_older_node(fake: Start, payload: str
 @pytest.mark.spec("S84")
 def test_a_refused_hello_is_the_answer_at_once(fake: Start) -> None:
     refusal = res('{"error":"wrong user","code":"forbidden"}', "0")
-    assert shown(filed(fake(answering(refusal)))) == ("hello refused: wrong user", "forbidden", False, "")
+    assert shown(filed(fake(answering(refusal)))) == (
+        "hello refused: wrong user",
+        "forbidden",
+        False,
+        "nothing was sent",
+    )
 
 
 MISMATCH = res('{"error":"protocol 2 here","code":"protocol_mismatch"}', "0")
@@ -333,7 +338,7 @@ def test_a_refusal_is_read_although_the_daemon_took_only_part_of_the_request(fak
         fake.read(conn, 1)
         conn.sendall(res('{"error":"wrong user","code":"forbidden"}', "0"))
 
-    assert shown(filed(fake(script), LONG)) == ("hello refused: wrong user", "forbidden", False, "")
+    assert shown(filed(fake(script), LONG)) == ("hello refused: wrong user", "forbidden", False, "nothing was sent")
 
 
 def test_a_refusal_is_read_although_the_connection_has_ended_before_anything_was_written(
@@ -348,7 +353,7 @@ def test_a_refusal_is_read_although_the_connection_has_ended_before_anything_was
 
     client = fake(script)
     monkeypatch.setattr(daemon, "peer_credentials", late)
-    assert shown(filed(client)) == ("hello refused: too many clients", "busy", False, "")
+    assert shown(filed(client)) == ("hello refused: too many clients", "busy", False, "nothing was sent")
 
 
 def test_neither_end_waits_for_the_other_to_read(fake: Start) -> None:
