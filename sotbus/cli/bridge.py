@@ -21,7 +21,7 @@ LOOK_S = 1.0
 """Timeout in seconds of the test connection with which ``--print`` finds the node's socket."""
 
 START_S = 10.0
-"""Seconds that ``--transport`` waits for the node to start, and then for its answer."""
+"""Seconds that the bridge waits for the node to start, and ``--transport`` then for its answer."""
 
 
 def run_bridge(given: Namespace) -> int:
@@ -47,7 +47,12 @@ def run_bridge(given: Namespace) -> int:
         if given.print:
             output.out(_path(daemon) if given.print == "socket" else f"unix:{_path(daemon)}")
             return 0
-        connection = _reach_transport(given.transport) if given.transport else daemon.connect()
+        try:
+            connection = _start_and_connect(given.transport) if given.transport else daemon.connect()
+        except NoDaemonError as error:
+            if given.endpoint is not None or not isinstance(error.__cause__, OSError):  # it runs, or is not trusted
+                raise
+            connection = _start_and_connect(None)
     except (NoDaemonError, Refused) as error:
         return _failed(str(error))
     from sotbus.wire.bridge import join
@@ -59,17 +64,18 @@ def run_bridge(given: Namespace) -> int:
     return 0
 
 
-def _reach_transport(plugin: str) -> NodeConnection:
-    """Start the node if ``sotbus setup`` allows it, and connect to a plugin's transport. *Errors*: Refused."""
+def _start_and_connect(plugin: str | None) -> NodeConnection:
+    """Start the node if ``sotbus setup`` allows it, and connect to it or to a plugin's transport. *Errors*: Refused."""
     client = open_client()
     node, record = autostart.make_node_client(client), client.settings.setup_record or ""
 
     def is_settled() -> bool:  # a systemd unit starts with the login, and needs a moment
         return autostart.ensure_node(client, START_S) or autostart.is_up(client) or autostart.is_stopped(record)
 
-    wait_until(is_settled, START_S)
+    if plugin or os.path.exists(record):  # sot-comm waits 5 s, and would miss the error
+        wait_until(is_settled, START_S)
     try:
-        return node.connect_to_transport(plugin, START_S)
+        return node.connect_to_transport(plugin, START_S) if plugin else node.connect()
     except NoDaemonError:
         raise Refused(f"no node is running; {autostart.start_hint(record)} there", "unavailable") from None
 

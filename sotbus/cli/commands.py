@@ -1111,8 +1111,8 @@ def _serve(parser: Parser) -> None:
 def _init(parser: Parser) -> None:
     parser.describe(
         "Create this box's config file, the comm folder with its lock record, and the wrapper scripts (comm-send.sh "
-        "and others) in its bin folder. If there is no 'sotd' command, install one in ~/.local/bin, so that sot-comm "
-        "0.6 clients can reach the node.\n\n"
+        "and others) in its bin folder. If there is no 'sotd' command, install one in ~/.local/bin, so that sot-comm's "
+        "clients and boxes can reach the node.\n\n"
         "If the machine has no /etc/machine-id, an ID is generated and stored in this host's config file. If the "
         "config names another box as the hub, only that box writes the lock record. Existing files are kept, so it "
         "is safe to run this again.",
@@ -1449,9 +1449,9 @@ def _mcp(parser: Parser) -> None:
 @command(FOR_PROGRAMS, "bridge", "connect standard input and output to the node")
 def _bridge(parser: Parser) -> None:
     parser.describe(
-        "Connect standard input and output to this box's node, and copy bytes until either side closes. sot-comm 0.6 "
-        "clients, including those that connect over ssh, run this as 'sotd stdio-bridge'. 'sotbus init' installs a "
-        "'sotd' wrapper for them if there is no such command.",
+        "Connect standard input and output to this box's node, and copy bytes until either side closes. A node that "
+        "was set up is started if needed. sot-comm's clients, and its daemons that link over ssh, run this as "
+        "'sotd stdio-bridge'. 'sotbus init' installs a 'sotd' wrapper for them if there is no such command.",
         "  sotbus bridge                                  connect to this box's node\n"
         "  sotbus bridge --endpoint unix:/run/x/n.sock    connect to another socket that you own\n"
         "  sotbus bridge --print socket                   print the node's socket\n\n"
@@ -1460,7 +1460,7 @@ def _bridge(parser: Parser) -> None:
     )
     parser.add("--endpoint", "the socket to connect to (default: that of this box's node)", metavar="unix:PATH")
     parser.add("--host", "fail unless this box has this host name")
-    parser.add("--transport", "start the node if needed, and connect to this plugin's transport", metavar="PLUGIN")
+    parser.add("--transport", "connect to this plugin's transport", metavar="PLUGIN")
     parser.add("--print", "print the node's socket or the hub's endpoint, then exit", choices=("socket", "relay"))
 
 

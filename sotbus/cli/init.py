@@ -46,7 +46,8 @@ SOTD_PATHS = (".local/share/sot/bin/sotd", ".cargo/bin/sotd", ".local/bin/sotd")
 SHIM_PATH = SOTD_PATHS[-1]
 """Path, within the home folder, of the ``sotd`` replacement script that runs ``sotbus bridge``.
 
-sot-comm 0.6 clients need it, because they reach a daemon only by running ``sotd``.
+sot-comm's 0.6 clients reach a daemon only by running ``sotd``, and so do its boxes that link to a hub over ssh. Those
+search ``SOTD_PATHS`` in that order, before ``$PATH``.
 """
 
 SHIM = """\
@@ -392,7 +393,7 @@ def trim_script(path: str) -> None:
 
 
 def write_shim(environ: Mapping[str, str]) -> None:
-    """Write ``~/.local/bin/sotd``, the script through which sot-comm 0.6 clients reach the node.
+    """Write ``~/.local/bin/sotd``, the script through which sot-comm's clients and boxes reach the node.
 
     Nothing is written if another program's ``sotd`` exists, or if there is no home folder.
 
@@ -414,4 +415,4 @@ def write_shim(environ: Mapping[str, str]) -> None:
         write_file(path, SHIM.format(mark=MARK, sotbus=sotbus_command), 0o755)
     except OSError as error:
         raise FolderError(f"FAILED: {path} cannot be written: {error.strerror or error}") from error
-    output.answer(f"sotd     {path} (lets sot-comm 0.6 clients reach this box's node)")
+    output.answer(f"sotd     {path} (lets sot-comm's clients and boxes reach this box's node)")

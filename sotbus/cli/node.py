@@ -124,6 +124,8 @@ def format_status(status: NodeStatus) -> list[str]:
             state = output.colour("up", output.GREEN) + f" for {_span(link.up_s or 0)}{trip}, {rates}"
         else:
             state = output.colour("down", output.RED) + (f", {shown(link.why)}" if link.why else "")
+        if link.role == "link":
+            state += "; sot-comm, only mail for @handles"
         for wrong in (link.clash, link.fault):
             if wrong:
                 state += "; " + output.colour(shown(wrong), output.RED)

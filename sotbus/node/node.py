@@ -150,6 +150,7 @@ class Node:
                 limiter = await mount_limiter(root)
                 await Worker(limiter, START_END_S).run(lambda: self._begin(client))
                 await steps.run(lambda: self.addresses.load(client, self.log))
+                await steps.run(lambda: self.links.daemons.load(self.store, self.log))
                 record = setup_record(setup.environ, host)
                 self._logins = LoginVariables(await steps.run(setup.plugins.variables), record, self.log)
                 await self._logins.check()
@@ -404,6 +405,7 @@ class Node:
             try:
                 await run_in_thread(self.store.expire, self._store_limiter)
                 await run_in_thread(self.addresses.expire, self._store_limiter)
+                await self.links.daemons.expire()
             except SotbusError as error:
                 self.log.warning("message IDs kept", reason="cannot delete expired message IDs", error=str(error))
 

@@ -16,6 +16,8 @@ class Layout(NamedTuple):
     roaming: tuple[str, ...] = ()
     own_folder: tuple[str, ...] = ()
     """The boxes that have the shared home, but not its comm folder."""
+    sot_comm: tuple[str, ...] = ()
+    """Further boxes, each with its own disk, that run the stand-in for sot-comm and link to the hub over ssh."""
 
     def folder(self, box):
         return box if self.homes[box] == "disk" or box in self.own_folder else "shared"
@@ -48,6 +50,7 @@ LAYOUTS = (
             ("ws2", SETUP),  # it links by itself
             ("gpu", "sotbus link ws1 --yes"),
         ),
+        sot_comm=("old",),
     ),
     Layout(
         "workstation",

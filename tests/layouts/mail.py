@@ -105,6 +105,21 @@ def person(sender, recipient, target, text):
     sender.agent.read(f"re {text}")
 
 
+def plain_with_sot_comm(sender, recipient, target, text):
+    sender.agent.run("send", target, text, says="filed")
+    yield
+    recipient.send(f"@{recipient.read(text)}", f"re {text}")
+    yield
+    assert recipient.handle in sender.agent.read(f"re {text}").sender
+
+
+def ask_sot_comm(sender, recipient, target, text):
+    refusal = sender.terminal.run("ask", target, text, status=75)
+    assert "was sent, but no reply can return" in refusal, refusal
+    yield
+    assert recipient.read(text) == sender.terminal.handle
+
+
 def not_found(sender, _recipient, target, text):
     refusal = json.loads(sender.terminal.run("send", "--json", target, text, status=1))
     assert refusal["error"] == "not_found", refusal
@@ -152,3 +167,9 @@ MAIL = (
     Mail("person", person, "human@{to.name}", Layout.has_inbox),
     Mail("held", held, "{to.agent.handle}@{to.name}", batch=by_recipient),
 )
+
+TO_SOT_COMM = (
+    Mail("send-sot-comm", plain_with_sot_comm, "@{to.handle}"),
+    Mail("ask-sot-comm", ask_sot_comm, "@{to.handle}"),
+)
+"""Mail from each of a layout's boxes to each of its sot-comm boxes."""

@@ -7,8 +7,8 @@ import itertools
 from contextlib import ExitStack
 from typing import NamedTuple
 
-from layouts.mail import MAIL, Mail, not_found
-from layouts.sessions import Box
+from layouts.mail import MAIL, TO_SOT_COMM, Mail, not_found
+from layouts.sessions import Box, SotCommBox
 from netns.examples import follow_examples
 
 
@@ -23,7 +23,8 @@ class Cell(NamedTuple):
 
 def cells(layout):
     pairs = list(itertools.permutations(layout.homes, 2))
-    return [Cell(mail, sender, recipient) for mail in MAIL for recipient, sender in pairs]
+    others = itertools.product(TO_SOT_COMM, layout.homes, layout.sot_comm)
+    return [Cell(mail, sender, to) for mail in MAIL for to, sender in pairs] + list(itertools.starmap(Cell, others))
 
 
 class Matrix(ExitStack):
@@ -50,6 +51,9 @@ class Matrix(ExitStack):
                 box.open_sessions()
             for box in self.boxes.values():
                 box.wait_for_links()
+            self._sot_comm = {name: SotCommBox(self._shells[name], self.layout.hub) for name in self.layout.sot_comm}
+            for box in self._sot_comm.values():
+                box.wait_for("linked")
             self.push(stack.pop_all())
         return self
 
@@ -61,8 +65,8 @@ class Matrix(ExitStack):
             raise error
 
     def _batch(self, cell):
-        names = list(self.boxes)
-        return cell.mail, cell.mail.batch(names.index(cell.sender), names.index(cell.recipient), len(names))
+        names = [*self.boxes, *self._sot_comm]
+        return cell.mail, cell.mail.batch(names.index(cell.sender), names.index(cell.recipient), len(self.boxes))
 
     def _run(self, batch):
         running = {cell: self._exchange(cell) for cell in batch}
@@ -81,7 +85,7 @@ class Matrix(ExitStack):
                 box.timeout_s = self._timeout_s / 4
 
     def _exchange(self, cell):
-        mail, sender, recipient = cell.mail, self.boxes[cell.sender], self.boxes[cell.recipient]
+        mail, sender, recipient = cell.mail, self.boxes[cell.sender], (self.boxes | self._sot_comm)[cell.recipient]
         exchange = mail.exchange if mail.reaches(self.layout, cell.sender, cell.recipient) else not_found
         return exchange(
             sender, recipient, mail.target.format(to=recipient), f"{mail.name}/{sender.name}/{recipient.name}/"

@@ -4,12 +4,13 @@ import json
 import os
 import re
 import select
+import shlex
 import sys
 import time
 import uuid
 from typing import NamedTuple
 
-from support.paths import TESTS
+from support.paths import SUPPORT, TESTS
 
 HEADER = re.compile(r"^\[[^]]*?(?:, id (?P<id>\w+)[^]]*)?\] \[(?P<sender>[^]]*)\] ", re.MULTILINE)
 
@@ -137,3 +138,35 @@ class Agent(Session):
                 self.hook("prompt")
 
         return woken
+
+
+class SotCommBox:
+    """A box with the stand-in for sot-comm: one session, and a daemon that links to ``hub`` until the box ends."""
+
+    def __init__(self, shell, hub, **environ):
+        self.shell, self.name, self._shown = shell, shell.box.name, ""
+        self.handle = f"{self.name}-{self.name}"
+        self._program = shlex.join([sys.executable, "-S", str(SUPPORT / "sot07")])
+        given = " ".join(f"{name}={value}" for name, value in environ.items())
+        shell.run(f"export XDG_RUNTIME_DIR=$(mktemp -d) SOT07_HUB=ssh:{hub} {given}")
+        shell.run(f"{self._program} join && {{ {self._program} serve >~/sotd.log 2>&1 & }}")
+
+    def wait_for(self, start):
+        """Wait until the last line of the daemon's log starts with this."""
+        deadline = time.monotonic() + COMMAND_S
+        while not (log := self.shell.run("tail -n1 ~/sotd.log", status=None)).startswith(start):
+            assert time.monotonic() < deadline, log
+            time.sleep(0.05)
+
+    def send(self, target, text, status=0):
+        return self.shell.run(f"{self._program} send {shlex.join([target, text])}", status)
+
+    def senders(self, text):
+        """Poll, and return the sender of each message with this text that was ever shown."""
+        self._shown += self.shell.run(f"{self._program} poll")
+        return re.findall(rf"\[(\S+):daemon\] {re.escape(text)}$", self._shown, re.MULTILINE)
+
+    def read(self, text):
+        """Return the sender of the only message with this text, which must have been filed."""
+        (sender,) = self.senders(text)
+        return sender

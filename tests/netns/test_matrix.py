@@ -19,6 +19,7 @@ def make_tests(layout):
         def matrix(cls, tmp_path_factory):
             with Network(tmp_path_factory.mktemp(layout.name)) as network:
                 shells = {name: network.shell(name, home=home) for name, home in layout.homes.items()}
+                shells |= {name: network.shell(name) for name in layout.sot_comm}
                 with Matrix(layout, shells) as matrix:
                     yield matrix
 

@@ -1,9 +1,8 @@
 #!/usr/bin/env bash
-# A client of sot-comm 0.6, and a box that links to this one, as far as they dial: neither opens a socket itself.
-# They know one command, sotd, and sot-comm's wire; jq makes the frames.
+# A shell client of sot-comm 0.6, as far as it dials: it opens no socket itself.
+# It knows one command, sotd, and sot-comm's wire; jq makes the frames.
 #
 #   foreign_dial.sh send FROM TO TEXT    one line: filed, FAILED: REASON, or nothing came
-#   foreign_dial.sh link NAME HANDLE FILE    hold a link, and file offers for HANDLE into FILE until the link ends
 #   foreign_dial.sh relay                the hub's endpoint
 #
 # SOTD_BIN names the command where it is not in the PATH.
@@ -37,30 +36,8 @@ send() { # FROM TO TEXT
   echo "nothing came"
 }
 
-# As over ssh: sh -c on the other box, with the one path that a client may count on.
-link() { # NAME HANDLE FILE
-  local line id
-  coproc BRIDGE { sh -c 'export PATH="$HOME/.local/bin:$PATH"; sotd stdio-bridge'; }
-  hello link "$1" >&"${BRIDGE[1]}"
-  while IFS= read -r line <&"${BRIDGE[0]}"; do
-    case $line in
-    *'"op":"hello"'*) echo linked ;;
-    *'"kind":"req"'*'"op":"comm.file"'* | *'"op":"comm.file"'*'"kind":"req"'*)
-      id=$(jq .id <<<"$line")
-      if [[ $(jq -r .payload.to <<<"$line") == "$2" ]]; then
-        jq -c .payload <<<"$line" >>"$3"
-        printf '{"v":1,"id":%s,"kind":"res","op":"comm.file","payload":{"ok":true}}\n' "$id"
-      else
-        printf '{"v":1,"id":%s,"kind":"res","op":"comm.file","payload":{"error":"no","code":"not_here"}}\n' "$id"
-      fi >&"${BRIDGE[1]}"
-      ;;
-    esac
-  done
-  echo ended
-}
-
 case ${1-} in
-send | link) "$@" ;;
+send) "$@" ;;
 relay) sotd topology relay-endpoint ;;
 *) exit 2 ;;
 esac

@@ -183,7 +183,7 @@ def _check_hub(place: Place) -> Check:
         return ok(f"{NONE_NEEDED}: no other box is linked to this one")
     if not view.serves(place.folder.root):
         return _wrong_folder(place)
-    if view.links and not view.holds_links:
+    if any(link.role != "link" for link in view.links) and not view.holds_links:  # sot-comm boxes use the socket
         where = place.config_path or "the config"
         return fault(
             f"running (pid {view.pid}), but no transport plugin is configured, so other boxes cannot reach it",

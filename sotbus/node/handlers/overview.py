@@ -18,6 +18,7 @@ from sotbus.errors import BadRequest, NotHere
 from sotbus.node.handlers.feed import past_message, read_feed
 from sotbus.node.handlers.overview_rows import with_remote
 from sotbus.node.messages.messages import PAGE_BYTES
+from sotbus.node.peers.daemons import LINK
 from sotbus.node.peers.listing import OK
 from sotbus.node.peers.spokes import ALSO_MISSING
 from sotbus.node.values import GRACE_S, in_thread
@@ -300,7 +301,10 @@ def _problems(status: NodeStatus, listed: Mapping[str, Listing], hub: str) -> It
         problem, hint = link.clash or link.fault, DOCTOR_HINT
         if not link.up:
             problem = f"link down: {link.why or 'not connected'}"
-            hint = link.hint or f"if that box is online, start its node, or {DOCTOR_HINT} there"
+            remedy = (
+                "check its sotd and its ssh login" if link.role == LINK else f"start its node, or {DOCTOR_HINT} there"
+            )
+            hint = link.hint or f"if that box is online, {remedy}"
             problem += f"; {ALSO_MISSING}" if link.node == hub else ""
         elif not problem and link.node in listed and (answer := listed[link.node].answer).status != OK:
             problem, hint = f"sessions not listed: {answer.detail}", "run 'sotbus peers' to see its state and rights"

@@ -145,6 +145,7 @@ class NodeService:
         """Handle a ``comm.file`` request, which sends mail to a handle, through :meth:`Pipeline.send`."""
         peer = "" if caller.kind == SESSION else caller.name
         new = Outgoing.of_file(request, self.name, peer, trio.current_time() + bound_s, partial(self._relays, peer))
+        self.links.daemons.note_mail_from(caller.host)
         if new.fields:
             new.fields = rights.vouched(new.fields, self.links.peers.get(peer))
         try:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any
 
 import trio
 
@@ -12,6 +12,7 @@ from sotbus.comm.settings import HUB, LINKED, Settings
 from sotbus.config.peers import clash
 from sotbus.errors import BadRequest, Refused, SotbusError
 from sotbus.node.log.log import Rate
+from sotbus.node.peers.daemons import Daemons, LinkedDaemon
 from sotbus.node.peers.names import NameCheck
 from sotbus.node.process import drop_tracebacks
 from sotbus.node.values import FILE_S, GRACE_S
@@ -62,23 +63,12 @@ WRITE_WAIT_S = 1.0
 """Seconds that a request to a daemon on the socket waits for earlier writes, before it fails as not sent."""
 
 
-class SocketLink(Protocol):
-    """A connection to ``sotbus.sock`` from another program's daemon.
-
-    Over it, this node asks the daemon to file mail for handles that this node does not have.
-    """
-
-    opened_at: float
-
-    async def ask(self, op: str, payload: dict[str, Any], bound_s: float) -> dict[str, Any]: ...
-
-
 class Links:
     """A node's peers, the state of its links to them, and the means to send them requests.
 
     - ``deliveries``: the delivery plugins that reach peers, by name, in config order.
     - ``hub``: the name of the peer with the role ``hub``, which gets the mail for unknown handles; or None.
-    - ``clients``: other boxes' daemons that are connected to the socket, by the name in their ``hello`` request.
+    - ``daemons``: the daemons of sot-comm boxes, which link to the socket instead of being peers.
     - ``up``: for each connected peer, the time at which each plugin's link came up.
     - ``asked``: the rate of requests sent to each peer.
     - ``taken``: the rate of requests received from each peer.
@@ -95,7 +85,7 @@ class Links:
         self.here = here
         self.names = NameCheck(here)
         self.offer_s = Settings().inbox_lock_wait_s + OFFER_MORE_S
-        self.clients: dict[str, SocketLink] = {}
+        self.daemons = Daemons()
         self.peers: dict[str, Peer] = {}
         self.hub: str | None = None
         self.awaits_peers = False
@@ -169,10 +159,21 @@ class Links:
     def linked(self, without: str = "") -> list[str]:
         """Return the names of the boxes to ask when mail is for an unknown handle, except the name ``without``.
 
-        These are the peers with the role ``linked``, and other boxes' daemons that are connected to this node's socket.
+        These are the peers with the role ``linked``, and the daemons of sot-comm boxes.
         """
         listed = (name for name, peer in self.peers.items() if peer.role == LINKED)
-        return [name for name in dict.fromkeys([*listed, *self.clients]) if name != without]
+        return [name for name in dict.fromkeys([*listed, *self.linked_daemons()]) if name != without]
+
+    def linked_daemons(self) -> dict[str, LinkedDaemon]:
+        """Return the daemons of sot-comm boxes by name, except those that are down and whose box is now a peer."""
+        if not self.daemons.known:
+            return {}
+        moved = {peer.host.lower() for peer in self.peers.values()}
+        return {
+            name: daemon
+            for name, daemon in self.daemons.known.items()
+            if daemon.link or not (daemon.host.lower() in moved or name in self.peers)
+        }
 
     async def call(self, node: str, operation: Request[R], bound_s: float) -> R:
         """Run an operation on a peer and return its parsed result.
@@ -206,8 +207,10 @@ class Links:
         mail = operation if isinstance(operation, FileRequest) else None
         if operation.op != HelloRequest.op and node in self.asked:
             self.asked[node].note()
-        if mail is not None and node in self.clients:
-            return read_response(await self.clients[node].ask(mail.op, mail.payload(), bound_s), node)
+        if mail is not None and node in self.linked_daemons():
+            return await self.daemons.offer(node, mail, bound_s)
+        if node in self.daemons.known and node not in self.peers:
+            raise NotSentError(f"{node} is not a sotbus node, and reports nothing about the mail that it has filed")
         destination = Destination(node, mail.to if mail is not None else "")
         if operation.op != HelloRequest.op and self._needs_greeting(destination):
             await self.check_names(node, bound_s)

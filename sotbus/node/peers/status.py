@@ -9,6 +9,7 @@ import trio
 
 from sotbus.config.peers import LIST, RIGHTS
 from sotbus.errors import SotbusError
+from sotbus.node.peers.daemons import LINK
 from sotbus.resolve.errors import UnknownNode
 from sotbus.resolve.nodes import KnownNode, select
 from sotbus.text import bounded
@@ -20,20 +21,15 @@ if TYPE_CHECKING:
 
     from sotbus.config.peers import Peer
     from sotbus.node.log.log import Rate
+    from sotbus.node.peers.daemons import LinkedDaemon
     from sotbus.node.peers.links import Links
-
-LINK = "link"
-"""The role shown in the status for a daemon that connected to the socket to be offered mail.
-
-The daemon declares this role in its hello request.
-"""
 
 DIALLED, DIALS_IN, DIALS_SOCKET = "is dialled", "dials in", "dials in over the socket"
 """Descriptions of which end opens a link."""
 
 
 def link_statuses(links: Links) -> list[LinkStatus]:
-    """Return the status of each peer's link, and then of each other box's daemon that is connected to the socket.
+    """Return the status of each peer's link, and then of each sot-comm box's.
 
     A status has the round-trip time that the transport last reported, from its own measurement or from a request. That
     time is None if the transport reported none.
@@ -63,11 +59,20 @@ def link_statuses(links: Links) -> list[LinkStatus]:
             answers_as=links.names.new_names.get(name, "") if misnamed else "",
         )
 
+    def daemon_row(name: str, daemon: LinkedDaemon) -> LinkStatus:
+        status = row(name, LINK, DIALS_SOCKET, "", daemon.link.opened_at if daemon.link else None)
+        status.update(asked_per_s=round(daemon.asked.per_s(), 3), taken_per_s=round(daemon.taken.per_s(), 3))
+        if not daemon.link:
+            status["why"] = daemon.why
+        elif links.hub:
+            status["fault"] = f"it gets no mail, because this node is not the hub; make {links.hub} its hub"
+        return status
+
     reports, found = _reports(links), []
     for name, peer in sorted(links.peers.items()):
         since = min(links.up.get(name, {}).values(), default=None)
         found.append(row(name, peer.role, DIALLED if peer.address else DIALS_IN, peer.address, since))
-    return found + [row(name, LINK, DIALS_SOCKET, "", peer.opened_at) for name, peer in sorted(links.clients.items())]
+    return found + [daemon_row(name, daemon) for name, daemon in sorted(links.linked_daemons().items())]
 
 
 async def contact_peers(links: Links, selector: str) -> list[PeerStatus]:

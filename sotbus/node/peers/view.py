@@ -83,6 +83,8 @@ class View:
         links, hint = self._links, f"this node is {self._own.name}"
         if named := select(selector, [KnownNode(peer.user, peer.host) for peer in links.peers.values()]):
             hint += f"; run 'sotbus link' to enable addresses on the link to {named[0]}; {HANDLE_HINT}"
+        elif other := self._sot_comm_hint(selector):
+            hint += f"; {other}"
         elif self.spokes.hub:
             hint += f"; its hub {self.spokes.hub} has no such spoke of yours"
         elif self.spokes.remedy:
@@ -94,6 +96,10 @@ class View:
         elif links.peers:
             hint += f"; {HANDLE_HINT}"
         return UnknownNode(f"unknown node {selector}", hint=hint)
+
+    def _sot_comm_hint(self, selector: str) -> str:
+        hosts = {daemon.host.lower() for daemon in self._links.linked_daemons().values()}
+        return f"{selector} runs sot-comm, which has no addresses; {HANDLE_HINT}" if selector.lower() in hosts else ""
 
     def explicit(self, address: Address, *, forwarding: bool = False) -> ResolvedTarget | None:
         """Return the destination for a ``NAME@NODE`` address, or None if ``NODE`` is this node.
@@ -112,7 +118,8 @@ class View:
         if nodes:
             return None if nodes[0] == self._own.name else remote(Address(address.recipient, nodes[0]), nodes[0])
         if forwarding:
-            raise UnknownNode(f"unknown node {address.node}", hint="run 'sotbus recipients' to list addresses")
+            hint = self._sot_comm_hint(address.node) or "run 'sotbus recipients' to list addresses"
+            raise UnknownNode(f"unknown node {address.node}", hint=hint)
         if route is None:
             raise self.unknown(address.node)
         return remote(address, route)

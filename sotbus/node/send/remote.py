@@ -32,7 +32,7 @@ from sotbus.wire.response import NOT_HERE
 from sotbus.wire.results import HELD, RETURNED, Fact, Receipt
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping, Sequence
+    from collections.abc import Awaitable, Callable, Container, Mapping, Sequence
 
     from sotbus.node.messages.receipts import Receipts
     from sotbus.node.peers.links import Links
@@ -47,7 +47,7 @@ FILED: it filed the message. REFUSED: it has the handle, but refused. NOT_LISTED
 NO_ANSWER: it gave no response, or an inconclusive one. NOT_SENT: the offer was never sent.
 """
 
-LISTED = frozenset({"no_live_session", "file_failed", "too_large"})
+LISTED = frozenset({"no_live_session", "file_failed", "too_large", "conflict"})
 """The error codes with which a linked box says that it has the recipient's handle, but refuses the message.
 
 Codes that begin with ``bad_`` mean the same.
@@ -121,16 +121,21 @@ async def offer(links: Links, boxes: Sequence[str], request: FileRequest, deadli
     """Ask all these boxes at once to file a message if they have its handle. Return the first answer that it is filed.
 
     If the box with the handle's session certainly has not filed it, as when it cannot append, another box of its comm
-    folder is asked again.
+    folder is asked again. A box that runs both sotbus and sot-comm would file two copies, so its sot-comm daemon is
+    asked only if its node could not be asked, or lacks the handle.
 
     *Errors*: see :func:`_refusal`.
     """
-    write_s = WRITE_WAIT_S if links.clients else 0.0
-    bound_s = min(links.offer_s, deadline - write_s - trio.current_time())
+    daemons = {box: daemon for box, daemon in links.linked_daemons().items() if box in boxes}
+    write_s = WRITE_WAIT_S if any(daemon.link for daemon in daemons.values()) else 0.0
     results: dict[str, Offered] = {}
     hosts = {box: links.peers[box].host for box in boxes if box in links.up and box in links.peers}
+    hosts |= {box: daemon.host for box, daemon in daemons.items() if daemon.link}
+    nodes = {links.peers[box].host.lower(): box for box in boxes if box in links.peers and box not in daemons}
+    after = {box: node for box, daemon in daemons.items() if (node := nodes.get(daemon.host.lower()))}
 
     async def ask(box: str) -> None:
+        bound_s = min(links.offer_s, deadline - write_s - trio.current_time())
         others = tuple(host for other, host in hosts.items() if other != box and box in links.peers)
         try:
             results[box] = Offered(box, await links.ask(box, request.replace(others=others), bound_s))
@@ -138,24 +143,31 @@ async def offer(links: Links, boxes: Sequence[str], request: FileRequest, deadli
             results[box] = Offered(box, error)
         if results[box].result == FILED:
             nursery.cancel_scope.cancel()
+        elif results[box].result in (NOT_LISTED, NOT_SENT):
+            for daemon in (daemon for daemon, node in after.items() if node == box):
+                nursery.start_soon(ask, daemon)
 
     async with trio.open_nursery() as nursery:
         for box in boxes:
-            nursery.start_soon(ask, box)
+            if box not in after:
+                nursery.start_soon(ask, box)
     for outcome in results.values():
         if outcome.result == FILED:
             return outcome
-    left = [box for box in boxes if results[box].code == LEFT_TO_OTHER]
+    asked = [box for box in boxes if box in results]
+    left = [box for box in asked if results[box].code == LEFT_TO_OTHER]
     if left and len(boxes) > 1 and not any(outcome.unsure for outcome in results.values()):
         return await offer(links, left[:1], request, deadline)
-    raise _refusal(request.to, [results[box] for box in boxes])
+    raise _refusal(request.to, [results[box] for box in asked], daemons)
 
 
-def _refusal(to: str, results: Sequence[Offered]) -> SotbusError:
+def _refusal(to: str, results: Sequence[Offered], daemons: Container[str]) -> SotbusError:
     """Choose the error to report when no box filed an offered message.
 
     In order of preference: the refusal of a box that has the handle, a box that did not answer, or "unknown handle"
     (sot-comm v1, The wire). The outcome is marked unknown if any box may have filed the message.
+
+    :param daemons: the boxes that run sot-comm, for which no mail can wait.
     """
     unsure = next((outcome for outcome in results if outcome.unsure), None)
     silent = next((outcome for outcome in results if outcome.result == NO_ANSWER), None)
@@ -176,6 +188,8 @@ def _refusal(to: str, results: Sequence[Offered]) -> SotbusError:
     if not_sent:
         down = ", ".join(sorted(outcome.node for outcome in not_sent))
         hint = f"if it runs there, send to {to}@BOX instead; such mail can wait for the box"
+        if all(outcome.node in daemons for outcome in not_sent):
+            hint = "nothing was sent; if it runs there, send again when 'sotbus node' on the hub shows that link as up"
         return NotHere(f"{unknown} (no link is up to {down})", hint=hint)
     return NotHere(unknown)
 
@@ -280,7 +294,8 @@ class Remote:
         async def ask(crossing: Crossing) -> Crossing:
             return crossing._replace(node=await deliver())
 
-        if sent.message_id and "origin" in new.fields and not links.federated.keys().isdisjoint(boxes):
+        may_be_asked_about = any(box in links.federated or box in links.daemons.known for box in boxes)
+        if sent.message_id and "origin" in new.fields and may_be_asked_about:
             await self._recorded(new, sent._replace(mailbox=f"@{sent.mailbox}"), sent.message_id, sent.node, ask)
         else:  # no reply is possible, so no record is needed
             await deliver()

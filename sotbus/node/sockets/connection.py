@@ -14,6 +14,7 @@ import trio
 
 from sotbus.client.kept import enter
 from sotbus.node.handlers.table import OPERATIONS
+from sotbus.node.peers.daemons import LINK
 from sotbus.node.peers.links import WRITE_WAIT_S
 from sotbus.node.standstill import Standstill, elapsed_s
 from sotbus.node.values import AGENT, ANSWER_S, DAEMON, LINK_S, SESSION, Caller
@@ -45,6 +46,9 @@ HELLO_S = 10.0
 FRAME_S = 30.0
 """Seconds that a client may take to finish sending a frame, or to read a frame that the node is writing."""
 
+SILENCE_S = 90.0
+"""Seconds without a frame after which a client that has sent ``ping`` counts as gone. sot-comm pings every 30 s."""
+
 HANG_UP_S = 1.0
 """Seconds between checks that the client of a long-polling request is still connected.
 
@@ -70,6 +74,7 @@ class Connection:
     - ``is_link``: whether the client is another box's daemon. The node offers it mail over this connection.
     - ``carrier``: set if the client is ``sotbus bridge --transport``; the plugin's method that takes over the stream.
     - ``is_watcher``: whether the client holds the connection open to wait for a reply or for new mail.
+    - ``why_closed``: why the node has closed the connection, if it has.
     - ``opened_at``, ``active_at``: the times of the accept and of the last frame, on trio's clock.
 
     :param wire: the server that answers the requests.
@@ -91,6 +96,9 @@ class Connection:
         self.opened_at = self.active_at = self._now()
         self.scope = trio.CancelScope()
         self.is_watcher = False
+        self.why_closed = ""
+        self._has_pinged = False
+        self._heard_at = self.opened_at
         self._stream = stream
         self._wire = wire
         self._decoder = Decoder()
@@ -129,18 +137,25 @@ class Connection:
             except FrameError as error:
                 frames, framing_error = error.frames, str(error)
             for frame in frames:
-                self.active_at, self._waited_s = self._now(), 0.0
+                self.active_at = self._heard_at = self._now()
+                self._waited_s = 0.0
                 if not self.hello:
                     if not await self._greet(frame):
                         return
                     greeting.deadline = math.inf
+                    if self.is_link:
+                        tasks.start_soon(self._wire.service.links.daemons.save)
                 elif frame.kind == "res":
                     self._take_response(frame)
+                elif frame.kind == "req" and frame.op == "ping":
+                    self._has_pinged = True
+                    await self._send(frame.response({"ok": True}))
                 elif frame.kind == "req":
                     await enter(self._request_slots)
                     tasks.start_soon(self._respond, frame, since)
             if framing_error:
                 self._wire.malformed += 1
+                self.why_closed = f"it sent an invalid {framing_error}"
                 event = {"error": framing_error, "code": "bad_frame"}
                 await self._send(encode(0, "evt", "error", event, self._version))
                 return
@@ -176,7 +191,7 @@ class Connection:
             self.hello, self._version = frame.payload, frame.version
             name = frame.payload.get("name")
             self.name = name if isinstance(name, str) and name else self.name
-            self.is_link = self.process is None and frame.payload.get("role") == "link"
+            self.is_link = self.process is None and frame.payload.get("role") == LINK
             named = frame.payload.get("conversation")
             if self.process is not None and isinstance(named, str):
                 self.process.conversation = named
@@ -241,8 +256,8 @@ class Connection:
     async def ask(self, op: str, payload: dict[str, Any], bound_s: float) -> dict[str, Any]:
         """Send a request to the connected client, and return its response.
 
-        The node uses this to offer mail to another box's daemon that has connected as a client. Such a daemon runs a
-        different release.
+        The node uses this to offer mail to another box's daemon that has connected as a client. Such a daemon is
+        another program's.
 
         :param bound_s: the timeout for writing the request and getting the response, in seconds. It does not include up
             to ``WRITE_WAIT_S`` of waiting for earlier frames to be written.
@@ -310,6 +325,8 @@ class Connection:
             return f"the client has not read any data for {FRAME_S:g}s"
         if self._waited_s + now - self._waits_since > FRAME_S:
             return f"the client left a frame incomplete for {FRAME_S:g}s"
+        if self._has_pinged and now - self._heard_at > SILENCE_S:
+            return f"the client has sent nothing for {SILENCE_S:g}s"
         return ""
 
 
@@ -347,14 +364,16 @@ class SocketServer:
         """Register a connection whose hello was accepted."""
         self.connections.add(connection)
         if connection.is_link:
-            self._links.clients[connection.name] = connection
+            host = connection.hello.get("host")
+            self._links.daemons.attach(connection.name, host if isinstance(host, str) else "", connection)
 
     def left(self, connection: Connection) -> None:
         """Unregister a closed connection."""
         self.connections.discard(connection)
         connection.gone()
-        if self._links.clients.get(connection.name) is connection:
-            del self._links.clients[connection.name]
+        if connection.is_link:
+            why = "" if self.service.draining else connection.why_closed or "it closed the connection"
+            self._links.daemons.detach(connection.name, connection, why)
 
 
 class Connections:
@@ -402,6 +421,7 @@ class Connections:
 
     def _end(self, connection: Connection, why: str) -> None:
         self._open.discard(connection)
+        connection.why_closed = why
         connection.scope.cancel()
         self._ended(connection, why)
 

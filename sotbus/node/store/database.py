@@ -161,6 +161,12 @@ MIGRATIONS: tuple[tuple[str, ...], ...] = (
         " link_id TEXT NOT NULL UNIQUE, message_id TEXT NOT NULL, sender TEXT NOT NULL, address TEXT NOT NULL,"
         " reason TEXT NOT NULL, detail TEXT NOT NULL, at REAL NOT NULL)",
     ),
+    (
+        "CREATE TABLE daemons (name TEXT PRIMARY KEY, host TEXT NOT NULL, seen REAL NOT NULL) WITHOUT ROWID",
+        "CREATE TABLE daemon_offers ("
+        " message_id TEXT NOT NULL, daemon TEXT NOT NULL, body_hash BLOB NOT NULL, filed INTEGER NOT NULL,"
+        " at REAL NOT NULL, PRIMARY KEY (message_id, daemon)) WITHOUT ROWID",
+    ),
 )
 """The SQL statements that upgrade the schema, one tuple per version. Append only; never edit a released one."""
 

@@ -347,7 +347,7 @@ def test_a_box_that_dialled_in_over_the_socket_is_shown_among_the_links(nodes: N
         assert plain.ask("comm.file", LATER) == {"ok": True}
         assert [line.get("sotbus") for line in nodes.lines("far")] == [{"via": "sotd-one"}, None]
         box.wire.__exit__()
-        until(lambda: nodes.state()["links"] == [])
+        until(lambda: nodes.state()["links"][0]["why"] == "it closed the connection")
 
 
 @pytest.mark.spec("S92", "S93")

@@ -12,10 +12,12 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
+from support import sot07
 from support.node_world import FILE, HELLO, NodeWorld, request
 from support.paths import SUPPORT
+from support.sshd import Sshd
 from support.tools import require_tool
-from support.world import ENTRY, WAIT_S
+from support.world import ENTRY, OTHER, WAIT_S, until
 
 from sotbus.machine.runtime_folder import runtime_folder
 from sotbus.wire import bridge
@@ -166,22 +168,26 @@ def test_a_client_that_dials_by_its_command_alone_files_through_the_node(nodes: 
     assert [(line["from"], line["msg"]) for line in nodes.lines("far")] == [("other-vm", "by hand")]
 
 
-def test_a_box_that_links_by_its_command_alone_is_offered_mail(nodes: NodeWorld) -> None:
+def test_a_sot_comm_box_links_and_sends_through_ssh_and_the_installed_sotd(nodes: NodeWorld) -> None:
+    require_tool("sshd", "openssh-server")
     nodes.join("a")
     shim(nodes)
     nodes.serve()
-    kept = nodes.base / "kept"
-    with dial(nodes, "link", "sotd-other", "far-other", str(kept)) as link:
-        assert link.stdout is not None
-        assert link.stdout.readline() == "linked\n"
-        assert [(one["node"], one["up"]) for one in nodes.state()["links"]] == [("sotd-other", True)]
-        sent = nodes.sotbus("a", "send", "@far-other", "over the link")
-        assert (sent.returncode, sent.stdout) == (0, "filed -> @far-other\n"), sent.stderr
-        assert '"text":"over the link"' in kept.read_text()
-        refused = nodes.sotbus("a", "send", "@nobody", "x")
-        assert refused.stderr.startswith("FAILED -> @nobody: no box knows that handle")
-        nodes.nodes[-1].end()
-        assert link.stdout.readline() == "ended\n"
+    far = nodes.runtime / "far"
+    far.mkdir(0o700)
+    login = {name: value for name, value in nodes.environ().items() if name.startswith(("HOME", "SOT", "TEST", "XDG"))}
+    with Sshd(nodes.base / "sshd", login) as sshd:
+        env = {"HOME": str(far), "XDG_RUNTIME_DIR": str(far), "PATH": f"{sshd.bin}:{os.defpath}"}
+        env |= {"SOT_SELF_HOST": "box", "TEST_MACHINE_ID": OTHER, "SOT07_HUB": "ssh:hub"}
+        sot07.comm(env, far, "join")
+        with sot07.Daemon(env) as daemon:
+            assert daemon.linked.wait(WAIT_S), sshd.log()
+            assert nodes.sotbus("a", "send", "@far-box", "down").stdout == "filed -> @far-box\n"
+            assert sot07.comm(env, far, "send", "@a", "up").out == "filed -> @a\n"
+            assert sot07.comm(env, far, "poll").out.endswith("[a:daemon] down\n")
+            assert [(line["from"], line["msg"]) for line in nodes.lines("a")] == [("far-box", "up")]
+            nodes.nodes[-1].end()
+            until(lambda: not daemon.linked.is_set())
 
 
 def test_a_bridge_forwards_piped_requests(nodes: NodeWorld) -> None:
@@ -199,7 +205,8 @@ def test_a_bridge_forwards_piped_requests(nodes: NodeWorld) -> None:
 
 def test_a_bridge_that_reaches_no_node_says_why_on_one_line(nodes: NodeWorld) -> None:
     for words, why in {
-        (): f"cannot connect to the node at unix:{nodes.socket} (No such file or directory)",
+        (): "no node is running; run 'sotbus setup' to start the node, or 'sotbus serve' in the foreground there",
+        ("--endpoint", "unix:/no/node"): "cannot connect to the node at unix:/no/node (No such file or directory)",
         ("--endpoint", "ssh:far"): "ssh endpoints are not supported: ssh:far",
         ("--host", "far"): "this box is vm, not far",
     }.items():

@@ -20,6 +20,7 @@ from sotbus.node.sockets.connection import (
     FRAME_S,
     LOOK_S,
     MAX_IN_FLIGHT,
+    SILENCE_S,
     WRITE_WAIT_S,
     Connection,
     Connections,
@@ -299,3 +300,24 @@ async def test_responses_that_do_not_fit_into_the_socket_are_not_interleaved(mon
             data += await client.stream.receive_some()
     responses = {frame["id"]: frame["payload"] for frame in map(json.loads, data.splitlines())}
     assert responses == dict.fromkeys((1, 2, 3), LARGE)
+
+
+async def test_a_link_that_has_pinged_is_dropped_after_a_silence_and_one_that_never_did_is_kept(autojump_clock):
+    wire, connections = node_wire(), Connections(lambda *_: None)
+    known = wire.service.links.daemons.known
+    async with client_of(wire) as pinging, client_of(wire, LINK.replace(b"projA-vm", b"mute")) as mute:
+        connections.add(pinging.connection)
+        connections.add(mute.connection)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(connections.run)
+            for number in range(2, 8):
+                await pinging.stream.send_all(encode(number, "req", "ping", {}, 4))
+                assert json.loads(await line_of(pinging.stream))["payload"] == {"ok": True}
+                await trio.sleep(SILENCE_S / 3)
+            await trio.sleep(SILENCE_S / 2)
+            with pytest.raises(OutcomeUnknownError, match="disconnected"):  # the node's own frames do not count
+                await pinging.connection.ask("comm.file", {}, SILENCE_S / 2)
+            await pinging.over.wait()
+            assert (known["projA-vm"].link, known["mute"].link) == (None, mute.connection)
+            assert "sent nothing" in known["projA-vm"].why
+            nursery.cancel_scope.cancel()
