@@ -907,6 +907,7 @@ def _leave(parser: Parser) -> None:
         "  sotbus leave\n  sotbus leave --name old-vm     remove another handle from the registry",
     )
     parser.add("--name", "the handle to release; for another session's, only the registry entry is removed")
+    parser.flag("--repin", "with --name: remove the entry even if a live row of another daemon holds it")
     parser.usage_status = EX_FAILED
 
 

@@ -74,7 +74,7 @@ def run_leave(given: Namespace) -> int:
                 raise
             output.answer("Not joined — nothing to do.")
             return 0
-    handle, found = register.leave(client, given.name)
+    handle, found = register.leave(client, given.name, repin=given.repin)
     handle = output.shown(handle)
     if given.name is None:
         if found == join.OTHERS_HANDLE:

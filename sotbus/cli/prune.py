@@ -21,11 +21,21 @@ from sotbus.cli.context import open_client
 from sotbus.cli.watchdog import watchdog
 from sotbus.comm.mailbox import prune
 from sotbus.comm.registry import handles
+from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session import old_rows
 from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.mail import Mailbox, own_mailboxes
 from sotbus.comm.session.subagent_mail import subagent_mailboxes
-from sotbus.errors import EX_FAILED, FolderError, InboxBusy, NeedsNode, Refused, SotbusError, UsageError
+from sotbus.errors import (
+    EX_FAILED,
+    FolderError,
+    InboxBusy,
+    NeedsNode,
+    Refused,
+    RegistryUnreadable,
+    SotbusError,
+    UsageError,
+)
 from sotbus.machine import system
 from sotbus.node.messages.lines import canonical_id, moved_id
 from sotbus.text import ago, bounded, counted
@@ -87,12 +97,16 @@ def run_prune(given: Namespace) -> int:
     progress = ProgressLine()
     # Search a folder of thousands of inboxes once, and not for each of them.
     killed = {file.rpartition(".jsonl.prune.")[0] for file in files if ".jsonl.prune." in file}
-    statuses = {0}
+    statuses, agents = {0}, _entries_or_none(client)
     rows: list[dict[str, Any]] = []
     for name in names:
         try:
             try:
-                if given.yes:
+                if (entry := Entry.find(agents, name.owner or "")) and _is_read_by_another_daemon(client, entry):
+                    plan = prune.survey(name.client, name.key, progress)
+                    plan.pruned = plan.freed = 0
+                    plan.skipped = f"it belongs to {entry.describe_row()}; prune it from inside that row"
+                elif given.yes:
                     plan = prune.prune(name.client, name.key, progress, sweep=not given.all or name.key in killed)
                 else:
                     plan = prune.survey(name.client, name.key, progress)
@@ -112,6 +126,19 @@ def run_prune(given: Namespace) -> int:
     if given.all and names and not (given.json or given.yes):
         report("To see what ended sessions have left, run 'sotbus prune --ended'.")
     return EX_FAILED if EX_FAILED in statuses else max(statuses)
+
+
+def _entries_or_none(client: Client) -> dict[str, Any]:
+    """Return the registry's entries, or none if it cannot be read. An inbox can be pruned without it."""
+    try:
+        return client.registry.agents()
+    except RegistryUnreadable:
+        return {}
+
+
+def _is_read_by_another_daemon(client: Client, entry: Entry) -> bool:
+    """Check whether an inbox is that of a live row that sot-comm joined, whose daemon also searches read lines."""
+    return not entry.has_slot and entry.is_foreign_row and client.session.is_kept_from(entry)
 
 
 def _prune_one(client: Client, message_id: str, *, yes: bool, as_json: bool) -> int:

@@ -172,10 +172,7 @@ class HookCall:
 
     @property
     def key(self) -> str:
-        """The string that identifies this session in the names of the hooks' files in ``state/``.
-
-        sot-comm's own hooks use the same string.
-        """
+        """The string that identifies this session in the names of the hooks' files in ``state/``."""
         transcript = os.path.basename(self.text("transcript_path")).partition(".")[0]
         named = self._conversation or self.environ.get("SOT_WORKSPACE_ID") or transcript
         return row_leaf(named or str(os.getppid()))[:128]

@@ -27,6 +27,13 @@ if TYPE_CHECKING:
 
 MAX_TICK_CHARACTERS = 4096
 
+MAIL_TICK, FAULT_TICK = "sotbus-mail-", "sotbus-lock-fault-"
+"""The name prefixes of a conversation's ``.tick`` files.
+
+sot-comm's own Stop hook may run beside ours. It uses these names without ``sotbus-``, in another format, and each hook
+would hold every turn end if it found the other's text.
+"""
+
 PADDED_TICK_BYTES = 64
 """Length to which a ``.tick`` file's text is padded when it is overwritten in place.
 
@@ -166,7 +173,7 @@ class Presence:
             self._save_state(saved)
 
         def change(entry: Entry, now: str) -> bool:
-            if was_blocked and entry.state == BLOCKED:
+            if was_blocked and entry.state == BLOCKED and not client.session.is_guest_in(entry):
                 entry.set_state(WORKING, now)
                 return True
             last = entry.last_seen
@@ -241,11 +248,13 @@ class Presence:
     def _enter(self, client: Client, state: str, applies: Callable[[Entry], bool]) -> bool | None:
         """Set the work state in the session's registry entry, if ``applies`` returns true for that entry.
 
+        The work state in a row's entry that another program wrote is left to that program's hooks.
+
         Return whether the entry changed, or None if the registry could not be read or written.
         """
 
         def change(entry: Entry, now: str) -> bool:
-            if not applies(entry):
+            if client.session.is_guest_in(entry) or not applies(entry):
                 return False
             entry.set_state(state, now)
             return True

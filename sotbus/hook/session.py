@@ -11,8 +11,8 @@ from __future__ import annotations
 
 import os
 
-from sotbus.comm.registry.entry import SPAWNING
-from sotbus.comm.session import budget
+from sotbus.comm.registry.entry import SPAWNING, Entry
+from sotbus.comm.session import budget, self_file
 from sotbus.comm.session.autostart import ensure_node
 from sotbus.comm.session.record import (
     BLOCKED,
@@ -25,8 +25,8 @@ from sotbus.comm.session.record import (
     previous_handle,
 )
 from sotbus.config.loader import cache_folder
-from sotbus.errors import NotJoined, SlotTaken
-from sotbus.hook.presence import Presence, Tick, gate_path, remove_old
+from sotbus.errors import NotJoined, RegistryUnreadable, SlotTaken
+from sotbus.hook.presence import FAULT_TICK, MAIL_TICK, Presence, Tick, gate_path, remove_old
 from sotbus.machine.processes import start_ticks
 from sotbus.plugin import wording
 
@@ -76,7 +76,8 @@ def report(event: str, call: HookCall, client: Client) -> None:
             return  # it belongs to a conversation that the session has left
         was_pending, subagents = record.pending, _copy_subagents(record)
         try:
-            if event == "start" or was_pending or not (was_current and record.handles and record.since):
+            is_known = was_current and record.handles and record.since and not _has_lost_id(client, record)
+            if event == "start" or was_pending or not is_known:
                 call.restart()
                 is_start = event == "start" and call.text("source") != "compact"
                 establish(client, record, may_rejoin=is_start or not (was_current and record.handles))
@@ -113,6 +114,24 @@ def report_end(call: HookCall, client: Client) -> None:
         leave(client)
     if record.shared:  # its process lives on, so the node cannot see the end
         _sync("end", call, client)
+
+
+def _has_lost_id(client: Client, record: Record) -> bool:
+    """Check whether another sot-comm program has joined in the session's row, and so replaced the whole entry.
+
+    The node needs the ID in the entry to know under which handle the session sends.
+    """
+    entry = _saved_entry(client) if client.session.row else None
+    return entry is not None and client.session.is_guest_in(entry) and entry.instance != record.instance
+
+
+def _saved_entry(client: Client) -> Entry | None:
+    """Return the registry entry of the handle in the session's self file, or None if there is none to be read."""
+    own = self_file.read(client.session.own_path)
+    try:
+        return client.registry.find(own.handle) if own is not None else None
+    except RegistryUnreadable:
+        return None
 
 
 def _start_tick(client: Client) -> int:
@@ -201,10 +220,27 @@ def establish(client: Client, record: Record, *, may_rejoin: bool) -> None:
     client.ensure()  # a self file may be older than the registry
     handle = _own_handle(client)
     previous = "" if client.session.guarded else previous_handle(client)
+    if client.session.row and not client.session.recorded_by(_saved_entry(client)):
+        record.made_self_file = False  # another program's join has rewritten it
     if handle and previous in ("", *record.handles.values()):
         register.register(client, handle)
-    elif may_rejoin:
+    elif may_rejoin and not (client.session.row and _leaves_join_to_row(client)):
+        is_new = not os.path.lexists(client.session.own_path)
         _join(client)
+        record.made_self_file |= is_new
+
+
+def _leaves_join_to_row(client: Client) -> bool:
+    """Check whether a join would replace what another sot-comm program wrote for the session's row.
+
+    That is the row's live entry, or its self file while the handle in it has moved to another row. That program's own
+    join puts both right, and the next hook then finds the handle.
+    """
+    session, saved = client.session, _saved_entry(client)
+    if saved is not None and not saved.has_slot and session.is_kept_from(saved):
+        return True
+    entries = (entry for _, entry in Entry.items(client.registry.agents()))
+    return any(entry.workspace_id and session.is_guest_in(entry) and entry.is_live() for entry in entries)
 
 
 def _own_handle(client: Client) -> str:
@@ -217,7 +253,9 @@ def _own_handle(client: Client) -> str:
     except NotJoined:
         return ""
     entry, session = client.registry.find(handle), client.session
-    if entry is None or entry.status == SPAWNING or not os.path.lexists(session.own_path):
+    if entry is None or not os.path.lexists(session.own_path):
+        return ""
+    if entry.status == SPAWNING and not session.is_guest_in(entry):
         return ""
     return handle if not entry.has_slot or not session.harness or entry.may_be_alive(session) else ""
 
@@ -267,7 +305,7 @@ def _join(client: Client) -> str:
 
 def _remove_old_files(client: Client) -> None:
     before_s = client.clock() - STATE_FILES_KEPT_S
-    remove_old(client.folder.state, ("mail-", "lock-fault-"), before_s)
+    remove_old(client.folder.state, (MAIL_TICK, FAULT_TICK), before_s)
     remove_old(cache_folder(client.environ), ("hook-",), before_s)
     Records(client.folder, client.box).remove_old()
 
@@ -275,18 +313,38 @@ def _remove_old_files(client: Client) -> None:
 def clean_up(call: HookCall, client: Client) -> None:
     """Remove the files that the hooks kept for a conversation."""
     Presence(client.environ, call.key, client.clock).forget()
-    for name in (f"mail-{call.key}", f"mail-{call.key}.ends"):
-        Tick(client.folder, name).remove()
+    for ending in ("", ".ends", ".stop"):
+        Tick(client.folder, f"{MAIL_TICK}{call.key}{ending}").remove()
 
 
 def leave(client: Client) -> None:
     """Release the agent's handle in each project that it has joined."""
     from sotbus.comm.session import join
 
-    for _ in range(max(1, len(load_own_record(client).handles))):
+    record = load_own_record(client)
+    for _ in range(max(1, len(record.handles))):
         try:
-            client.identity(check=False)
+            handle = client.identity(check=False).handle
         except NotJoined:
+            return
+        if client.session.row:
+            _leave_row(client, record, handle)
             return
         if os.path.lexists(client.session.own_path):  # otherwise the handle comes from the shared self file
             join.leave(client)
+
+
+def _leave_row(client: Client, record: Record, handle: str) -> None:
+    """Remove what the hooks wrote for a session in a row. The rest is kept, since the row outlives its agent."""
+    from sotbus.comm.session import join
+
+    def remove_id(entry: Entry) -> bool:
+        if not client.session.is_guest_in(entry) or not record.instance or entry.instance != record.instance:
+            return False
+        entry.remove("instance")
+        return True
+
+    if client.session.is_guest_in(client.registry.find(handle)):
+        client.registry.edit(handle, remove_id, client.settings.lock_wait_s)
+    else:
+        join.leave(client, keeps_self_file=not record.made_self_file)

@@ -11,7 +11,7 @@ from sotbus.comm.session import budget
 from sotbus.comm.session.mail import READS, has_new_batch, line_counts, own_mailboxes
 from sotbus.comm.session.record import OwnRecordEditor, load_own_record
 from sotbus.errors import InboxBusy, NotJoined, RegistryUnreadable, SotbusError
-from sotbus.hook.presence import Tick
+from sotbus.hook.presence import FAULT_TICK, MAIL_TICK, Tick
 from sotbus.wire import message
 
 TYPE_CHECKING = False
@@ -83,14 +83,19 @@ class TurnEnd:
     def _set_stop_at(self, handle: str | None, *, is_held: bool) -> None:
         """Set ``stop_at`` in the session's registry entry to the current time, or remove it. Errors are ignored.
 
-        For a short while after that time, the node and other programs do not wake the session.
+        For a short while after that time, the node and other programs do not wake the session. In a row,
+        sot-comm's own Stop hook may set the field too, so only a mark that this method set is changed there.
 
         :param is_held: true to set the field, because this hook is keeping the turn from ending; false to remove it.
         """
         at = message.stamp(self._client.clock()) if is_held else ""
 
+        session, mark = self._client.session, Tick(self._client.folder, f"{MAIL_TICK}{self._call.key}.stop")
+
         def change(entry: Entry) -> bool:
-            if entry.stop_at == at:
+            if entry.stop_at == at or session.is_guest_in(entry) or session.is_outside(entry):
+                return False
+            if session.row and entry.stop_at and entry.stop_at != mark.read():
                 return False
             if at:
                 entry.stop_at = at
@@ -101,6 +106,8 @@ class TurnEnd:
         try:
             if handle is not None and (entry := self._client.registry.find(handle)) and change(entry.copy()):
                 self._client.registry.edit(handle, change, MARK_WAIT_S)
+                if session.row:
+                    mark.overwrite(at)
         except (SotbusError, OSError):
             return
 
@@ -123,12 +130,12 @@ class TurnEnd:
         """
         faults: list[str] = []
         name = boxes[0].key
-        tick = Tick(self._client.folder, f"mail-{self._key}")
+        tick = Tick(self._client.folder, f"{MAIL_TICK}{self._key}")
         record = load_own_record(self._client)
         told, reads = _parse_totals(tick.read(), boxes[0].name), record.unfinished_reads
         if reads > told.get(READS, 0) or self._is_in_doubt:
             told = {}
-        ends = Tick(self._client.folder, f"mail-{self._key}.ends")
+        ends = Tick(self._client.folder, f"{MAIL_TICK}{self._key}.ends")
         after = _parse_ends(ends.read(), told) if told else {}
         try:
             snapshots = [self._read(box, boxes[0].owner, faults.append, after.get(box.name)) for box in boxes]
@@ -136,6 +143,8 @@ class TurnEnd:
             self._note(f"the inbox for @{name} is being written; it will be checked again at the next turn end")
             return ""
         boxes.check(faults.append, has_mail=True)
+        if isinstance(boxes.missing, NotJoined):
+            faults[-1] += f"; {boxes.missing.hint}."
         waits = has_new_batch(boxes, snapshots, told, budget.pause_reason(record, self._client.settings.wake_budget))
         counts = enumerate((line_counts(boxes, snapshots) | ({READS: reads} if reads else {})).items())
         totals = [f"{total} {box}" if at else str(total) for at, (box, total) in counts]
@@ -173,7 +182,7 @@ class TurnEnd:
 
         Otherwise return ``""``.
         """
-        tick = Tick(self._client.folder, f"lock-fault-{name}.{self._key}")
+        tick = Tick(self._client.folder, f"{FAULT_TICK}{name}.{self._key}")
         if not fault:
             if tick.read():
                 tick.remove()
@@ -198,7 +207,7 @@ def _parse_ends(text: str, told: dict[str, int]) -> dict[str, Hint]:
 def _parse_totals(text: str, first: str) -> dict[str, int]:
     """Parse the saved line count of each mailbox, from when mail was last announced. Return the counts by mailbox.
 
-    Each line of ``text`` is ``COUNT MAILBOX``, or just ``COUNT`` for the handle's inbox, as other programs write it.
+    Each line of ``text`` is ``COUNT MAILBOX``, or just ``COUNT`` for the handle's inbox.
 
     :param first: the name of the handle's inbox, under which a count without a name is returned.
     """

@@ -263,6 +263,12 @@ class Client(Context):
         shared = self._shared()
         if shared is not None and shared.root == root and agents is not None:
             entry = Entry.find(agents, shared.handle)
+            if entry is not None and session.is_outside(entry):
+                raise NotJoined(
+                    f"Not joined: @{shared.handle}, the handle last joined on this machine, belongs to "
+                    f"{entry.describe_row()}",
+                    hint="run 'sotbus join' to take another handle",
+                )
             if entry is not None and session.may_adopt(entry):
                 self._check_still_ours(shared, entry)
                 if not entry.has_slot or session.recorded_by(entry) or not adopt or self._adopt(shared):
@@ -288,7 +294,12 @@ class Client(Context):
             return None
 
     def _check_still_ours(self, identity: SelfFile, entry: Entry | None, reads: bool = False) -> None:
-        """Check that no other project, and no other live session on this box, has taken the handle."""
+        """Check that the handle was not taken by another project, a live session on this box or a foreign row."""
+        if entry is not None and self.session.is_outside(entry):
+            raise NotJoined(
+                f"@{identity.handle} belongs to {entry.describe_row()}, so this session cannot use it",
+                hint="run 'sotbus join' to take a handle for this session",
+            )
         root = entry.root if entry else ""
         elsewhere = root not in ("", identity.root)
         if elsewhere and not reads:
@@ -321,7 +332,7 @@ class Client(Context):
         adopted: list[bool] = []
 
         def change(entry: Entry) -> bool:
-            if entry.root != shared.root or session.taken_by_another(entry):
+            if entry.root != shared.root or not session.may_adopt(entry):
                 return False
             entry.remove(*PROCESS_FIELDS)
             if entry.harness and (not entry.instance or entry.instance != harness_instance(self)):

@@ -15,6 +15,7 @@ from sotbus.comm.lock.holder import name_in_record
 from sotbus.comm.registry.entry import LIVE_S, PROCESS_FIELDS, Entry, age_s
 from sotbus.comm.session import node_presence
 from sotbus.comm.session.pool import members, pool_path
+from sotbus.comm.session.self_file import row_leaf
 from sotbus.comm.settings import GUEST
 from sotbus.files import is_there
 from sotbus.machine import mounts, system
@@ -198,6 +199,7 @@ def move(folder: Folder, registry: Registry, box: Box, config_folder: str, old: 
     """Move this machine's files and registry entries from an old host name to the current one; yield each new path.
 
     If a file already exists under the new name, both files are kept. The move can be repeated after an error.
+    A live row that another sot-comm program joined is not moved, because its daemon still uses the old name.
 
     :param bound_s: how long to wait for the registry lock, in seconds.
 
@@ -205,10 +207,13 @@ def move(folder: Folder, registry: Registry, box: Box, config_folder: str, old: 
     """
     new = box.declared_host
 
+    def stays(entry: Entry) -> bool:
+        return entry.is_foreign_row and not entry.has_slot and entry.is_live()
+
     def change(document: dict[str, Any]) -> bool:
         entries = [entry for _, entry in Entry.items(document["agents"])]
         taken = {entry.slot for entry in entries}
-        moved = [entry for entry in entries if entry.host == old]
+        moved = [entry for entry in entries if entry.host == old and not stays(entry)]
         for entry in moved:
             entry.host = new
             slot = entry.slot
@@ -219,15 +224,15 @@ def move(folder: Folder, registry: Registry, box: Box, config_folder: str, old: 
         return bool(moved)
 
     listed = is_there(folder.registry)
-    if listed:
-        registry.read()
+    rows = [entry.workspace_id for _, entry in Entry.items(registry.agents() if listed else {}) if stays(entry)]
+    kept = {f"{old}{HOST_SEPARATOR}{row_leaf(row)}.txt" for row in rows}
     program, renamed = f"{old}.program.".replace("_", "%"), f"{new}.program.".replace("_", "%")
     pairs = [
         *(
             (f"{folder.selves}/{name}", after + name.removeprefix(before))
             for before, after in ((old + HOST_SEPARATOR, new + HOST_SEPARATOR), (program, renamed))
             for name in _names(folder.selves)
-            if name.startswith(before)
+            if name.startswith(before) and name not in kept
         ),
         *((f"{config_folder}/{old}{ending}", new + ending) for ending in CONFIG_ENDINGS),
     ]

@@ -99,9 +99,10 @@ def choose_handle(
         session.check_not_barred(wanted, Entry.find(agents, wanted))
         if held(wanted) and not repin:
             entry = Entry.find_or_empty(agents, wanted)
+            holder = f"another live session on this box ({entry.describe_process()}, in {shown(entry.root)})"
             raise SlotTaken(
-                f"@{wanted} is held by another live session on this box ({entry.describe_process()}, in "
-                f"{shown(entry.root)}); nothing was written",
+                f"@{wanted} is held by {holder if entry.may_be_alive(session) else entry.describe_row()}; nothing was "
+                "written",
                 hint="choose another name, or take this one with --repin",
             )
         return wanted, ""
@@ -174,7 +175,8 @@ def leave_others(client: Client, agents: dict[str, Any], kept: str) -> list[str]
         else:  # another program wrote it
             row = entry.workspace_id
             named = own is not None and (own.handle, own.root) == (handle, entry.root)
-            is_own = (named or (row != "" and row == session.row)) and not session.taken_by_another(entry)
+            is_held = session.is_outside(entry) or session.taken_by_another(entry)
+            is_own = (named or (row != "" and row == session.row)) and not is_held
         if is_own:
             left.append(handle)
     for handle in left:
@@ -308,7 +310,8 @@ def join(
 
     :param name: the exact handle. The default is ``$SOT_COMM_NAME``, then the handle that this session or the resumed
         conversation already had, then a name derived from the project.
-    :param repin: allow taking over another project's self file, or the handle of another live session on this machine.
+    :param repin: allow taking over another project's self file, or the handle of another live session on this machine
+        or of another daemon's live row.
     :param fresh: mark the mail that is already in the mailbox as read.
     :param pid: the process that determines the session's lifetime; by default the agent, or else the session leader.
     :param watch: asks the node to keep the handle live while a process runs, given the PID and start time. It returns
@@ -513,19 +516,23 @@ def _write_identity(client: Client, identity: SelfFile) -> None:
         ) from error
 
 
-def leave(client: Client, name: str | None = None) -> tuple[str, str]:
+def leave(
+    client: Client, name: str | None = None, *, repin: bool = False, keeps_self_file: bool = False
+) -> tuple[str, str]:
     """Release a handle by deleting its registry entry. Its inbox and read position are kept.
 
     By default, release the calling session's handle, and also delete the files that store it between commands.
 
     :param name: a handle to release instead, as ``sotbus list`` shows it, even if it is not valid. Only its registry
         entry is deleted.
+    :param repin: allow ``name`` to be the handle of another daemon's live row.
+    :param keeps_self_file: true to delete only the entry of the session's own handle.
 
     Return the handle and the outcome: ``removed``; ``absent`` if it had no entry; or ``another's`` if another session
     has taken the caller's handle, in which case the entry is kept.
 
-    *Errors*: :class:`NotJoined` and :class:`BadHandle`, before any file is created; registry errors, after which
-    nothing has been written.
+    *Errors*: :class:`NotJoined` and :class:`BadHandle`, before any file is created; registry errors, and
+    :class:`SlotTaken` for another daemon's live row, after which nothing has been written.
     """
     identity = client.identity(check=False) if name is None else None
     try:
@@ -542,8 +549,14 @@ def leave(client: Client, name: str | None = None) -> tuple[str, str]:
             return False
         entry = Entry.find_or_empty(agents, handle)
         client.session.check_not_barred(handle, entry)
+        if identity is None and not repin and client.session.is_kept_from(entry) and not superseded(agents, handle):
+            raise SlotTaken(
+                f"@{shown(handle)} is held by {entry.describe_row()}; nothing was removed",
+                hint="end that row with the program that started it, or add --repin to remove the entry anyway",
+            )
         if identity is not None and (
             entry.root not in ("", identity.root)
+            or client.session.is_outside(entry)
             or client.session.taken_by_another(entry)
             or (entry.host and not entry.is_on(client.box.declared_host) and not client.session.recorded_by(entry))
         ):
@@ -555,7 +568,8 @@ def leave(client: Client, name: str | None = None) -> tuple[str, str]:
 
     _update(client, drop, NOT_REMOVED)
     if identity is not None:
-        _drop_self_files(client, identity)
+        if not keeps_self_file:
+            _drop_self_files(client, identity)
         _record_leave(client, identity)
     return handle, found[0]
 

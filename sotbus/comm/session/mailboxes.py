@@ -48,6 +48,6 @@ def _has_handle(record: Record, handle: str, entry: Entry | None) -> bool:
 def owns_entry(record: Record, entry: Entry) -> bool:
     """Check whether a registry entry belongs to a session."""
     if not entry.instance and not entry.has_slot:  # another sot-comm program wrote it, and named only the project
-        return entry.root in ("", *record.handles)
+        return entry.root in ("", *record.handles) and not entry.is_closed_to(record.row)
     process = record.process if record.harness else None
     return bool(entry.belongs_to(instance=record.instance, process=process, conversation=record.native))

@@ -93,6 +93,10 @@ class Record:
         """The session's handle for each project root, in the order of joining."""
         self.left: dict[str, str] = {}
         """The items of ``handles`` that the session has since released, or lost to another session."""
+        self.row = ""
+        """The workspace ID of the row in which the session runs, if it knows one."""
+        self.made_self_file = False
+        """True if a hook's join created the session's self file. In a row, another program may have done so."""
         self.services: dict[str, str] = {}
         """The services that the session has registered: for each name, the token (claim) that lets it read the mail.
 
@@ -331,7 +335,14 @@ def own_record_path(client: RecordOwner) -> str:
 
 def load_own_record(client: RecordOwner) -> Record:
     """Return the calling session's stored state. It is blank if the session has never joined or registered."""
-    return client.edited or read(own_record_path(client)) or _rebuild(client)
+    return client.edited or _completed(client, read(own_record_path(client)))
+
+
+def _completed(client: RecordOwner, stored: Record | None) -> Record:
+    """Return the calling session's stored or rebuilt state, with its row, which older releases drop from the file."""
+    record = stored or _rebuild(client)
+    record.row = client.session.row
+    return record
 
 
 class OwnRecordEditor:
@@ -353,7 +364,7 @@ class OwnRecordEditor:
             self._lock = lock(self._path, client.settings.lock_wait_s)
             stored = read(self._path)
             self._before = (repr(vars(stored)), stored.since) if stored else ("", None)
-            client.edited = stored or _rebuild(client)
+            client.edited = _completed(client, stored)
         return client.edited
 
     def __exit__(self, *_: object) -> None:
@@ -465,7 +476,8 @@ def choose_id(client: RecordOwner, agents: dict[str, Any]) -> str:
         live = Records(client.folder, client.box).live()
         others = (other for other in live if not other.process.matches(process))
         listed = (entry for entry in entries if entry.instance == named)
-        if all(other.instance != named for other in others) and not any(map(session.taken_by_another, listed)):
+        is_held = any(entry.may_be_alive(session) and not session.recorded_by(entry) for entry in listed)
+        if all(other.instance != named for other in others) and not is_held:
             return named
     else:
         from sotbus.comm.session import legacy

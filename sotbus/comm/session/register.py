@@ -239,7 +239,7 @@ def _store_id(client: Client, record: Record, instance: str, handle: str, conver
     def change(document: dict[str, Any]) -> bool:
         entries = ((name, Entry.find(document["agents"], name)) for name in record.handles.values())
         own = [entry for name, entry in entries if entry and (name == handle or client.session.has_joined_as(entry))]
-        outdated = [entry for entry in own if entry.instance != instance]
+        outdated = [entry for entry in own if entry.instance != instance and not client.session.is_outside(entry)]
         for entry in outdated:
             entry.instance = instance
         return bool(outdated)
@@ -328,12 +328,12 @@ def join(client: Client, **wanted: Any) -> membership.Joined:
     return joined
 
 
-def leave(client: Client, name: str | None = None) -> tuple[str, str]:
+def leave(client: Client, name: str | None = None, *, repin: bool = False) -> tuple[str, str]:
     """Release a handle, then tell the node at once, because its cached registry could list the handle for 0.1 s more.
 
     See :func:`sotbus.comm.session.join.leave` for the result and errors.
     """
-    left = membership.leave(client, name)
+    left = membership.leave(client, name, repin=repin)
     try:
         sync(client)
     except SotbusError:

@@ -318,17 +318,41 @@ class Session:
         return self.recorded_by(entry) or (is_here and bool(entry.belongs_to(process=self.process)))
 
     def taken_by_another(self, entry: Entry | None) -> bool:
-        """Check whether a registry entry belongs to another session on this machine that may still be running."""
-        return entry is not None and not self.recorded_by(entry) and entry.may_be_alive(self)
+        """Check whether a registry entry belongs to another session that may still be running.
+
+        That is a session on this machine, or another daemon's live row on any machine.
+        """
+        if entry is None or self.recorded_by(entry):
+            return False
+        return self.is_kept_from(entry) or entry.may_be_alive(self)
+
+    def is_outside(self, entry: Entry | None) -> bool:
+        """Check whether a registry entry is of another daemon's row, live or not, that this session is not in."""
+        return entry is not None and entry.is_closed_to(self.row) and not self.recorded_by(entry)
+
+    def is_kept_from(self, entry: Entry | None) -> bool:
+        """Check whether this session is outside an entry's row, and the entry is live.
+
+        The session may then take or remove the handle only with ``--repin``.
+        """
+        return entry is not None and self.is_outside(entry) and entry.is_live()
+
+    def is_guest_in(self, entry: Entry | None) -> bool:
+        """Check whether this session runs in a row, and another sot-comm program wrote that row's entry.
+
+        The session uses the handle, but its hooks only add its ID to the entry, and keep ``last_seen`` fresh. An entry
+        that reserves the handle for a row that is starting has no workspace ID yet.
+        """
+        return entry is not None and bool(self.row) and not entry.has_slot and entry.workspace_id in ("", self.row)
 
     def may_adopt(self, entry: Entry) -> bool:
         """Check whether this session may take over the handle that was last joined on this machine.
 
-        ``entry`` is that handle's registry entry. Return False if another live session holds the handle. Also return
-        False if its holder is one of several conversations in a process, since such a conversation can be resumed at
-        any time.
+        ``entry`` is that handle's registry entry. Return False if another live session, or another daemon's row, holds
+        the handle. Also return False if its holder is one of several conversations in a process, since such a
+        conversation can be resumed at any time.
         """
-        return not entry.is_conversation and not self.taken_by_another(entry)
+        return not (entry.is_conversation or self.is_outside(entry) or self.taken_by_another(entry))
 
     def is_barred_from(self, handle: str, entry: Entry | None) -> bool:
         """Check whether this is a job, and a handle with this registry entry is one that a job may never use.

@@ -73,6 +73,10 @@ class Spawn:
             remove_expired_spawns(agents, now)
             for handle in [key for key, entry in Entry.items(agents) if _exited_before_joining(client, key, entry)]:
                 del agents[handle]
+            if name is not None and client.session.is_kept_from(held := Entry.find_or_empty(agents, name)):
+                raise SlotTaken(
+                    f"@{name} is held by {held.describe_row()}; nothing was started", hint="choose another name"
+                )
             if name is not None and name in agents:
                 raise SlotTaken(
                     f"@{name} is held by another session; nothing was started",

@@ -160,6 +160,8 @@ def _record_problems(place: Place, record: Record, rows: Mapping[str, object]) -
             f"the node does not know {name}",
             f"see {place.folder.state}/hooks.log, then run 'sotbus join' in that session",
         )
+    elif not entry.has_slot and entry.is_closed_to(record.row) and entry.instance != record.instance:
+        yield f"{record.instance} has lost {name} to {entry.describe_row()}", "run 'sotbus join' in that session"
     elif entry.instance not in ("", record.instance) and entry.own_pid != record.pid:
         yield f"{record.instance} has lost {name} to another session", "run 'sotbus join' in that session"
 

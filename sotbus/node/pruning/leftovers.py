@@ -16,6 +16,7 @@ from sotbus.comm.session import old_rows
 from sotbus.comm.session import record as records
 from sotbus.comm.session.record import Records
 from sotbus.config.loader import cache_folder
+from sotbus.hook.presence import FAULT_TICK, MAIL_TICK
 from sotbus.machine.processes import is_alive
 
 if TYPE_CHECKING:
@@ -92,7 +93,7 @@ class Leftovers:
         for entry in self._old(folder.selves):
             if entry.name.startswith(f"{host}__sotbus-") and entry.name.endswith(".txt") and self._is_free(entry.name):
                 yield SELF_FILES, entry.path
-        hooks = ((folder.state, ("mail-", "lock-fault-")), (cache_folder(self._client.environ), ("hook-",)))
+        hooks = ((folder.state, (MAIL_TICK, FAULT_TICK)), (cache_folder(self._client.environ), ("hook-",)))
         for place, prefixes in hooks:
             for entry in self._old(place):
                 if entry.name.startswith(prefixes) and not _TEMPORARY.search(entry.name) and self._is_free(entry.name):

@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from sotbus.comm.registry import handles
-from sotbus.comm.registry.entry import Entry
+from sotbus.comm.registry.entry import ROW_DIGITS, ROW_PREFIX, Entry
 from sotbus.comm.registry.registry import RegistryFile
 from sotbus.comm.session import node_presence
 from sotbus.comm.session.join import has_moved, moved_rows, superseded
@@ -45,9 +45,6 @@ if TYPE_CHECKING:
     from sotbus.comm.session.client import Client
     from sotbus.machine.box import Box
 
-
-ROW_PREFIX = "ws-"
-"""Prefix of the workspace IDs, which identify the sessions whose processes a node watches."""
 
 LOOK_S, LOOK_MAX_S = 2.0, 10.0
 """Minimum and maximum seconds between two liveness checks. The interval grows when checks are slow."""
@@ -132,7 +129,7 @@ class Rows:
                 if row.process == process:
                     self._keep(rows)  # saving it may have failed before
                     return row.workspace_id
-            row = WatchedRow(f"{ROW_PREFIX}{os.urandom(6).hex()}", process)
+            row = WatchedRow(f"{ROW_PREFIX}{os.urandom(ROW_DIGITS // 2).hex()}", process)
             self._keep([*rows, row])
             return row.workspace_id
 
@@ -158,7 +155,7 @@ class Rows:
             self._keep((left | {workspace_id: replace(row, handle=handle)}).values())
 
     def ask(self, handle: str, agents: Mapping[str, Any], own_row: str = "") -> None:
-        """Check that no other session with a workspace ID holds a handle on this box.
+        """Check that no other session with a workspace ID holds a handle on this box, nor another daemon's live row.
 
         This serves an ``agent.join`` request that gives no workspace ID to assign the handle to. It never waits for the
         store or for another thread's change.
@@ -171,6 +168,9 @@ class Rows:
         holder = self.holder(handle, agents)
         if holder and holder != own_row:
             raise Refused(f"@{handle} is held by a row of this box ({holder})", "held_by_row")
+        entry = Entry.find_or_empty(agents, handle)
+        if entry.is_closed_to(own_row) and entry.is_live() and not entry.has_slot:
+            raise Refused(f"@{handle} is held by {entry.describe_row()}", "held_by_row")
 
     def holder(self, handle: str, agents: Mapping[str, Any]) -> str:
         """Return the workspace ID of the running session on this box that holds a handle.
@@ -189,13 +189,15 @@ class Rows:
         """Check whether the registry still gives a session the handle that it declared with an ``agent.join`` request.
 
         A session declares its handle before it writes its registry entry, so return True if the entry has not appeared
-        yet. Also return True if the entry names no process, as with entries written by sot-comm 0.6.6.
+        yet. Also return True if the entry names no process, as with entries written by sot-comm, unless it is another
+        row's.
         """
         declared, entry = (row.workspace_id, row.handle), Entry.find(agents, row.handle)
         if entry is None:
             return declared not in self._listed
         self._listed.add(declared)
-        return entry.belongs_to(process=row.process) is not False
+        is_own = entry.belongs_to(process=row.process)
+        return not entry.is_closed_to(row.workspace_id) if is_own is None else is_own
 
     def _adopted(self, workspace_id: str, agents: Mapping[str, Any]) -> WatchedRow | None:
         """Build the record for monitoring a session that got its workspace ID from another program, not from this node.

@@ -140,21 +140,22 @@ def test_the_hooks_state_files_are_removed(session: Session) -> None:
     cache, state = session.world.base / ".cache" / "sotbus", session.world.home / "state"
 
     def remembered() -> set[str]:
-        return {path.name for path in (*cache.glob("hook-*"), *state.glob("mail-*"), *state.glob("lock-fault-*"))}
+        return {path.name for path in (*cache.glob("hook-*"), *state.glob("sotbus-*.tick"))}
 
     session.world.sotbus("b", "send", "@a-vm", "one")
     session.hook("turn-end")
     session.hook("tool")
-    assert remembered() == {f"hook-{U}", f"mail-{U}.tick"}
+    assert remembered() == {f"hook-{U}", f"sotbus-mail-{U}.tick"}
     session.hook("end", reason="clear")
     assert remembered() == set()
-    for path in (cache / "hook-x", state / "mail-x.tick", state / "lock-fault-a.x.tick", state / "others"):
+    others = [state / name for name in ("others", "mail-x.tick", "lock-fault-a.x.tick")]
+    for path in (cache / "hook-x", state / "sotbus-mail-x.tick", state / "sotbus-lock-fault-a.x.tick", *others):
         path.touch()
         os.utime(path, (1e9, 1e9))
-    (state / "mail-y.tick").touch()
+    (state / "sotbus-mail-y.tick").touch()
     session.hook("start")
-    assert remembered() == {f"hook-{U}", "mail-y.tick"}
-    assert (state / "others").exists()
+    assert remembered() == {f"hook-{U}", "sotbus-mail-y.tick"}
+    assert all(path.exists() for path in others)
 
 
 def test_nothing_is_written_into_the_folder_of_another_user(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -132,8 +132,8 @@ def test_a_declared_row_survives_a_restart_although_its_entry_names_no_process(
     world: World, store: Store, rows: Rows, session: Session
 ) -> None:
     """As a 0.6.6 join writes the entry: without pid and start."""
-    agents = {"h": {"host": "vm", "workspace_id": "ws-of-it"}}
     row = rows.give(session.pid, session.start)
+    agents = {"h": {"host": "vm", "workspace_id": row}}
     rows.declare(row, "h", agents)
     after = after_a_restart(world, store)
     assert after.held(agents) == {"h"}

@@ -30,8 +30,8 @@ Both read sot-comm's variables from the environment that they are given, and the
     SOT07_PING_S     the link's ping interval (30); three of them in silence end a link
     SOT07_REDIAL_S   the first wait before the link is dialled again (1)
 
-Left out: waking, hooks, the check of a caller's ancestors, reclaiming a dead registry lock, git's top level as the
-project, and the socket's places outside $XDG_RUNTIME_DIR, which tests must not touch.
+Left out: waking, the hooks other than `stop_hook`, the check of a caller's ancestors, reclaiming a dead registry
+lock, git's top level as the project, and the socket's places outside $XDG_RUNTIME_DIR, which tests must not touch.
 """
 
 from .client import comm
