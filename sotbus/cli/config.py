@@ -18,6 +18,7 @@ from sotbus.config.schema import FORMER_NAMES, PLUGIN
 from sotbus.config.table import Problem, is_secret, quoted, shown
 from sotbus.errors import EX_FAILED, ConfigError, FolderError, PluginError, SotbusError
 from sotbus.machine import harnesses, installation, system
+from sotbus.plugin.entry_points import skipped_among
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -227,6 +228,8 @@ def _show(given: Namespace, here: Box) -> int:
     """Print every setting with its value and source. *Errors*: ConfigError for an invalid file."""
     first = configuration.found(os.environ, here.declared_host, given.config)
     config = configuration.load_own(os.environ, here.declared_host, given.config)
+    for note in skipped_among(config.plugins):
+        output.report(note)
     rows = [*_file_rows(config, here), *_environment_rows(here)]
     if given.json:
         head = {"config": config.path, "found_by": first[0] if first else None, "supplement": config.supplement}

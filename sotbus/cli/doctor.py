@@ -124,7 +124,7 @@ def place_here(box: Box | None = None) -> Place:
     here.declare_shared(config.shared_locks)
     try:
         # Ignore errors here: lock managers are called repeatedly, and the plugins check reports an error once.
-        here.lock_managers = resolve(config.plugins, lambda _error: None)
+        here.lock_managers = resolve(config.plugins, lambda _error: None, config=config, at_once=True)
     except (SotbusError, ImportError):
         here.lock_managers = ()  # use the default rules; the plugins check reports the error
     folder, why = None, ""

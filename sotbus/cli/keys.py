@@ -22,6 +22,7 @@ from sotbus.errors import BadRequest, ConfigError, FolderError, SotbusError, Usa
 from sotbus.link.config_edit import DEFAULT
 from sotbus.link.planning import GRANTS, HOLD
 from sotbus.machine.mounts import find_mount
+from sotbus.plugin.entry_points import skipped_among
 from sotbus.plugin.own_node import OwnNode
 
 TYPE_CHECKING = False
@@ -53,7 +54,7 @@ class NodeKeyContext:
     def trust_words(self, public_key: str) -> list[str]:
         """Return the words of the ``sotbus keys trust`` command that makes another box trust this node.
 
-        If ``public_key`` is ``""``, the command names the node's identity, such as a SPIFFE ID, instead of a key.
+        If ``public_key`` is ``""``, the command names the node's identity, such as a SPIFFE ID, or else its transport.
         """
         words = ["sotbus", "keys", "trust", self.name, *filter(None, [public_key])]
         if self.name.count(".") > 1:
@@ -62,6 +63,10 @@ class NodeKeyContext:
         if role is not None:
             words += ["--role", role]
         address = self.own.identity.address if self.own.identity and not public_key else self.address()
+        if not (public_key or self.own.identity):
+            ways = self.plugins().addresses(self.host)
+            listening = (name for name, way in ways.items() if address and way.own == address)
+            words += ["--via", next(listening, self.keyless_transports()[0])]
         if address is not None:
             words += ["--address", address]
         return words
@@ -85,6 +90,10 @@ class NodeKeyContext:
     def dials(self) -> bool:
         """Return whether a configured plugin can connect to other nodes. *Errors*: see :meth:`plugins`."""
         return bool(self.plugins().addresses(self.host))
+
+    def keyless_transports(self) -> list[str]:
+        """Return the transports of a node that needs no key, or ``[]`` if it does. *Errors*: see :meth:`plugins`."""
+        return self.plugins().keyless_transports(self.host)
 
     def address(self) -> str | None:
         """Return the address at which peers reach this node, if it listens. *Errors*: see :meth:`plugins`."""
@@ -130,6 +139,8 @@ class NodeKeyContext:
 def run_keys(given: Namespace) -> int:
     run = {"new": _new, "show": _show, "trust": _trust}[given.action]
     here = NodeKeyContext(this_box())
+    for note in skipped_among(here.config.plugins):
+        output.report(note)
     if run is not _show:  # refuse root in another user's home: that user could not open root's files
         Folder.of(os.environ, here.config.comm_home, here.config.trust_owner).check_owner()
     return run(given, here)
@@ -217,7 +228,8 @@ def _show(given: Namespace, here: NodeKeyContext) -> int:
     """Print what another box needs in order to trust this node. *Errors*: KeyFileError, ConfigError."""
     say = output.answer if given.action == "new" else output.out
     identity = here.own.identity
-    public = "" if identity and not os.path.lexists(here.key_file) else key_file.load_key_pair(here.key_file).public
+    is_keyless = not os.path.lexists(here.key_file) and (identity or here.keyless_transports())
+    public = "" if is_keyless else key_file.load_key_pair(here.key_file).public
     fingerprint = key_file.fingerprint(public) if public else ""
     trusted = peers.read(here.peers_file)
     words = here.trust_words(public)
@@ -259,6 +271,11 @@ def _show(given: Namespace, here: NodeKeyContext) -> int:
         say("to link two boxes in one step: sotbus link [USER@]HOST, or sotbus link --invite")
         say("to trust this node manually, run on the other box:")
         say(f"  {output.shown(shlex.join([*words, *here.grant_words()]))}")
+    elif not identity:
+        say("this node's transports need no key")
+        say(f"to link two boxes in one step: sotbus link [USER@]HOST --via {words[words.index('--via') + 1]}")
+        say("to trust this node manually, run on the other box:")
+        say(f"  {output.shown(shlex.join([*words, *here.grant_words()]))}")
     say(f"if both boxes are yours, add: --same-user --hold {HOLD}")
     say("  without --same-user, 'sotbus recipients' and 'top' on a spoke omit your other spokes")
     say("  without --hold, mail fails while this node is unreachable, instead of waiting")
@@ -270,7 +287,7 @@ def _show(given: Namespace, here: NodeKeyContext) -> int:
 
 def _hint(here: NodeKeyContext) -> None:
     """Print a hint if a missing plugin or an invalid host name would prevent this node from linking."""
-    if not here.dials():
+    if not (here.dials() or here.keyless_transports()):
         output.err(f"hint: links need \"{DEFAULT}\" in the 'plugins' list of {here.config.supplement}")
     try:
         peers.split_node_name(here.name, here.user)

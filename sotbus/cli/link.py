@@ -12,12 +12,14 @@ from dataclasses import fields
 from sotbus.cli import output
 from sotbus.cli.context import this_box
 from sotbus.cli.watchdog import watchdog
+from sotbus.config.schema import await_plugins
 from sotbus.errors import SotbusError, UsageError
 from sotbus.link import ssh
 from sotbus.link.config_edit import DEFAULT
 from sotbus.link.pairing import Pairing
 from sotbus.link.planning import Options
 from sotbus.link.pool import open_box
+from sotbus.machine.installation import installed_plugins
 
 NOT_FOR = {
     "invite": ("peer", "roaming", "remote_command", "replace", "nickname", "allow", "view", "via"),
@@ -33,6 +35,8 @@ def run_link(given: Namespace) -> int:
                 raise UsageError(f"sotbus link: --{name.replace('_', '-')} cannot be combined with --{form}")
     if given.via not in (None, DEFAULT) and (given.address or given.port):
         raise UsageError(f"sotbus link: --address and --port cannot be combined with --via {given.via}")
+    # The user writes a plugin's table before the link enables the plugin. The far end is told which one only later.
+    await_plugins(installed_plugins() if given.stdio else filter(None, [given.via]))
     if given.stdio:
         _prepare()
         ssh.serve(this_box())

@@ -12,9 +12,10 @@ from sotbus.client.connection import RESTART_HINT, NoDaemonError, version_proble
 from sotbus.client.node import SOCKET
 from sotbus.comm.session.autostart import caller_refusal, start_hint, uses_host_node
 from sotbus.comm.session.node_presence import why_out_of_reach
-from sotbus.config.loader import setup_record
+from sotbus.config.loader import load_own, setup_record
 from sotbus.errors import NeedsNode, SotbusError, UsageError
 from sotbus.machine import NO_NODE, system
+from sotbus.plugin.entry_points import skipped_among
 from sotbus.wire.operations import StatusRequest
 
 TYPE_CHECKING = False
@@ -37,6 +38,10 @@ def run_node(given: Namespace) -> int:
     try:
         response = daemon.call(StatusRequest())
     except NoDaemonError as error:
+        for note in skipped_among(
+            load_own(os.environ, box.declared_host).plugins
+        ):  # it would keep a node from starting
+            output.report(note)
         hint = start_hint(setup_record(os.environ, box.declared_host))
         if os.environ.get(SOCKET) and uses_host_node(client := open_client()):
             hint = "; ".join(why_out_of_reach(client))

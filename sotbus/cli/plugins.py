@@ -7,8 +7,10 @@ import os
 
 from sotbus.cli import layout, output
 from sotbus.cli.context import this_box
+from sotbus.comm.folder import Folder
 from sotbus.config import loader as configuration
-from sotbus.errors import EX_FAILED, ConfigError, PluginError, SotbusError
+from sotbus.errors import EX_FAILED, ConfigError, FolderError, PluginError, SotbusError
+from sotbus.plugin import unused_locks
 from sotbus.plugin.entry_points import GROUP, LOCK_GROUP, entry_points, offers
 from sotbus.plugin.manager import LOCK_MANAGER_HOOK, Plugins
 
@@ -18,13 +20,15 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from typing import Any
 
+    from sotbus.machine.box import Box
     from sotbus.plugin.manager import Loaded
 
 
 def _row(name: str, distribution: str = "", version: str = "", module: str = "") -> dict[str, Any]:
     """Return the JSON object that ``sotbus plugins --json`` prints for one plugin.
 
-    The caller fills in ``hooks`` if the plugin loads, or ``error`` if it does not.
+    The caller fills in ``hooks`` if the plugin loads, or ``error`` if it does not. ``note`` says why its lock manager
+    is not used.
     """
     return {
         "name": name,
@@ -34,6 +38,7 @@ def _row(name: str, distribution: str = "", version: str = "", module: str = "")
         "module": module or None,
         "hooks": None,
         "error": None,
+        "note": None,
     }
 
 
@@ -41,6 +46,9 @@ def run_plugins(given: Namespace) -> int:
     here = this_box()
     config = configuration.load_own(os.environ, here.declared_host)
     rows, errors = _load_configured(config)
+    unused = _unused_locks(config, here)
+    for row in rows:
+        row["note"] = next((plugin.text for plugin in unused if plugin.plugin == row["name"]), None)
     if given.all:
         rows += [row for row in _installed() if row["name"] not in config.plugins]
     if given.json:
@@ -49,9 +57,21 @@ def run_plugins(given: Namespace) -> int:
         more = [file.path for file in config.files if file.path == config.supplement and file.get(("plugins",))]
         output.out(f"plugins in {output.shown(' and '.join([config.path or 'the default config', *more]))}:")
         _table(rows)
+        for plugin in unused:
+            output.err(output.shown(f"{'warning' if plugin.remedy else 'note'}: {plugin.text}"))
+            if plugin.remedy:
+                output.err(output.shown(f"hint: {plugin.remedy}"))
     for error in errors:
         output.report(error)
     return EX_FAILED if errors else 0
+
+
+def _unused_locks(config: configuration.Config, here: Box) -> list[unused_locks.UnusedLockManager]:
+    try:
+        folder = Folder.of(os.environ, config.comm_home, config.trust_owner)
+    except FolderError:  # every command that uses the folder reports it
+        return []
+    return unused_locks.find(config, here, folder.inboxes)
 
 
 def _load_configured(config: configuration.Config) -> tuple[list[dict[str, Any]], list[SotbusError]]:

@@ -5,11 +5,11 @@ This module is imported only if the file has a key, so that a command without se
 
 from __future__ import annotations
 
-from sotbus.config.table import TableReader, nearest, plugin_header, quoted, shown
+from sotbus.config.table import TableReader, nearest, plugin_header, quoted, shown, similar_name
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Callable, Iterable, Mapping, Sequence
     from typing import Any
 
     from sotbus.config.key import Key
@@ -20,6 +20,13 @@ PLUGIN = "plugin"
 
 FORMER_NAMES = {"node.key_file": (PLUGIN, "zmq", "key_file")}
 """The locations that some config keys had in earlier releases. Both the old and the new location are read."""
+
+_awaited: set[str] = set()
+
+
+def await_plugins(names: Iterable[str]) -> None:
+    """Let this process read the tables of plugins that it may add to ``plugins``, before they are listed there."""
+    _awaited.update(names)
 
 
 def validate(
@@ -57,7 +64,7 @@ def validate(
     if PLUGIN in document:
         readable = "plugins" in values or "plugins" not in document  # else one mistake would be reported twice
         plugins: Any = enabled or values.get("plugins", above["plugins"].default)
-        values["plugin_tables"] = _plugin_tables(document[PLUGIN], plugins if readable else None, reader)
+        values["plugin_tables"] = _plugin_tables(document, plugins if readable else None, reader)
     for key in keys:
         if key.path in FORMER_NAMES:
             _read_former_name(key, document, values, reader)
@@ -76,11 +83,12 @@ def _read_former_name(key: Key, document: Any, values: dict[str, Any], reader: T
             reader.wrong(path, f"{title} is the former name of [{key.table}] {key.name}, and they differ; remove one")
 
 
-def _plugin_tables(tables: object, plugins: Sequence[str] | None, reader: TableReader) -> dict[str, Any]:
+def _plugin_tables(document: Mapping[str, Any], plugins: Sequence[str] | None, reader: TableReader) -> dict[str, Any]:
     """Return the plugins' tables by name. Each plugin validates its own table's content.
 
     :param plugins: the names of the configured plugins, or None if they are unknown.
     """
+    tables = document[PLUGIN]
     if not isinstance(tables, dict):
         reader.wrong((PLUGIN,), f"plugin is {shown(tables)}; expected a table for each plugin, [plugin.NAME]")
         return {}
@@ -88,10 +96,27 @@ def _plugin_tables(tables: object, plugins: Sequence[str] | None, reader: TableR
         header = plugin_header(name)
         if not isinstance(table, dict):
             reader.table((PLUGIN, name), header, table, {})
-        elif plugins is not None and name not in plugins:
-            reader.wrong(
-                (PLUGIN, name),
-                f"{header} has no effect: {quoted(name)} is not in 'plugins'{nearest(name, plugins)}",
-                is_unknown=True,
-            )
+        elif plugins is not None and name not in plugins and name not in _awaited:
+            if misspelt := _misspelling(name, plugins):
+                where = ("plugins",) if misspelt in document.get("plugins", ()) else (PLUGIN, name)
+                text = f"'plugins' has {quoted(misspelt)}, which is not installed; did you mean {quoted(name)}?"
+            else:
+                where = (PLUGIN, name)
+                text = f"{header} has no effect: {quoted(name)} is not in 'plugins'{_remedy(name, plugins)}"
+            reader.wrong(where, text, is_unknown=True)
     return {name: table for name, table in tables.items() if isinstance(table, dict)}
+
+
+def _misspelling(name: str, plugins: Sequence[str]) -> str:
+    """Return the entry of ``plugins`` that misspells a table's name, or ``""`` if the list is not at fault."""
+    from sotbus.machine.installation import installed_plugins
+
+    if not similar_name(name, plugins):  # saves a slow search of the installed packages
+        return ""
+    installed = installed_plugins()
+    return similar_name(name, set(plugins) - installed) if name in installed else ""
+
+
+def _remedy(name: str, plugins: Sequence[str]) -> str:
+    similar = similar_name(name, plugins)
+    return f"; did you mean {similar!r}?" if similar else "; add it there, or delete the table"

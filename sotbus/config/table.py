@@ -128,11 +128,11 @@ class TableReader:
         # Report missing keys only if no key is unknown, or a misspelt key would be reported twice.
         for key in keys.values() if set(table) <= set(keys) else ():
             if key.required and key.name not in table:
-                self.wrong(path, f"{header} is missing the key {key.name!r}; expected {_expected(key)}")
+                self.wrong(path, f"{header} is missing the key {key.name!r}; expected {expected_value(key)}")
         return values
 
 
-def _expected(key: Key) -> str:
+def expected_value(key: Key) -> str:
     """Describe the values that a config key accepts. The text is the error that its validator raises for None."""
     try:
         key.read(None)
@@ -185,15 +185,19 @@ def _truncate(text: str) -> str:
     return text if len(text) <= MAX_SHOWN else f"{text[:MAX_SHOWN]}..."
 
 
+def similar_name(word: str, known: Iterable[str]) -> str:
+    """Return the known word that was probably meant by a misspelt one, or ``""`` if none is similar."""
+    from difflib import get_close_matches
+
+    return "".join(get_close_matches(word[:MAX_SHOWN], sorted(known), n=1))
+
+
 def nearest(word: str, known: Iterable[str]) -> str:
     """Return a suggestion to append to an error about an unknown word.
 
     It names the most similar known word, or lists all known words if none is similar.
     """
-    from difflib import get_close_matches
-
     words = sorted(known)
-    close = get_close_matches(word[:MAX_SHOWN], words, n=1)
-    if close:
-        return f"; did you mean {close[0]!r}?"
+    if close := similar_name(word, words):
+        return f"; did you mean {close!r}?"
     return f"; choose from: {', '.join(words)}" if words else "; none are available"

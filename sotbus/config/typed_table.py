@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 
 from sotbus.config.key import Key, flag, text
 from sotbus.config.schema import PLUGIN
-from sotbus.config.table import TableReader, plugin_header
+from sotbus.config.table import TableReader, expected_value, plugin_header
 
 Made = TypeVar("Made")
 
@@ -70,6 +70,18 @@ def typed_table(reader: TableReader, name: str, table: Mapping[str, object], cls
         except ValueError as error:
             reader.wrong((PLUGIN, name), f"{header} {error}")
     return None
+
+
+def missing_keys(table: Mapping[str, object], cls: type[Any]) -> dict[str, str]:
+    """Return the required settings that a plugin's table lacks, each with a description of its values.
+
+    Return none if ``cls`` is invalid, which :func:`typed_table` reports.
+    """
+    try:
+        keys = _keys(cls)
+    except (TypeError, NameError):
+        return {}
+    return {name: expected_value(key) for name, key in keys.items() if key.required and name not in table}
 
 
 def _keys(cls: type[Any]) -> dict[str, Key]:

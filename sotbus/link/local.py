@@ -254,10 +254,12 @@ class LocalBox:
                 f"the node {own.name} cannot be a hub on the box {host}: a hub's name must match its box's host name",
                 hint=f"set SOT_SELF_HOST={own.host} on that box, or link with --peer",
             )
-        if not self._was_set_up:
-            # Its exit status is ignored: a guest cannot claim the folder, and has no hub in its config yet.
-            init = [*installation.command(), "init"]
-            subprocess.run(init, stdin=subprocess.DEVNULL, capture_output=True, check=False)
+        plugin = peer.via or config_edit.DEFAULT
+        # Other processes refuse a config file with a plugin's table until that plugin is enabled.
+        source = self.node.config.source(("plugin", plugin))
+        is_refused = plugin not in self.node.config.plugins and source and source.path != self.node.config.supplement
+        if not is_refused:
+            self._initialise()
         self._begin()
         if peer.public_key:
             self._save_key()
@@ -270,18 +272,26 @@ class LocalBox:
         if not os.path.lexists(self._config):
             common_file.copy(self._common, self._config)
             memo.added.append(COPIED)
-        edit = partial(config_edit.add, hub, listen, own_folder=own_folder, plugin=peer.via or config_edit.DEFAULT)
+        edit = partial(config_edit.add, hub, listen, own_folder=own_folder, plugin=plugin)
         memo.added = sorted({*memo.added, *editing.edit(self._config, self._supplement, edit)})
         memo.callers = sorted({*memo.callers, peer.name}) if listen else memo.callers
         memo.ssh |= {peer.name: ssh} if ssh else {}
         if replaced and replaced.via != peer.via:
             self._remove_unused(memo, peers.read(self._peers))
         memo.save(self._memo)
+        if is_refused:
+            self._initialise()
         self.node.reload()
         # Another plugin may lack a reload, and a login needs this shell's variables.
         self._needs_restart = peer.via not in (None, config_edit.DEFAULT, endpoints.FALLBACK) or bool(
             peer.via and peer.address and node_variables.differing(self.node.record)
         )
+
+    def _initialise(self) -> None:
+        if not self._was_set_up:
+            # Its exit status is ignored: a guest cannot claim the folder, and may have no hub in its config yet.
+            init = [*installation.command(), "init"]
+            subprocess.run(init, stdin=subprocess.DEVNULL, capture_output=True, check=False)
 
     def enter_pool(self, first: str, listen: str) -> None:
         """Write the key and the settings with which this box links to the other hosts of a login pool.

@@ -5,6 +5,9 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from sotbus.config.loader import Config
+from sotbus.config.schema import PLUGIN
+from sotbus.config.table import plugin_header
+from sotbus.config.typed_table import missing_keys
 from sotbus.errors import BadRequest, ConfigError, SotbusError
 from sotbus.link.config_edit import DEFAULT
 from sotbus.link.endpoints import FALLBACK
@@ -32,9 +35,24 @@ def load(name: str, config: Config, host: str) -> LinkTransport:
     if all(point.name != name for point in entry_points()):
         raise BadRequest(f"the plugin {quoted(name)} is not installed; nothing was changed", hint=hint)
     plugins = Plugins.load([name], fail)
-    for problems in plugins.read_settings(config).values():
-        raise ConfigError(str(problems[0]))
+    _require_table(name, plugins, config, host)
+    plugins.require_settings(config)
     if (method := plugins.link_methods().get(name)) is None:
         raise BadRequest(f"the plugin {quoted(name)} does not support 'sotbus link'; nothing was changed", hint=hint)
     addresses = plugins.addresses(host).get(name)
     return LinkTransport(name, method, (addresses and addresses.own) or "")
+
+
+def _require_table(name: str, plugins: Plugins, config: Config, host: str) -> None:
+    """Check that the plugin's table has every required key, and otherwise say what to write. *Errors*: ConfigError."""
+    kind, table = plugins.settings_types().get(name), config.plugin_tables.get(name, {})
+    source, header = config.source((PLUGIN, name)), plugin_header(name)
+    if kind is None or not (missing := missing_keys(table, kind)):
+        return
+    lines = ", ".join(f"{key} = <{expected}>" for key, expected in missing.items())
+    where = f"under {header} in {source.path}" if source else f"under a new header {header} in {config.supplement}"
+    raise ConfigError(
+        f"the plugin {quoted(name)} lacks required settings on {host}; nothing was changed",
+        hint=f"on {host}, write {lines} {where}. Each of the two boxes needs its own table; 'sotbus link' adds the "
+        "plugin to 'plugins'",
+    )

@@ -104,6 +104,13 @@ def plugin_hint() -> str:
     return f"{shlex.join(words)} <PACKAGE>"
 
 
+def installed_plugins() -> set[str]:
+    """Return the names of the installed plugins. This reads the metadata of every package, which is slow."""
+    from importlib.metadata import entry_points
+
+    return {point.name for point in entry_points(group="sotbus")}
+
+
 def _is_uv_tool() -> bool:
     return os.path.exists(f"{sys.prefix}/{UV_RECEIPT}")
 

@@ -44,6 +44,7 @@ from sotbus.node.standstill import Standstill
 from sotbus.node.store.store import Store
 from sotbus.node.wiring import AddressParts
 from sotbus.package import __version__
+from sotbus.plugin import unused_locks
 from sotbus.runtime.threads import Worker, mount_limiter, run_in_thread
 from sotbus.wire.results import NodeStatus
 
@@ -326,6 +327,9 @@ class Node:
         except FilingFailed as error:
             self.record = f"refused: {error}"
             self.log.warning("record refused", error=str(error), path=client.folder.manager_record)
+        for unused in unused_locks.find(self.setup.config, client.box, client.folder.inboxes):
+            log = self.log.warning if unused.remedy else self.log.info
+            log("lock manager unused", plugin=unused.plugin, reason=unused.text, hint=unused.remedy)
         gate = WriterGate(client.folder, client.box, topology=client.topology)
         self._folder = WriteTarget(client.folder, gate.manager, self.store, client.settings, known_as=known_as)
         bound_s = client.settings.inbox_lock_wait_s

@@ -37,13 +37,13 @@ def assemble(
     :param notify: receives messages for the user, including the errors of plugins.
     :param kind: the client's class, or a factory that takes the arguments of :class:`Client`.
 
-    *Errors*: FolderError, PluginError.
+    *Errors*: ConfigError, FolderError, PluginError.
     """
     if box.machine_id is None:
         box.machine_id = config.machine_id
     box.declare_shared(config.shared_locks)
     cache = configuration.cache_folder(environ)
-    box.lock_managers = resolve(config.plugins, lambda error: notify(str(error)), cache, box.declared_host)
+    box.lock_managers = resolve(config.plugins, lambda error: notify(str(error)), cache, box.declared_host, config)
     harnesses.configure(config.plugins, cache, box.declared_host, lambda error: notify(str(error)))
     settings = _settings(box, environ, config)
     folder = Folder.of(environ, config.comm_home, config.trust_owner)

@@ -11,7 +11,7 @@ import os
 import sys
 
 from sotbus.errors import PluginError
-from sotbus.package import __version__
+from sotbus.package import BUNDLED_PLUGINS, __version__
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -151,13 +151,31 @@ def described(point: EntryPoint) -> str:
 
 def not_installed(name: str, installed: list[EntryPoint]) -> PluginError:
     """Return the error for a configured plugin that no distribution provides, as after a reinstallation without it."""
+    from sotbus.config.table import similar_name
     from sotbus.machine.installation import plugin_hint
 
     known = sorted({point.name for point in installed})
+    guess = f" (did you mean {meant!r}?)" if (meant := similar_name(name, known)) else ""
     return PluginError(
-        f"plugin {name!r} is not installed; installed plugins: {', '.join(known) or 'none'}",
+        f"plugin {name!r} is not installed{guess}; installed plugins: {', '.join(known) or 'none'}",
         hint=f"install its package ({plugin_hint()}), or remove it from 'plugins' in the config or its supplement",
     )
+
+
+def skipped(name: str, installed: list[EntryPoint]) -> PluginError:
+    """Return the note for a command that goes on without a configured plugin, because it is not installed."""
+    from sotbus.config.table import similar_name
+
+    meant = similar_name(name, {point.name for point in installed})
+    remedy = f"did you mean {meant!r} in 'plugins'?" if meant else "see 'sotbus plugins'"
+    return PluginError(f"note: continuing without the plugin {name!r}, which is not installed; {remedy}")
+
+
+def skipped_among(names: Collection[str]) -> list[PluginError]:
+    """Return :func:`skipped` for each of these plugins that is not installed."""
+    others = [name for name in names if name not in BUNDLED_PLUGINS]
+    installed = entry_points() if others else []
+    return [skipped(name, installed) for name in others if all(point.name != name for point in installed)]
 
 
 def require_installed(names: Collection[str]) -> None:

@@ -32,7 +32,8 @@ hookimpl = pluggy.HookimplMarker(PROJECT)
 def sotbus_settings() -> type | None:
     """Return the type of the plugin's settings, or None. Called when the config is read.
 
-    The type is a frozen dataclass. It is filled from the table ``[plugin.<name>]`` and passed back as ``box.settings``.
+    The type is a frozen dataclass. It is filled from the table ``[plugin.<name>]`` and passed back as ``settings`` or
+    ``box.settings``. The hook may be in either of a plugin's two modules.
     """
 
 
@@ -46,13 +47,14 @@ def sotbus_file_systems() -> Sequence[FileSystem] | None:
 
 
 @hookspec(firstresult=True)
-def sotbus_lock_manager(mount: Mount | None, machine_id: str | None) -> LockManager | None:
+def sotbus_lock_manager(mount: Mount | None, machine_id: str | None, settings: object) -> LockManager | None:
     """Return a lock manager, which locks inbox files, for this mount; None if the plugin does not support the mount.
 
-    Called when a comm folder is first used.
+    Called by commands and by the node whenever they use the comm folder, so it must be quick and open no connection.
 
     :param mount: the mount of the inbox folder, or None if it is unknown.
     :param machine_id: this machine's ID, or None if it has none.
+    :param settings: the plugin's own settings.
     """
 
 

@@ -39,6 +39,7 @@ if TYPE_CHECKING:
 
 LOCK_MANAGER_HOOK = "sotbus_lock_manager"
 FILE_SYSTEMS_HOOK = "sotbus_file_systems"
+SETTINGS_HOOK = "sotbus_settings"
 
 
 @dataclasses.dataclass(frozen=True)
@@ -77,6 +78,7 @@ class Plugins:
         self.loaded: list[Loaded] = []
         self.ignored: list[Problem] = []
         self._callers: dict[tuple[str, str], pluggy.HookCaller] = {}
+        self._borrowed_types: dict[str, type] = {}
 
     def __repr__(self) -> str:
         return f"<Plugins {', '.join(plugin.name for plugin in self.loaded) or 'none'}>"
@@ -122,7 +124,30 @@ class Plugins:
                 mounts.register(name, kinds)
         except Exception as error:
             raise PluginError(f"{plugins.loaded[-1].described}: {FILE_SYSTEMS_HOOK}: {_cause(error)}") from error
+        if plugins._locks_need_settings():
+            plugins._borrow_settings_type(name, offers(name, GROUP, installed))
         return plugins
+
+    def _locks_need_settings(self) -> bool:
+        return any(
+            "settings" in hook.argnames for hook in getattr(self._manager.hook, LOCK_MANAGER_HOOK).get_hookimpls()
+        )
+
+    def _borrow_settings_type(self, name: str, points: Iterable[EntryPoint]) -> None:
+        """If the module just added declares no settings, take their type from the plugin's other module.
+
+        *Errors*: PluginError if that cannot be loaded.
+        """
+        for point in points:
+            if SETTINGS_HOOK not in self.loaded[-1].hooks and point.module != self.loaded[-1].module:
+                other = Plugins(self._report)
+                other.add(name, _import_plugin(name, point), described(point))
+                self._borrowed_types |= other.settings_types()
+
+    def read_lock_settings(self, config: Config) -> None:
+        """Parse the plugins' tables if a lock manager's hook takes settings. *Errors*: as :meth:`require_settings`."""
+        if self._locks_need_settings():
+            self.require_settings(config)
 
     @classmethod
     def configured(cls, config: Config, report: Report, *, if_installed: bool = False) -> Plugins:
@@ -133,9 +158,13 @@ class Plugins:
         *Errors*: as for :meth:`load`; :class:`ConfigError` for the first problem that :meth:`read_settings` finds.
         """
         plugins = cls.load(config.plugins, report, if_installed=if_installed)
-        for problems in plugins.read_settings(config).values():
-            raise ConfigError(str(problems[0]))
+        plugins.require_settings(config)
         return plugins
+
+    def require_settings(self, config: Config) -> None:
+        """Call :meth:`read_settings`. *Errors*: ConfigError for the first problem."""
+        for problems in self.read_settings(config).values():
+            raise ConfigError(str(problems[0]))
 
     def read_settings(self, config: Config) -> dict[str, list[Problem]]:
         """Parse each loaded plugin's table in the config into ``settings``. Return the problems found.
@@ -191,6 +220,7 @@ class Plugins:
                 hint=f"list the module with that hook in the entry-point group {LOCK_GROUP}",
             )
         self.add(name, plugin, described(point))
+        self._borrow_settings_type(name, declared)
 
     def add(self, name: str, plugin: object, distribution: str = "no distribution") -> None:
         """Register a plugin object under a name. *Errors*: :class:`PluginError`, as for :meth:`load`."""
@@ -212,8 +242,8 @@ class Plugins:
 
     def settings_types(self) -> dict[str, type]:
         """Return the dataclass for each plugin's table in the config, by plugin name."""
-        found = {}
-        for plugin, kind in self._call_each("sotbus_settings", lambda _: {}):
+        found = dict(self._borrowed_types)
+        for plugin, kind in self._call_each(SETTINGS_HOOK, lambda _: {}):
             if not (isinstance(kind, type) and dataclasses.is_dataclass(kind)):
                 self._report(
                     PluginError(f"{plugin.described}: sotbus_settings returned {kind!r}, which is not a dataclass")
@@ -232,14 +262,7 @@ class Plugins:
         may not have an identity that the specification defines for a different kind of mount.
         """
         specified = identity_of(mount, machine_id)
-        asked = {"mount": mount, "machine_id": machine_id}
-        for plugin, manager in self._call_each("sotbus_lock_manager", lambda _: asked):
-            guarded = GuardedLockManager(plugin.described, manager)
-            try:
-                identity = guarded.identity
-            except PluginError as error:
-                self._report(error)
-                continue
+        for guarded, identity in self.offered_lock_managers(mount, machine_id):
             if identity == specified:
                 return guarded
             if machine_id and is_fallback(specified):
@@ -247,11 +270,27 @@ class Plugins:
                     return guarded
                 self._report(
                     PluginError(
-                        f"{plugin.described}: its lock manager claims {identity!r}, but the mount's identity is "
+                        f"{guarded.plugin}: its lock manager claims {identity!r}, but the mount's identity is "
                         f"{specified!r}"
                     )
                 )
         return None
+
+    def offered_lock_managers(
+        self, mount: Mount | None, machine_id: str | None
+    ) -> Iterator[tuple[GuardedLockManager, str]]:
+        """Yield each lock manager that a plugin returns for the mount, acceptable or not, with its identity."""
+        asked = {"mount": mount, "machine_id": machine_id}
+        for plugin, manager in self._call_each(
+            LOCK_MANAGER_HOOK, lambda name: {**asked, "settings": self.settings.get(name)}
+        ):
+            guarded = GuardedLockManager(plugin.described, manager)
+            try:
+                identity = guarded.identity
+            except PluginError as error:
+                self._report(error)
+            else:
+                yield guarded, identity
 
     def addresses(self, host: str) -> dict[str, Addresses]:
         """Return the peer addresses that each plugin supports, by plugin name, in the config's order.
@@ -295,6 +334,14 @@ class Plugins:
         """Return whether a peer's entry must have a public key. Its address must be valid."""
         method = self.link_methods().get(self.carrier(host, peer))
         return self.identify(host, peer.address) is None and (method is None or method.needs_key)
+
+    def keyless_transports(self, host: str) -> list[str]:
+        """Return the plugins that link nodes without keys, provided that no other plugin links nodes with them."""
+        methods = self.link_methods()
+        unpaired = (own for name, own in self.addresses(host).items() if name not in methods)
+        if any(method.needs_key for method in methods.values()) or any(own.identify is None for own in unpaired):
+            return []
+        return list(methods)
 
     def variables(self) -> list[str]:
         """Return the names of the environment variables that the plugins need in the node."""

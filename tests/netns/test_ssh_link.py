@@ -226,8 +226,8 @@ def test_the_transport_of_the_plugin_tutorial_links_boxes(network):
         (info.parent / "flag_unix.py").write_text(source)
     assert "set its address in [plugin.unix]" in desk.run("sotbus link gpu --via unix --yes", 1)
     gpu.run("mkdir -m 700 ~/private")
-    settings = 'plugins = ["filesystem", "nfs", "unix"]\n[plugin.unix]\nlisten = "/run/home/ann/private/link"'
-    gpu.write(".config/sotbus/gpu.toml", settings)
+    gpu.write(".config/sotbus/gpu.toml", '[plugin.unix]\nlisten = "/run/home/ann/private/link"')  # not in plugins yet
+    desk.write(".config/sotbus/desk.toml", "[plugin.unix]\nreconnect_min_s = 0.2")
     assert "dial     unix:/run/home/ann/private/link" in desk.run("sotbus link gpu --via unix --yes")
     assert not [name for name in desk.files() if name.endswith(".key")]
     gpu.run("sotbus join --name trainer")

@@ -14,11 +14,12 @@ from sotbus.comm.lock import declared, gate, mismatch
 from sotbus.comm.lock.holder import ALIVE, DEAD, Holder, check_holder, own_record, parse, read_first_line
 from sotbus.comm.lock.managers import NONE, fresh_read_doubt, is_fallback
 from sotbus.comm.settings import GUEST, HUB
-from sotbus.doctor.check import Check, NotChecked, fault, ok
+from sotbus.doctor.check import Check, NotChecked, fault, ok, warning
 from sotbus.doctor.checks import node as node_checks
 from sotbus.doctor.place import Place
 from sotbus.machine import mounts
 from sotbus.machine.processes import start_ticks
+from sotbus.plugin import unused_locks
 
 LONG_S = 60
 """Age above which the registry lock is stuck. A write takes milliseconds, and no command waits over 10 s for it."""
@@ -46,11 +47,14 @@ def lock_manager(place: Place) -> Check:
         )
     if refused := declared.refusal(place.folder.inboxes, place.box):
         return fault(*refused)
+    text = manager.identity
     if declared.named_in(manager.identity):
-        return ok(f"{manager.identity}: the config declares that its locks work between machines; there is no fence")
-    if is_fallback(manager.identity):
-        return ok(f"{manager.identity}: locks apply only to processes on this machine")
-    return ok(manager.identity)
+        text += ": the config declares that its locks work between machines; there is no fence"
+    elif is_fallback(manager.identity):
+        text += ": locks apply only to processes on this machine"
+    unused = [] if place.config_problem else unused_locks.find(place.config, place.box, place.folder.inboxes)
+    text = "; ".join([text, *(plugin.text for plugin in unused)])
+    return next((warning(text, plugin.remedy) for plugin in unused if plugin.remedy), ok(text))
 
 
 def record(place: Place) -> Check:

@@ -11,6 +11,7 @@ import sys
 from collections.abc import Sequence
 
 from sotbus.comm.folder import Folder
+from sotbus.config import loader
 from sotbus.doctor.check import ok
 from sotbus.doctor.place import Place
 from sotbus.doctor.prove.pair import Pair
@@ -28,6 +29,7 @@ def main(
     mountinfo: str,
     plugins: Sequence[str] | None,
     shared_locks: str | None = None,
+    config_files: tuple[str | None, str | None] = (None, None),
 ) -> None:
     """Run the helper process of a probe.
 
@@ -36,11 +38,12 @@ def main(
     :param comm: the real comm folder, which determines the lock manager.
     :param plugins: the plugins that provide lock managers, or None for the bundled ones.
     :param shared_locks: the mount whose locks are declared to work between machines, if any.
+    :param config_files: the config file and its supplement, which have the plugins' settings.
     """
     box = Box("probe", "probe", machine_id, None, mountinfo)
     box.shared_locks = shared_locks
     if plugins is not None:
-        box.lock_managers = resolve(plugins, _fail)
+        box.lock_managers = resolve(plugins, _fail, config=loader.load(config_files[0], None, config_files[1]))
     pair = Pair(Place(Folder(comm), box, plugins=str), root)
     if work == "prove":
         from sotbus.doctor.prove.probe import PROOFS, prove_all

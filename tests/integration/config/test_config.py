@@ -185,7 +185,7 @@ def test_a_folder_may_begin_with_a_tilde(file: Path, monkeypatch: pytest.MonkeyP
         ),
         (
             'plugins = []\n[plugin."a.b"]\n',
-            "2: [plugin.'a.b'] has no effect: 'a.b' is not in 'plugins'; none are available",
+            "2: [plugin.'a.b'] has no effect: 'a.b' is not in 'plugins'; add it there, or delete the table",
         ),
     ],
 )

@@ -43,6 +43,7 @@ from sotbus.testing import (
 )
 
 PAGE = (ROOT / "docs" / "plugins.md").read_text()
+LOCK_HOOK = "sotbus_lock_manager(mount, machine_id, settings)"
 PROTOCOLS = ("LockManager", "Delivery", "Inbound", "Transport", "Waker", "Scheduler", "Harness")
 
 
@@ -110,8 +111,8 @@ def test_every_hook_is_documented_by_its_signature_with_its_arguments_and_an_exa
     [
         ("### sotbus_harness()", "#### sotbus_harness()", "not documented: sotbus_harness()"),
         ("### sotbus_wake(box)", "### sotbus_wake(facts)", "no such hook: sotbus_wake(facts)"),
-        ("- `machine_id`:", "The machine:", "arguments of sotbus_lock_manager(mount, machine_id): ['mount']"),
-        ("- `mount`:", "- `where`:", "arguments of sotbus_lock_manager(mount, machine_id): ['where', 'machine_id']"),
+        ("- `machine_id`:", "The machine:", f"arguments of {LOCK_HOOK}: ['mount', 'settings']"),
+        ("- `mount`:", "- `where`:", f"arguments of {LOCK_HOOK}: ['where', 'machine_id', 'settings']"),
     ],
 )
 def test_incorrect_hook_documentation_is_detected(text: str, instead: str, problem: str) -> None:

@@ -205,8 +205,8 @@ def test_a_plugin_that_is_not_installed_is_named_with_those_that_are(world: Worl
     done = site.plugins(world, ["filesystem", "spol"])
     assert done.returncode == 1
     assert done.stderr.splitlines() == [
-        "plugin 'spol' is not installed; installed plugins: antigravity, apprise, claude, codex, filesystem, "
-        "hermes, nats, nfs, opencode, pi, slurm, spool, ssh, tmux, zmq",
+        "plugin 'spol' is not installed (did you mean 'spool'?); installed plugins: antigravity, apprise, claude, "
+        "codex, filesystem, hermes, nats, nfs, opencode, pi, slurm, spool, ssh, tmux, zmq",
         f"hint: install its package ({sys.executable} -m pip install <PACKAGE>), "
         "or remove it from 'plugins' in the config or its supplement",
     ]
@@ -243,6 +243,7 @@ def test_the_command_lists_what_the_config_loads_in_its_order(world: World, site
         "module": "spool_hooks",
         "hooks": ["sotbus_harness", "sotbus_wake"],
         "error": None,
+        "note": None,
     }
     assert (filesystem["distribution"], filesystem["module"]) == ("sotbus", "sotbus_filesystem.hooks")
 
