@@ -26,6 +26,9 @@ GUEST = "guest"
 LINKED = "linked"
 """The role of a machine that has its own comm folder, and exchanges mail with the main machine (hub) over a link."""
 
+LINK = "link"
+"""The role of a sot-comm box that uses this node as its hub. Its daemon declares it in its hello."""
+
 PEER = "peer"
 """The role of a node that is neither hub, guest nor linked box. No mail is exchanged with it."""
 

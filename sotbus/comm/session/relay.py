@@ -13,7 +13,7 @@ from sotbus.comm.lock.gate import determine_role
 from sotbus.comm.registry import handles
 from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session.autostart import make_node_client
-from sotbus.comm.settings import GUEST, HUB, LINKED
+from sotbus.comm.settings import GUEST, HUB, LINK, LINKED
 from sotbus.errors import FolderError, NeedsNode, NotHere, Refused, SotbusError
 from sotbus.machine.runtime_folder import check_private_folder, sotd_socket_path
 from sotbus.wire.operations import StatusRequest
@@ -91,7 +91,7 @@ class Relay:
 
 def has_boxes(roles: Iterable[str]) -> bool:
     """Check whether a node whose links have these roles reaches other comm folders by itself."""
-    return not {HUB, LINKED}.isdisjoint(roles)
+    return not {HUB, LINKED, LINK}.isdisjoint(roles)
 
 
 def endpoint_hint(error: SotbusError) -> str:

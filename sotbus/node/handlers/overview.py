@@ -14,11 +14,11 @@ import trio
 from sotbus.bus.values import parse_message
 from sotbus.comm.mailbox import reader
 from sotbus.comm.session.mail import filed_at
+from sotbus.comm.settings import LINK
 from sotbus.errors import BadRequest, NotHere
 from sotbus.node.handlers.feed import past_message, read_feed
 from sotbus.node.handlers.overview_rows import with_remote
 from sotbus.node.messages.messages import PAGE_BYTES
-from sotbus.node.peers.daemons import LINK
 from sotbus.node.peers.listing import OK
 from sotbus.node.peers.spokes import ALSO_MISSING
 from sotbus.node.values import GRACE_S, in_thread

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 import trio
 
 from sotbus.comm.registry.handles import for_sender
+from sotbus.comm.settings import LINK
 from sotbus.errors import Busy, Conflict, SotbusError
 from sotbus.node.log.log import Rate
 from sotbus.plugin.protocols import NotSentError, OutcomeUnknownError
@@ -29,9 +30,6 @@ if TYPE_CHECKING:
     from sotbus.node.log.log import EventLog
     from sotbus.node.store.store import Store
     from sotbus.wire.operations import FileRequest
-
-LINK = "link"
-"""The role that such a daemon declares in its hello, and that the node's status shows for it."""
 
 STORE_THREADS = 8
 

@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
+from sotbus.comm.settings import LINK
 from sotbus.config.peers import LIST, RIGHTS
 from sotbus.errors import SotbusError
-from sotbus.node.peers.daemons import LINK
 from sotbus.resolve.errors import UnknownNode
 from sotbus.resolve.nodes import KnownNode, select
 from sotbus.text import bounded

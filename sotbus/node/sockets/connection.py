@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from sotbus.client.kept import enter
+from sotbus.comm.settings import LINK
 from sotbus.node.handlers.table import OPERATIONS
-from sotbus.node.peers.daemons import LINK
 from sotbus.node.peers.links import WRITE_WAIT_S
 from sotbus.node.standstill import Standstill, elapsed_s
 from sotbus.node.values import AGENT, ANSWER_S, DAEMON, LINK_S, SESSION, Caller

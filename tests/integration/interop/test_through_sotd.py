@@ -18,15 +18,15 @@ class Lab:
 
     def __init__(self, nodes, stack, is_named):
         self.nodes = nodes
-        self.far = self._box("box2")
-        self.sotd = stack.enter_context(sot07.Daemon(self._box("hub") if is_named else nodes.environ()))
+        self.far = self.box("box2")
+        self.sotd = stack.enter_context(sot07.Daemon(self.box("hub") if is_named else nodes.environ()))
         self.env = {"SOT_RELAY_ENDPOINT": f"unix:{self.sotd.path}"} if is_named else {}
         self.far_sotd = stack.enter_context(sot07.Daemon(self.far, link=f"unix:{self.sotd.path}"))
         until(lambda: self.sotd.links)
         assert sot07.comm(self.far, nodes.project("far"), "join", "--name", "far").status == 0
         nodes.join("a")
 
-    def _box(self, host):
+    def box(self, host):
         (home := self.nodes.runtime / host).mkdir(0o700)
         return {"HOME": str(home), "XDG_RUNTIME_DIR": str(home), "SOT_SELF_HOST": host, "TEST_MACHINE_ID": MACHINE}
 
@@ -118,6 +118,14 @@ def test_a_box_with_sotbus_links_does_not_use_it(lab, role):
     assert "the node is not running" in failure(lab.run("send", "@far", "x"))
     lab.nodes.serve()
     assert "u.gpu" in failure(lab.run("send", "@far", "x"))
+    assert lab.mail() == []
+
+
+def test_a_hub_of_sot_comm_boxes_does_not_use_it(lab):
+    lab.nodes.serve()
+    with sot07.Daemon(lab.box("box3"), link=f"unix:{lab.nodes.socket}") as linked:
+        until(linked.linked.is_set)
+        assert "no box knows that handle" in failure(lab.run("send", "@far", "x"))
     assert lab.mail() == []
 
 
