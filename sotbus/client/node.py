@@ -22,7 +22,7 @@ from sotbus.client.connection import (
 )
 from sotbus.client.connection import RESTART_HINT as RESTART_HINT
 from sotbus.errors import BadRequest, NeedsNode, Refused, SotbusError
-from sotbus.machine.runtime_folder import find_node_sockets, lock_path, socket_path
+from sotbus.machine.runtime_folder import find_node_sockets, is_sotd_socket, lock_path, socket_path
 from sotbus.wire.frame_lines import PROTOCOLS
 from sotbus.wire.message import shown, to_valid_unicode
 
@@ -43,7 +43,8 @@ class NodeClient:
 
     The path of the node's main socket is the first of these that is set: ``$SOT_SOCKET``, the ``socket`` argument, and
     the default in the user's runtime folder. Requests that are not part of the sot-comm protocol mostly go to the
-    node's second socket, ``agent.sock``.
+    node's second socket, ``agent.sock``. If ``$SOT_SOCKET`` names a ``sotd``, that one is also sought as if the
+    variable were not set.
 
     :param host: the host name under which this machine appears in the registry.
     :param socket: ``unix:/path`` or an absolute path.
@@ -75,6 +76,7 @@ class NodeClient:
         self._elsewhere = elsewhere
         self._environ = environ
         self._endpoint = environ.get(SOCKET) or socket
+        self._socket = socket
         self._agent_socket = agent_socket
         self._comm_home = comm_home
         self._start = start
@@ -116,10 +118,15 @@ class NodeClient:
         *Errors*: as :attr:`path`.
         """
         if for_agents:
-            named = self._agent_socket
-            return [_socket_path(named)] if named else [agent_socket_beside(path) for path in self.candidates()]
-        own = self.path
-        others = find_node_sockets(self._environ, self._comm_home) if self._comm_home and not self._endpoint else ()
+            if self._agent_socket:
+                return [_socket_path(self._agent_socket)]
+            node = self._main_sockets(self._socket) if is_sotd_socket(self._environ.get(SOCKET, "")) else ()
+            return [agent_socket_beside(path) for path in (*self.candidates(), *node)]
+        return self._main_sockets(self._endpoint)
+
+    def _main_sockets(self, endpoint: str | None) -> list[str]:
+        own = _socket_path(endpoint or socket_path(self._environ))
+        others = find_node_sockets(self._environ, self._comm_home) if self._comm_home and not endpoint else ()
         return [*(path for path in others if path != own), own]
 
     def call(self, request: Request[R], timeout_s: float | None = None) -> R:

@@ -17,7 +17,13 @@ from sotbus.comm.folder import make_folders
 from sotbus.errors import ConfigError, NeedsNode, SotbusError
 from sotbus.files import open_regular, read_to_end
 from sotbus.machine import NO_NODE, harnesses, system
-from sotbus.machine.runtime_folder import find_node_sockets, find_own_lock_sockets, make_private_folder, runtime_folder
+from sotbus.machine.runtime_folder import (
+    find_node_sockets,
+    find_own_lock_sockets,
+    is_sotd_socket,
+    make_private_folder,
+    runtime_folder,
+)
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -405,13 +411,14 @@ def read_record(path: str) -> dict[str, Any]:
 def serves(launch: Mapping[str, Any], client: Client, config: str) -> bool:
     """Check whether the node that ``sotbus setup`` configured is the one that this client would connect to.
 
-    Both must use the same config file and comm folder, and the client must not set ``$SOT_SOCKET``.
+    Both must use the same config file and comm folder, and the client must not set ``$SOT_SOCKET``, except to a
+    ``sotd``.
     """
     environ, real = launch["environ"], os.path.realpath
     return bool(
         real(config) == real(environ["SOTBUS_CONFIG"])
         and real(client.folder.root) == real(environ["SOT_COMM_HOME"])
-        and not client.environ.get("SOT_SOCKET")
+        and (not (named := client.environ.get("SOT_SOCKET")) or is_sotd_socket(named))
     )
 
 

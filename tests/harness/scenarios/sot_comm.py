@@ -10,6 +10,8 @@ from support import sot07
 from support.paths import SUPPORT
 from support.sot07.stop_hook import HOLD
 
+ROW = "ws-project-1a2b"
+
 STOP_HOOK = f"""
 import os, sys
 sys.path.append({str(SUPPORT)!r})
@@ -20,7 +22,15 @@ print(stop(os.environ, os.getcwd(), os.environ["CLAUDE_CODE_SESSION_ID"]))
 
 @scenario()
 def beside_and_inside_a_row(box):
-    row, folder = {"SOT_WORKSPACE_ID": "ws-project-1a2b"}, box.home.path / ".sot-comm"
+    runtime = box.home.path / "runtime"
+    runtime.mkdir(mode=0o700)
+    with sot07.Daemon(box.environ | {"XDG_RUNTIME_DIR": str(runtime), "SOT07_ROWS": ROW}) as daemon:
+        check_agents(box, {"SOT_WORKSPACE_ID": ROW, "SOT_SOCKET": daemon.path})
+
+
+def check_agents(box, row):
+    """:param row: the variables that the daemon gives the agent of its row."""
+    folder = box.home.path / ".sot-comm"
 
     def comm(command):
         return sot07.comm(box.environ | row, box.home.project, command).out
@@ -40,7 +50,10 @@ def beside_and_inside_a_row(box):
     assert entry() == theirs
     assert text in comm("poll")
 
-    inside = box.start(Claude, environ=row)
+    box.kill_node()
+    inside = box.launch(Claude, environ=row)
+    box.expect_autostart()
+    inside.expect_joined()
     assert inside.handle == handle
     inside.begin_turn()
     comm("join")

@@ -28,10 +28,11 @@ ROW, H, FOLDER = "ws-proj-1a2b", "proj-vm", "projects/proj"
 class Row:
     """A row of sot-comm's daemon in the project ``proj``, with the variables that the daemon gives its agent."""
 
-    def __init__(self, world, row=ROW):
+    def __init__(self, world, row=ROW, socket=""):
         self.world, self.project = world, world.project("proj")
         self.self_file = world.home / "self" / f"vm__{row}.txt"
         self.variables = {"SOT_WORKSPACE_ID": row, "SOT_COMM_SELF_FILE": str(self.self_file)}
+        self.variables |= {"SOT_SOCKET": socket} if socket else {}
         self.env = world.environ(self.variables)
         world.client("proj").ensure()
 
@@ -57,6 +58,12 @@ class Row:
 @pytest.fixture
 def row(world):
     return Row(world)
+
+
+@pytest.fixture
+def sotd(nodes):
+    with sot07.Daemon(nodes.environ({"SOT07_ROWS": ROW})) as daemon:
+        yield daemon
 
 
 def send(world, to, text):
@@ -284,9 +291,10 @@ def test_agents_of_both_programs_keep_their_own_handles_and_mail(desk):
 
 
 @pytest.mark.slow
-def test_an_agent_with_both_hooks_leaves_our_handle_and_can_be_asked(desk):
-    row, ours = Row(desk.nodes), desk.claude(U, FOLDER, lost=("wait",))
+def test_an_agent_with_both_hooks_leaves_our_handle_and_can_be_asked(desk, sotd):
+    row, ours = Row(desk.nodes, socket=sotd.path), desk.claude(U, FOLDER, lost=("wait",))
     inside = start_inside(desk, row, V)
+    assert sotd.rows == {ROW: f"{H}-2"}
     assert (ours.whoami()["handle"], inside.whoami()["handle"]) == (H, f"{H}-2")
     assert desk.send(f"{H}-2@{NODE}", "question") == "delivered"
     question = json.loads(inside.run("poll", "--json")[1])
@@ -318,3 +326,9 @@ def test_an_agent_whose_handle_a_row_took_is_told_and_leaves_that_mail(desk):
     ours.exit()
     assert entries(nodes)[H]["workspace_id"] == ROW
     assert row.comm("poll").endswith("] theirs\n")
+
+
+def test_a_command_inside_a_row_finds_the_node_although_sot_socket_names_sotd(desk, sotd):
+    words = ("recipients", "--json")
+    assert '"sender"' in desk.sender.run(*words, SOT_SOCKET=sotd.path)[1]
+    assert desk.sender.run(*words, SOT_SOCKET=str(desk.nodes.runtime / "other.sock"))[0] == 1
