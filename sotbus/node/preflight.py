@@ -405,10 +405,7 @@ def _peers(setup: Setup, client: Client) -> Iterator[Line]:
     why = "" if any(peer.role == HUB for peer in setup.peers) else _needs_hub(client)
     if why:
         hub = client.topology.hub or "HUB"
-        hint = (
-            f"run 'sotbus keys trust USER.{hub} KEY --role hub --address tcp://{hub}:PORT' with the KEY from 'sotbus "
-            "keys show' on the hub"
-        )
+        hint = f"run 'sotbus link {hub}', or the 'sotbus keys trust' command that 'sotbus keys show' prints on the hub"
         yield Line("peers", f"no peer has the role hub, so {why}", WARNING, hint)
 
 
@@ -423,7 +420,7 @@ def _misplaced(setup: Setup, client: Client) -> Iterator[Line]:
     if linked and topology.configured and not topology.names(host):
         text = f"this box has linked boxes ({', '.join(linked)}), but the hub is {topology.hub_name}: {BOTH_LINKED}"
         yield Line(
-            "peers", text, WARNING, "run 'sotbus keys trust NAME KEY --role peer', or use --role hub for the hub itself"
+            "peers", text, WARNING, "run 'sotbus keys trust NAME --role peer', or use --role hub for the hub itself"
         )
 
 
@@ -433,7 +430,7 @@ def _clashes(setup: Setup, socket_path: str) -> Iterator[Line]:
         status = NodeClient({}, setup.box.declared_host, socket=socket_path).call(StatusRequest(), ASK_S).status
     except SotbusError:
         return
-    hint = "on one of the two boxes, run 'sotbus keys trust NAME KEY --role ROLE' and reload the node (SIGHUP)"
+    hint = "on one of the two boxes, run 'sotbus keys trust NAME --role ROLE' and reload the node (SIGHUP)"
     for link in status.links if status else ():
         if link.clash:
             yield Line("links", f"{link.node}: {link.clash}", WARNING, hint)

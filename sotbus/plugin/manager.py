@@ -198,7 +198,7 @@ class Plugins:
         elif table is not None:
             reader.wrong((PLUGIN, name), f"[plugin.{name}] belongs to a plugin that has no settings", is_unknown=True)
         for problem in reader.problems:
-            problem.file, problem.line = config.locate(problem.keys)
+            problem.file, problem.line = config.locate_plugin(name) if table is None else config.locate(problem.keys)
             problem.text = one_line(problem.text)
         return reader.by_line()
 

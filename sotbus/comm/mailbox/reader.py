@@ -288,8 +288,9 @@ class ReadLock:
         except OSError as error:
             if self._warn is None:
                 raise FolderError(f"the inbox lock for @{handle} failed: {error_reason(error)}") from error
+            cause = error if error.errno is None else f"{error.errno}: {error.strerror}"
             self._warn(
-                f"WARNING: the inbox lock for @{handle} failed ({error.errno}: {error.strerror}) — reading without it; "
+                f"WARNING: the inbox lock for @{handle} failed ({cause}) — reading without it; "
                 "a line may show twice, none is lost"
             )
 

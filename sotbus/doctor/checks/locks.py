@@ -11,15 +11,18 @@ import shlex
 from contextlib import suppress
 
 from sotbus.comm.lock import declared, gate, mismatch
+from sotbus.comm.lock.flock import LockTimeoutError
 from sotbus.comm.lock.holder import ALIVE, DEAD, Holder, check_holder, own_record, parse, read_first_line
 from sotbus.comm.lock.managers import NONE, fresh_read_doubt, is_fallback
 from sotbus.comm.settings import GUEST, HUB
-from sotbus.doctor.check import Check, NotChecked, fault, ok, warning
+from sotbus.doctor.check import Check, NotChecked, describe_error, fault, ok, warning
 from sotbus.doctor.checks import node as node_checks
 from sotbus.doctor.place import Place
+from sotbus.errors import SotbusError
 from sotbus.machine import mounts
 from sotbus.machine.processes import start_ticks
 from sotbus.plugin import unused_locks
+from sotbus.plugin.guards import GuardedLockManager
 
 LONG_S = 60
 """Age above which the registry lock is stuck. A write takes milliseconds, and no command waits over 10 s for it."""
@@ -47,6 +50,10 @@ def lock_manager(place: Place) -> Check:
         )
     if refused := declared.refusal(place.folder.inboxes, place.box):
         return fault(*refused)
+    if isinstance(manager, GuardedLockManager) and (cause := _why_no_lock(place, manager)):
+        return fault(
+            f"{manager.plugin} cannot take a lock: {cause}", "check its settings, and any server that it needs"
+        )
     text = manager.identity
     if declared.named_in(manager.identity):
         text += ": the config declares that its locks work between machines; there is no fence"
@@ -55,6 +62,17 @@ def lock_manager(place: Place) -> Check:
     unused = [] if place.config_problem else unused_locks.find(place.config, place.box, place.folder.inboxes)
     text = "; ".join([text, *(plugin.text for plugin in unused)])
     return next((warning(text, plugin.remedy) for plugin in unused if plugin.remedy), ok(text))
+
+
+def _why_no_lock(place: Place, manager: GuardedLockManager) -> str:
+    """Take a reader's lock on an existing lock file, since a plugin may need a server. Return the error, if any."""
+    for handle in place.handles_in("inbox", ".lock")[:1]:
+        try:
+            with suppress(LockTimeoutError), manager.hold(place.folder.inbox_lock(handle), False, 0):
+                pass
+        except (SotbusError, OSError) as error:
+            return describe_error(error)
+    return ""
 
 
 def record(place: Place) -> Check:

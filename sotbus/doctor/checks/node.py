@@ -25,7 +25,7 @@ from sotbus.wire.operations import PeersRequest
 
 NONE_NEEDED = "no node is running; none is needed"
 SERVE = "run 'sotbus serve'" if system.may_run_node() else NO_NODE
-ROLES = "run 'sotbus keys trust NAME KEY --role ROLE' on one of the two boxes, then reload its node with kill -HUP"
+ROLES = "run 'sotbus keys trust NAME --role ROLE' on one of the two boxes, then reload its node with kill -HUP"
 STUCK_UP_S = 3600.0
 """Seconds after which held mail counts as stuck if the link to its peer is up. If the link is down, it takes a day."""
 
@@ -258,10 +258,7 @@ def _start_remedy(place: Place) -> str:
 
 def _trust_first(host: str) -> str:
     """Return advice to add the hub ``host`` to the peers file. It ends in "then: ", for the caller to continue."""
-    return (
-        f"run: sotbus keys trust USER.{host} 'KEY' --role hub --address tcp://{host}:PORT (as printed by 'sotbus "
-        "keys show' there), then: "
-    )
+    return f"run the 'sotbus keys trust' command that 'sotbus keys show' prints on {host}, then: "
 
 
 def files_itself(place: Place) -> bool:

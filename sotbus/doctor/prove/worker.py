@@ -42,9 +42,11 @@ def main(
     """
     box = Box("probe", "probe", machine_id, None, mountinfo)
     box.shared_locks = shared_locks
+    place = Place(Folder(comm), box, plugin_names=plugins, plugins=str)  # passed on to the helpers of this one
+    place.config = loader.load(config_files[0], None, config_files[1])
     if plugins is not None:
-        box.lock_managers = resolve(plugins, _fail, config=loader.load(config_files[0], None, config_files[1]))
-    pair = Pair(Place(Folder(comm), box, plugins=str), root)
+        box.lock_managers = resolve(plugins, _fail, config=place.config)
+    pair = Pair(place, root)
     if work == "prove":
         from sotbus.doctor.prove.probe import PROOFS, prove_all
 

@@ -174,7 +174,7 @@ HALF_UP = told(links=[link("linked"), link("guest", up=False)])
             told(links=[link("peer"), link("linked")]),
             FAULT,
             "running (pid 77), but no peer has the role hub, so mail cannot reach hub",
-            "run: sotbus keys trust USER.hub 'KEY' --role hub --address tcp://hub:PORT",
+            "run the 'sotbus keys trust' command that 'sotbus keys show' prints on hub",
         ),
     ],
 )
@@ -308,8 +308,8 @@ def test_a_guest_whose_node_reaches_the_hub_has_no_fault(mounted: World) -> None
         (NOT_ANSWERED, "run 'sotbus serve'"),
         (NodeView(problem="it hangs"), "check the node's log, stop the node, then run 'sotbus serve'"),
         (NodeView(strange="unknown op"), "check that it can reach the hub"),
-        (told(), "run: sotbus keys trust USER.hub"),
-        (told(links=[link("peer")]), "run: sotbus keys trust USER.hub"),
+        (told(), "run the 'sotbus keys trust' command"),
+        (told(links=[link("peer")]), "run the 'sotbus keys trust' command"),
         (told(links=[link(up=False)]), "check that the node root.hub is running"),
         (
             told(links=[link()], comm_folder="/other"),

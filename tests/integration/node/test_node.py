@@ -432,7 +432,7 @@ def test_serve_check_warns_if_a_topology_has_no_trusted_hub(nodes: NodeWorld) ->
     checked = nodes.command("serve", "--check")
     [warning] = warnings(checked)
     assert "every send through this guest's node will fail" in warning
-    assert "hint: run 'sotbus keys trust USER.far KEY --role hub" in checked.stdout
+    assert "hint: run 'sotbus link far', or the 'sotbus keys trust' command" in checked.stdout
     peers_file(nodes).write_text((ONE_PEER % KEY).replace("linked", "hub"))
     assert warnings(nodes.command("serve", "--check")) == []
 

@@ -31,13 +31,21 @@ def sotbus_settings():
 """
 
 LOCKS = """
+import os
 from sotbus.api import FlockManager, hookimpl
+
+class Vault(FlockManager):
+    def hold(self, path, exclusive, bound_s):  # like a server's locks, these exclude no other kind
+        if self.identity == "vault down":
+            raise OSError("no answer")
+        open(path, "a").close()
+        return super().hold(os.path.expanduser(f"~/{os.path.basename(path)}"), exclusive, bound_s)
 
 @hookimpl
 def sotbus_lock_manager(settings):
     if settings.server == "broken":
         raise RuntimeError("no such server")
-    return None if settings.server == "elsewhere" else FlockManager(f"vault {settings.server}")
+    return None if settings.server == "elsewhere" else Vault(f"vault {settings.server}")
 """
 
 TRANSPORT = """
@@ -103,7 +111,7 @@ def test_a_lock_manager_gets_its_settings_and_the_node_accepts_them(world, insta
 @each_layout
 def test_without_its_settings_no_other_lock_is_taken_instead(world, install, layout):
     install(*LAYOUTS[layout])
-    with pytest.raises(ConfigError, match=r"\[plugin.vault\] is missing the key 'server'"):
+    with pytest.raises(ConfigError, match=r"vm.toml:1: \[plugin.vault\] is missing the key 'server'"):
         identity(configure(world, ["filesystem", "vault"], server=""))
 
 
@@ -123,6 +131,20 @@ def test_commands_and_the_probes_of_doctor_lock_with_the_settings(world, install
     assert (world.home / "inbox-lock-manager").read_text().startswith("vault a:1\n")
     done = run(world, "doctor", "--probe")
     assert done.returncode == 0, done.stdout
+
+
+@pytest.mark.slow
+def test_a_lock_server_that_is_down_is_named_by_doctor_and_by_a_reader(world, install):
+    install(TWO, SETTINGS, LOCKS)
+    configure(world, ["vault"], server="down")
+    world.mountinfo.write_text(FUSE)
+    run(world, "join", "--name", "a")
+    for path in (world.inbox("a"), world.home / "inbox/a.lock"):
+        path.write_text("\n")
+    assert "failed (no answer)" in run(world, "poll").stdout
+    [check] = [line for line in run(world, "doctor").stdout.splitlines() if "lock-manager " in line[:30]]
+    assert check.split()[0] == "fault"
+    assert "plugin 'vault' (vault-dist 1.0) cannot take a lock: no answer" in check
 
 
 @pytest.mark.parametrize(
