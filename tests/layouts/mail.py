@@ -106,6 +106,7 @@ def person(sender, recipient, target, text):
 
 
 def plain_with_sot_comm(sender, recipient, target, text):
+    recipient.wait_for("linked")  # an earlier cell may have restarted the hub
     sender.agent.run("send", target, text, says="filed")
     yield
     recipient.send(f"@{recipient.read(text)}", f"re {text}")
@@ -114,6 +115,7 @@ def plain_with_sot_comm(sender, recipient, target, text):
 
 
 def ask_sot_comm(sender, recipient, target, text):
+    recipient.wait_for("linked")
     refusal = sender.terminal.run("ask", target, text, status=75)
     assert "was sent, but no reply can return" in refusal, refusal
     yield

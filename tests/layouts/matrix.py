@@ -51,7 +51,10 @@ class Matrix(ExitStack):
                 box.open_sessions()
             for box in self.boxes.values():
                 box.wait_for_links()
-            self._sot_comm = {name: SotCommBox(self._shells[name], self.layout.hub) for name in self.layout.sot_comm}
+            self._sot_comm = {
+                name: SotCommBox(self._shells[name], self.layout.hub, SOT07_REDIAL_S=0.1)
+                for name in self.layout.sot_comm
+            }
             for box in self._sot_comm.values():
                 box.wait_for("linked")
             self.push(stack.pop_all())
