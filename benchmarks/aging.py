@@ -43,7 +43,7 @@ from sotbus.node.wiring import AddressParts
 from sotbus.node.send.repeats import Repeats
 from sotbus.node.store.store import Store
 
-found = setup.read(os.environ, None, [])
+found = setup.read(os.environ, None)
 store = Store(found.store)
 addresses = AddressParts(found, store)
 addresses.load(found.make_client(), EventLog(None))

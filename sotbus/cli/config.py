@@ -165,7 +165,7 @@ def _server(given: Namespace, here: Box) -> int:
     """
     from sotbus.node.config import read
 
-    setup = read(os.environ, given.config, [])
+    setup = read(os.environ, given.config)
     peers: list[Peer] = []
     for file in given.file:
         if not os.path.exists(file):

@@ -22,6 +22,7 @@ from sotbus.doctor.place import Place
 from sotbus.doctor.prove import peer, probe, round_trip
 from sotbus.errors import EX_FAILED, ConfigError, FolderError, SotbusError, UsageError
 from sotbus.machine.box import Box
+from sotbus.plugin.faults import PluginFaults
 from sotbus.plugin.lock_managers import resolve
 from sotbus.text import counted
 
@@ -122,9 +123,9 @@ def place_here(box: Box | None = None) -> Place:
     if here.machine_id is None:
         here.machine_id = config.machine_id
     here.declare_shared(config.shared_locks)
+    faults = PluginFaults()
     try:
-        # Ignore errors here: lock managers are called repeatedly, and the plugins check reports an error once.
-        here.lock_managers = resolve(config.plugins, lambda _error: None, config=config, at_once=True)
+        here.lock_managers = resolve(config.plugins, faults, config=config, at_once=True)
     except (SotbusError, ImportError):
         here.lock_managers = ()  # use the default rules; the plugins check reports the error
     folder, why = None, ""
@@ -143,7 +144,8 @@ def place_here(box: Box | None = None) -> Place:
         config_problem=problem,
         folder_problem=why,
         plugin_names=config.plugins,
-        plugins=lambda: loadable(config),
+        plugins=lambda: loadable(config, faults),
+        faults=faults,
         topology=topology.at(folder.root, here) if folder else topology,
     )
 

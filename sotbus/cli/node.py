@@ -83,7 +83,7 @@ def _control(action: str, box: Box) -> int:
     if action == "restart":  # a running node keeps its last valid files, and could not start again with invalid ones
         from sotbus.node.config import read
 
-        read(node.record.node["environ"], None, [])
+        read(node.record.node["environ"], None)
         if not node.record.unit and (refused := caller_refusal(node.client)):
             raise SotbusError(f"{refused[0]}; nothing was stopped", hint=refused[1])
     pid = node.stop()
@@ -117,6 +117,11 @@ def format_status(status: NodeStatus) -> list[str]:
         lines.append(f"woken     {_counts(status.woken)}")
     lines += [f"not woken {shown(session)}: {shown(why)}" for session, why in sorted(status.not_woken.items())]
     lines += _delivery_lines(status)
+    lines += [
+        f"fault     {output.colour(shown(fault.text), output.RED)}; count {fault.count}, last {_span(fault.last_s)} ago"
+        for fault in status.plugin_faults or ()
+        if fault.current
+    ]
     turned_away = {what: status.inbound.get(what, 0) for what in ("malformed", "refused")}
     if any(turned_away.values()):
         lines.append(f"inbound   {_counts(turned_away)} of {status.inbound.get('requests', 0)} requests from peers")

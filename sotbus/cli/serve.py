@@ -39,7 +39,7 @@ def run_serve(given: Namespace) -> int:
     warnings: list[SotbusError] = []
     _prepare_start(warnings)
     _prepare_pool(warnings)
-    setup = read(os.environ, None, warnings)
+    setup = read(os.environ, None)
     for warning in warnings:
         output.report(warning, "warning: ")
     if given.detached is None:

@@ -21,6 +21,7 @@ from sotbus.doctor.checks import mail as mail_checks
 from sotbus.doctor.checks import node as node_checks
 from sotbus.doctor.checks import node_start
 from sotbus.doctor.checks import notifications as notification_checks
+from sotbus.doctor.checks import plugin_faults as plugin_checks
 from sotbus.doctor.checks import pool as pool_checks
 from sotbus.doctor.checks import registry as registry_checks
 from sotbus.doctor.checks import self_files as self_checks
@@ -28,6 +29,8 @@ from sotbus.doctor.checks.access import unreadable
 from sotbus.doctor.place import Place
 from sotbus.errors import SotbusError
 from sotbus.plugin.error_text import one_line
+from sotbus.plugin.faults import HANGS_HINT
+from sotbus.plugin.locations import thread_frames
 from sotbus.runtime.daemon_thread import start_daemon_thread
 
 CHECK_BOUND_S = 20.0
@@ -92,6 +95,7 @@ def all_checks() -> Sequence[tuple[str, Callable[[Place], Check]]]:
         ("jobs", job_checks.jobs),
         ("human-inbox", inbox_checks.person_inbox),
         ("notifications", notification_checks.notifications),
+        ("plugin-faults", plugin_checks.plugin_faults),  # last, since the other checks call plugins
     )
 
 
@@ -121,6 +125,8 @@ def examine(name: str, check: Callable[[Any], Check], subject: Any) -> Check:
     except OSError as error:
         return replace(unreadable(str(error.filename or "the comm folder"), error), name=name)
     except Exception as error:
+        if isinstance(subject, Place) and (found := subject.faults.blame_error(error)):
+            return Check(name, FAULT, found.text, plugin_checks.REMEDY)
         text = one_line(f"the check itself failed: {type(error).__name__}: {error}")
         return Check(name, FAULT, text, "run 'sotbus doctor' again; if this persists, report it as a bug", proved=False)
 
@@ -144,18 +150,17 @@ def run(
         for name, check in checks:
             done.put(examine(name, check, subject))
 
-    start_daemon_thread(work, "sotbus-doctor")
+    thread = start_daemon_thread(work, "sotbus-doctor")
     for number, (name, _) in enumerate(checks):
         try:
             yield done.get(timeout=bound_s)
         except queue.Empty:
-            yield Check(
-                name,
-                FAULT,
-                f"timed out after {bound_s:g}s; the file system may not be responding",
-                "check that the file server is reachable, then try again",
-                proved=False,
-            )
+            problem, frames = f"timed out after {bound_s:g}s", thread_frames(thread.ident or 0)
+            if isinstance(subject, Place) and (found := subject.faults.blame(frames, f"{problem}, still waiting")):
+                yield Check(name, FAULT, found.text, HANGS_HINT, proved=False)
+            else:
+                remedy = "check that the file server is reachable, then try again"
+                yield Check(name, FAULT, f"{problem}; the file system may not be responding", remedy, proved=False)
             for skipped, _ in checks[number + 1 :]:
                 yield Check(skipped, SKIPPED, f"not run, because {name} timed out")
             return

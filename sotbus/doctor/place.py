@@ -23,6 +23,7 @@ from sotbus.errors import RegistryUnreadable, SotbusError
 from sotbus.machine.box import Box
 from sotbus.machine.mounts import Mount
 from sotbus.plugin import harnesses
+from sotbus.plugin.faults import PluginFaults
 from sotbus.plugin.manager import Plugins
 from sotbus.plugin.own_node import OwnNode
 
@@ -49,6 +50,7 @@ class Place:
         ``plugins`` check fails.
     :param topology: the config's ``[topology]`` settings, which say which box owns the folder.
     :param environ: the variables used to find the node's socket and the peers file; by default this process's.
+    :param faults: the record of the faults of the plugins that the checks call.
     :param clock: returns seconds since the epoch.
     """
 
@@ -65,6 +67,7 @@ class Place:
         topology: Topology = NO_TOPOLOGY,
         environ: Mapping[str, str] | None = None,
         clock: Callable[[], float] = time.time,
+        faults: PluginFaults | None = None,
     ) -> None:
         self.named_folder = folder
         self.box = box
@@ -76,6 +79,7 @@ class Place:
         self.topology = topology
         self.environ = os.environ if environ is None else environ
         self.clock = clock
+        self.faults = faults or PluginFaults()
 
     def __repr__(self) -> str:
         return f"<Place {self.named_folder} on {self.box.declared_host}>"
@@ -158,7 +162,7 @@ class Place:
         They are the bundled installers, and those of configured plugins if the config is valid.
         """
         with suppress(NotChecked, SotbusError):  # the checks of the config and of the plugins report it
-            harnesses.configure(self.config.plugins, "", self.box.declared_host, lambda _: None)
+            harnesses.configure(self.config.plugins, "", self.box.declared_host, self.faults)
         return harnesses.installers(self.environ)
 
     @cached_property

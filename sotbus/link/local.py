@@ -143,7 +143,7 @@ class LocalBox:
         """
         if self._was_set_up:
             environ = self.node.record.node["environ"]
-            read_node_setup(environ, None, [])
+            read_node_setup(environ, None)
             if self.node.record.unit:
                 user_manager.systemctl("show", "--property=Version", environ=environ)
             return

@@ -22,6 +22,7 @@ from sotbus.machine.box import Box, host_problem
 from sotbus.machine.runtime_folder import NODE_LOCK, runtime_folder
 from sotbus.node.store.database import state_folder
 from sotbus.plugin.assembly import assemble
+from sotbus.plugin.faults import PluginFaults
 from sotbus.plugin.manager import Plugins
 from sotbus.plugin.own_node import OwnNode
 from sotbus.plugin.protocols import BoxFacts
@@ -31,9 +32,12 @@ if TYPE_CHECKING:
 
     from sotbus.comm.folder import Folder
     from sotbus.config.loader import Config
-    from sotbus.errors import SotbusError
+    from sotbus.plugin.protocols import Delivery
 
 DATABASE = "node.db"
+
+NEEDED_HOOKS = ("sotbus_delivery", "sotbus_addresses", "sotbus_pairing")
+"""The hooks whose failure keeps a node from starting, since it would route mail differently without them."""
 
 
 @dataclass(frozen=True)
@@ -42,7 +46,6 @@ class Setup:
 
     :param own: the node's name and identity.
     :param make_client: creates a comm folder client; each thread needs its own.
-    :param troubles: the errors of plugins that were skipped.
     :param in_pool: whether this host is enrolled in a login pool.
     """
 
@@ -57,13 +60,34 @@ class Setup:
     runtime: str
     socket: str
     store: str
-    troubles: list[SotbusError]
     in_pool: bool = False
 
     @property
     def name(self) -> str:
         """The node's name."""
         return self.own.name
+
+    @property
+    def faults(self) -> PluginFaults:
+        """The record of the faults of all the node's plugins."""
+        return self.plugins.faults
+
+    def deliveries(self) -> dict[str, Delivery]:
+        """Create the plugins' deliveries, by name. *Errors*: SotbusError if one of the ``NEEDED_HOOKS`` fails."""
+        found = dict(self.plugins.deliveries(self.facts()))
+        for fault in self.faults.current(*NEEDED_HOOKS):
+            raise fault.error()
+        return found
+
+    def try_hooks(self) -> None:
+        """Call the hooks of a node's start, except ``sotbus_delivery``, so that ``faults`` has their failures."""
+        plugins = self.plugins
+        plugins.addresses(self.box.declared_host)
+        plugins.link_methods()
+        plugins.variables()
+        plugins.harnesses()
+        plugins.schedulers()
+        plugins.wakers(self.facts())
 
     def facts(self, peers: tuple[Peer, ...] | None = None) -> BoxFacts:
         """Build the description of this box that is passed to plugin hooks."""
@@ -90,13 +114,14 @@ class Setup:
 def read(
     environ: Mapping[str, str],
     option: str | None,
-    troubles: list[SotbusError],
+    *,
+    faults: PluginFaults | None = None,
     step: Callable[[str], object] = lambda _: None,
 ) -> Setup:
     """Load and validate a node's setup.
 
     :param option: the config file given on the command line, or None.
-    :param troubles: a list that receives the errors of plugins that are skipped.
+    :param faults: the record of the plugins' faults; a new one by default.
     :param step: called with the name of each step before it starts: ``box``, ``config``, ``plugins``, ``folder``,
         ``peers``, ``state`` or ``socket``.
 
@@ -112,12 +137,12 @@ def read(
     step("config")
     config = configuration.load_own(environ, box.declared_host, option)
     step("plugins")
-    plugins = Plugins.configured(config, troubles.append)
+    plugins = Plugins.configured(config, faults or PluginFaults())
     identity = plugins.identity()
     step("config")
     own = OwnNode(config, box.declared_host, identity)
     step("folder")
-    make = partial(_client, environ, config)
+    make = partial(_client, environ, config, plugins.faults)
     client = make()
     step("peers")
     peers_path = peers_file(configuration.config_folder(environ), box.declared_host)
@@ -138,7 +163,6 @@ def read(
         runtime_folder(environ),
         socket,
         os.path.join(state, DATABASE),
-        troubles,
         os.path.lexists(card_path(configuration.config_folder(environ), box.declared_host)),
     )
 
@@ -156,8 +180,8 @@ def listening_path(environ: Mapping[str, str], config: Config, host: str) -> str
         ) from error
 
 
-def _client(environ: Mapping[str, str], config: Config) -> Client:
-    return assemble(Box.here(environ), environ, config, lambda _: None, Client)
+def _client(environ: Mapping[str, str], config: Config, faults: PluginFaults) -> Client:
+    return assemble(Box.here(environ), environ, config, lambda _: None, Client, faults)
 
 
 def own_lock(folder: Folder, box: Box) -> str | None:

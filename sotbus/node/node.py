@@ -31,6 +31,7 @@ from sotbus.node.peers.links import OFFER_MORE_S, Links
 from sotbus.node.peers.pool import PoolFollower
 from sotbus.node.peers.reloading import Reloading
 from sotbus.node.peers.status import link_statistics, link_statuses
+from sotbus.node.plugin_hangs import HangWatch
 from sotbus.node.process import release_free_pages
 from sotbus.node.send.admission import Rates
 from sotbus.node.send.first_prompts import FirstPrompts
@@ -56,6 +57,7 @@ if TYPE_CHECKING:
     from sotbus.node.log.log import EventLog
     from sotbus.node.process import Notifier
     from sotbus.plugin.protocols import Delivery
+    from sotbus.wire.results import PluginFault
 
 DRAIN_S = 5.0
 """Seconds that a stopping node waits for the requests in progress."""
@@ -93,7 +95,7 @@ class Node:
         self._ending = trio.Event()
         self._store_limiter = trio.CapacityLimiter(1)
         self.restarts: dict[str, int] = {}
-        self.links = Links({}, setup.peers, setup.name)
+        self.links = Links({}, setup.peers, setup.name, setup.faults)
         self.reloading = Reloading(setup, self.links, log, notifier, self._links_changed)
         self.record = ""
         self.is_retired = False
@@ -116,6 +118,7 @@ class Node:
         node did not start.
         """
         refusal: SotbusError | None = None
+        self.setup.faults.log_to(self._plugin_failed)
         with trio.open_signal_receiver(*SIGNALS) as signals:
             async with trio.open_nursery() as listening:
                 listening.start_soon(self._take_signals, signals)
@@ -141,7 +144,9 @@ class Node:
         own = await steps.run(lambda: config.own_lock(client.folder, client.box))
         lock = await steps.run(lambda: NodeLock.take(setup.socket, root, setup.runtime, host, own))
         self.lock = lock
+        hangs = HangWatch(setup.faults, setup.socket)
         try:
+            await steps.run(hangs.start)
             self.listening = Listening(setup, lock, self.log)
             self.agent_listening = AgentListening(setup, lock, self.log, self.listening)
             self.store = await steps.run(lambda: Store(setup.store))
@@ -155,15 +160,13 @@ class Node:
                 record = setup_record(setup.environ, host)
                 self._logins = LoginVariables(await steps.run(setup.plugins.variables), record, self.log)
                 await self._logins.check()
-                before = len(setup.troubles)
-                self.links.deliveries = dict(await steps.run(lambda: setup.plugins.deliveries(setup.facts())))
-                if len(setup.troubles) > before:  # the config names this plugin, so the node must not start without it
-                    raise setup.troubles[before]
+                self.links.deliveries = await steps.run(setup.deliveries)
                 clients = await steps.run(lambda: (setup.make_client(), setup.make_client()))
                 await self._serve(clients, limiter, task_status)
             finally:
                 await self._close_store()
         finally:
+            hangs.stop()
             await _bounded(lock.release)
 
     async def _serve(
@@ -295,6 +298,7 @@ class Node:
             "inbound": dict(self.inbound.counts),
             "deliveries": {name: link_statistics(delivery) for name, delivery in self.links.deliveries.items()},
             "restarts": dict(self.restarts),
+            "plugin_faults": self.setup.faults.statuses(),  # after the calls of statistics()
             "reloaded_at": self.reloading.applied_at,
             "log": self.log.statistics(),
         }
@@ -352,12 +356,16 @@ class Node:
             await delivery.serve(self.inbound.for_plugin(name))
 
         def ended(error: Exception | None, wait_s: float) -> None:
-            if error is not None:
-                self.log.exception("delivery ended", error, plugin=name, retry_s=wait_s)
+            if error is not None:  # its guard has logged the location
+                self.log.error("delivery ended", plugin=name, error=str(error), retry_s=wait_s)
             else:
                 self.log.info("delivery ended", plugin=name, retry_s=wait_s)
 
         await keep_running(serve, ended, may_return=True)
+
+    def _plugin_failed(self, fault: PluginFault) -> None:
+        fields = {name: fault[name] for name in ("plugin", "method", "error", "where", "hint", "count") if fault[name]}
+        self.log.log("error", "plugin failed", fields)
 
     def _retire(self) -> None:
         """Stop for good, because this host's setup was removed."""

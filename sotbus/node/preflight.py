@@ -24,7 +24,7 @@ from sotbus.config.peers import BOTH_LINKED
 from sotbus.errors import FolderError, RegistryUnreadable, SotbusError
 from sotbus.files import is_there, open_regular
 from sotbus.machine.runtime_folder import check_private_folder, check_socket_path, find_node_sockets, lock_path
-from sotbus.node.config import own_lock, read
+from sotbus.node.config import NEEDED_HOOKS, own_lock, read
 from sotbus.node.http.settings import check_http
 from sotbus.node.sockets.listener import LOOK_S, check_listener, is_left_over, is_listening
 from sotbus.node.sockets.node_lock import NodeRunsError, check_unlocked, folder_lock_paths, is_locked, read_running
@@ -240,7 +240,7 @@ def check(environ: Mapping[str, str], option: str | None) -> Iterator[Line]:
     """
     step = ["box"]
     try:
-        setup = read(environ, option, [], step.append)
+        setup = read(environ, option, step=step.append)
     except SotbusError as error:
         yield Line(step[-1], str(error), FAULT, error.hint)
     else:
@@ -272,12 +272,15 @@ def _former_hosts(setup: Setup, client: Client) -> Iterator[Line]:
 
 
 def _plugins(setup: Setup) -> Iterator[Line]:
-    before = len(setup.troubles)  # errors recorded so far do not prevent a start
     names = [name for name, _ in setup.plugins.deliveries(setup.facts())]
+    setup.try_hooks()
     loaded = ", ".join(plugin.name for plugin in setup.plugins.loaded) or "none"
     yield Line("plugins", f"{loaded}; delivery by {', '.join(names)}" if names else loaded)
-    for number, trouble in enumerate(setup.troubles):
-        yield Line("plugins", str(trouble), WARNING if number < before else FAULT, trouble.hint)
+    for fault in setup.faults.current():
+        if fault.method in NEEDED_HOOKS:
+            yield Line("plugins", str(fault.error()), FAULT, fault.hint)
+        else:
+            yield Line("plugins", fault.text, WARNING, fault.hint)
 
 
 def _record(client: Client) -> Line:

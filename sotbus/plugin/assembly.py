@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
     from typing import TypeVar
 
+    from sotbus.errors import SotbusError
     from sotbus.machine.box import Box
 
     AnyClient = TypeVar("AnyClient", bound=Client)
@@ -27,6 +28,7 @@ def assemble(
     config: configuration.Config,
     notify: Callable[[str], None],
     kind: Callable[..., AnyClient],
+    report: Callable[[SotbusError], None] | None = None,
 ) -> AnyClient:
     """Build the client that sends and reads mail in the comm folder (``~/.sot-comm``), from config and environment.
 
@@ -36,6 +38,7 @@ def assemble(
         ID from the config if it has none.
     :param notify: receives messages for the user, including the errors of plugins.
     :param kind: the client's class, or a factory that takes the arguments of :class:`Client`.
+    :param report: receives the errors of plugins instead of ``notify``.
 
     *Errors*: ConfigError, FolderError, PluginError.
     """
@@ -43,8 +46,9 @@ def assemble(
         box.machine_id = config.machine_id
     box.declare_shared(config.shared_locks)
     cache = configuration.cache_folder(environ)
-    box.lock_managers = resolve(config.plugins, lambda error: notify(str(error)), cache, box.declared_host, config)
-    harnesses.configure(config.plugins, cache, box.declared_host, lambda error: notify(str(error)))
+    report = report or (lambda error: notify(str(error)))
+    box.lock_managers = resolve(config.plugins, report, cache, box.declared_host, config)
+    harnesses.configure(config.plugins, cache, box.declared_host, report)
     settings = _settings(box, environ, config)
     folder = Folder.of(environ, config.comm_home, config.trust_owner)
     topology = Topology.of(environ, config.hub, config.own_folder).at(folder.root, box)
@@ -63,7 +67,7 @@ def assemble(
     def reread() -> None:
         if configuration.find(environ, box.declared_host) != config.path:
             own = configuration.load_own(environ, box.declared_host, cached=True)
-            new = assemble(box, environ, own, notify, Client)
+            new = assemble(box, environ, own, notify, Client, report)
             vars(settings).update(vars(new.settings), reread=lambda: None)
             for name in Topology.__slots__:
                 setattr(topology, name, getattr(new.topology, name))

@@ -13,6 +13,11 @@ def one_line(text: str) -> str:
     return " ".join(filter(None, map(str.strip, text.splitlines())))
 
 
+def error_hint(error: BaseException) -> str:
+    """Return the hint (the suggested remedy) of a SotbusError; ``""`` for any other exception."""
+    return one_line(str(error.hint or "")) if isinstance(error, SotbusError) else ""
+
+
 def flatten(error: BaseException) -> None:
     """Join the lines of an error that a plugin raised and that is shown as it is: a SotbusError or an OSError."""
     if isinstance(error, OSError) and isinstance(error.strerror, str):

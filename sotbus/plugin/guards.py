@@ -1,22 +1,30 @@
-"""Wrappers that turn the unexpected exceptions of a plugin's objects into a :class:`PluginError` naming the plugin.
+"""Wrappers that record the faults of a plugin's objects, and turn them into a :class:`PluginError` naming the plugin.
 
 Errors that the protocol allows pass through unchanged. If a query such as ``reaches`` raises, the error is reported and
 the result is false or empty, so that one broken plugin never stops a send or a node.
+
+Commands import this module for lock managers and harnesses, so trio is imported only inside async methods.
 """
 
 from __future__ import annotations
 
+import contextvars
+import copy
 import dataclasses
+import json
 import math
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
+from functools import partial
 from types import UnionType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from sotbus.comm.lock.flock import LockTimeoutError
 from sotbus.errors import PluginError, SotbusError
+from sotbus.plugin import locations
 from sotbus.plugin.base_harness import BaseHarness
-from sotbus.plugin.error_text import flatten, one_line
+from sotbus.plugin.error_text import error_hint, flatten, one_line
+from sotbus.plugin.faults import HANGS_HINT, UNKNOWN, Fault, PluginFaults, Report, kind_of
 from sotbus.plugin.protocols import (
     BoxFacts,
     Delivery,
@@ -29,6 +37,7 @@ from sotbus.plugin.protocols import (
     JobStatus,
     LockManager,
     Notification,
+    OutcomeUnknownError,
     Prompt,
     Receipt,
     Scheduler,
@@ -38,24 +47,35 @@ from sotbus.plugin.protocols import (
     Waker,
     member,
 )
-from sotbus.text import bounded
+from sotbus.text import bounded, seconds
 from sotbus.wire.message import to_valid_unicode
 
 if TYPE_CHECKING:
     import trio
 
     from sotbus.plugin.installer import Installer
+    from sotbus.plugin.link_delivery import LinkDelivery
 
 Inner = TypeVar("Inner")
 Answer = TypeVar("Answer")
 
-UNKNOWN = "; the outcome is unknown"
-"""The text appended to an error message if the plugin's method may have taken effect before it failed."""
+WAKE_S = 30.0
+"""Time limit of a waker's ``wake``, ``check`` and ``notify``, in seconds."""
 
+CALL_S, FIND_S, QUERY_S = 10.0, 20.0, 300.0
+"""Seconds after which a synchronous call counts as hung: most calls; a scheduler's ``find``; its ``query``."""
 
-def error_hint(error: BaseException) -> str:
-    """Return the hint (the suggested remedy) of a SotbusError; ``""`` for any other exception."""
-    return one_line(str(error.hint or "")) if isinstance(error, SotbusError) else ""
+LATE_S = 0.15
+"""Seconds for which ``deliver`` may exceed its deadline. The node's own limit for a send is slightly longer."""
+
+FAIR_S = 1.0
+"""A timeout is the plugin's fault only if the call had this many seconds, and the timer was no later than that."""
+
+UNWIND_S = 0.05
+"""Seconds that a cancelled call has to end before it is left running."""
+
+SERVING_S = 5.0
+"""Seconds for which a restarted ``serve`` must run to count as working again."""
 
 
 class _Guard(Generic[Inner]):
@@ -63,54 +83,154 @@ class _Guard(Generic[Inner]):
 
     :param plugin: the plugin's description, for error messages.
     :param inner: the plugin's own object.
-    :param report: receives the error of a query whose result was replaced by a default.
+    :param report: receives the error of a query whose result was replaced by a default. If it is a
+        :class:`PluginFaults`, it records all faults.
     """
 
-    def __init__(
-        self, plugin: str, inner: Inner, report: Callable[[PluginError], object] = lambda _error: None
-    ) -> None:
+    def __init__(self, plugin: str, inner: Inner, report: Report = lambda _error: None) -> None:
         self.plugin = plugin
         self.inner = inner
-        self._report = report
+        self.faults = PluginFaults.behind(report)
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} of {self.plugin}>"
 
     @contextmanager
-    def _naming(self, method: str, *own: type[Exception], acts: bool = False) -> Iterator[None]:
-        """Convert an exception raised inside the ``with`` block to a PluginError that names the plugin.
+    def _naming(
+        self, method: str, *own: type[Exception], acts: bool = False, subject: str = "", quote: bool = True
+    ) -> Iterator[None]:
+        """Record an exception raised inside the ``with`` block, and convert it to a PluginError that names the plugin.
 
         A SotbusError, or an exception of one of the types in ``own``, passes through unchanged.
 
         :param acts: whether the method may have sent or filed a message before it raised, leaving the outcome unknown.
+        :param subject: the peer, handle or session that the call is for.
+        :param quote: false to omit the exception's message.
         """
         try:
             yield
+        except _Misbehaved as found:
+            raise self._failed(found.fault, subject, acts) from None
         except Exception as error:
-            if isinstance(error, (SotbusError, *own)):
-                flatten(error)
-                raise
-            raise self._error(method, error, acts) from error
+            if not isinstance(error, (SotbusError, *own)):
+                fault = Fault.raised(self.plugin, method, error, self.inner, quote=quote)
+                raise self._failed(fault, subject, acts) from error if quote else None
+            self.faults.end(self.plugin, method, subject)
+            flatten(error)
+            raise
+        self.faults.end(self.plugin, method, subject)
 
-    def _error(self, method: str, error: Exception, acts: bool = False) -> PluginError:
-        text = f"{self.plugin}: {method} raised {type(error).__name__}: {error}"
-        return PluginError(text + UNKNOWN * acts, hint=error_hint(error), outcome_unknown=acts)
+    def _failed(self, fault: Fault, subject: str = "", acts: bool = False) -> SotbusError:
+        self.faults.add(fault, subject)
+        return fault.error(acts=acts)
 
-    def _wrong_result(self, method: str, result: object, problem: str) -> PluginError:
-        """Build the error for a plugin method that returned a value of the wrong type.
+    def _wrong(self, method: str, result: object, expected: str) -> _Misbehaved:
+        return _Misbehaved(Fault.of(self.plugin, method, f"returned {kind_of(result)}, not {expected}", self.inner))
 
-        The method has already run, so the error says that its outcome is unknown.
-        """
-        text = f"{self.plugin}: {method} returned {bounded(repr(result))}, which is {problem}"
-        return PluginError(text + UNKNOWN, outcome_unknown=True)
-
-    def _ask(self, method: str, question: Callable[[], Answer], otherwise: Answer) -> Answer:
+    def _ask(self, method: str, question: Callable[[], Answer], otherwise: Answer, subject: str = "") -> Answer:
         """Return the result of ``question``. If it raises, report the error and return ``otherwise``."""
         try:
-            return question()
+            answer = question()
+        except _Misbehaved as found:
+            fault = found.fault
         except Exception as error:
-            self._report(self._error(method, error))
-            return otherwise
+            fault = Fault.raised(self.plugin, method, error, self.inner)
+        else:
+            self.faults.end(self.plugin, method, subject)
+            return answer
+        self.faults.pass_over(fault, subject)
+        return otherwise
+
+    def _watched(self, method: str, limit_s: float = CALL_S) -> AbstractContextManager[None]:
+        return self.faults.watching(self.plugin, method, self.inner, limit_s)
+
+    async def _within(self, method: str, limit_s: float, call: Callable[[], Awaitable[Answer]]) -> Answer:
+        """Await a call for at most ``limit_s`` seconds, even if it ignores cancellation, as one in a thread does.
+
+        *Errors*: those of the call; _Misbehaved if it is waiting in the plugin; else OutcomeUnknownError.
+        """
+        import trio
+
+        scope, over = trio.CancelScope(), trio.Event()
+        answers: list[Answer] = []
+        errors: list[BaseException] = []
+
+        async def run() -> None:
+            try:
+                with scope:
+                    answers.append(await call())
+            except BaseException as error:
+                errors.append(error)
+            over.set()
+
+        deadline = trio.current_time() + limit_s + LATE_S
+        task = trio.lowlevel.spawn_system_task(run, context=contextvars.copy_context())
+        cancelled: list[trio.Cancelled] = []
+        try:
+            with trio.move_on_at(deadline):
+                await over.wait()
+        except trio.Cancelled as error:
+            cancelled.append(error)
+        late_s, where = trio.current_time() - deadline, ""
+        if not over.is_set():
+            frames = list(task.iter_await_frames())
+            where = locations.waiting_at(frames, locations.own_frame(frames, self.inner))
+            scope.cancel()
+            with trio.move_on_after(UNWIND_S, shield=True):
+                await over.wait()
+        if errors:
+            raise errors.pop()
+        if answers:
+            return answers[0]
+        if late_s < 0:  # otherwise the caller's limit may have expired too, but this one names the plugin
+            raise cancelled.pop()
+        problem = f"timed out after {seconds(round(limit_s, 1))}"
+        if where and late_s < FAIR_S <= limit_s:
+            raise _Misbehaved(Fault(self.plugin, method, f"{problem}, still waiting", where, HANGS_HINT))
+        raise OutcomeUnknownError(f"{self.plugin}: {method} {problem}{UNKNOWN}")
+
+    async def _serve(self, method: str, serve: Callable[[], Awaitable[None]]) -> None:
+        """Run a ``serve`` method. Any error is a fault, because the node receives nothing until it is restarted."""
+        self.faults.end(self.plugin, method, after_s=SERVING_S)
+        try:
+            await serve()
+        except Exception as error:
+            if isinstance(error, PluginError) and error.__cause__:  # from a guard further in
+                raise
+            fault = Fault.raised(self.plugin, method, error, self.inner)
+            if isinstance(locations.unwrap(error)[0], SotbusError) and not fault.hint:  # no bug: a port in use, say
+                fault = dataclasses.replace(fault, hint="remove the cause; the node keeps restarting the plugin")
+            failure = self._failed(fault)
+            if isinstance(error, SotbusError):
+                flatten(error)
+                raise
+            raise failure from error
+
+
+class _Misbehaved(Exception):
+    """A fault that a guard finds itself: a result of the wrong kind, or a call that does not return."""
+
+    def __init__(self, fault: Fault) -> None:
+        self.fault = fault
+
+
+class _GuardedFunction(_Guard[Callable[..., Any]]):
+    def call(self, method: str, own: Sequence[type[Exception]], *arguments: object) -> Any:
+        with self._naming(method, *own):
+            return self.inner(*arguments)
+
+
+def with_guarded_functions(plugin: str, value: Inner, report: Report, **errors: Sequence[type[Exception]]) -> Inner:
+    """Return a copy of a plugin's frozen dataclass, such as ``Addresses``, whose functions are guarded.
+
+    :param errors: the documented exceptions of each function, by the name of its field.
+    """
+    value = copy.copy(value)
+    for name, own in errors.items():
+        if (function := getattr(value, name)) is not None:
+            guard = _GuardedFunction(plugin, function, report)
+            object.__setattr__(value, name, partial(guard.call, f"{type(value).__name__}.{name}", own))
+    return value
 
 
 class GuardedLockManager(_Guard[LockManager]):
@@ -120,10 +240,9 @@ class GuardedLockManager(_Guard[LockManager]):
     def identity(self) -> str:
         with self._naming("identity"):
             identity = self.inner.identity
-        if not isinstance(identity, str) or identity.splitlines() != [identity]:
-            raise PluginError(
-                f"{self.plugin}: its lock manager's identity {bounded(repr(identity))} is not one line of text"
-            )
+            if not isinstance(identity, str) or identity.splitlines() != [identity]:
+                problem = f"{bounded(repr(identity))} is not one line of text"
+                raise _Misbehaved(Fault.of(self.plugin, "identity", problem, self.inner))
         return identity
 
     @property
@@ -137,80 +256,126 @@ class GuardedLockManager(_Guard[LockManager]):
             return bool(self.inner.fences_data)
 
     def fence(self, fd: int, bound_s: float) -> bool:
-        with self._naming("fence", LockTimeoutError, OSError):
+        with self._naming("fence", LockTimeoutError, OSError), self._watched("fence", bound_s + FAIR_S):
             return bool(self.inner.fence(fd, bound_s))
 
     @contextmanager
     def hold(self, path: str, exclusive: bool, bound_s: float) -> Iterator[object]:
-        with self._naming("hold", LockTimeoutError, OSError):
+        with self._naming("hold", LockTimeoutError, OSError), self._watched("hold", bound_s + FAIR_S):
             lock: AbstractContextManager[object] = self.inner.hold(path, exclusive, bound_s)
             held = lock.__enter__()
         try:
             yield held
         finally:
-            with self._naming("releasing hold", OSError):
+            with self._naming("releasing hold", OSError), self._watched("releasing hold"):
                 lock.__exit__(None, None, None)
 
 
 class GuardedDelivery(_Guard[Delivery]):
-    """A wrapper of a plugin's :class:`Delivery` that turns its unexpected exceptions into PluginError."""
+    """A wrapper of a plugin's :class:`Delivery` that enforces its deadline, and turns its faults into PluginError."""
 
     def reaches(self, destination: Destination) -> bool:
-        return self._ask("reaches", lambda: bool(self.inner.reaches(destination)), False)
+        return self._ask("reaches", lambda: bool(self.inner.reaches(destination)), False, destination.node)
 
     async def deliver(self, filing: Filing, deadline_s: float) -> Receipt:
-        with self._naming("deliver", acts=True):
-            receipt = await self.inner.deliver(filing, deadline_s)
-        if not isinstance(receipt, Receipt):
-            raise self._wrong_result("deliver", receipt, "not a Receipt")
+        with self._naming("deliver", acts=True, subject=filing.to):
+            receipt = await self._within("deliver", deadline_s, lambda: self.inner.deliver(filing, deadline_s))
+            if not isinstance(receipt, Receipt):
+                raise self._wrong("deliver", receipt, "a Receipt")
         return receipt
 
     async def serve(self, inbound: Inbound) -> None:
-        with self._naming("serve"):
-            await self.inner.serve(inbound)
+        await self._serve("serve", lambda: self.inner.serve(inbound))
 
 
-class GuardedTransport(_Guard[Transport]):
-    """A wrapper of a plugin's :class:`Transport` that turns its unexpected exceptions into PluginError."""
+class _LinkGuard(_Guard[Any]):
+    """The methods that a transport and a ``LinkDelivery`` have in common. ``prefix`` begins their names in faults."""
 
-    def reaches(self, node: str) -> bool:
-        return self._ask("reaches", lambda: bool(self.inner.reaches(node)), False)
+    prefix = ""
 
     def statistics(self) -> dict[str, object]:
-        """Return the transport's own statistics for ``sotbus node``; empty if it has none."""
+        """Return the object's own statistics for ``sotbus node``; empty if it has none."""
+        method = f"{self.prefix}statistics"
 
-        def read() -> Any:
+        def read() -> dict[str, object]:
             ask = getattr(self.inner, "statistics", None)
-            found = ask() if callable(ask) else {}
-            return dataclasses.asdict(found) if dataclasses.is_dataclass(found) else found  # type: ignore[arg-type]
+            found = ask() if callable(ask) else None
+            found = dataclasses.asdict(found) if dataclasses.is_dataclass(found) else found  # type: ignore[arg-type]
+            if not isinstance(found, dict | None):
+                raise self._wrong(method, found, "a dict or a dataclass")
+            try:
+                json.dumps(found, ensure_ascii=False, allow_nan=False).encode()
+            except (TypeError, ValueError) as error:  # the node could not send its status
+                problem = f"returned a value that is not JSON: {error}"
+                raise _Misbehaved(Fault.of(self.plugin, method, problem, self.inner)) from None
+            return _on_one_line(found or {})
 
-        found: Any = self._ask("statistics", read, {})
-        return _on_one_line(found) if isinstance(found, dict) else {}
+        return self._ask(method, read, {})
 
     def prepare(self, box: BoxFacts) -> Callable[[], None]:
-        with self._naming("prepare"):
+        method = f"{self.prefix}prepare"
+        with self._naming(method), self._watched(method):
             commit: Callable[[], None] | None = member(self.inner, Transport, "prepare")(box)
+            if not (commit is None or callable(commit)):
+                raise self._wrong(method, commit, "a function")
         if commit is None:  # nothing to change
             return lambda: None
-        if not callable(commit):
-            raise PluginError(f"{self.plugin}: prepare returned {bounded(repr(commit))}, which is not callable")
-        return commit
-
-    async def request(self, node: str, request: bytes, deadline_s: float) -> bytes:
-        with self._naming("request", acts=True):
-            response = await self.inner.request(node, request, deadline_s)
-        if not isinstance(response, bytes):
-            raise self._wrong_result("request", response, "not bytes")
-        return response
+        return lambda: self._ask(f"the function from {method}", commit, None)  # the other plugins have changed too
 
     async def serve(self, inbound: Inbound) -> None:
-        with self._naming("serve"):
-            await self.inner.serve(inbound)
+        await self._serve(f"{self.prefix}serve", lambda: self.inner.serve(inbound))
 
     async def accept(self, stream: trio.abc.Stream) -> None:
-        with self._naming("accept"):
+        with self._naming(f"{self.prefix}accept"):
             if (accept := getattr(self.inner, "accept", None)) is not None:
                 await accept(stream)
+
+
+class GuardedTransport(_LinkGuard):
+    """A wrapper of a plugin's :class:`Transport` that turns its faults into PluginError."""
+
+    inner: Transport
+
+    def reaches(self, node: str) -> bool:
+        return self._ask("reaches", lambda: bool(self.inner.reaches(node)), False, node)
+
+    async def request(self, node: str, request: bytes, deadline_s: float) -> bytes:
+        """Send a request. One that is cancelled at its deadline is no fault, since the peer may be silent."""
+
+        async def watched() -> bytes:
+            import trio
+
+            frames = trio.lowlevel.current_task().iter_await_frames
+            with self.faults.watching(self.plugin, "request", self.inner, deadline_s, frames):
+                return await self.inner.request(node, request, deadline_s)
+
+        with self._naming("request", acts=True, subject=node):
+            if self.plugin in self.faults.third_party:  # the others are spared a task for each request
+                response = await self._within("request", math.inf, watched)
+            else:
+                response = await self.inner.request(node, request, deadline_s)
+            if not isinstance(response, bytes):
+                raise self._wrong("request", response, "bytes")
+        return response
+
+
+class GuardedLinkDelivery(_LinkGuard):
+    """A wrapper of a plugin's subclass of ``LinkDelivery``, which may override any method."""
+
+    inner: LinkDelivery
+    prefix = "LinkDelivery."
+
+    def reaches(self, destination: Destination) -> bool:
+        reaches = partial(self.inner.reaches, destination)
+        return bool(self._ask(f"{self.prefix}reaches", reaches, False, destination.node))
+
+    async def deliver(self, filing: Filing, deadline_s: float) -> Receipt:
+        with self._naming(f"{self.prefix}deliver", acts=True, subject=filing.node):
+            return await self.inner.deliver(filing, deadline_s)
+
+    async def ask(self, node: str, op: str, payload: dict[str, Any], deadline_s: float) -> dict[str, Any]:
+        with self._naming(f"{self.prefix}ask", acts=True, subject=node):
+            return await self.inner.ask(node, op, payload, deadline_s)
 
 
 def _on_one_line(statistics: dict[str, Any]) -> dict[str, Any]:
@@ -228,13 +393,18 @@ class GuardedWaker(_Guard[Waker]):
         return self._ask("facts", lambda: dict(self.inner.facts(environ)), {})
 
     async def wake(self, recipient: Mapping[str, str], unread: int) -> WakeOutcome:
-        with self._naming("wake"):
-            return WakeOutcome(await self.inner.wake(recipient, unread))
+        with self._naming("wake", subject=recipient.get("address", "")):
+            outcome = await self._within("wake", WAKE_S, lambda: self.inner.wake(recipient, unread))
+            try:
+                return WakeOutcome(outcome)
+            except ValueError:
+                raise self._wrong("wake", outcome, "a WakeOutcome") from None
 
     async def check(self, recipient: Mapping[str, str]) -> bool | None:
         """Return whether the waker could wake this session; None if the waker has no ``check`` method."""
-        with self._naming("check"):
-            return bool(await self.inner.check(recipient)) if hasattr(self.inner, "check") else None
+        with self._naming("check", subject=recipient.get("address", "")):
+            check = getattr(self.inner, "check", None)
+            return None if check is None else bool(await self._within("check", WAKE_S, lambda: check(recipient)))
 
     @property
     def notifies(self) -> bool:
@@ -242,25 +412,14 @@ class GuardedWaker(_Guard[Waker]):
         return self._ask("notify", lambda: callable(getattr(self.inner, "notify", None)), False)
 
     async def notify(self, notification: Notification) -> None:
-        with self._naming_type("notify"):
-            await cast(Any, self.inner).notify(notification)
+        with self._naming("notify", quote=False):  # the message may have a secret URL
+            await self._within("notify", WAKE_S, lambda: cast(Any, self.inner).notify(notification))
 
     async def check_notify(self) -> list[SotbusError]:
         """Return the waker's warnings about its notifications; none if it has no ``check_notify`` method."""
-        with self._naming_type("check_notify"):
+        with self._naming("check_notify", quote=False):
             found = await self.inner.check_notify() if hasattr(self.inner, "check_notify") else None
             return [SotbusError(one_line(str(warning)), hint=error_hint(warning)) for warning in found or ()]
-
-    @contextmanager
-    def _naming_type(self, method: str) -> Iterator[None]:
-        """Convert an exception like :meth:`_naming`, but omit its message, which may quote a secret URL."""
-        try:
-            yield
-        except SotbusError as error:
-            flatten(error)
-            raise
-        except Exception as error:
-            raise PluginError(f"{self.plugin}: {method} raised {type(error).__name__}") from None
 
 
 class GuardedScheduler(_Guard[Scheduler]):
@@ -300,12 +459,12 @@ class GuardedScheduler(_Guard[Scheduler]):
             return None if found is None else str(found)
 
     def find(self, job_id: str) -> JobStatus | None:
-        with self._naming("find"):
+        with self._naming("find"), self._watched("find", FIND_S):
             found = self.inner.find(job_id)
             return None if found is None else _checked_status(found)
 
     def query(self, jobs: Sequence[JobStatus]) -> Sequence[JobStatus]:
-        with self._naming("query"):
+        with self._naming("query"), self._watched("query", QUERY_S):
             found = [_checked_status(status) for status in self.inner.query(jobs)]
             if [status.id for status in found] != [job.id for job in jobs]:
                 raise ValueError("the result must have one status for each job, in the same order")
@@ -383,8 +542,14 @@ class GuardedHarness(_Guard[Harness], BaseHarness):
         return getattr(self.inner, name, default.__get__(self) if hasattr(default, "__get__") else default)
 
     def _call(self, name: str, kind: type | UnionType, otherwise: Any, *arguments: object, **named: object) -> Any:
-        found = self._ask(name, lambda: self._optional(name)(*arguments, **named), otherwise)
-        return found if isinstance(found, kind) else otherwise
+        def call() -> Any:
+            with self._watched(name):
+                found = self._optional(name)(*arguments, **named)
+            if found is not None and not isinstance(found, kind):
+                raise self._wrong(name, found, f"a {getattr(kind, '__name__', kind)}")
+            return otherwise if found is None else found
+
+        return self._ask(name, call, otherwise)
 
     @property
     def has_own_test(self) -> bool:
@@ -423,7 +588,13 @@ class GuardedHarness(_Guard[Harness], BaseHarness):
         return self._sessions("sessions_of", environ, pid)
 
     def _sessions(self, name: str, *arguments: object) -> Sequence[HarnessSession]:
-        found: tuple[object, ...] = self._ask(name, lambda: tuple(self._optional(name)(*arguments)), ())
+        def call() -> list[HarnessSession]:
+            with self._watched(name):
+                return list(self._optional(name)(*arguments))
+
+        found: list[HarnessSession] = self._ask(name, call, [])
+        if others := [session for session in found if not isinstance(session, HarnessSession)]:
+            self.faults.pass_over(self._wrong(name, others[0], "a HarnessSession").fault)
         return [session for session in found if isinstance(session, HarnessSession)]
 
     def answer(self, event: str, text: str) -> str:
@@ -461,7 +632,7 @@ class GuardedHarness(_Guard[Harness], BaseHarness):
         from sotbus.plugin.installer import Installer
 
         found = self._call("installer", Installer, None, environ)
-        return found and cast(Installer, GuardedInstaller(self.plugin, found))
+        return found and cast(Installer, GuardedInstaller(self.plugin, found, self.faults))
 
 
 class GuardedInstaller(_Guard["Installer"]):
@@ -469,7 +640,7 @@ class GuardedInstaller(_Guard["Installer"]):
 
     def all_profiles(self) -> list[GuardedInstaller]:
         with self._naming("all_profiles", OSError):
-            return [GuardedInstaller(self.plugin, profile) for profile in self.inner.all_profiles()]
+            return [GuardedInstaller(self.plugin, profile, self.faults) for profile in self.inner.all_profiles()]
 
     def __getattr__(self, name: str) -> Any:
         with self._naming(name):

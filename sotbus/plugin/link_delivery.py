@@ -10,7 +10,7 @@ from typing import Any
 import trio
 
 from sotbus.errors import BadRequest, Busy, SotbusError
-from sotbus.plugin.guards import error_hint
+from sotbus.plugin.error_text import error_hint
 from sotbus.plugin.protocols import (
     BoxFacts,
     Destination,

@@ -7,6 +7,7 @@ plugins are still called.
 from __future__ import annotations
 
 import dataclasses
+import inspect
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Set
 from typing import Any
 
@@ -19,16 +20,20 @@ from sotbus.config.typed_table import typed_table
 from sotbus.errors import ConfigError, PluginError, SotbusError
 from sotbus.machine import harnesses, mounts
 from sotbus.machine.mounts import Mount
-from sotbus.plugin import hookspecs
+from sotbus.plugin import hookspecs, locations
 from sotbus.plugin.entry_points import GROUP, LOCK_GROUP, EntryPoint, described, entry_points, not_installed, offers
 from sotbus.plugin.error_text import flatten, one_line
+from sotbus.plugin.faults import Fault, PluginFaults, Report, kind_of
 from sotbus.plugin.guards import (
+    CALL_S,
     GuardedDelivery,
     GuardedHarness,
+    GuardedLinkDelivery,
     GuardedLockManager,
     GuardedScheduler,
     GuardedTransport,
     GuardedWaker,
+    with_guarded_functions,
 )
 from sotbus.plugin.protocols import Addresses, BoxFacts, Delivery, Identity, LinkMethod, LockManager
 
@@ -40,6 +45,16 @@ if TYPE_CHECKING:
 LOCK_MANAGER_HOOK = "sotbus_lock_manager"
 FILE_SYSTEMS_HOOK = "sotbus_file_systems"
 SETTINGS_HOOK = "sotbus_settings"
+
+REQUIRED = {
+    "LockManager": ("identity", "hold"),
+    "Delivery": ("reaches", "deliver"),
+    "Transport": ("reaches", "request"),
+    "Waker": ("wake",),
+    "Scheduler": ("name", "query"),
+    "Harness": ("name",),
+}
+"""The members without which an object is of no use. If another one is missing, only the calls of that one fail."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -58,14 +73,11 @@ class Loaded:
         return f"plugin {self.name!r} ({self.distribution} {self.version})"
 
 
-Report = Callable[[SotbusError], object]
-"""A callback that shows an error to the user: a plugin's own SotbusError, or a PluginError that names it."""
-
-
 class Plugins:
     """The loaded plugins of one process.
 
-    :param report: called with the error if a plugin raises; the other plugins are still called.
+    :param report: called with the error if a plugin raises; the other plugins are still called. If it is a
+        :class:`PluginFaults`, it records the faults of the plugins and of their objects.
     :param settings: each plugin's parsed section of the config, by plugin name. A plugin's hooks receive its own
         section as ``box.settings``.
     """
@@ -73,7 +85,7 @@ class Plugins:
     def __init__(self, report: Report, settings: Mapping[str, object] | None = None) -> None:
         self._manager = pluggy.PluginManager(hookspecs.PROJECT)
         self._manager.add_hookspecs(hookspecs)
-        self._report = report
+        self.faults = PluginFaults.behind(report)
         self.settings = dict(settings or {})
         self.loaded: list[Loaded] = []
         self.ignored: list[Problem] = []
@@ -140,7 +152,7 @@ class Plugins:
         """
         for point in points:
             if SETTINGS_HOOK not in self.loaded[-1].hooks and point.module != self.loaded[-1].module:
-                other = Plugins(self._report)
+                other = Plugins(self.faults)
                 other.add(name, _import_plugin(name, point), described(point))
                 self._borrowed_types |= other.settings_types()
 
@@ -209,6 +221,8 @@ class Plugins:
         point = _single_entry_point(
             name, GROUP if offers(name, GROUP, installed) or not declared else LOCK_GROUP, installed
         )
+        if point.distribution != hookspecs.PROJECT:  # first, since the import may hang
+            self.faults.claim(f"plugin {name!r} ({described(point)})", point.module.partition(".")[0])
         plugin = _import_plugin(name, point)
         if (
             hasattr(plugin, FILE_SYSTEMS_HOOK)
@@ -238,19 +252,18 @@ class Plugins:
         hooks = tuple(sorted(caller.name for caller in self._manager.get_hookcallers(plugin) or []))
         title, _, version = distribution.partition(" ")
         module = getattr(plugin, "__name__", type(plugin).__name__)
-        self.loaded.append(Loaded(name, title, version, module, hooks))
+        self.loaded.append(loaded := Loaded(name, title, version, module, hooks))
+        self.faults.register(loaded.described, name)
+        self._claim(loaded, plugin)
+
+    def _claim(self, plugin: Loaded, owner: object) -> None:
+        if plugin.distribution != hookspecs.PROJECT:
+            self.faults.claim(plugin.described, locations.package_of(owner), type(owner).__name__)
 
     def settings_types(self) -> dict[str, type]:
         """Return the dataclass for each plugin's table in the config, by plugin name."""
-        found = dict(self._borrowed_types)
-        for plugin, kind in self._call_each(SETTINGS_HOOK, lambda _: {}):
-            if not (isinstance(kind, type) and dataclasses.is_dataclass(kind)):
-                self._report(
-                    PluginError(f"{plugin.described}: sotbus_settings returned {kind!r}, which is not a dataclass")
-                )
-            else:
-                found[plugin.name] = kind
-        return found
+        own = {plugin.name: kind for plugin, kind in self._call_each(SETTINGS_HOOK, lambda _: {})}
+        return self._borrowed_types | own
 
     def lock_manager(self, mount: Mount | None, machine_id: str | None) -> LockManager | None:
         """Return the first acceptable lock manager (which locks inbox files) that a plugin has for the mount, or None.
@@ -268,12 +281,8 @@ class Plugins:
             if machine_id and is_fallback(specified):
                 if not is_fallback(identity) and mounts.of_lock(identity) not in (*mounts.bundled(), mounts.DECLARED):
                     return guarded
-                self._report(
-                    PluginError(
-                        f"{guarded.plugin}: its lock manager claims {identity!r}, but the mount's identity is "
-                        f"{specified!r}"
-                    )
-                )
+                problem = f"returned a lock manager that claims {identity!r}, but the mount's identity is {specified!r}"
+                self.faults.pass_over(Fault.of(guarded.plugin, LOCK_MANAGER_HOOK, problem, guarded.inner))
         return None
 
     def offered_lock_managers(
@@ -284,11 +293,11 @@ class Plugins:
         for plugin, manager in self._call_each(
             LOCK_MANAGER_HOOK, lambda name: {**asked, "settings": self.settings.get(name)}
         ):
-            guarded = GuardedLockManager(plugin.described, manager)
+            guarded = GuardedLockManager(plugin.described, manager, self.faults)
             try:
                 identity = guarded.identity
             except PluginError as error:
-                self._report(error)
+                self.faults(error)
             else:
                 yield guarded, identity
 
@@ -299,7 +308,10 @@ class Plugins:
         """
         asked = {"host": host}
         found = self._call_each("sotbus_addresses", lambda name: {**asked, "settings": self.settings.get(name)})
-        return {plugin.name: made for plugin, made in found}
+        return {
+            plugin.name: with_guarded_functions(plugin.described, made, self.faults, check=[ValueError], identify=[])
+            for plugin, made in found
+        }
 
     def address_problem(self, host: str, address: str) -> str:
         """Validate a peer's address. Return ``expected ...`` with the correct form, or ``""`` if it is acceptable."""
@@ -317,13 +329,11 @@ class Plugins:
 
     def link_methods(self) -> dict[str, LinkMethod]:
         """Return the way in which each plugin's transport pairs nodes, by plugin name."""
-        found = {}
-        for plugin, method in self._call_each("sotbus_pairing", lambda name: {"settings": self.settings.get(name)}):
-            if isinstance(method, LinkMethod):
-                found[plugin.name] = method
-            else:
-                self._report(PluginError(f"{plugin.described}: sotbus_pairing returned {method!r}, not a LinkMethod"))
-        return found
+        found = self._call_each("sotbus_pairing", lambda name: {"settings": self.settings.get(name)})
+        return {
+            plugin.name: with_guarded_functions(plugin.described, method, self.faults, dial=[ValueError])
+            for plugin, method in found
+        }
 
     def carrier(self, host: str, peer: Peer) -> str:
         """Return the name of the plugin that a peer's entry selects by ``via`` or by its address; ``""`` if none."""
@@ -345,15 +355,7 @@ class Plugins:
 
     def variables(self) -> list[str]:
         """Return the names of the environment variables that the plugins need in the node."""
-        found: list[str] = []
-        for plugin, names in self._call_each("sotbus_environment", lambda _: {}):
-            if isinstance(names, (list, tuple)) and all(
-                isinstance(name, str) and name.isidentifier() for name in names
-            ):
-                found += names
-            else:
-                self._report(PluginError(f"{plugin.described}: sotbus_environment returned {names!r}, not names"))
-        return found
+        return [name for _, names in self._call_each("sotbus_environment", lambda _: {}) for name in names]
 
     def identify(self, host: str, address: str | None) -> Identity | None:
         """Return the :class:`Identity` that a peer's address contains. The address must be valid.
@@ -378,11 +380,10 @@ class Plugins:
         *Errors*: the plugin's own SotbusError; PluginError.
         """
         for plugin, found in self._call_each(
-            "sotbus_identity", lambda name: {"settings": self.settings.get(name)}, _fail
+            "sotbus_identity", lambda name: {"settings": self.settings.get(name)}, is_fatal=True
         ):
-            if not isinstance(found, Identity):
-                raise PluginError(f"{plugin.described}: sotbus_identity returned {found!r}, which is not an Identity")
-            return found
+            identity: Identity = with_guarded_functions(plugin.described, found, self.faults, check=[])
+            return identity
         return None
 
     def server_configs(self, box: BoxFacts, server: str, folder: str) -> list[str]:
@@ -391,7 +392,9 @@ class Plugins:
         *Errors*: a SotbusError that a plugin raises; PluginError for any other failure of a plugin.
         """
         asked = {"server": server, "folder": folder}
-        found = self._call_each("sotbus_server_config", lambda name: {"box": self.facts_for(box, name), **asked}, _fail)
+        found = self._call_each(
+            "sotbus_server_config", lambda name: {"box": self.facts_for(box, name), **asked}, is_fatal=True
+        )
         return [str(text) for _, text in found]
 
     def deliveries(self, box: BoxFacts) -> list[tuple[str, Delivery]]:
@@ -400,27 +403,29 @@ class Plugins:
 
         found: list[tuple[str, Delivery]] = []
         for plugin, made in self._call_each("sotbus_delivery", lambda name: {"box": self.facts_for(box, name)}):
-            if isinstance(made, LinkDelivery):  # sotbus's own class, so only its transport needs a guard
-                made.transport = GuardedTransport(plugin.described, made.transport, self._report)
-                found.append((plugin.name, made))
-            else:
-                found.append((plugin.name, GuardedDelivery(plugin.described, made, self._report)))
+            if not isinstance(made, LinkDelivery):
+                found.append((plugin.name, GuardedDelivery(plugin.described, made, self.faults)))
+                continue
+            self._claim(plugin, made.transport)
+            made.transport = GuardedTransport(plugin.described, made.transport, self.faults)
+            is_ours = type(made) is LinkDelivery  # so only its transport needs a guard
+            found.append((plugin.name, made if is_ours else GuardedLinkDelivery(plugin.described, made, self.faults)))
         return found
 
     def wakers(self, box: BoxFacts) -> list[tuple[str, GuardedWaker]]:
         """Return each plugin's name and :class:`Waker`, wrapped to catch its errors, in the config's order."""
         found = self._call_each("sotbus_wake", lambda name: {"box": self.facts_for(box, name)})
-        return [(plugin.name, GuardedWaker(plugin.described, made, self._report)) for plugin, made in found]
+        return [(plugin.name, GuardedWaker(plugin.described, made, self.faults)) for plugin, made in found]
 
     def schedulers(self) -> list[tuple[str, GuardedScheduler]]:
         """Return each plugin's name and :class:`Scheduler`, wrapped to catch its errors, in the config's order."""
         found = self._call_each("sotbus_scheduler", lambda name: {"settings": self.settings.get(name)})
-        return [(plugin.name, GuardedScheduler(plugin.described, made, self._report)) for plugin, made in found]
+        return [(plugin.name, GuardedScheduler(plugin.described, made, self.faults)) for plugin, made in found]
 
     def harnesses(self) -> list[tuple[str, GuardedHarness]]:
         """Return each plugin's name and :class:`Harness`, wrapped to catch its errors, in the config's order."""
         found = self._call_each("sotbus_harness", lambda _: {})
-        return [(plugin.name, GuardedHarness(plugin.described, made, self._report)) for plugin, made in found]
+        return [(plugin.name, GuardedHarness(plugin.described, made, self.faults)) for plugin, made in found]
 
     def facts_for(self, box: BoxFacts, name: str) -> BoxFacts:
         """Return the copy of ``box`` that is passed to one plugin.
@@ -440,34 +445,52 @@ class Plugins:
         return dataclasses.replace(box, settings=self.settings.get(name), peers=tuple(filter(is_for_it, box.peers)))
 
     def _call_each(
-        self, hook: str, arguments: Callable[[str], dict[str, Any]], report: Report | None = None
+        self, hook: str, arguments: Callable[[str], dict[str, Any]], *, is_fatal: bool = False
     ) -> Iterator[tuple[Loaded, Any]]:
         """Call a hook on each plugin in order, and yield the plugin with its result.
 
-        A plugin that returns None is skipped. A plugin that raises is skipped too, and its error is reported.
+        A plugin that returns None is skipped. One that raises or returns the wrong kind of thing is skipped too, and
+        its fault is recorded and reported.
 
         :param arguments: takes a plugin's name, and returns the hook's arguments for that plugin.
+        :param is_fatal: raise the error of a plugin instead.
         """
-        report = report or self._report
         for plugin in self.loaded:
             if hook not in plugin.hooks:
                 continue
-            try:
-                answer = self._caller(hook, plugin.name)(**arguments(plugin.name))
-            except SotbusError as error:  # it already names the user's setting or file that is at fault
-                flatten(error)
-                report(error)
-                continue
-            except Exception as error:
-                report(PluginError(f"{plugin.described}: {hook} raised {_cause(error)}"))
-                continue
-            if isinstance(answer, list):  # without firstresult, pluggy returns a list of the non-None results
-                answer = answer[0] if answer else None
-            if isinstance(answer, Coroutine):
-                answer.close()
-                report(PluginError(f"{plugin.described}: {hook} is async; hooks must be synchronous"))
-            elif answer is not None:
-                yield plugin, answer
+            answer = self._call(plugin, hook, arguments(plugin.name))
+            if not isinstance(answer, Fault):
+                self.faults.end(plugin.described, hook)
+                if answer is not None:
+                    self._claim(plugin, answer)
+                    yield plugin, answer
+            elif is_fatal:
+                raise answer.error()
+            else:
+                self.faults.pass_over(answer)
+
+    def _call(self, plugin: Loaded, hook: str, arguments: dict[str, Any]) -> object:
+        """Call one plugin's hook, and return its result or a :class:`Fault`."""
+        module = self._manager.get_plugin(plugin.name)
+        try:
+            with self.faults.watching(plugin.described, hook, module, CALL_S):
+                answer = self._caller(hook, plugin.name)(**arguments)
+        except SotbusError as error:  # no bug: it names the user's setting or file that is at fault
+            flatten(error)
+            return Fault(plugin.described, hook, f"refused to run: {error}", hint=error.hint, original=error)
+        except Exception as error:
+            return Fault.raised(plugin.described, hook, error, module)
+        if isinstance(answer, list) and hook != LOCK_MANAGER_HOOK:  # without firstresult, pluggy returns a list
+            answer = answer[0] if answer else None
+        if isinstance(answer, Coroutine):
+            answer.close()
+            return self._fault(plugin, hook, "is async; hooks must be synchronous")
+        if answer is not None and (mistake := _mistake(hook, answer)):
+            return self._fault(plugin, hook, f"returned {mistake}")
+        return answer
+
+    def _fault(self, plugin: Loaded, hook: str, problem: str) -> Fault:
+        return Fault.of(plugin.described, hook, problem, self._manager.get_plugin(plugin.name))
 
     def _caller(self, hook: str, name: str) -> pluggy.HookCaller:
         """Return a hook caller that calls only this plugin's implementation."""
@@ -501,9 +524,64 @@ def _import_plugin(name: str, point: EntryPoint) -> object:
         ) from error
 
 
-def _fail(error: SotbusError) -> None:
-    raise error
+def _mistake(hook: str, answer: object) -> str:
+    """Describe a hook's result if it is the wrong kind of thing, and otherwise return ``""``."""
+    if hook == "sotbus_delivery":
+        return _delivery_mistake(answer)
+    if hook == "sotbus_wake" and not _lacks(answer, "notify"):  # it may only notify
+        return ""
+    protocols = {
+        LOCK_MANAGER_HOOK: "LockManager",
+        "sotbus_wake": "Waker",
+        "sotbus_scheduler": "Scheduler",
+        "sotbus_harness": "Harness",
+    }
+    if hook in protocols:
+        return _protocol_mistake(answer, protocols[hook])
+    if hook == "sotbus_settings" and not (isinstance(answer, type) and dataclasses.is_dataclass(answer)):
+        return f"{kind_of(answer)}, not a class that is a dataclass"
+    if hook == "sotbus_environment" and not (
+        isinstance(answer, list | tuple) and all(isinstance(name, str) and name.isidentifier() for name in answer)
+    ):
+        return f"{kind_of(answer)}, not a list of names of variables"
+    kind = {"sotbus_addresses": Addresses, "sotbus_pairing": LinkMethod, "sotbus_identity": Identity}.get(hook, object)
+    return "" if isinstance(answer, kind) else f"{kind_of(answer)}, not an instance of {kind.__name__}"
+
+
+def _delivery_mistake(answer: object) -> str:
+    from sotbus.plugin.link_delivery import LinkDelivery
+
+    if isinstance(answer, LinkDelivery):
+        mistake = _protocol_mistake(getattr(answer, "transport", None), "Transport")
+        if mistake and type(answer).ask is not LinkDelivery.ask and hasattr(answer, "transport"):
+            return ""  # this subclass may not use its transport
+        return mistake and f"a LinkDelivery around {mistake}"
+    if _lacks(answer, "deliver") and not _lacks(answer, "request"):
+        return f"a Transport ({kind_of(answer)}), not a Delivery; return LinkDelivery(transport) instead"
+    return _protocol_mistake(answer, "Delivery")
+
+
+def _protocol_mistake(answer: object, protocol: str) -> str:
+    if missing := [name for name in REQUIRED[protocol] if _lacks(answer, name)]:
+        return f"{kind_of(answer)}, not a {protocol}: it has no {' and no '.join(map(repr, missing))}"
+    if isinstance(answer, type) and any(
+        inspect.isfunction(member := inspect.getattr_static(answer, name, None)) or isinstance(member, property)
+        for name in (*REQUIRED[protocol], "runs_in")
+    ):
+        return f"{kind_of(answer)}, not an instance of it"
+    return ""
+
+
+def _lacks(answer: object, name: str) -> bool:
+    """Return whether an object has no such member. One that raises is there, and is reported when it is used."""
+    try:
+        getattr(answer, name)
+    except Exception as error:
+        return isinstance(error, AttributeError) and error.name in (name, None)
+    return False
 
 
 def _cause(error: BaseException) -> str:
-    return f"{type(error).__name__}: {error}"
+    """Describe an exception, with the plugin's own file and line if its traceback has them."""
+    where = Fault.raised("", "", error, None).where
+    return f"{type(error).__name__}: {error}{f' (at {where})' if where else ''}"

@@ -12,7 +12,7 @@ import trio
 
 from sotbus.config.peers import Peer
 from sotbus.errors import SotbusError
-from sotbus.plugin.guards import error_hint
+from sotbus.plugin.error_text import error_hint
 from sotbus.plugin.protocols import THEN, BoxFacts, DialError, Inbound, NotSentError
 from sotbus.plugin.stream_connection import STREAM_ERRORS, Greeting, StreamConnection
 from sotbus.plugin.stream_settings import StreamSettings

@@ -152,6 +152,24 @@ class LinkStatus(Result):
     held: HeldSummary | None = None
 
 
+class PluginFault(Result):
+    """The failures of one hook or method of a plugin.
+
+    ``error`` says what it last did, ``where`` is the plugin's own ``file:line``, and ``text`` has all that in one
+    line. ``last_s`` is the age of the last failure. ``current`` is false if the method has worked since.
+    """
+
+    plugin: str
+    method: str
+    error: str
+    where: str
+    text: str
+    hint: str
+    count: int
+    last_s: float
+    current: bool
+
+
 class NodeStatus(Result):
     """The fields of ``sotbus node --json`` that sotbus itself reads; docs/operations.md has all of them.
 
@@ -180,6 +198,7 @@ class NodeStatus(Result):
     deliveries: dict[str, dict[str, "Any"]]
     restarts: dict[str, int]
     reloaded_at: float | None = None
+    plugin_faults: list[PluginFault] | None = None
 
 
 class Status(Result):

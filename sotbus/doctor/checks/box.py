@@ -15,6 +15,7 @@ from sotbus.doctor.place import Place
 from sotbus.errors import SotbusError
 from sotbus.machine.box import host_problem
 from sotbus.plugin.error_text import flattening, one_line
+from sotbus.plugin.faults import PluginFaults
 from sotbus.plugin.manager import Plugins
 from sotbus.plugin.own_node import WITHOUT_IDENTITY
 from sotbus.text import duration
@@ -55,16 +56,14 @@ def plugins(place: Place) -> Check:
     return ok(place.plugins())
 
 
-def loadable(config: Config) -> str:
+def loadable(config: Config, faults: PluginFaults | None = None) -> str:
     """Load the configured plugins with their settings, and return a line that lists them.
 
     *Errors*: :class:`PluginError`, naming the plugin and the cause; :class:`ConfigError` if a plugin rejects its table;
     any SotbusError that a plugin's hook raises about the user's settings.
     """
-    reported: list[SotbusError] = []
-    Plugins.configured(config, reported.append)
-    if reported:
-        raise reported[0]
+    for failure in Plugins.configured(config, faults or PluginFaults()).faults.current("sotbus_settings"):
+        raise failure.error()
     return f"loaded: {some(config.plugins)}" if config.plugins else "none configured"
 
 

@@ -59,6 +59,7 @@ class Fields(TypedDict, total=False):
     uid: int
     role: str
     plugin: str
+    method: str
     logger: str
     transport: str
     key_fingerprint: str

@@ -35,9 +35,6 @@ GAP_S = 30.0
 RETRY_S = (10.0, 60.0, 300.0)
 """The delay before each retry of a failed notification, in seconds."""
 
-NOTIFY_S = 30.0
-"""Timeout for one call of a waker's ``notify``, in seconds."""
-
 CHECK_S = 3.0
 """Timeout for one call of a waker's ``check_notify``, in seconds."""
 
@@ -98,10 +95,7 @@ class NotifierQueue:
     async def send(self, notification: Notification) -> SotbusError | None:
         """Try once to send a notification. Return the error if that fails."""
         try:
-            with trio.fail_after(NOTIFY_S):
-                await self._waker.notify(notification)
-        except trio.TooSlowError:
-            failure = SotbusError(f"timed out after {NOTIFY_S:g}s")
+            await self._waker.notify(notification)
         except SotbusError as error:
             failure = error
         else:

@@ -15,9 +15,9 @@ from sotbus.node.log.log import Rate
 from sotbus.node.peers.daemons import Daemons, LinkedDaemon
 from sotbus.node.peers.names import NameCheck
 from sotbus.node.process import drop_tracebacks
-from sotbus.node.values import FILE_S, GRACE_S
+from sotbus.node.values import FILE_S
+from sotbus.plugin.faults import PluginFaults
 from sotbus.plugin.protocols import Destination, Filing, NotSentError, OutcomeUnknownError
-from sotbus.text import seconds
 from sotbus.wire.boxes import PeerBox, PeerSpokeBoxes
 from sotbus.wire.message import with_time_left
 from sotbus.wire.operations import FileRequest, HelloRequest
@@ -80,8 +80,15 @@ class Links:
     - ``awaits_peers``: whether peers appear by themselves, as the hosts of a login pool do.
     """
 
-    def __init__(self, deliveries: Mapping[str, Delivery], peers: Iterable[Peer], here: str = "") -> None:
+    def __init__(
+        self,
+        deliveries: Mapping[str, Delivery],
+        peers: Iterable[Peer],
+        here: str = "",
+        faults: PluginFaults | None = None,
+    ) -> None:
         self.deliveries = deliveries
+        self._faults = faults or PluginFaults()
         self.here = here
         self.names = NameCheck(here)
         self.offer_s = Settings().inbox_lock_wait_s + OFFER_MORE_S
@@ -232,7 +239,10 @@ class Links:
                 failures.append(error)
                 if (bound_s := deadline - trio.current_time()) <= 0:
                     break
-        raise failures.pop(0) if failures else NotSentError(f"no link to {node}; nothing was sent")
+        if failures:
+            raise failures.pop(0)
+        why = "".join(f": {fault.text}" for fault in self._faults.current(subject=node) if "reaches" in fault.method)
+        raise NotSentError(f"no link to {node}{why}; nothing was sent")
 
     def _needs_greeting(self, destination: Destination) -> bool:
         """Return whether a request must wait for a ``hello``, as on a connection that is new or not made yet."""
@@ -274,17 +284,9 @@ async def _deliver(delivery: Delivery, node: str, mail: FileRequest, bound_s: fl
     """Send mail to a peer through a plugin that has only ``deliver``, not ``ask``. Return the outcome as a response."""
     filing = Filing(mail.sender, mail.to, "daemon", mail.text, mail.broadcast, mail.message_id, node, more=mail.more)
     try:
-        await deliver_by(delivery, filing, bound_s)
+        await delivery.deliver(filing, bound_s)
     except SotbusError as error:
         if error.outcome_unknown or isinstance(error, NotSentError):
             raise
         return read_response(refusal_payload(error), node)
     return Response()
-
-
-async def deliver_by(delivery: Delivery, filing: Filing, bound_s: float) -> None:
-    """Call a plugin's ``deliver``, and cancel it if it ignores its deadline."""
-    with trio.move_on_after(bound_s + GRACE_S):
-        await delivery.deliver(filing, bound_s)
-        return
-    raise OutcomeUnknownError(f"delivery to @{filing.to} timed out after {seconds(bound_s)}; the outcome is unknown")

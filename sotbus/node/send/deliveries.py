@@ -9,18 +9,20 @@ import hashlib
 import json
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, Any, cast
 
 import trio
 
 from sotbus.comm.folder import Folder
-from sotbus.errors import Refused, SotbusError
+from sotbus.errors import NoThread, Refused, SotbusError
 from sotbus.node.messages.receipts import MAX_KEPT
-from sotbus.node.peers.links import deliver_by
+from sotbus.node.send import mailbox_check
 from sotbus.node.send.hub_filing import file_by_hub
 from sotbus.node.send.remote import Remote
 from sotbus.node.values import ANONYMOUS
+from sotbus.plugin.faults import Fault
 from sotbus.plugin.folder_delivery import NODE_WRITER, FolderDelivery
+from sotbus.plugin.guards import GuardedDelivery
 from sotbus.plugin.protocols import Destination
 from sotbus.resolve.local import HANDLE, HERE, SUBAGENT
 from sotbus.runtime.threads import run_in_thread
@@ -34,10 +36,16 @@ if TYPE_CHECKING:
     from sotbus.node.peers.links import Links
     from sotbus.node.sessions.hand_over import HandOver
     from sotbus.node.values import Dispatch, Outgoing
-    from sotbus.plugin.protocols import Delivery, Filing
+    from sotbus.plugin.protocols import Delivery, Filing, Receipt
 
 THREADS = 4
 """Maximum number of threads that store replies or move a subagent's unread mail to its parent session."""
+
+LOOK_S = 0.5
+"""The longest time that a send waits for the check that a plugin has put its message into the mailbox, in seconds."""
+
+LOST = "deliver loses mail"
+"""The topic of that check's faults."""
 
 
 class Deliveries:
@@ -57,6 +65,7 @@ class Deliveries:
         self._receipts = receipts
         self._hand_over = hand_over
         self._threads = trio.CapacityLimiter(THREADS)
+        self._looks = trio.CapacityLimiter(THREADS)  # not shared, since the comm folder may hang
         self._root = writers[HANDLE].target.folder.root
         self._plugins = list(_for_folder(links.deliveries.values(), self._root, node))
 
@@ -111,13 +120,31 @@ class Deliveries:
         """Call a delivery plugin's ``deliver`` method, and lend the plugin the node's mailbox writer.
 
         During the call, the plugin can get the writer from the context variable ``NODE_WRITER``. Its messages are then
-        written in batches with the node's other mail.
+        written in batches with the node's other mail. If it does not use the writer, the mailbox is checked afterwards.
         """
-        lent = NODE_WRITER.set((self._root, writer.write))
+        deadline, since, is_written = trio.current_time() + bound_s, message.stamp(), False
+
+        def write(*arguments: Any, **named: Any) -> Awaitable[Receipt]:
+            nonlocal is_written
+            is_written = True
+            return writer.write(*arguments, **named)
+
+        lent = NODE_WRITER.set((self._root, write))
         try:
-            await deliver_by(delivery, filing, bound_s)
+            await delivery.deliver(filing, bound_s)
         finally:
             NODE_WRITER.reset(lent)
+        if not isinstance(delivery, GuardedDelivery):
+            return
+        path = writer.target.folder.inbox(filing.to)
+        look = partial(mailbox_check.is_missing, path, filing, since)
+        with trio.move_on_at(min(deadline, trio.current_time() + LOOK_S)), suppress(NoThread):
+            if is_written or not await run_in_thread(look, self._looks):
+                delivery.faults.end(delivery.plugin, LOST, filing.to)
+            else:
+                problem = mailbox_check.PROBLEM.format(handle=filing.to, path=path)
+                fault = Fault.of(delivery.plugin, "deliver", problem, delivery.inner, mailbox_check.HINT)
+                delivery.faults.add(fault, filing.to, LOST)
 
     async def keep(self, reply: Outgoing, message_id: str = "") -> bool:
         """Store a reply with its thread, for a recipient without a mailbox. Return False if the thread is full.

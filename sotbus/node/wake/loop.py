@@ -81,9 +81,6 @@ BACKLOG_GAP_S, BACKLOG_S = 2.0, 60.0
 The first exceeds the pause of a sender that has reached its rate limit.
 """
 
-WAKE_S = 30.0
-"""Timeout for one call of a waker, in seconds."""
-
 REFUSED_S = 60.0
 """Seconds for which the wakes of a session must keep failing before the reason is logged."""
 
@@ -453,15 +450,13 @@ class WakeLoop:
     async def _ask(
         self, waker: Waker, session: RegisteredSession, environ: Mapping[str, str], unread: int, *, is_owed: bool
     ) -> WakeOutcome:
-        """Ask one waker to wake a session, and return the outcome. If it times out, return HELD (try again later).
+        """Ask one waker to wake a session, and return the outcome.
 
         :param is_owed: whether this waker has already typed a prompt into the session's terminal, and has yet to press
             Enter.
         """
         recipient = _describe(session, waker.facts(environ))
-        with trio.move_on_after(WAKE_S):
-            return await waker.wake({**recipient, "owed": "1" if is_owed else ""}, unread)
-        return WakeOutcome.HELD
+        return await waker.wake({**recipient, "owed": "1" if is_owed else ""}, unread)
 
     async def check(self) -> list[WakeCheck]:
         """Report for each live interactive agent whether it could be woken."""

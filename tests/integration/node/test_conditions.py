@@ -50,7 +50,7 @@ class Start:
     def refusal(self) -> str:
         """What a start says before it makes anything; ``""`` where it goes ahead."""
         try:
-            preflight.require(config.read(self.environ, None, []))
+            preflight.require(config.read(self.environ, None))
         except SotbusError as error:
             return str(error)
         return ""

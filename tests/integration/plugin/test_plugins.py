@@ -25,6 +25,7 @@ from sotbus.errors import BadRequest, PluginError, SotbusError
 from sotbus.machine.harnesses import BUNDLED
 from sotbus.machine.mounts import Mount, find_mount
 from sotbus.plugin.manager import Plugins
+from sotbus.testing import FakeDelivery, FakeHarness, FakeWaker
 
 LOADER = """
 import json, sys
@@ -274,11 +275,6 @@ class Table:
     depth: int = 1
 
 
-class Waker:
-    def facts(self, environ: Mapping[str, str]) -> dict[str, str]:
-        return {}
-
-
 class Sound:
     """A plugin whose every hook answers. ``asked`` has the boxes that its hooks were given."""
 
@@ -296,16 +292,16 @@ class Sound:
     @hookimpl
     def sotbus_delivery(self, box: BoxFacts) -> object:
         self.asked.append(box)
-        return object()
+        return FakeDelivery("vm")
 
     @hookimpl
     def sotbus_wake(self, box: BoxFacts) -> object:
         self.asked.append(box)
-        return Waker()
+        return FakeWaker()
 
     @hookimpl
     def sotbus_harness(self) -> object:
-        return object()
+        return FakeHarness()
 
 
 class Raising:
@@ -317,6 +313,9 @@ class Raising:
 
         for name in [*FAN_OUT, "sotbus_lock_manager"]:
             setattr(self, name, hookimpl(hook))
+
+
+AT = f" (at {__file__}:{Raising.__init__.__code__.co_firstlineno + 2})"
 
 
 class Silent:
@@ -350,7 +349,7 @@ def test_a_hook_that_raises_is_reported_and_the_other_plugins_are_used_in_order(
     plugins, reported = three(Raising(RuntimeError("boom")))
     assert FAN_OUT[hook](plugins) == ["first", "last"]
     assert [str(error) for error in reported] == [
-        f"plugin 'middle' (middle-dist 2.0): {hook} raised RuntimeError: boom",
+        f"plugin 'middle' (middle-dist 2.0): {hook} raised RuntimeError: boom{AT}",
     ]
 
 
@@ -370,7 +369,7 @@ def test_a_lock_manager_hook_that_raises_is_reported_and_the_next_plugin_is_aske
     assert manager is not None
     assert manager.identity == f"local {MACHINE}"
     assert [str(error) for error in reported] == [
-        "plugin 'broken' (broken-dist 2.0): sotbus_lock_manager raised RuntimeError: boom"
+        f"plugin 'broken' (broken-dist 2.0): sotbus_lock_manager raised RuntimeError: boom{AT}"
     ]
 
 
@@ -396,7 +395,7 @@ def test_a_settings_type_that_is_not_a_dataclass_is_reported_and_skipped() -> No
     plugins, reported = three(Odd())
     assert plugins.settings_types() == {"first": Table, "last": Table}
     (error,) = reported
-    assert str(error).startswith("plugin 'middle' (middle-dist 2.0): sotbus_settings returned {")
+    assert str(error).startswith("plugin 'middle' (middle-dist 2.0): sotbus_settings returned an object of type dict")
 
 
 def test_each_plugin_is_given_its_own_settings_and_nobody_elses() -> None:

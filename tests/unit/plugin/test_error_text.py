@@ -66,7 +66,7 @@ def test_an_oserror_of_a_lock_manager(arguments):
 def test_refused_settings(make):
     kind = dataclass(type("Settings", (), {"__post_init__": raising(make(TEXT))}))
     [problem] = loaded(sotbus_settings=lambda: kind).read_settings(Config())["odd"]
-    assert str(problem).endswith(JOINED)
+    assert JOINED in str(problem)
 
 
 def test_a_refused_address():

@@ -63,6 +63,9 @@ class Raising:
         raise self._error
 
 
+AT = f" (at {__file__}:{Raising.__getattr__.__code__.co_firstlineno + 1})"
+
+
 class Answering:
     """An object of every contract, whose methods return what a test gives."""
 
@@ -153,7 +156,7 @@ def test_an_exception_becomes_an_error_that_names_the_plugin(contract: type, mem
     with pytest.raises(PluginError) as raised:
         NAMED[contract, member](guarded(contract, Raising(cause), []))
     acts = member in ("deliver", "request")  # it may have sent or filed before it raised
-    assert str(raised.value) == f"{WHO}: {member} raised RuntimeError: boom" + "; the outcome is unknown" * acts
+    assert str(raised.value) == f"{WHO}: {member} raised RuntimeError: boom{AT}" + "; the outcome is unknown" * acts
     assert raised.value.outcome_unknown is acts
     assert raised.value.__cause__ is cause
 
@@ -165,8 +168,8 @@ def test_a_query_that_raises_is_reported_and_returns_a_default(contract: type, m
     for cause in (RuntimeError("boom"), BadRequest("no key", hint="make one")):
         assert ask(guarded(contract, Raising(cause), reported)) == no
     assert [(str(error), error.hint) for error in reported] == [
-        (f"{WHO}: {member} raised RuntimeError: boom", ""),
-        (f"{WHO}: {member} raised BadRequest: no key", "make one"),
+        (f"{WHO}: {member} raised RuntimeError: boom{AT}", ""),
+        (f"{WHO}: {member} raised BadRequest: no key{AT}", "make one"),
     ]
 
 
@@ -199,7 +202,7 @@ def test_an_interrupt_propagates_to_the_caller(contract: type, member: str) -> N
 
 
 def test_a_prepare_that_returns_nothing_to_call_is_an_error_before_anything_is_changed() -> None:
-    with pytest.raises(PluginError, match="prepare returned 5, which is not callable"):
+    with pytest.raises(PluginError, match="prepare returned an object of type int, not a function"):
         guarded(Transport, Answering(5), []).prepare(BOX)
 
 
@@ -357,7 +360,7 @@ def test_an_error_on_release_names_the_plugin() -> None:
         guarded(LockManager, Locks(RuntimeError("boom")), []).hold("/x.lock", True, 0),
     ):
         pass
-    assert str(raised.value) == f"{WHO}: releasing hold raised RuntimeError: boom"
+    assert str(raised.value).startswith(f"{WHO}: releasing hold raised RuntimeError: boom (at {__file__}:")
 
 
 # ---- the others go on
@@ -385,7 +388,7 @@ async def test_beside_a_broken_delivery_the_others_deliver_in_the_configs_order(
     reaching = [(name, one) for name, one in deliveries if one.reaches(THERE)]
     assert [name for name, _ in reaching] == ["first", "last"]
     assert [str(error) for error in reported] == [
-        "plugin 'broken' (broken-dist 1.0): reaches raised RuntimeError: boom",
+        f"plugin 'broken' (broken-dist 1.0): reaches raised RuntimeError: boom{AT}",
     ]
     for _, one in reaching:
         assert (await one.deliver(FILING, 1)).where == "/x"

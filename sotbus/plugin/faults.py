@@ -1,0 +1,276 @@
+"""The record of plugins' faults, which the node's log, its status, ``serve --check`` and ``doctor`` read.
+
+A fault is something that a plugin's protocol does not allow: an undocumented exception, a result of the wrong kind, a
+call that does not return. An outcome that a plugin reports with a documented error, such as a peer that is down, is
+none.
+"""
+
+from __future__ import annotations
+
+import math
+import threading
+import time
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field, replace
+from functools import partial
+from types import FrameType
+from typing import TYPE_CHECKING, NamedTuple
+
+from sotbus.errors import PluginError, SotbusError
+from sotbus.plugin import locations
+from sotbus.plugin.error_text import error_hint, one_line
+from sotbus.wire.message import to_valid_unicode
+
+if TYPE_CHECKING:
+    from sotbus.wire.results import PluginFault
+
+Report = Callable[[SotbusError], object]
+"""A callback that shows an error to the user: a plugin's own SotbusError, or a PluginError that names it."""
+
+Stack = Callable[[], Iterable[tuple[FrameType, int]]]
+
+UNKNOWN = "; the outcome is unknown"
+"""The text appended to an error message if the plugin's method may have taken effect before it failed."""
+
+HANGS_HINT = "in the plugin, give that call a timeout"
+
+MAX_MESSAGE = 300
+"""Maximum length of the message of a plugin's exception, in characters."""
+
+KEPT_S = 600.0
+"""Seconds for which a fault that has stopped is still listed, and after which one that goes on is logged again."""
+
+OTHERS_S = 60.0
+"""Seconds without a failure after which a call that succeeds for any peer or session ends a fault.
+
+Until then only a call for the same one does, since a method may fail for one peer and work for the rest.
+"""
+
+
+def kind_of(value: object) -> str:
+    """Describe a plugin's result by its type. Its ``repr`` could contain mail or a password."""
+    if value is None:
+        return "None"
+    return f"the class {value.__name__}" if isinstance(value, type) else f"an object of type {type(value).__name__}"
+
+
+@dataclass(frozen=True)
+class Fault:
+    """One failure of a plugin.
+
+    :param plugin: the plugin's description, with its distribution.
+    :param method: the hook, method or attribute.
+    :param problem: what it did, as in ``raised KeyError: 'x'``.
+    :param where: the plugin's own ``file:line``, or ``""`` if that is unknown.
+    :param original: the SotbusError with which a hook refused the user's settings.
+    """
+
+    plugin: str
+    method: str
+    problem: str
+    where: str = ""
+    hint: str = ""
+    original: SotbusError | None = None
+
+    @classmethod
+    def raised(cls, plugin: str, method: str, error: BaseException, owner: object, *, quote: bool = True) -> Fault:
+        """Describe an exception that came out of a plugin's object or module, ``owner``.
+
+        :param quote: whether to include the exception's message.
+        """
+        error, frames = locations.unwrap(error)
+        at = locations.own_frame(frames, owner)
+        where = locations.definition(owner, method) if at is None else locations.file_and_line(frames, at)
+        message = _message(error) if quote else ""
+        problem = f"raised {type(error).__name__}{': ' if message else ''}{message}"
+        return cls(plugin, method, problem, where, error_hint(error))
+
+    @classmethod
+    def of(cls, plugin: str, method: str, problem: str, owner: object, hint: str = "") -> Fault:
+        """Describe a fault that has no traceback, and locate it at the method's definition."""
+        return cls(plugin, method, problem, locations.definition(owner, method), hint)
+
+    @property
+    def text(self) -> str:
+        where = f" (at {self.where})" if self.where else ""
+        return to_valid_unicode(f"{self.plugin}: {self.method} {self.problem}{where}")
+
+    def error(self, *, acts: bool = False) -> SotbusError:
+        """Return the error for the user. ``acts``: the method may have sent or filed a message before it failed."""
+        return self.original or PluginError(self.text + UNKNOWN * acts, hint=self.hint, outcome_unknown=acts)
+
+
+def _message(error: BaseException) -> str:
+    try:
+        text = one_line(str(error))
+    except Exception:
+        return ""
+    return text if len(text) <= MAX_MESSAGE else f"{text[:MAX_MESSAGE]}..."
+
+
+@dataclass
+class _Episode:
+    """The failures of one method. ``logged`` has the time at which each location was last passed to the log."""
+
+    fault: Fault
+    subject: str = ""
+    count: int = 0
+    last_at: float = 0.0
+    ends_at: float = math.inf
+    logged: dict[str, float] = field(default_factory=dict)
+
+
+class Call(NamedTuple):
+    """A call into a plugin that is in progress, and that cannot be interrupted if it exceeds its time limit."""
+
+    plugin: str
+    method: str
+    owner: object
+    limit_s: float
+    began_at: float
+    frames: Stack
+
+
+class PluginFaults:
+    """The faults of one process's plugins, by plugin and method. Any thread may use it.
+
+    It is itself a :data:`Report`, so that it reaches every plugin wherever that is loaded.
+
+    - ``third_party``: the descriptions of the plugins that are not bundled.
+    - ``calls``: the calls in progress, or None unless something watches them for hangs.
+
+    :param report: receives each error that no caller gets, because the plugin was passed over.
+    :param clock: returns monotonic time in seconds.
+    """
+
+    def __init__(self, report: Report = lambda _error: None, clock: Callable[[], float] = time.monotonic) -> None:
+        self.third_party: set[str] = set()
+        self.calls: dict[object, Call] | None = None
+        self.clock = clock
+        self._report = report
+        self._owners: dict[str, str] = {}  # by package, and by class, since a package may have several plugins
+        self._names: dict[str, str] = {}
+        self._episodes: dict[tuple[str, str], _Episode] = {}
+        self._log: Callable[[PluginFault], object] | None = None
+        self._lock = threading.Lock()
+
+    @classmethod
+    def behind(cls, report: Report) -> PluginFaults:
+        """Return ``report`` if it is a record, and otherwise a new record that reports to it."""
+        return report if isinstance(report, cls) else cls(report)
+
+    def __call__(self, error: SotbusError) -> None:
+        self._report(error)
+
+    def register(self, plugin: str, name: str) -> None:
+        """Note the name in the config of the plugin with this description."""
+        self._names[plugin] = name
+
+    def claim(self, plugin: str, package: str, class_name: str = "") -> None:
+        """Note that a top-level package, and perhaps a class in it, is a third-party plugin's."""
+        self.third_party.add(plugin)
+        if package not in locations.PASSED_THROUGH:
+            self._owners.setdefault(package, plugin)
+            self._owners.setdefault(f"{package}:{class_name}", plugin)
+
+    def add(self, fault: Fault, subject: str = "", topic: str = "") -> None:
+        """Record a failure. It is logged if its location is new, and then once in ``KEPT_S`` seconds.
+
+        :param subject: the peer, handle or session for which the call was made.
+        :param topic: the key under which the fault is kept and ended; by default its method.
+        """
+        now, key = self.clock(), (fault.plugin, topic or fault.method)
+        with self._lock:
+            episode = self._episodes.get(key)
+            if episode is None or now >= episode.ends_at + KEPT_S:
+                episode = self._episodes[key] = _Episode(fault)
+            episode.fault, episode.subject, episode.last_at, episode.ends_at = fault, subject, now, math.inf
+            episode.count += 1
+            if (log := self._log) is None or now < episode.logged.get(fault.where, -math.inf) + KEPT_S:
+                return
+            episode.logged[fault.where] = now
+        log(self._describe(episode, now))
+
+    def pass_over(self, fault: Fault, subject: str = "") -> None:
+        """Record a failure after which the work goes on without the plugin, and report it."""
+        self.add(fault, subject)
+        self._report(fault.error())
+
+    def end(self, plugin: str, topic: str, subject: str = "", after_s: float = 0.0) -> None:
+        """Record that a method has worked, or will have if it does not fail within ``after_s`` seconds."""
+        episode = self._episodes.get((plugin, topic))
+        if episode is not None and episode.ends_at == math.inf:
+            now = self.clock()
+            if subject == episode.subject or now >= episode.last_at + OTHERS_S:
+                episode.ends_at = now + after_s
+
+    def current(self, *methods: str, subject: str | None = None) -> list[Fault]:
+        """Return the faults that have not stopped, optionally only those of some methods or for one subject."""
+        now = self.clock()
+        return [
+            episode.fault
+            for episode in self._episodes.copy().values()
+            if now < episode.ends_at and (not methods or episode.fault.method in methods)
+            if subject in (None, episode.subject)
+        ]
+
+    def statuses(self) -> list[PluginFault]:
+        """Describe the current faults, and those that stopped within the last ``KEPT_S`` seconds."""
+        now = self.clock()
+        episodes = self._episodes.copy().values()
+        return [self._describe(episode, now) for episode in episodes if now < episode.ends_at + KEPT_S]
+
+    def log_to(self, log: Callable[[PluginFault], object]) -> None:
+        """Pass the faults so far, and later ones, to a function that neither blocks nor raises."""
+        self._log = log
+        for status in self.statuses():
+            log(status)
+
+    @contextmanager
+    def watching(
+        self, plugin: str, method: str, owner: object, limit_s: float, frames: Stack | None = None
+    ) -> Iterator[None]:
+        """List a third-party plugin's call in ``calls`` during the block. An async one must pass its ``frames``."""
+        if (calls := self.calls) is None or plugin not in self.third_party:
+            yield
+            return
+        key, frames = object(), frames or partial(locations.thread_frames, threading.get_ident())
+        calls[key] = Call(plugin, method, owner, limit_s, self.clock(), frames)
+        try:
+            yield
+        finally:
+            del calls[key]
+
+    def blame(self, frames: locations.Frames, problem: str, hint: str = "") -> Fault | None:
+        """Return a fault of the third-party plugin in whose code a stack ends, or None if it ends in none."""
+        at = locations.innermost(frames, self._owners)
+        if at is None or not (where := locations.waiting_at(frames, at)):
+            return None
+        package = locations.frame_package(frames[at][0])
+        while at and locations.frame_package(frames[at - 1][0]) == package:
+            at -= 1  # to the function that we called
+        code = frames[at][0].f_code
+        plugin = self._owners.get(f"{package}:{code.co_qualname.partition('.')[0]}", self._owners[package])
+        return Fault(plugin, code.co_name, problem, where, hint)
+
+    def blame_error(self, error: BaseException) -> Fault | None:
+        """Return a fault of the third-party plugin whose code raised an exception, or None."""
+        fault = self.blame(locations.unwrap(error)[1], "")
+        return fault and replace(fault, problem=Fault.raised("", "", error, None).problem)
+
+    def _describe(self, episode: _Episode, now: float) -> PluginFault:
+        from sotbus.wire.results import PluginFault
+
+        fault = episode.fault
+        return PluginFault(
+            plugin=self._names.get(fault.plugin, fault.plugin),
+            method=fault.method,
+            error=to_valid_unicode(fault.problem),
+            where=to_valid_unicode(fault.where),
+            text=fault.text,
+            hint=to_valid_unicode(fault.hint),
+            count=episode.count,
+            last_s=round(now - episode.last_at, 1),
+            current=now < episode.ends_at,
+        )

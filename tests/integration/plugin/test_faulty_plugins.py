@@ -1,0 +1,120 @@
+"""A real node with a third-party plugin that misbehaves: what the sender, the log and ``doctor`` say."""
+
+import json
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+from support import faulty_plugin
+from support.distributions import lay_out
+from support.node_world import NodeWorld
+from support.world import until
+
+from sotbus.config import peers_edit
+from sotbus.config.peers import Peer
+
+SOURCE = Path(faulty_plugin.__file__).read_text()
+
+
+class Box(NodeWorld):
+    """A box with the plugins ``audit`` and ``sock``, and a hub that never connects."""
+
+    def __init__(self, base):
+        super().__init__(base)
+        self.site, self.ways = base / "site", self.runtime / "ways"
+        self.ways.mkdir()
+        lay_out(self.site, "faulty", "[sotbus]\nsock = faulty:link\naudit = faulty:local\n", faulty=SOURCE)
+        (self.config / "sotbus").mkdir(parents=True)
+        (self.config / "sotbus/vm.toml").write_text('plugins = ["audit", "filesystem", "sock"]\n')
+        hub = Peer("u", "far", "", role="hub", via="sock", allow=("send",), view=False)
+        peers_edit.put(str(self.config / "sotbus/vm.peers.toml"), hub)
+        self.join("a", "b")
+
+    def environ(self, extra=None):
+        return super().environ({"PYTHONPATH": str(self.site), "FAULTY": str(self.ways)} | dict(extra or {}))
+
+    def let(self, method, way):
+        (self.ways / "new").write_text(way)
+        (self.ways / "new").rename(self.ways / method)
+
+    def at(self, text):
+        [number] = [number for number, line in enumerate(SOURCE.splitlines(), 1) if text in line]
+        return f"{self.site}/faulty.py:{number}"
+
+    def file(self, to):
+        with self.wire() as wire:
+            return wire.greet().ask("comm.file", {"from": "a", "to": to, "text": "hello"})
+
+    def check(self, name="plugin-faults"):
+        return next(check for check in json.loads(self.command("doctor", "--json").stdout) if check["name"] == name)
+
+    def current(self):
+        return {fault["method"]: fault["where"] for fault in self.state()["plugin_faults"] if fault["current"]}
+
+
+@pytest.fixture
+def box(tmp_path):
+    with closing(Box(tmp_path)) as made:
+        yield made
+
+
+def test_faults_are_named_by_the_sender_the_log_and_doctor_until_they_stop(box):
+    node, raises = box.serve(), box.at("# raises here")
+    assert ("ok" in box.file("b"), "ok" in box.file("elsewhere"), box.state()["plugin_faults"]) == (True, False, [])
+    for method, way in (("reaches", "raise"), ("statistics", "raise"), ("deliver", "keep")):
+        box.let(method, way)
+    for _ in range(3):
+        assert raises in box.file("elsewhere")["error"]
+        assert box.file("b")["ok"]
+        box.inbox("b").write_text("")
+    expected = {"reaches": raises, "statistics": raises, "deliver": box.at("async def deliver")}
+    assert box.current() == expected
+    found = box.check()
+    assert found["status"] == "fault"
+    assert all(words in found["text"] for words in ("'sock'", "'audit'", "bug in reaches", *expected.values()))
+    until(lambda: len(node.events("plugin failed")) >= 3)
+    assert sorted((event["plugin"], event["method"], event["where"]) for event in node.events("plugin failed")) == [
+        ("audit", "deliver", expected["deliver"]),
+        ("sock", "reaches", raises),
+        ("sock", "statistics", raises),
+    ]
+    for method in expected:
+        box.let(method, "")
+    assert ("ok" in box.file("b"), "ok" in box.file("elsewhere"), box.current()) == (True, False, {})
+    found = box.check()
+    assert (found["status"], bool(found["remedy"])) == ("ok", True)
+
+
+@pytest.mark.slow
+def test_serve_check_and_doctor_name_hooks_that_return_the_wrong_thing(box):
+    box.let("sotbus_delivery", "wrong")
+    box.let("sotbus_wake", "wrong")
+    checked = box.command("serve", "--check")
+    assert checked.returncode == 1
+    assert "FAULT: plugin 'sock'" in checked.stdout
+    assert "WARNING: plugin 'audit'" in checked.stdout
+    assert "LinkDelivery(transport)" in box.check("node")["text"]
+    assert "sotbus_wake returned" in box.check()["text"]
+    assert box.begin().wait() == 1
+
+
+@pytest.mark.slow
+def test_the_sender_is_told_where_a_delivery_hangs(box):
+    (box.config / "sotbus/vm.peers.toml").unlink()  # without peers, a send has less time
+    box.serve()
+    box.let("deliver", "thread")
+    sent = box.command("send", "--from", "ci", "b", "hello")
+    assert sent.returncode == 1
+    assert "plugin 'audit'" in sent.stdout
+    assert box.at("# waits for its thread here") in sent.stdout
+
+
+@pytest.mark.slow
+def test_a_plugin_that_blocks_the_node_is_named_although_the_node_cannot_answer(box):
+    box.let("serve", "block")
+    node = box.begin()
+    [event] = until(lambda: node.events("plugin failed"))
+    assert (event["plugin"], event["where"]) == ("sock", box.at("# blocks here"))
+    assert box.at("# blocks here") in box.check()["text"]
+    box.let("serve", "")
+    until(lambda: not box.current())
