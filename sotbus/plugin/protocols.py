@@ -358,7 +358,10 @@ class Inbound(Protocol):
     """The node's handler for the requests that a transport receives."""
 
     async def answer(self, peer: str, request: bytes) -> bytes:
-        """Return the response to an authenticated peer's request."""
+        """Return the response to a request from the node ``peer``, whose name the transport has authenticated.
+
+        The node refuses a request from a node that is not its peer, so the transport need not.
+        """
 
     def up(self, peer: str) -> None:
         """Report that a connection to a peer was established."""
@@ -388,7 +391,7 @@ class Transport(Protocol):
         """Return whether this transport handles the node. No I/O."""
 
     async def request(self, node: str, request: bytes, deadline_s: float) -> bytes:
-        """Send a request and return its response.
+        """Send a request at most once, even across a reconnection, and return its response.
 
         *Errors*: :class:`NotSentError` if the peer has not seen the request; :class:`OutcomeUnknownError` if it may
         have. Any other exception, or a response that is not bytes, counts as :class:`OutcomeUnknownError`.

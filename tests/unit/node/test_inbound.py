@@ -20,6 +20,7 @@ from sotbus.config.peers import Peer
 from sotbus.errors import FilingFailed
 from sotbus.node import config
 from sotbus.node.handlers.inbound import MAX_IN_FLIGHT, NodeInbound
+from sotbus.node.handlers.table import OPERATIONS, PEER_OPERATIONS
 from sotbus.node.peers.links import Links
 from sotbus.node.send.admission import Rates
 from sotbus.node.sessions.registry_view import FolderView
@@ -99,6 +100,21 @@ async def test_each_node_has_the_rights_of_its_role(world: World) -> None:
     assert near.inbound.counts == {"requests": 5, "malformed": 0, "refused": 2, "busy": 0}
     near.links.replace([])
     assert (await near.ask("u.hub", MESSAGE))["code"] == "peer_rejected", "the peers as they are now"
+
+
+async def test_the_node_refuses_every_request_that_a_transport_passes_on_from_a_stranger(world, nursery) -> None:
+    client = client_of(world)
+    config.claim_record(client)
+    near = Near(client, {"u.linked": "linked"})  # its transport accepts u.far, which is not a peer
+    nursery.start_soon(near.transport.serve, near.inbound)
+    nursery.start_soon(near.far_end.serve, FakeInbound())
+    await trio.testing.wait_all_tasks_blocked()
+    stranger = LinkDelivery(near.far_end)
+    for op in {"hello", *OPERATIONS, *PEER_OPERATIONS}:
+        assert (await stranger.ask("near", op, MESSAGE, 30.0))["code"] == "peer_rejected", op
+    assert near.appended == []
+    near.links.replace([Peer("u", "far", "", "linked")])
+    assert await stranger.ask("near", FileRequest.op, MESSAGE, 30.0) == {"ok": True}
 
 
 async def test_rate_limits_apply_to_each_peer_separately(world: World) -> None:
