@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from sotbus.testing.lock_manager_contract import LockManagerContract as LockManagerContract
     from sotbus.testing.scheduler import FakeScheduler as FakeScheduler
     from sotbus.testing.scheduler_contract import SchedulerContract as SchedulerContract
+    from sotbus.testing.tcp_relay import TcpRelay as TcpRelay
     from sotbus.testing.transport_contract import Ends as Ends
     from sotbus.testing.transport_contract import TransportContract as TransportContract
     from sotbus.testing.waker_contract import WakerContract as WakerContract
@@ -59,6 +60,7 @@ __all__, __getattr__, __dir__ = public_names(
         "sotbus.testing.lock_manager_contract": "LockManagerContract",
         "sotbus.testing.scheduler": "FakeScheduler",
         "sotbus.testing.scheduler_contract": "SchedulerContract",
+        "sotbus.testing.tcp_relay": "TcpRelay",
         "sotbus.testing.transport_contract": "Ends TransportContract",
         "sotbus.testing.waker_contract": "WakerContract",
     },

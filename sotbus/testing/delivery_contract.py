@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, replace
+from pathlib import Path
 from typing import Any
 
 import pytest
 import trio
 
+from sotbus.comm.folder import Folder
 from sotbus.errors import SotbusError
-from sotbus.plugin.protocols import Delivery, Destination, Filing, Receipt
+from sotbus.plugin.protocols import BoxFacts, Delivery, Destination, Filing, Receipt
+from sotbus.testing.failures import in_time, trio_test
 from sotbus.testing.fakes import FakeInbound
 from sotbus.testing.io_watch import record_io
 
@@ -23,6 +27,8 @@ QUICK_S = 0.3
 
 BAD_HANDLES = ("", "-a", "a b", "a/b", "..", "x" * 65, "a\nb", "é")
 """Names that break the handle rule (sot-comm v1, Handles)."""
+
+STORED_FIRST = "store the whole message, unchanged and once, before deliver returns"
 
 TEXTS = (
     "plain",
@@ -43,11 +49,14 @@ class Mailbox:
         if a stored message is incomplete.
     :param blocked: returns a context manager in which filing is impossible, for example because the lock is held or the
         peer does not respond.
+    :param box: the ``BoxFacts`` with which the delivery was created, with a temporary folder as ``comm_home``. Without
+        it, the test that the node's own mail reaches that folder is skipped.
     """
 
     destination: Destination
     read_back: Callable[[], Sequence[Mapping[str, Any]]]
     blocked: Callable[[], AbstractContextManager[object]]
+    box: BoxFacts | None = None
 
     def texts(self) -> list[str]:
         """Return the text of each message."""
@@ -72,17 +81,18 @@ class DeliveryContract:
             f"{type(self).__name__} must define the fixture `mailbox`: an empty Mailbox that the delivery can reach"
         )
 
-    @pytest.mark.trio
+    @trio_test
     async def test_it_has_the_members_of_a_delivery(self, delivery: Delivery) -> None:
         assert isinstance(delivery, Delivery)
 
-    @pytest.mark.trio
+    @trio_test
     async def test_it_says_without_io_whether_it_reaches_a_mailbox(self, delivery: Delivery, mailbox: Mailbox) -> None:
         elsewhere = replace(mailbox.destination, node="no-such-node.contract")
-        assert record_io(lambda: delivery.reaches(mailbox.destination)) == (True, [])
-        assert record_io(lambda: delivery.reaches(elsewhere)) == (False, [])
+        rule = "reaches must be true for the delivery's own destinations only, and do no I/O"
+        assert record_io(lambda: delivery.reaches(mailbox.destination)) == (True, []), rule
+        assert record_io(lambda: delivery.reaches(elsewhere)) == (False, []), rule
 
-    @pytest.mark.trio
+    @trio_test
     async def test_a_receipt_says_what_became_of_a_message_and_where(
         self, delivery: Delivery, mailbox: Mailbox
     ) -> None:
@@ -91,60 +101,75 @@ class DeliveryContract:
         assert receipt.outcome in {"delivered", "queued"}
         assert receipt.where
 
-    @pytest.mark.trio
+    @trio_test
     async def test_a_message_is_there_when_its_receipt_is(self, delivery: Delivery, mailbox: Mailbox) -> None:
         for count, text in enumerate(TEXTS, 1):
             await _deliver(delivery, _filing(mailbox, text))
-            assert mailbox.texts() == list(TEXTS[:count])
+            assert mailbox.texts() == list(TEXTS[:count]), STORED_FIRST
 
-    @pytest.mark.trio
+    @trio_test
+    async def test_mail_for_its_own_node_reaches_the_comm_folder(self, delivery: Delivery, mailbox: Mailbox) -> None:
+        if (box := mailbox.box) is None:
+            pytest.skip("needs Mailbox.box, the BoxFacts with which the delivery was created")
+        own = replace(mailbox.destination, node=box.name)
+        if not delivery.reaches(own):
+            return  # the node files its own mail
+        await _deliver(delivery, replace(_filing(mailbox, "for poll"), node=own.node))
+        inbox = Path(Folder(box.comm_home).inbox(own.mailbox))
+        assert _texts_in(inbox) == ["for poll"], (
+            f"mail for this node, {box.name}, must reach {inbox}, where 'sotbus poll' reads it; "
+            "pass it on to a FolderDelivery, or make reaches false for box.name"
+        )
+
+    @trio_test
     async def test_a_message_names_its_sender_and_its_recipient(self, delivery: Delivery, mailbox: Mailbox) -> None:
         await _deliver(delivery, _filing(mailbox))
         [message] = mailbox.read_back()
         assert (message["from"], message["to"]) == ("contract-sender", mailbox.destination.mailbox)
 
-    @pytest.mark.trio
+    @trio_test
     async def test_a_copy_of_a_broadcast_names_no_recipient(self, delivery: Delivery, mailbox: Mailbox) -> None:
         await _deliver(delivery, replace(_filing(mailbox), broadcast=True))
         [message] = mailbox.read_back()
-        assert message["to"] == ""
+        assert message["to"] == "", "store an empty 'to' if filing.broadcast is set"
 
-    @pytest.mark.trio
+    @trio_test
     async def test_a_message_with_an_id_is_filed_once_however_often_it_is_asked(
         self, delivery: Delivery, mailbox: Mailbox
     ) -> None:
         one = replace(_filing(mailbox, "one"), message_id="contract-1")
         for filing in (one, one, _filing(mailbox, "other"), one, replace(one, text="two", message_id="contract-2")):
             await _deliver(delivery, filing)
-        with pytest.raises(SotbusError):
-            await _deliver(delivery, replace(one, text="another text under the same ID"))
-        assert mailbox.texts() == ["one", "other", "two"]
+        refused = await _is_refused(delivery, replace(one, text="another text under the same ID"))
+        assert mailbox.texts() == ["one", "other", "two"], "store a message with a message_id only once"
+        assert refused, "raise a SotbusError if the message_id belongs to another message"
 
-    @pytest.mark.trio
+    @trio_test
     async def test_messages_side_by_side_are_each_filed_once(self, delivery: Delivery, mailbox: Mailbox) -> None:
         texts = [f"message {number}" for number in range(20)]
         async with trio.open_nursery() as nursery:
             for text in texts:
                 nursery.start_soon(_deliver, delivery, _filing(mailbox, text))
-        assert sorted(mailbox.texts()) == sorted(texts)
+        assert sorted(mailbox.texts()) == sorted(texts), STORED_FIRST
 
-    @pytest.mark.trio
+    @trio_test
     @pytest.mark.parametrize("handle", BAD_HANDLES, ids=lambda handle: ascii(handle[:8]))
     async def test_a_recipient_that_is_no_handle_is_refused(
         self, delivery: Delivery, mailbox: Mailbox, handle: str
     ) -> None:
-        with pytest.raises(SotbusError):
-            await _deliver(delivery, replace(_filing(mailbox), to=handle))
+        refused = await _is_refused(delivery, replace(_filing(mailbox), to=handle))
+        assert refused, "raise BadHandle unless is_handle(filing.to)"
         assert mailbox.texts() == []
 
-    @pytest.mark.trio
+    @trio_test
     async def test_what_cannot_be_filed_by_the_deadline_is_an_error(self, delivery: Delivery, mailbox: Mailbox) -> None:
-        with mailbox.blocked(), trio.fail_after(QUICK_S + self.late_s), pytest.raises(SotbusError):
+        rule = "deliver must return or raise within deadline_s seconds"
+        with mailbox.blocked(), in_time(QUICK_S + self.late_s, rule), pytest.raises(SotbusError):
             await delivery.deliver(_filing(mailbox, "too late"), QUICK_S)
         await _deliver(delivery, _filing(mailbox, "in time"))
         assert mailbox.texts() == ["in time"]
 
-    @pytest.mark.trio
+    @trio_test
     async def test_a_cancelled_filing_is_whole_or_not_there(self, delivery: Delivery, mailbox: Mailbox) -> None:
         filed, asked = [], []
         for number in range(20):
@@ -155,11 +180,12 @@ class DeliveryContract:
                 filed.append(text)
         await _deliver(delivery, _filing(mailbox, "last"))
         texts = mailbox.texts()
-        assert texts[-1] == "last"
-        assert len(set(texts)) == len(texts)
-        assert set(filed) <= set(texts[:-1]) <= set(asked)
+        assert texts[-1:] == ["last"], STORED_FIRST
+        rule = "a cancelled deliver must store all of its message once, or none of it"
+        assert len(set(texts)) == len(texts), rule
+        assert set(filed) <= set(texts[:-1]) <= set(asked), rule
 
-    @pytest.mark.trio
+    @trio_test
     async def test_serving_ends_by_itself_or_when_cancelled(self, delivery: Delivery, mailbox: Mailbox) -> None:
         with trio.fail_after(QUICK_S + self.late_s), trio.move_on_after(QUICK_S):
             await delivery.serve(FakeInbound())
@@ -168,7 +194,20 @@ class DeliveryContract:
 
 
 def _filing(mailbox: Mailbox, text: str = "hello") -> Filing:
-    return Filing("contract-sender", mailbox.destination.mailbox, "/contract/project", text)
+    to = mailbox.destination
+    return Filing("contract-sender", to.mailbox, "/contract/project", text, node=to.node)
+
+
+def _texts_in(inbox: Path) -> list[str]:
+    return [json.loads(line)["msg"] for line in inbox.read_bytes().splitlines()] if inbox.exists() else []
+
+
+async def _is_refused(delivery: Delivery, filing: Filing) -> bool:
+    try:
+        await _deliver(delivery, filing)
+    except SotbusError:
+        return True
+    return False
 
 
 async def _deliver(delivery: Delivery, filing: Filing) -> Receipt:

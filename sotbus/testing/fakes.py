@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import math
 import os
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import asynccontextmanager, contextmanager
 from typing import NamedTuple
 
 import trio
@@ -181,7 +181,7 @@ class FakeTransport:
 
     A test can set three attributes. ``lose_requests`` is how many of the next outgoing requests to drop, and
     ``lose_answers`` how many of the next incoming responses. ``delay_s`` is the delay of each outgoing request, in
-    seconds.
+    seconds. :meth:`outage` cuts the connection.
 
     ``box`` holds the ``BoxFacts`` that the last config reload passed to :meth:`prepare`, or None before any reload.
     """
@@ -194,6 +194,8 @@ class FakeTransport:
         self.box: BoxFacts | None = None
         self._far: FakeTransport | None = None
         self._inbound: Inbound | None = None
+        self._is_cut = False
+        self._waits: set[trio.CancelScope] = set()
         self._send, self._receive = trio.open_memory_channel[Letter](math.inf)
 
     @classmethod
@@ -206,13 +208,34 @@ class FakeTransport:
     def __repr__(self) -> str:
         return f"<FakeTransport {self.name}, {'serving' if self._inbound else 'not serving'}>"
 
+    @asynccontextmanager
+    async def outage(self) -> AsyncIterator[None]:
+        """Cut the connection during the block. Both ends report it as down, and their pending requests fail."""
+        self._set_cut(True)
+        try:
+            yield
+        finally:
+            self._set_cut(False)
+
+    def _set_cut(self, is_cut: bool) -> None:
+        far = self._far
+        if far is None:
+            return
+        for end, other in ((self, far), (far, self)):
+            end._is_cut = is_cut
+            for wait in end._waits:
+                wait.cancel()
+            if end._inbound is not None and other._inbound is not None:
+                (end._inbound.down if is_cut else end._inbound.up)(other.name)
+
     def reaches(self, node: str) -> bool:
         return self._far is not None and node == self._far.name
 
     async def request(self, node: str, request: bytes, deadline_s: float) -> bytes:
         """Send a request and return its response.
 
-        *Errors*: NotSentError if the node is unknown or is not serving; OutcomeUnknownError at the deadline.
+        *Errors*: NotSentError if the node is unknown or is not serving, and during an outage; OutcomeUnknownError at
+        the deadline, or when an outage begins.
         *Cancellation*: the response is dropped.
         """
         await trio.lowlevel.checkpoint()
@@ -221,18 +244,24 @@ class FakeTransport:
             raise NotSentError(f"the fake transport of {self.name} cannot reach {node}")
         if far._inbound is None:
             raise NotSentError(f"{node} is not serving")
+        if self._is_cut:
+            raise NotSentError(f"the connection to {node} is cut")
         send, receive = trio.open_memory_channel[bytes](1)
-        with trio.move_on_after(max(0.0, deadline_s)):
-            await trio.sleep(self.delay_s)
-            if self.lose_requests:
-                self.lose_requests -= 1
-            else:
-                far._send.send_nowait(Letter(self.name, request, send))
-            answer = await receive.receive()
-            if not self.lose_answers:
-                return answer
-            self.lose_answers -= 1
-            await trio.sleep_forever()
+        self._waits.add(wait := trio.move_on_after(max(0.0, deadline_s)))
+        try:
+            with wait:
+                await trio.sleep(self.delay_s)
+                if self.lose_requests:
+                    self.lose_requests -= 1
+                else:
+                    far._send.send_nowait(Letter(self.name, request, send))
+                answer = await receive.receive()
+                if not self.lose_answers:
+                    return answer
+                self.lose_answers -= 1
+                await trio.sleep_forever()
+        finally:
+            self._waits.remove(wait)
         receive.close()
         raise OutcomeUnknownError(f"no response from {node} within {seconds(deadline_s)}")
 
@@ -241,7 +270,7 @@ class FakeTransport:
         far = self._far
         self._inbound = inbound
         try:
-            if far is not None and far._inbound is not None:
+            if far is not None and far._inbound is not None and not self._is_cut:
                 inbound.up(far.name)
                 far._inbound.up(self.name)
             async with trio.open_nursery() as nursery:
@@ -249,7 +278,7 @@ class FakeTransport:
                     nursery.start_soon(self._answer, inbound, letter)
         finally:
             self._inbound = None
-            if far is not None and far._inbound is not None:
+            if far is not None and far._inbound is not None and not self._is_cut:
                 far._inbound.down(self.name)
 
     def prepare(self, box: BoxFacts) -> Callable[[], None]:

@@ -6,6 +6,7 @@ import pytest
 from compat.machine import Machine, Session
 from compat.releases import WORKING_TREE
 from support.distributions import lay_out
+from support.doc_examples import write_files
 from support.installed import install, run
 from support.world import MACHINE, until
 
@@ -48,6 +49,14 @@ def stranger(release, tmp_path_factory):
 
 def test_the_third_party_plugin_passes_its_own_tests(release, stranger):
     done = run(stranger, "-m", "pytest", "-q", cwd=release.source / "tests" / "stranger")
+    assert done.returncode == 0, done.stdout
+
+
+def test_the_plugin_of_its_tutorial_passes_its_own_tests(release, tmp_path):
+    source, target = tmp_path / "source", tmp_path / "installed"
+    assert "tests/test_contract.py" in write_files((release.source / "docs/write-a-plugin.md").read_text(), source)
+    install(source, target)
+    done = run(target, "-m", "pytest", "-q", cwd=source)
     assert done.returncode == 0, done.stdout
 
 

@@ -21,17 +21,20 @@ PROFILE = "echo 'Welcome to the cluster'; echo 'Quota: 93 %' >&2; printf 'no lin
 QUICK = "[plugin.ssh]\nheartbeat_s = 0.3\ndead_after_s = 2\nreconnect_min_s = 0.2\nreconnect_max_s = 0.5\n"
 
 CONTRACT = """
+from pathlib import Path
 import pytest
 from support.ssh_ends import make_ends
-from sotbus.testing import TransportContract
+from sotbus.testing import TcpRelay, TransportContract
 
 class TestSsh(TransportContract):
     link_s = 30.0
 
     @pytest.fixture
-    def ends(self):
+    async def ends(self, nursery):
+        await nursery.start((relay := TcpRelay("lab", 22)).run)
+        (Path.home() / ".ssh/relay").write_text(f"Host lab\\n HostName 127.0.0.1\\n Port {relay.port}\\n")
         command = "env%20SOT_SOCKET=/run/home/ann/run/sotbus.sock%20.local/bin/sotbus"
-        return make_ends(f"ssh:cluster?command={command}", "gpu", "/run/home/ann/run")
+        return make_ends(f"ssh:cluster?command={command}", "gpu", "/run/home/ann/run", relay.outage)
 """
 
 
@@ -81,11 +84,13 @@ def site(network):
 
 
 def test_the_transport_keeps_its_contract(network):
-    laptop = Site(network, shared_home=True).laptop  # the test process is also the far node, at a socket there
+    site = Site(network, shared_home=True)  # the test process is also the far node, at a socket there
+    site.lead_to(LOGIN, "Include relay")
+    laptop = site.laptop
     laptop.write("test_contract.py", CONTRACT)
     laptop.run("mkdir -m 700 ~/run")
     pytest_there = f"PYTHONPATH={ROOT}/tests {sys.executable} -m pytest -q -p no:cacheprovider ~/test_contract.py"
-    assert "19 passed" in laptop.run(pytest_there)
+    assert "27 passed in" in laptop.run(pytest_there)
 
 
 def test_link_offers_ssh_and_the_link_survives_a_cut_and_a_reboot(site):

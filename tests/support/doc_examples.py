@@ -37,6 +37,15 @@ class Step(NamedTuple):
     shown: str
 
 
+def write_files(text, folder):
+    """Write each code block under a heading such as ``### `tests/test_it.py` `` to that file. Return their names."""
+    files = re.findall(r"^### `([^`]+)`\n(?:(?!^#).)*?^```\w+\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
+    for name, content in files:
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_text(content)
+    return [name for name, _ in files]
+
+
 def page_section(page: str, heading: str) -> str:
     """Return the text under a second-level heading of a page in ``docs``."""
     _, found, rest = (ROOT / "docs" / page).read_text().partition(f"\n## {heading}\n")

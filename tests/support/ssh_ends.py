@@ -10,6 +10,8 @@ from sotbus_ssh.transport import SshTransport
 from sotbus.api import BoxFacts, Peer
 from sotbus.testing import Ends
 
+QUICK = Settings(reconnect_min_s=0.1, reconnect_max_s=0.5)
+
 ACCEPTED = {"v": 1, "id": 0, "kind": "res", "op": "hello", "payload": {}}
 
 
@@ -34,8 +36,8 @@ class BehindASocket(SshTransport):
                 nursery.start_soon(listen_at, name)
 
 
-def make_ends(address, host, folder):
+def make_ends(address, host, folder, outage):
     """:param folder: where ``sotbus bridge`` on ``host`` looks for the node's sockets."""
-    near = BoxFacts("near", "ann", None, "", Settings(reconnect_min_s=0.1), (Peer("ann", host, address=address),))
+    near = BoxFacts("near", "ann", None, "", QUICK, (Peer("ann", host, address=address),))
     far = BoxFacts(host, "ann", None, str(folder), peers=(Peer("ann", "near", via="ssh"),))
-    return Ends(SshTransport(near), BehindASocket(far), near.name, far.name, near)
+    return Ends(SshTransport(near), BehindASocket(far), near.name, far.name, near, outage)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import socket
-import struct
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Iterator
@@ -17,7 +16,7 @@ from sotbus_zmq.transport import ZmqTransport
 
 from sotbus.config.key_file import KeyPair
 from sotbus.config.peers import Peer
-from sotbus.testing import FakeInbound
+from sotbus.testing import FakeInbound, TcpRelay
 
 QUICK = Settings(heartbeat_s=0.25, dead_after_s=2.0, reconnect_min_s=0.02, reconnect_max_s=0.2, good_after_s=60.0)
 """Bounds that a test can wait for, and a busy machine keeps."""
@@ -135,33 +134,23 @@ def process(node: Node, peer: Peer, settings: Settings = PATIENT) -> Iterator[su
             other.kill()
 
 
-class Proxy:
-    """A TCP relay between a dialler and a listener, which can cut, stall and refuse.
+class Proxy(TcpRelay):
+    """A relay in front of a ``tcp://`` address, which can also stall."""
 
-    Its own address stays the same; ``connects`` counts what it took.
-    """
-
-    def __init__(self, address: str, target: str) -> None:
-        self.address = address
-        self.connects = 0
+    def __init__(self, target: str) -> None:
+        host, _, port = target.removeprefix("tcp://").rpartition(":")
+        super().__init__(host, int(port))
         self.refuses = False
-        self._target = target
-        self._streams: set[trio.SocketStream] = set()
         self._go = trio.Event()
         self._go.set()
 
-    async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Relay until cancelled."""
-        host, _, port = self.address.removeprefix("tcp://").rpartition(":")
-        listeners = await trio.open_tcp_listeners(int(port), host=host)
-        await trio.serve_listeners(self._relay, listeners, task_status=task_status)  # type: ignore[arg-type]
+    @property
+    def address(self) -> str:
+        return f"tcp://127.0.0.1:{self.port}"
 
     def cut(self) -> None:
         """End every connection with a reset, as a router does that has lost them."""
-        for stream in tuple(self._streams):
-            stream.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-            stream.socket.close()
-        self._streams.clear()
+        self._reset()
 
     def stall(self) -> None:
         """Pass nothing on any more, and say nothing: a cable is out."""
@@ -171,46 +160,24 @@ class Proxy:
         """Pass everything on again."""
         self._go.set()
 
-    async def _relay(self, near: trio.SocketStream) -> None:
-        self.connects += 1
-        host, _, port = self._target.removeprefix("tcp://").rpartition(":")
-        if self.refuses:
-            await near.aclose()
-            return
-        try:
-            far = await trio.open_tcp_stream(host, int(port))
-        except OSError:
-            await near.aclose()
-            return
-        self._streams |= {near, far}
-        async with near, far, trio.open_nursery() as nursery:
-            nursery.start_soon(self._pass, near, far, nursery.cancel_scope)
-            nursery.start_soon(self._pass, far, near, nursery.cancel_scope)
-        self._streams -= {near, far}
+    def _is_refusing(self) -> bool:
+        return self.refuses or super()._is_refusing()
 
-    async def _pass(self, source: trio.SocketStream, sink: trio.SocketStream, scope: trio.CancelScope) -> None:
-        try:
-            async for data in source:
-                await self._go.wait()
-                await sink.send_all(data)
-        except (OSError, trio.BrokenResourceError, trio.ClosedResourceError):
-            pass
+    async def _before_sending(self) -> None:
         await self._go.wait()
-        scope.cancel()
 
 
 @asynccontextmanager
 async def proxied(target: str) -> AsyncIterator[Proxy]:
     """A relay in front of an address."""
-    with reserved() as address:
-        async with trio.open_nursery() as nursery:
-            proxy = Proxy(address, target)
-            await nursery.start(proxy.run)
-            try:
-                yield proxy
-            finally:
-                proxy.go()
-                nursery.cancel_scope.cancel()
+    async with trio.open_nursery() as nursery:
+        proxy = Proxy(target)
+        await nursery.start(proxy.run)
+        try:
+            yield proxy
+        finally:
+            proxy.go()
+            nursery.cancel_scope.cancel()
 
 
 @pytest.fixture

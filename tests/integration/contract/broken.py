@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 import trio
+from support.memory_broker import Brokered, BrokeredContract
 from support.plugins.fake_scheduler import FakeSchedulerContract
 
 from sotbus.api import (
@@ -53,22 +54,24 @@ from sotbus.testing.fakes import Letter
 
 FLOCK = FlockManager("broken")
 
-BROKEN: dict[str, list[tuple[Callable[[], Any], str]]] = {
+BROKEN: dict[str, list[tuple[Callable[[], Any], str, str]]] = {
     "Lock": [],
     "Delivery": [],
     "Link": [],
+    "Broker": [],
+    "OwnMail": [],
     "Waker": [],
     "Kind": [],
     "Batch": [],
 }
-"""What each suite is run on: something broken, and the test that must fail."""
+"""What each suite is run on: something broken, the test that must fail, and a part of its message."""
 
 
-def found_by(suite: str, *tests: str) -> Callable[[type], type]:
+def found_by(suite: str, *tests: str, says: str = "") -> Callable[[type], type]:
     """Marks a broken implementation with the tests that must fail on it."""
 
     def mark(kind: type) -> type:
-        BROKEN[suite] += [(kind, test) for test in tests]
+        BROKEN[suite] += [(kind, test, says) for test in tests]
         return kind
 
     return mark
@@ -262,33 +265,38 @@ class _Lock(LockManagerContract):
         return type(self).kind()
 
 
-@found_by("Delivery", "test_it_says_without_io_whether_it_reaches_a_mailbox")
+@found_by("Delivery", "test_it_says_without_io_whether_it_reaches_a_mailbox", says="do no I/O")
 class LooksWhetherItReaches(FakeDelivery):
     def reaches(self, destination: Destination) -> bool:
         return os.path.isdir("/") and super().reaches(destination)
 
 
-@found_by("Delivery", "test_a_message_is_there_when_its_receipt_is", "test_a_cancelled_filing_is_whole_or_not_there")
+@found_by(
+    "Delivery",
+    "test_a_message_is_there_when_its_receipt_is",
+    "test_a_cancelled_filing_is_whole_or_not_there",
+    says="before deliver returns",
+)
 class AnswersBeforeItFiles(FakeDelivery):
     async def deliver(self, filing: Filing, deadline_s: float) -> Receipt:
         await trio.lowlevel.checkpoint()
         return Receipt("delivered", "nowhere")
 
 
-@found_by("Delivery", "test_messages_side_by_side_are_each_filed_once")
+@found_by("Delivery", "test_messages_side_by_side_are_each_filed_once", says="unchanged and once")
 class FilesTheSameTwice(FakeDelivery):
     async def deliver(self, filing: Filing, deadline_s: float) -> Receipt:
         await super().deliver(filing, deadline_s)
         return await super().deliver(filing, deadline_s)
 
 
-@found_by("Delivery", "test_a_message_with_an_id_is_filed_once_however_often_it_is_asked")
+@found_by("Delivery", "test_a_message_with_an_id_is_filed_once_however_often_it_is_asked", says="message_id only once")
 class DropsTheMessageId(FakeDelivery):
     async def deliver(self, filing: Filing, deadline_s: float) -> Receipt:
         return await super().deliver(replace(filing, message_id=None), deadline_s)
 
 
-@found_by("Delivery", "test_a_recipient_that_is_no_handle_is_refused['-a']")
+@found_by("Delivery", "test_a_recipient_that_is_no_handle_is_refused['-a']", says="raise BadHandle")
 class TakesEveryName(FakeDelivery):
     async def deliver(self, filing: Filing, deadline_s: float) -> Receipt:
         try:
@@ -297,7 +305,7 @@ class TakesEveryName(FakeDelivery):
             return Receipt("delivered", "somewhere")
 
 
-@found_by("Delivery", "test_a_copy_of_a_broadcast_names_no_recipient")
+@found_by("Delivery", "test_a_copy_of_a_broadcast_names_no_recipient", says="store an empty 'to'")
 class NamesEachRecipient(FakeDelivery):
     async def deliver(self, filing: Filing, deadline_s: float) -> Receipt:
         receipt = await super().deliver(filing, deadline_s)
@@ -305,13 +313,13 @@ class NamesEachRecipient(FakeDelivery):
         return receipt
 
 
-@found_by("Delivery", "test_what_cannot_be_filed_by_the_deadline_is_an_error")
+@found_by("Delivery", "test_what_cannot_be_filed_by_the_deadline_is_an_error", says="within deadline_s")
 class KnowsNoDeadline(FakeDelivery):
     async def deliver(self, filing: Filing, deadline_s: float) -> Receipt:
         return await super().deliver(filing, 1000.0)
 
 
-@found_by("Delivery", "test_a_cancelled_filing_is_whole_or_not_there")
+@found_by("Delivery", "test_a_cancelled_filing_is_whole_or_not_there", says="or none of it")
 class FilesByHalves(FakeDelivery):
     async def deliver(self, filing: Filing, deadline_s: float) -> Receipt:
         receipt = await super().deliver(filing, deadline_s)
@@ -335,7 +343,28 @@ class _Delivery(DeliveryContract):
         return Mailbox(Destination("fake", "reader"), lambda: delivery.mailboxes.get("reader", []), delivery.blocked)
 
 
-@found_by("Link", "test_a_request_to_an_unknown_node_is_not_sent", "test_it_says_without_io_whether_it_reaches_a_node")
+@found_by("OwnMail", "test_mail_for_its_own_node_reaches_the_comm_folder", says="pass it on to a FolderDelivery")
+class KeepsOwnMailInItsDatabase(FakeDelivery):
+    pass
+
+
+class _OwnMail(_Delivery):
+    @pytest.fixture
+    def delivery(self):
+        return type(self).kind("ann.vm")
+
+    @pytest.fixture
+    def mailbox(self, delivery, tmp_path):
+        box = BoxFacts("vm", "ann", None, str(tmp_path))
+        return Mailbox(Destination(box.name, "reader"), lambda: delivery.mailboxes["reader"], delivery.blocked, box)
+
+
+@found_by(
+    "Link",
+    "test_a_request_to_an_unknown_node_is_not_sent",
+    "test_it_says_without_io_whether_it_reaches_a_node",
+    says="peer",
+)
 class ReachesEverybody(FakeTransport):
     def reaches(self, node: str) -> bool:
         return True
@@ -344,7 +373,11 @@ class ReachesEverybody(FakeTransport):
         return await super().request("far" if self.name == "near" else "near", request, deadline_s)
 
 
-@found_by("Link", "test_a_request_that_gets_no_answer_has_an_unknown_outcome_at_the_deadline")
+@found_by(
+    "Link",
+    "test_a_request_that_gets_no_answer_has_an_unknown_outcome_at_the_deadline",
+    says="raise OutcomeUnknownError",
+)
 class SaysNotSent(FakeTransport):
     async def request(self, node: str, request: bytes, deadline_s: float) -> bytes:
         try:
@@ -353,19 +386,19 @@ class SaysNotSent(FakeTransport):
             raise NotSentError("not sent") from error
 
 
-@found_by("Link", "test_an_answer_past_the_deadline_is_dropped")
+@found_by("Link", "test_an_answer_past_the_deadline_is_dropped", says="within deadline_s")
 class WaitsForEver(FakeTransport):
     async def request(self, node: str, request: bytes, deadline_s: float) -> bytes:
         return await super().request(node, request, 1000.0)
 
 
-@found_by("Link", "test_bytes_go_over_and_come_back_as_they_are[1 MiB]")
+@found_by("Link", "test_bytes_go_over_and_come_back_as_they_are[1 MiB]", says="up to 1 MiB")
 class CutsLongRequests(FakeTransport):
     async def request(self, node: str, request: bytes, deadline_s: float) -> bytes:
         return await super().request(node, request[:65536], deadline_s)
 
 
-@found_by("Link", "test_requests_side_by_side_each_get_their_own_answer")
+@found_by("Link", "test_requests_side_by_side_each_get_their_own_answer", says="by an ID")
 class MixesAnswersUp(FakeTransport):
     last = b""
 
@@ -375,7 +408,12 @@ class MixesAnswersUp(FakeTransport):
         return before or answer
 
 
-@found_by("Link", "test_the_answer_to_a_cancelled_request_is_dropped", "test_an_answer_past_the_deadline_is_dropped")
+@found_by(
+    "Link",
+    "test_the_answer_to_a_cancelled_request_is_dropped",
+    "test_an_answer_past_the_deadline_is_dropped",
+    says="drop late ones",
+)
 class TakesTheNextAnswer(FakeTransport):
     def __init__(self, name: str) -> None:
         super().__init__(name)
@@ -389,7 +427,7 @@ class TakesTheNextAnswer(FakeTransport):
         raise OutcomeUnknownError("no answer")
 
 
-@found_by("Link", "test_a_request_that_was_not_sent_is_never_seen")
+@found_by("Link", "test_a_request_that_was_not_sent_is_never_seen", says="raised NotSentError")
 class SendsAllTheSame(FakeTransport):
     async def request(self, node: str, request: bytes, deadline_s: float) -> bytes:
         try:
@@ -400,7 +438,7 @@ class SendsAllTheSame(FakeTransport):
             raise
 
 
-@found_by("Link", "test_a_request_is_answered_by_the_other_end")
+@found_by("Link", "test_a_request_is_answered_by_the_other_end", says="sender's node name")
 class BelievesAnyName(FakeTransport):
     async def serve(self, inbound: Inbound) -> None:
         class Renamed:
@@ -416,7 +454,7 @@ class BelievesAnyName(FakeTransport):
         await super().serve(Renamed())
 
 
-@found_by("Link", "test_a_peer_is_up_while_it_serves_and_down_after")
+@found_by("Link", "test_a_peer_is_up_while_it_serves_and_down_after", says="call inbound.down")
 class MissesDowns(FakeTransport):
     async def serve(self, inbound: Inbound) -> None:
         class Deaf:
@@ -432,7 +470,7 @@ class MissesDowns(FakeTransport):
         await super().serve(Deaf())
 
 
-@found_by("Link", "test_serving_ends_when_cancelled_and_may_begin_again")
+@found_by("Link", "test_serving_ends_when_cancelled_and_may_begin_again", says="on every call")
 class ServesOnce(FakeTransport):
     served = False
 
@@ -442,7 +480,7 @@ class ServesOnce(FakeTransport):
             await super().serve(inbound)
 
 
-@found_by("Link", "test_a_reload_that_changes_nothing_leaves_the_connection_up")
+@found_by("Link", "test_a_reload_that_changes_nothing_leaves_the_connection_up", says="prepare must change nothing")
 class ChangesBeforeItMay(FakeTransport):
     def prepare(self, box: BoxFacts) -> Callable[[], None]:
         self._far, far = None, self._far
@@ -463,6 +501,121 @@ class _Link(TransportContract):
     def ends(self) -> Ends:
         near, far = self.kind.pair("near", "far")
         return Ends(near, far, "near", "far")
+
+
+RECOVERS = "test_each_end_reaches_the_other_again_after_every_outage"
+DURING = "test_a_request_made_during_an_outage_has_a_true_outcome"
+OUTLASTED = "test_a_request_in_flight_has_an_unknown_outcome_if_an_outage_outlasts_it"
+ONCE = "test_a_request_in_flight_is_not_resent_after_an_outage"
+
+
+@found_by("Broker", f"{OUTLASTED}[near]", f"{OUTLASTED}[far]", f"{ONCE}[near-lost]", says="raise OutcomeUnknownError")
+class SaysNotSentWhenTheLinkDrops(Brokered):
+    def went_down(self):
+        super().went_down()
+        self.finish_all(NotSentError("the link dropped"))
+
+
+@found_by("Broker", f"{OUTLASTED}[near]", says="raised NotSentError")
+class SaysNotSentIfDownAtTheDeadline(Brokered):
+    async def request(self, node, request, deadline_s):
+        try:
+            return await super().request(node, request, deadline_s)
+        except OutcomeUnknownError:
+            if self.is_up:
+                raise
+        raise NotSentError("not connected")
+
+
+@found_by("Broker", DURING, says="client library's queue")
+class SaysNotSentOfAQueuedRequest(Brokered):
+    async def request(self, node, request, deadline_s):
+        if self.is_up:
+            return await super().request(node, request, deadline_s)
+        self.broker.kept.append((self.name, node, ("request", None, request)))
+        raise NotSentError("not connected")
+
+
+@found_by("Broker", f"{ONCE}[near-lost]", f"{ONCE}[far-late]", says="never resend")
+class ResendsAfterReconnecting(Brokered):
+    def came_up(self):
+        super().came_up()
+        for number, (request, _) in self.pending.items():
+            self.publish("request", number, request)
+
+
+@found_by("Broker", f"{ONCE}[near-lost]", says="never resend")
+class ResendsAfterADelay(Brokered):
+    def went_down(self):
+        async def resend():
+            await trio.sleep(15)
+            for number, (request, _) in self.pending.items():
+                self.publish("request", number, request)
+
+        super().went_down()
+        self.tasks.start_soon(resend)
+
+
+@found_by("Broker", f"{OUTLASTED}[far]", f"{ONCE}[far-lost]", says="redelivery")
+class TakesARedeliveredRequest(Brokered):
+    async def answer(self, number, request):
+        """The broker delivers a request again if its acknowledgement, which follows the answer, was lost."""
+        await super().answer(number, request)
+        if not self.broker.is_online(self.name):
+            self.broker.kept.append((self.peer, self.name, ("request", number, request)))
+
+
+@found_by("Broker", RECOVERS, says="requests from far still fail")
+class DeafAfterReconnecting(Brokered):
+    outages, survives = 0, 0
+
+    def went_down(self):
+        super().went_down()
+        self.outages += self.name == "near"
+
+    async def take(self, number, request):
+        if self.outages <= self.survives:
+            await super().take(number, request)
+
+
+@found_by("Broker", RECOVERS, says="serve must connect again")
+class ReconnectsOnlyOnce(DeafAfterReconnecting):
+    survives = 1
+
+
+@found_by("Broker", RECOVERS, says="call inbound.up again")
+class StaysReportedAsDown(Brokered):
+    def came_up(self):
+        super().came_up()
+        self.came_up = lambda: None
+
+
+@found_by("Broker", f"{ONCE}[near-lost]", says="other than its answer")
+class InventsAnAnswer(Brokered):
+    def went_down(self):
+        super().went_down()
+        self.finish_all(b"")
+
+
+@found_by("Broker", f"{ONCE}[near-lost]", says="raise NotSentError or OutcomeUnknownError instead")
+class LeaksItsLibrarysError(Brokered):
+    def went_down(self):
+        super().went_down()
+        self.finish_all(ConnectionResetError())
+
+
+@found_by("Broker", DURING, says="within deadline_s")
+class WaitsForTheLinkPastTheDeadline(Brokered):
+    async def request(self, node, request, deadline_s):
+        while not self.is_up:
+            await trio.sleep(0.1)
+        return await super().request(node, request, deadline_s)
+
+
+@found_by("Broker", DURING, says="Ends.outage must cut")
+class IsNeverCut(Brokered):
+    def publish(self, *message):
+        self.broker.clients[self.peer].send_nowait(message)
 
 
 @found_by("Waker", "test_it_keeps_nothing_of_a_session_that_it_cannot_tell")
@@ -614,10 +767,11 @@ class _Batch(FakeSchedulerContract):
 
 
 _SUITES = {"Lock": _Lock, "Delivery": _Delivery, "Link": _Link, "Waker": _Waker, "Kind": _Kind, "Batch": _Batch}
-NODES = []
-"""What pytest is to run, every one of which must fail."""
+_SUITES |= {"Broker": BrokeredContract, "OwnMail": _OwnMail}
+NODES = {}
+"""What pytest is to run, each with a part of the message with which it must fail."""
 for _suite, _pairs in BROKEN.items():
-    for _kind, _test in _pairs:
+    for _kind, _test, _says in _pairs:
         _name = f"Test{_kind.__name__}"
         globals()[_name] = type(_name, (_SUITES[_suite],), {"kind": _kind, "__module__": __name__})
-        NODES.append(f"{_name}::{_test}")
+        NODES[f"{_name}::{_test}"] = _says

@@ -1,12 +1,45 @@
-"""What `sotbus.testing` is to an author: fakes that need no pytest."""
+"""What `sotbus.testing` is to an author: fakes that need no pytest, and suites that say what they skip."""
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
 
+import pytest
+from support.installed import run
+
 from sotbus import testing
 from sotbus.plugin import protocols as contracts
+
+WITHOUT_OPTIONAL_FIELDS = """
+import pytest
+from sotbus.api import Destination
+from sotbus.testing import DeliveryContract, Ends, FakeDelivery, FakeTransport, Mailbox, TransportContract
+
+class TestTransport(TransportContract):
+    @pytest.fixture
+    async def ends(self):
+        return Ends(*FakeTransport.pair(), "near", "far")
+
+class TestDelivery(DeliveryContract):
+    @pytest.fixture
+    def delivery(self):
+        return FakeDelivery("ann.vm")
+
+    @pytest.fixture
+    def mailbox(self, delivery):
+        return Mailbox(Destination("ann.vm", "reader"), lambda: delivery.mailboxes.get("reader", []), delivery.blocked)
+"""
+
+
+@pytest.mark.slow
+def test_a_suite_passes_without_the_optional_fields_and_names_them_in_its_skips(tmp_path):
+    (tmp_path / "test_mine.py").write_text(WITHOUT_OPTIONAL_FIELDS)
+    done = run(tmp_path, "-m", "pytest", "-q", "-rs", cwd=tmp_path)
+    assert done.returncode == 0, done.stdout
+    skips = re.findall(r"^SKIPPED \[(\d+)\] \S+ needs (\S+),", done.stdout, re.MULTILINE)
+    assert sorted(skips) == [("1", "Mailbox.box"), ("8", "Ends.outage")], done.stdout
 
 
 def modules_after(code: str) -> set[str]:

@@ -7,13 +7,13 @@ import re
 from pathlib import Path
 
 import pytest
+from support.doc_examples import write_files
 from support.installed import install, run
 from support.paths import ROOT
 
 from sotbus import testing
 
 PAGE = (ROOT / "docs" / "write-a-plugin.md").read_text()
-FILE = re.compile(r"^### `([^`]+)`\n(?:(?!^#).)*?^```\w+\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 
 LOADED = """
 import json
@@ -27,21 +27,12 @@ print(json.dumps([plugins.loaded[1].described, plugins.loaded[1].hooks, [name fo
 """
 
 
-def written(folder: Path) -> list[str]:
-    """The page's files, in a folder."""
-    files = FILE.findall(PAGE)
-    for name, text in files:
-        (folder / name).parent.mkdir(parents=True, exist_ok=True)
-        (folder / name).write_text(text)
-    return [name for name, _ in files]
-
-
 @pytest.fixture(scope="module")
 def source(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The author's folder."""
     folder = tmp_path_factory.mktemp("author") / "sotbus-flag"
     folder.mkdir()
-    written(folder)
+    write_files(PAGE, folder)
     return folder
 
 
@@ -54,7 +45,7 @@ def target(source: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def test_the_page_has_as_many_files_as_it_says(tmp_path: Path) -> None:
-    assert written(tmp_path) == [
+    assert write_files(PAGE, tmp_path) == [
         "pyproject.toml",
         "sotbus_flag/__init__.py",
         "tests/test_contract.py",
@@ -77,7 +68,7 @@ def test_the_plugin_is_loaded_by_the_name_that_the_page_gives_it(target: Path, t
 def test_the_contract_suite_and_its_own_tests_pass(target: Path, source: Path) -> None:
     done = run(target, "-m", "pytest", "-p", "no:cacheprovider", "-W", "error", cwd=source)
     assert done.returncode == 0, done.stdout
-    assert re.search(r"\b29 passed in", done.stdout), done.stdout
+    assert re.search(r"\b37 passed in", done.stdout), done.stdout
 
 
 def test_the_page_names_every_suite_and_fake() -> None:

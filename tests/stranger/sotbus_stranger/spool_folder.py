@@ -104,8 +104,10 @@ class SpoolFolder:
 
     def take(self, peer: str) -> list[tuple[str, bytes]]:
         """A peer's new requests, each by its id, marked as taken before they are handed out."""
+        if not self.is_genuine(peer):
+            return []  # the marks stay, or its requests would be taken again later
         requests = []
-        standing = self._requests(peer) if self.is_genuine(peer) else set()
+        standing = self._requests(peer)
         handled = self._own(peer)
         for one in sorted(standing - handled.keys()):
             content = self.get(peer, f"{one}.request")

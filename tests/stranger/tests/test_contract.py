@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
@@ -32,10 +33,19 @@ class TestOfdLockManager(LockManagerContract):
 
 
 class TestSpool(TransportContract):
+    link_s = 2.0
+
     @pytest.fixture
     def ends(self, tmp_path: Path) -> Ends:
-        folder = str(tmp_path)
-        return Ends(Spool("near", Settings(folder, ("far",))), Spool("far", Settings(folder, ("near",))), "near", "far")
+        @asynccontextmanager
+        async def outage() -> AsyncIterator[None]:
+            """Nothing is read from a spool that others may write."""
+            tmp_path.chmod(0o770)
+            yield
+            tmp_path.chmod(0o700)
+
+        near, far = Spool("near", Settings(str(tmp_path), ("far",))), Spool("far", Settings(str(tmp_path), ("near",)))
+        return Ends(near, far, "near", "far", outage=outage)
 
 
 class TestBell(WakerContract):

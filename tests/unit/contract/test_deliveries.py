@@ -12,7 +12,17 @@ import pytest
 import trio
 import trio.testing
 
-from sotbus.api import Delivery, Destination, Filing, FilingFailed, FlockManager, FolderDelivery, NotHere, SotbusError
+from sotbus.api import (
+    BoxFacts,
+    Delivery,
+    Destination,
+    Filing,
+    FilingFailed,
+    FlockManager,
+    FolderDelivery,
+    NotHere,
+    SotbusError,
+)
 from sotbus.comm.folder import Folder
 from sotbus.comm.settings import Settings
 from sotbus.node.filing.batch import WriteTarget
@@ -33,7 +43,7 @@ class TestFolder(DeliveryContract):
     @pytest.fixture
     def delivery(self, folder: Folder) -> Delivery:
         manager = FlockManager("none@0123456789abcdef0123456789abcdef")
-        return FolderDelivery(folder, "vm", lambda: manager)
+        return FolderDelivery(folder, "ann.vm", lambda: manager)
 
     @pytest.fixture
     def mailbox(self, folder: Folder) -> Mailbox:
@@ -51,7 +61,25 @@ class TestFolder(DeliveryContract):
             with FlockManager("none@another").hold(folder.inbox_lock("reader"), True, 0.0):
                 yield
 
-        return Mailbox(Destination("vm", "reader"), read_back, blocked)
+        return Mailbox(Destination("ann.vm", "reader"), read_back, blocked, BoxFacts("vm", "ann", None, folder.root))
+
+
+class Archive:
+    """A delivery that keeps a copy of this node's mail."""
+
+    def __init__(self, folder):
+        self.folder, self.reaches, self.serve, self.copies = folder, folder.reaches, folder.serve, []
+
+    async def deliver(self, filing, deadline_s):
+        receipt = await self.folder.deliver(filing, deadline_s)
+        self.copies.append(filing)
+        return receipt
+
+
+class TestWrapper(TestFolder):
+    @pytest.fixture
+    def delivery(self, folder):
+        return Archive(FolderDelivery(folder, "ann.vm", lambda: FlockManager("none@here")))
 
 
 class TestOwnMailboxes(TestFolder):
@@ -67,13 +95,15 @@ class TestOwnMailboxes(TestFolder):
         async with trio.open_nursery() as nursery:
             await nursery.start(batched.run)
             NODE_WRITER.set((folder.root, batched.write))  # fixtures share the test's context
-            yield FolderDelivery(folder, "vm", lambda: manager)
+            yield FolderDelivery(folder, "ann.vm", lambda: manager)
             nursery.cancel_scope.cancel()
         store.close()
 
 
 def fake_mailbox(fake: FakeDelivery) -> Mailbox:
-    return Mailbox(Destination("vm", "reader"), lambda: fake.mailboxes.get("reader", []), fake.blocked)
+    """A mailbox on another node, which may be stored anywhere."""
+    here = BoxFacts("here", "ann", None, "/nowhere")
+    return Mailbox(Destination("vm", "reader"), lambda: fake.mailboxes.get("reader", []), fake.blocked, here)
 
 
 class TestFake(DeliveryContract):

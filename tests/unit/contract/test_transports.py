@@ -1,27 +1,64 @@
-"""The fake transport under its contract, by itself and behind its guard."""
+"""The fake transport under its contract, by itself and behind its guard, and other correct designs."""
 
 from __future__ import annotations
+
+from contextlib import asynccontextmanager
 
 import pytest
 import trio
 import trio.testing
+from support.memory_broker import Broker, Brokered, BrokeredContract
+from support.mock_time import InMockTime
 
 from sotbus.api import NotSentError, OutcomeUnknownError
 from sotbus.plugin.guards import GuardedTransport
 from sotbus.testing import Ends, FakeInbound, FakeTransport, TransportContract
 
 
-class TestFake(TransportContract):
+class TestFake(InMockTime, TransportContract):
     @pytest.fixture
     def ends(self) -> Ends:
-        return Ends(*FakeTransport.pair("near", "far"), "near", "far")
+        near, far = FakeTransport.pair("near", "far")
+        return Ends(near, far, "near", "far", outage=near.outage)
 
 
-class TestGuarded(TransportContract):
+class TestGuarded(InMockTime, TransportContract):
     @pytest.fixture
     def ends(self) -> Ends:
-        near, far = (GuardedTransport(f"plugin {end.name!r}", end, print) for end in FakeTransport.pair("a", "b"))
-        return Ends(near, far, "a", "b")
+        fakes = FakeTransport.pair("a", "b")
+        near, far = (GuardedTransport(f"plugin {end.name!r}", end, print) for end in fakes)
+        return Ends(near, far, "a", "b", outage=fakes[1].outage)
+
+
+class TestBrokerThatLosesMessages(BrokeredContract):
+    pass
+
+
+class TestBrokerThatKeepsMessages(BrokeredContract):
+    keeps = True
+
+
+class OneRequestAtATime(Brokered):
+    async def take(self, number, request):
+        await self.answer(number, request)
+
+
+class TestOneRequestAtATime(BrokeredContract):
+    kind = OneRequestAtATime
+
+
+class TestOutageThatNoEndNotices(InMockTime, TransportContract):
+    @pytest.fixture
+    def ends(self):
+        @asynccontextmanager
+        async def outage():
+            broker.cut = {"near", "far"}
+            yield
+            broker.cut = set()
+            broker.announce()
+
+        broker = Broker(keeps=True)
+        return Ends(Brokered(broker, "near", "far"), Brokered(broker, "far", "near"), "near", "far", outage=outage)
 
 
 class LearnsLate(FakeTransport):
@@ -47,14 +84,12 @@ class LearnsLate(FakeTransport):
 
 
 @pytest.mark.parametrize("late", ["near", "far"])
-class TestOneEndLearnsLate(TransportContract):
-    quick_s = 0.1
-
+class TestOneEndLearnsLate(InMockTime, TransportContract):
     @pytest.fixture
     def ends(self, late) -> Ends:
         near, far = ((LearnsLate if name == late else FakeTransport)(name) for name in ("near", "far"))
         near._far, far._far = far, near
-        return Ends(near, far, "near", "far")
+        return Ends(near, far, "near", "far", outage=near.outage)
 
 
 @pytest.fixture

@@ -6,6 +6,7 @@ from dataclasses import replace
 import pytest
 import trio
 import trio.testing
+from support.mock_time import InMockTime
 
 from sotbus.api import BoxFacts, DialError, NotSentError, OutcomeUnknownError, Peer, StreamSettings, StreamTransport
 from sotbus.testing import Ends, FakeInbound, TransportContract
@@ -52,14 +53,21 @@ class Memory(StreamTransport):
         return peer
 
 
-class TestContract(TransportContract):
-    quick_s = 0.1
-
+class TestContract(InMockTime, TransportContract):
     @pytest.fixture
     def ends(self):
-        box = replace(NEAR, settings=StreamSettings(reconnect_min_s=0.01))
-        far = Memory(FAR)
-        return Ends(Memory(box, far), far, NEAR.name, FAR.name, box)
+        """The outage is silent: only the missing heartbeats show it."""
+
+        @asynccontextmanager
+        async def outage():
+            near.cut()
+            near.failures = [OSError("no route to host")] * 1000
+            yield
+            near.failures = []
+
+        timing = StreamSettings(heartbeat_s=1, dead_after_s=5, reconnect_min_s=0.01, reconnect_max_s=2)
+        near = Memory(replace(NEAR, settings=timing), far := Memory(FAR))
+        return Ends(near, far, NEAR.name, FAR.name, near.box, outage)
 
 
 @asynccontextmanager

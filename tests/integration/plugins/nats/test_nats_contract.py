@@ -1,11 +1,14 @@
 """The NATS transport under the transports' contract, between a host and a pod on two servers of a cluster."""
 
+from contextlib import asynccontextmanager
+from dataclasses import replace
+
 import pytest
 from sotbus_nats.transport import NatsTransport
 from support.nats_cluster import Cluster, peer
 
 from sotbus.api import BoxFacts
-from sotbus.testing import Ends, TransportContract
+from sotbus.testing import Ends, TcpRelay, TransportContract
 
 NEAR, FAR = peer("ann.near"), peer("runner.ci", pod=True)
 
@@ -20,9 +23,17 @@ class TestNats(TransportContract):
     link_s = 30.0
 
     @pytest.fixture
-    def ends(self, cluster):
-        near, far = (
-            NatsTransport(cluster.settings(own.address, servers=[server], heartbeat_s=0.2, dead_after_s=30.0), [other])
-            for own, other, server in zip((NEAR, FAR), (FAR, NEAR), cluster.servers, strict=False)
-        )
-        return Ends(near, far, NEAR.name, FAR.name, BoxFacts("near", "ann", None, "/comm", peers=(FAR,)))
+    async def ends(self, cluster, nursery):
+        relays = [TcpRelay(cluster.host, server.port) for server in cluster.servers[:2]]
+        transports = []
+        for own, other, relay in zip((NEAR, FAR), (FAR, NEAR), relays, strict=True):
+            await nursery.start(relay.run)
+            settings = cluster.settings(own.address, heartbeat_s=0.2, dead_after_s=30.0)
+            transports.append(NatsTransport(replace(settings, servers=(f"tls://127.0.0.1:{relay.port}",)), [other]))
+
+        @asynccontextmanager
+        async def outage():
+            async with relays[0].outage(), relays[1].outage():
+                yield
+
+        return Ends(*transports, NEAR.name, FAR.name, BoxFacts("near", "ann", None, "/comm", peers=(FAR,)), outage)

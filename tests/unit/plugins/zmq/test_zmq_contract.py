@@ -1,12 +1,9 @@
 """The ZeroMQ transport under the transports' contract: who dials makes no difference."""
 
-from __future__ import annotations
-
-from collections.abc import Iterator
-from pathlib import Path
+from contextlib import asynccontextmanager
 
 import pytest
-from support.zmq_ends import Node, reserved
+from support.zmq_ends import Node, proxied, reserved
 
 from sotbus.api import BoxFacts
 from sotbus.config.key_file import create
@@ -15,12 +12,24 @@ from sotbus.testing import Ends, TransportContract
 
 class TestZmq(TransportContract):
     @pytest.fixture(params=[(False, True), (True, False), (True, True)], ids=["near dials", "far dials", "both dial"])
-    def ends(self, tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Ends]:
-        """Two ends, each of which is dialled where it listens; the near one's box as a reload tells it."""
-        near_listens, far_listens = request.param
+    def listens(self, request):
+        return request.param
+
+    @pytest.fixture
+    async def ends(self, tmp_path, listens):
+        """Two ends, each of which is dialled through a relay if it listens; the near one's box as a reload tells it."""
         with reserved() as one, reserved() as other:
-            near = Node("ann", "near", listens=one if near_listens else None)
-            far = Node("ann", "far", listens=other if far_listens else None)
-            create(f"{tmp_path}/near.key", lambda: near.key)
-            box = BoxFacts("near", "ann", None, "/comm", peers=(far.peer(),), key_file=f"{tmp_path}/near.key")
-            yield Ends(near.to(far.peer()), far.to(near.peer()), near.name, far.name, box)
+            async with proxied(one) as to_near, proxied(other) as to_far:
+
+                @asynccontextmanager
+                async def outage():
+                    async with to_near.outage(), to_far.outage():
+                        yield
+
+                near = Node("ann", "near", listens=one if listens[0] else None)
+                far = Node("ann", "far", listens=other if listens[1] else None)
+                near_peer = near.peer(address=near.listens and to_near.address)
+                far_peer = far.peer(address=far.listens and to_far.address)
+                create(f"{tmp_path}/near.key", lambda: near.key)
+                box = BoxFacts("near", "ann", None, "/comm", peers=(far_peer,), key_file=f"{tmp_path}/near.key")
+                yield Ends(near.to(far_peer), far.to(near_peer), near.name, far.name, box, outage)
