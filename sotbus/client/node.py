@@ -22,7 +22,7 @@ from sotbus.client.connection import (
 )
 from sotbus.client.connection import RESTART_HINT as RESTART_HINT
 from sotbus.errors import BadRequest, NeedsNode, Refused, SotbusError
-from sotbus.machine.runtime_folder import find_node_sockets, is_sotd_socket, lock_path, socket_path
+from sotbus.machine.runtime_folder import find_node_sockets, lock_path, socket_path
 from sotbus.wire.frame_lines import PROTOCOLS
 from sotbus.wire.message import shown, to_valid_unicode
 
@@ -36,6 +36,15 @@ if TYPE_CHECKING:
 
 SOCKET = "SOT_SOCKET"
 RELAY_ENDPOINT = "SOT_RELAY_ENDPOINT"
+
+
+def is_sotd_socket(endpoint: str) -> bool:
+    """Check whether a socket lies where a ``sotd`` of any label keeps its own.
+
+    A ``sotd`` sets ``$SOT_SOCKET`` to that socket in each of its rows, which says nothing about where the node is.
+    """
+    parent, name = os.path.split(os.path.dirname(endpoint))
+    return name == "sessions" and os.path.basename(parent) in ("sot", f"sot-{os.geteuid()}")
 
 
 class NodeClient:

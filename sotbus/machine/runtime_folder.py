@@ -101,15 +101,6 @@ def sotd_socket_path(environ: Mapping[str, str]) -> str:
     return f"{TMP}/sot-{uid}/sessions/sot.sock"
 
 
-def is_sotd_socket(endpoint: str) -> bool:
-    """Check whether a socket lies where a ``sotd`` of any label keeps its own.
-
-    A ``sotd`` sets ``$SOT_SOCKET`` to that socket in each of its rows, which says nothing about where the node is.
-    """
-    parent, name = os.path.split(os.path.dirname(endpoint))
-    return name == "sessions" and os.path.basename(parent) in ("sot", f"sot-{os.geteuid()}")
-
-
 def find_node_sockets(environ: Mapping[str, str], comm_home: str) -> Iterator[str]:
     """Yield the socket paths of the nodes that serve the mail folder ``comm_home``.
 

@@ -46,15 +46,6 @@ SPAWNING = "spawning"
 PROCESS_FIELDS = ("conversation", "pid", "pidns", "shared_pid", "shared_start", "start")
 """The fields that describe the session's process."""
 
-OWN_FIELDS = frozenset(("harness", "instance", "slot", *PROCESS_FIELDS))
-"""The fields that only sotbus writes."""
-
-ROW_PREFIX, ROW_DIGITS = "ws-", 12
-"""The form of the workspace IDs that a node of any release gives: this prefix, and so many hex digits.
-
-sot-comm's daemon puts the row's name and another dash after the same prefix.
-"""
-
 MAX_TICK_DIGITS = 20
 """Maximum number of digits in a process's start time, which is a 64-bit count of clock ticks.
 
@@ -152,27 +143,6 @@ class Entry:
         sotbus writes this ``slot`` field; other sot-comm programs do not.
         """
         return "slot" in self.fields
-
-    @property
-    def is_foreign_row(self) -> bool:
-        """Whether the entry is of another daemon's row: it has a workspace ID that no sotbus node gave.
-
-        An entry without any field of sotbus is so, whatever the form of its ID.
-        """
-        row = self.workspace_id
-        return bool(row) and (not is_node_row(row) or OWN_FIELDS.isdisjoint(self.fields))
-
-    def is_closed_to(self, row: str) -> bool:
-        """Check whether the entry is of another daemon's row, and a session with the workspace ID ``row`` is outside.
-
-        Such a session must not use the handle. While the entry is live, it must not take or remove it either: a row
-        keeps its handle when its agent exits, so no process proves that the handle is free.
-        """
-        return self.workspace_id != row and self.is_foreign_row
-
-    def describe_row(self) -> str:
-        """Format another daemon's row for an error message."""
-        return f"another daemon's row ({shown(self.workspace_id)[:64]} on {shown(self.host)[:64] or '?'})"
 
     @property
     def is_spawning(self) -> bool:
@@ -311,12 +281,6 @@ class Entry:
         if process is not None and self.process is not None and (conversation is not None or not self.is_conversation):
             return self.process.matches(process) and conversation in (None, self.conversation)
         return False if instance and self.instance else None
-
-
-def is_node_row(row: str) -> bool:
-    """Check whether a workspace ID has the form that a sotbus node gives."""
-    digits = row[len(ROW_PREFIX) :]
-    return row.startswith(ROW_PREFIX) and len(digits) == ROW_DIGITS and not digits.strip("0123456789abcdef")
 
 
 def is_live(last_seen: object, now_s: float | None = None) -> bool:

@@ -17,13 +17,7 @@ from sotbus.comm.folder import make_folders
 from sotbus.errors import ConfigError, NeedsNode, SotbusError
 from sotbus.files import open_regular, read_to_end
 from sotbus.machine import NO_NODE, harnesses, system
-from sotbus.machine.runtime_folder import (
-    find_node_sockets,
-    find_own_lock_sockets,
-    is_sotd_socket,
-    make_private_folder,
-    runtime_folder,
-)
+from sotbus.machine.runtime_folder import find_node_sockets, find_own_lock_sockets, make_private_folder, runtime_folder
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -414,6 +408,8 @@ def serves(launch: Mapping[str, Any], client: Client, config: str) -> bool:
     Both must use the same config file and comm folder, and the client must not set ``$SOT_SOCKET``, except to a
     ``sotd``.
     """
+    from sotbus.client.node import is_sotd_socket
+
     environ, real = launch["environ"], os.path.realpath
     return bool(
         real(config) == real(environ["SOTBUS_CONFIG"])

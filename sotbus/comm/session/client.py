@@ -11,7 +11,7 @@ import time
 from sotbus.comm.context import Context, on_first_use
 from sotbus.comm.session import self_file
 from sotbus.comm.session.self_file import SelfFile
-from sotbus.comm.session.session import Project, Session, project_here, session_here
+from sotbus.comm.session.session import Project, Session, describe_row, project_here, session_here
 from sotbus.comm.settings import NO_TOPOLOGY
 from sotbus.errors import FolderError, NotJoined, RegistryUnreadable, SotbusError
 from sotbus.files import is_there
@@ -266,7 +266,7 @@ class Client(Context):
             if entry is not None and session.is_outside(entry):
                 raise NotJoined(
                     f"Not joined: @{shared.handle}, the handle last joined on this machine, belongs to "
-                    f"{entry.describe_row()}",
+                    f"{describe_row(entry)}",
                     hint="run 'sotbus join' to take another handle",
                 )
             if entry is not None and session.may_adopt(entry):
@@ -297,7 +297,7 @@ class Client(Context):
         """Check that the handle was not taken by another project, a live session on this box or a foreign row."""
         if entry is not None and self.session.is_outside(entry):
             raise NotJoined(
-                f"@{identity.handle} belongs to {entry.describe_row()}, so this session cannot use it",
+                f"@{identity.handle} belongs to {describe_row(entry)}, so this session cannot use it",
                 hint="run 'sotbus join' to take a handle for this session",
             )
         root = entry.root if entry else ""

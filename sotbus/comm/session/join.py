@@ -24,6 +24,7 @@ from sotbus.comm.session.record import (
     previous_handle,
 )
 from sotbus.comm.session.self_file import SelfFile
+from sotbus.comm.session.session import describe_row
 from sotbus.errors import (
     FilingFailed,
     FolderError,
@@ -101,7 +102,7 @@ def choose_handle(
             entry = Entry.find_or_empty(agents, wanted)
             holder = f"another live session on this box ({entry.describe_process()}, in {shown(entry.root)})"
             raise SlotTaken(
-                f"@{wanted} is held by {holder if entry.may_be_alive(session) else entry.describe_row()}; nothing was "
+                f"@{wanted} is held by {holder if entry.may_be_alive(session) else describe_row(entry)}; nothing was "
                 "written",
                 hint="choose another name, or take this one with --repin",
             )
@@ -551,7 +552,7 @@ def leave(
         client.session.check_not_barred(handle, entry)
         if identity is None and not repin and client.session.is_kept_from(entry) and not superseded(agents, handle):
             raise SlotTaken(
-                f"@{shown(handle)} is held by {entry.describe_row()}; nothing was removed",
+                f"@{shown(handle)} is held by {describe_row(entry)}; nothing was removed",
                 hint="end that row with the program that started it, or add --repin to remove the entry anyway",
             )
         if identity is not None and (

@@ -53,6 +53,15 @@ SHARED_PID = "SOTBUS_SHARED_PID"
 It is needed for agent programs in which only some processes run several.
 """
 
+ROW_PREFIX, ROW_DIGITS = "ws-", 12
+"""The form of the workspace IDs that a node of any release gives: this prefix, and so many hex digits.
+
+sot-comm's daemon puts the row's name and another dash after the same prefix.
+"""
+
+OWN_FIELDS = frozenset(("harness", "instance", "slot", "conversation", "pid", "shared_pid"))
+"""Fields of a registry entry that only sotbus writes. Each of its other fields comes with one of these."""
+
 
 class Project:
     """The project that a process works in: the enclosing git checkout, or else the process's working directory.
@@ -132,6 +141,34 @@ def namespace_mark(pidns: str) -> str:
     Two containers that start together give their agents the same pid and the same start time.
     """
     return "" if pidns in ("", INITIAL_PID_NAMESPACE) else f"ns{pidns}"
+
+
+# These three are no methods of Entry, because an idle MCP server of 0.3.0 imports this module beside its own Entry.
+
+
+def is_foreign_row(entry: Entry) -> bool:
+    """Check whether a registry entry is of another daemon's row: it has a workspace ID that no sotbus node gave.
+
+    An entry without any field of sotbus is so, whatever the form of its ID.
+    """
+    row = entry.workspace_id
+    digits = row[len(ROW_PREFIX) :]
+    has_our_form = row.startswith(ROW_PREFIX) and len(digits) == ROW_DIGITS and not digits.strip("0123456789abcdef")
+    return bool(row) and (not has_our_form or OWN_FIELDS.isdisjoint(entry.fields))
+
+
+def is_closed_to(entry: Entry, row: str) -> bool:
+    """Check whether an entry is of another daemon's row, and a session with the workspace ID ``row`` is outside it.
+
+    Such a session must not use the handle. While the entry is live, it must not take or remove it either: a row keeps
+    its handle when its agent exits, so no process proves that the handle is free.
+    """
+    return entry.workspace_id != row and is_foreign_row(entry)
+
+
+def describe_row(entry: Entry) -> str:
+    """Format another daemon's row for an error message."""
+    return f"another daemon's row ({shown(entry.workspace_id)[:64]} on {shown(entry.host)[:64] or '?'})"
 
 
 class Session:
@@ -328,7 +365,7 @@ class Session:
 
     def is_outside(self, entry: Entry | None) -> bool:
         """Check whether a registry entry is of another daemon's row, live or not, that this session is not in."""
-        return entry is not None and entry.is_closed_to(self.row) and not self.recorded_by(entry)
+        return entry is not None and is_closed_to(entry, self.row) and not self.recorded_by(entry)
 
     def is_kept_from(self, entry: Entry | None) -> bool:
         """Check whether this session is outside an entry's row, and the entry is live.

@@ -21,6 +21,7 @@ from sotbus.comm.session.join import check_spelling, other_spelling, remove_expi
 from sotbus.comm.session.outbox import Outbox
 from sotbus.comm.session.register import register_session
 from sotbus.comm.session.self_file import SelfFile
+from sotbus.comm.session.session import describe_row
 from sotbus.errors import GateRefused, NeedsNode, NotHere, NotJoined, SlotTaken, SotbusError
 from sotbus.wire import message
 from sotbus.wire.message import stamp
@@ -75,7 +76,7 @@ class Spawn:
                 del agents[handle]
             if name is not None and client.session.is_kept_from(held := Entry.find_or_empty(agents, name)):
                 raise SlotTaken(
-                    f"@{name} is held by {held.describe_row()}; nothing was started", hint="choose another name"
+                    f"@{name} is held by {describe_row(held)}; nothing was started", hint="choose another name"
                 )
             if name is not None and name in agents:
                 raise SlotTaken(

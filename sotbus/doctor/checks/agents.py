@@ -12,6 +12,7 @@ from sotbus.comm.session.autostart import refusal
 from sotbus.comm.session.budget import PAUSE_REASONS, how_to_resume
 from sotbus.comm.session.client import Client
 from sotbus.comm.session.record import Record, Records
+from sotbus.comm.session.session import describe_row, is_closed_to
 from sotbus.comm.session.unprompted import unprompted
 from sotbus.comm.settings import Settings
 from sotbus.doctor.check import Check, NotChecked, fault, ok, some, warning
@@ -160,8 +161,8 @@ def _record_problems(place: Place, record: Record, rows: Mapping[str, object]) -
             f"the node does not know {name}",
             f"see {place.folder.state}/hooks.log, then run 'sotbus join' in that session",
         )
-    elif not entry.has_slot and entry.is_closed_to(record.row) and entry.instance != record.instance:
-        yield f"{record.instance} has lost {name} to {entry.describe_row()}", "run 'sotbus join' in that session"
+    elif not entry.has_slot and is_closed_to(entry, record.row) and entry.instance != record.instance:
+        yield f"{record.instance} has lost {name} to {describe_row(entry)}", "run 'sotbus join' in that session"
     elif entry.instance not in ("", record.instance) and entry.own_pid != record.pid:
         yield f"{record.instance} has lost {name} to another session", "run 'sotbus join' in that session"
 

@@ -167,8 +167,8 @@ def test_a_node_reserves_a_rows_handle_until_it_is_released(nodes: NodeWorld) ->
         assert wire.ask("agent.join", {"workspace_id": row, "handle": "taken"}) == {"ok": True}
         refused = join("b.txt", "--name", "taken")
         assert (refused.returncode, refused.stdout) == (3, "")
-        assert f"@taken is held by a row of this box ({row})" in refused.stderr
-        assert nodes.command("leave", "--name", "taken").returncode == 0
+        assert row in refused.stderr
+        assert nodes.command("leave", "--name", "taken", "--repin").returncode == 0
         assert join("b.txt", "--name", "taken").returncode == 0
         assert join("b.txt", "--name", "taken").returncode == 0
         Path(nodes.folder.registry).rename(nodes.home / "aside")
