@@ -1,5 +1,6 @@
 """The plugin hook specifications. Each hook is a synchronous factory; the object that it returns does the work.
 
+Checks such as ``sotbus serve --check`` call the node's hooks too, so a hook only builds its object.
 Hooks and their arguments are stable across releases. Each is documented with an example in ``docs/plugins.md``.
 """
 
@@ -113,7 +114,7 @@ def sotbus_server_config(box: BoxFacts, server: str, folder: str) -> str | None:
 def sotbus_delivery(box: BoxFacts) -> Delivery | None:
     """Return the plugin's :class:`Delivery`, which gets messages to mailboxes, or None.
 
-    Called once at node start, and by ``sotbus serve --check``.
+    Called at node start.
 
     :param box: facts about this box, including the plugin's settings.
     """
@@ -121,7 +122,7 @@ def sotbus_delivery(box: BoxFacts) -> Delivery | None:
 
 @hookspec
 def sotbus_wake(box: BoxFacts) -> Waker | None:
-    """Return a waker, which notifies idle sessions of mail, or None. Called once at node start.
+    """Return a waker, which notifies idle sessions of mail, or None. Called at node start.
 
     :param box: facts about this box, including the plugin's settings.
     """
@@ -131,7 +132,7 @@ def sotbus_wake(box: BoxFacts) -> Waker | None:
 def sotbus_scheduler(settings: object) -> Scheduler | None:
     """Return the plugin's :class:`Scheduler`, the adapter for a batch system, or None.
 
-    Called once at node start, and by ``sotbus run``, ``sotbus jobs cancel`` and ``sotbus setup``. It must not fail if
+    Called at node start, and by ``sotbus run``, ``sotbus jobs cancel`` and ``sotbus setup``. It must not fail if
     the batch system is absent.
 
     :param settings: the plugin's own settings; None if ``sotbus setup`` asks before a required one is set.

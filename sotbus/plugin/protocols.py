@@ -342,7 +342,7 @@ class Delivery(Protocol):
     async def deliver(self, filing: Filing, deadline_s: float) -> Receipt:
         """Store one message in its mailbox, and return only once it is on disk at the destination.
 
-        :param deadline_s: the timeout, in seconds.
+        :param deadline_s: the timeout, in seconds from the call.
 
         *Errors*: a :class:`SotbusError` means not filed, unless its ``outcome_unknown`` is set. Any other exception, or
         a result that is not a :class:`Receipt`, leaves the outcome unknown.

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import inspect
-import json
 import os
 import re
 import types
@@ -19,14 +18,12 @@ from support.plugin_settings import settings_of
 from sotbus import api
 from sotbus.api import (
     BoxFacts,
-    Destination,
     Harness,
     LinkDelivery,
     LockManager,
     Mount,
     Screen,
     Waker,
-    hookimpl,
 )
 from sotbus.errors import ConfigError, SotbusError
 from sotbus.machine import mounts
@@ -207,26 +204,15 @@ class TestTheExampleOfALockManager(LockManagerContract):
         return made
 
 
-async def test_the_example_of_a_delivery_files_and_logs(world):
-    world.folder.ensure()
-    plugins, box = asked("sotbus_delivery", world.home)
-    [(_, delivery)] = plugins.deliveries(box)
-    assert delivery.reaches(Destination(box.name, "b"))
-    await delivery.deliver(api.Filing("a", "b", "repo", "hello"), 30)
-    assert json.loads(world.inbox("b").read_text())["msg"] == "hello"
-    assert (world.home / "audit.log").read_text() == "a -> b\n"
-
-
 def test_the_example_of_a_transport_makes_a_delivery_over_it(tmp_path: Path) -> None:
-    module = types.ModuleType("example_of_a_transport")
+    module = example("sotbus_delivery")
     made: list[FakeTransport] = []
 
     def pigeons(name: str, peers: object, settings: object) -> FakeTransport:
         made.append(FakeTransport(name))
         return made[-1]
 
-    vars(module).update(hookimpl=hookimpl, LinkDelivery=LinkDelivery, Pigeons=pigeons)
-    exec(code(sections(PAGE)["Transport"]), vars(module))
+    vars(module).update(Pigeons=pigeons)
     plugins = Plugins(lambda error: pytest.fail(str(error)))
     plugins.add("pigeons", module)
     [(_, delivery)] = plugins.deliveries(BoxFacts("vm", "user", None, str(tmp_path)))

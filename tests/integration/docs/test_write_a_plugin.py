@@ -51,10 +51,12 @@ def test_the_page_has_as_many_files_as_it_says(tmp_path: Path) -> None:
         "tests/test_contract.py",
         "sotbus_flag/unix.py",
         "tests/test_unix.py",
+        "sotbus_flag/archive.py",
+        "tests/test_archive.py",
     ]
     assert len((tmp_path / "sotbus_flag/unix.py").read_text().splitlines()) < 80
     assert "Three files:" in PAGE
-    assert PAGE.count("```") == 2 * 5
+    assert PAGE.count("```") == 2 * 7
 
 
 def test_the_plugin_is_loaded_by_the_name_that_the_page_gives_it(target: Path, tmp_path: Path) -> None:
@@ -68,7 +70,7 @@ def test_the_plugin_is_loaded_by_the_name_that_the_page_gives_it(target: Path, t
 def test_the_contract_suite_and_its_own_tests_pass(target: Path, source: Path) -> None:
     done = run(target, "-m", "pytest", "-p", "no:cacheprovider", "-W", "error", cwd=source)
     assert done.returncode == 0, done.stdout
-    assert re.search(r"\b37 passed in", done.stdout), done.stdout
+    assert re.search(r"\b58 passed in", done.stdout), done.stdout
 
 
 def test_the_page_names_every_suite_and_fake() -> None:
