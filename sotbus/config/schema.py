@@ -5,7 +5,7 @@ This module is imported only if the file has a key, so that a command without se
 
 from __future__ import annotations
 
-from sotbus.config.table import TableReader, nearest, plugin_header, quoted, shown, similar_name
+from sotbus.config.table import TableReader, nearest, plugin_header, quoted, shown
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -109,6 +109,7 @@ def _plugin_tables(document: Mapping[str, Any], plugins: Sequence[str] | None, r
 
 def _misspelling(name: str, plugins: Sequence[str]) -> str:
     """Return the entry of ``plugins`` that misspells a table's name, or ``""`` if the list is not at fault."""
+    from sotbus.config.table import similar_name  # a process from before an upgrade may have an older module
     from sotbus.machine.installation import installed_plugins
 
     if not similar_name(name, plugins):  # saves a slow search of the installed packages
@@ -118,5 +119,7 @@ def _misspelling(name: str, plugins: Sequence[str]) -> str:
 
 
 def _remedy(name: str, plugins: Sequence[str]) -> str:
+    from sotbus.config.table import similar_name
+
     similar = similar_name(name, plugins)
     return f"; did you mean {similar!r}?" if similar else "; add it there, or delete the table"
