@@ -74,6 +74,7 @@ class Setup:
 
     def deliveries(self) -> dict[str, Delivery]:
         """Create the plugins' deliveries, by name. *Errors*: SotbusError if one of the ``NEEDED_HOOKS`` fails."""
+        self._try_link_hooks()
         found = dict(self.plugins.deliveries(self.facts()))
         for fault in self.faults.current(*NEEDED_HOOKS):
             raise fault.error()
@@ -82,12 +83,15 @@ class Setup:
     def try_hooks(self) -> None:
         """Call the hooks of a node's start, except ``sotbus_delivery``, so that ``faults`` has their failures."""
         plugins = self.plugins
-        plugins.addresses(self.box.declared_host)
-        plugins.link_methods()
+        self._try_link_hooks()
         plugins.variables()
         plugins.harnesses()
         plugins.schedulers()
         plugins.wakers(self.facts())
+
+    def _try_link_hooks(self) -> None:
+        self.plugins.addresses(self.box.declared_host)
+        self.plugins.link_methods()
 
     def facts(self, peers: tuple[Peer, ...] | None = None) -> BoxFacts:
         """Build the description of this box that is passed to plugin hooks."""

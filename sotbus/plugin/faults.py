@@ -11,7 +11,7 @@ import math
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass, field, replace
 from functools import partial
 from types import FrameType
@@ -132,6 +132,15 @@ class Call(NamedTuple):
     frames: Stack
 
 
+@contextmanager
+def _listed(calls: dict[object, Call], call: Call) -> Iterator[None]:
+    calls[key := object()] = call
+    try:
+        yield
+    finally:
+        del calls[key]
+
+
 class PluginFaults:
     """The faults of one process's plugins, by plugin and method. Any thread may use it.
 
@@ -227,20 +236,14 @@ class PluginFaults:
         for status in self.statuses():
             log(status)
 
-    @contextmanager
     def watching(
         self, plugin: str, method: str, owner: object, limit_s: float, frames: Stack | None = None
-    ) -> Iterator[None]:
+    ) -> AbstractContextManager[None]:
         """List a third-party plugin's call in ``calls`` during the block. An async one must pass its ``frames``."""
-        if (calls := self.calls) is None or plugin not in self.third_party:
-            yield
-            return
-        key, frames = object(), frames or partial(locations.thread_frames, threading.get_ident())
-        calls[key] = Call(plugin, method, owner, limit_s, self.clock(), frames)
-        try:
-            yield
-        finally:
-            del calls[key]
+        if self.calls is None or plugin not in self.third_party:
+            return nullcontext()
+        frames = frames or partial(locations.thread_frames, threading.get_ident())
+        return _listed(self.calls, Call(plugin, method, owner, limit_s, self.clock(), frames))
 
     def blame(self, frames: locations.Frames, problem: str, hint: str = "") -> Fault | None:
         """Return a fault of the third-party plugin in whose code a stack ends, or None if it ends in none."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 import dataclasses
 import inspect
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Set
+from functools import cached_property
 from typing import Any
 
 import pluggy
@@ -46,6 +47,13 @@ LOCK_MANAGER_HOOK = "sotbus_lock_manager"
 FILE_SYSTEMS_HOOK = "sotbus_file_systems"
 SETTINGS_HOOK = "sotbus_settings"
 
+PROTOCOLS = {
+    LOCK_MANAGER_HOOK: "LockManager",
+    "sotbus_wake": "Waker",
+    "sotbus_scheduler": "Scheduler",
+    "sotbus_harness": "Harness",
+}
+
 REQUIRED = {
     "LockManager": ("identity", "hold"),
     "Delivery": ("reaches", "deliver"),
@@ -67,7 +75,7 @@ class Loaded:
     module: str
     hooks: tuple[str, ...]
 
-    @property
+    @cached_property
     def described(self) -> str:
         """The plugin's name and distribution, for error messages."""
         return f"plugin {self.name!r} ({self.distribution} {self.version})"
@@ -88,6 +96,7 @@ class Plugins:
         self.faults = PluginFaults.behind(report)
         self.settings = dict(settings or {})
         self.loaded: list[Loaded] = []
+        self._claimed: set[tuple[str, type]] = set()
         self.ignored: list[Problem] = []
         self._callers: dict[tuple[str, str], pluggy.HookCaller] = {}
         self._borrowed_types: dict[str, type] = {}
@@ -257,7 +266,8 @@ class Plugins:
         self._claim(loaded, plugin)
 
     def _claim(self, plugin: Loaded, owner: object) -> None:
-        if plugin.distribution != hookspecs.PROJECT:
+        if plugin.distribution != hookspecs.PROJECT and (plugin.name, type(owner)) not in self._claimed:
+            self._claimed.add((plugin.name, type(owner)))
             self.faults.claim(plugin.described, locations.package_of(owner), type(owner).__name__)
 
     def settings_types(self) -> dict[str, type]:
@@ -432,6 +442,8 @@ class Plugins:
 
         The copy has that plugin's settings, and omits the peers that other plugins connect to.
         """
+        if not box.peers:
+            return dataclasses.replace(box, settings=self.settings.get(name))
         own, method = self.addresses(box.host).get(name), self.link_methods().get(name)
 
         def is_for_it(peer: Peer) -> bool:
@@ -528,16 +540,10 @@ def _mistake(hook: str, answer: object) -> str:
     """Describe a hook's result if it is the wrong kind of thing, and otherwise return ``""``."""
     if hook == "sotbus_delivery":
         return _delivery_mistake(answer)
-    if hook == "sotbus_wake" and not _lacks(answer, "notify"):  # it may only notify
-        return ""
-    protocols = {
-        LOCK_MANAGER_HOOK: "LockManager",
-        "sotbus_wake": "Waker",
-        "sotbus_scheduler": "Scheduler",
-        "sotbus_harness": "Harness",
-    }
-    if hook in protocols:
-        return _protocol_mistake(answer, protocols[hook])
+    if hook in PROTOCOLS:
+        mistake = _protocol_mistake(answer, PROTOCOLS[hook])
+        only_notifies = mistake and hook == "sotbus_wake" and _lacks(answer, "wake") and not _lacks(answer, "notify")
+        return "" if only_notifies else mistake
     if hook == "sotbus_settings" and not (isinstance(answer, type) and dataclasses.is_dataclass(answer)):
         return f"{kind_of(answer)}, not a class that is a dataclass"
     if hook == "sotbus_environment" and not (
