@@ -62,6 +62,8 @@ class Relay:
         if relay is None or (is_listed and determine_role(client.folder, client.box, client.topology) != GUEST):
             return None
         if (status := _own_status(client)) is not None:
+            if status.socket == relay.endpoint.removeprefix("unix:"):  # the node has taken that daemon's place
+                return None
             roles = [link.role for link in status.links]
         elif is_listed or (client.environ.get(SOCKET) and not relay.is_named):
             return None  # the box's own daemon may be another program's, and comes first

@@ -190,6 +190,30 @@ def test_a_sot_comm_box_links_and_sends_through_ssh_and_the_installed_sotd(nodes
             until(lambda: not daemon.linked.is_set())
 
 
+@pytest.mark.slow
+def test_a_reverse_tunnel_to_the_place_of_sotd_reaches_a_node_that_listens_there(nodes):
+    require_tool("sshd", "openssh-server")
+    listens, far = nodes.runtime / "sot" / "sessions" / "sot.sock", nodes.runtime / "far"
+    for folder in (listens.parent, far, nodes.config / "sotbus"):
+        folder.mkdir(0o700, parents=True)
+    (nodes.config / "sotbus" / "vm.toml").write_text(f'[node]\nsocket = "{listens}"\n')
+    nodes.join("a")
+    nodes.serve()
+    relay = far / "sot-relay.sock"
+    env = {"HOME": str(far), "SOT_SELF_HOST": "box", "TEST_MACHINE_ID": OTHER, "SOT07_HUB": f"unix:{relay}"}
+    sot07.comm(env, far, "join")
+    with Sshd(nodes.base / "sshd", {"HOME": nodes.base}, "AllowTcpForwarding remote\n") as sshd:
+        tunnel = subprocess.Popen([sshd.bin / "ssh", "-N", "-R", f"{relay}:{listens}", "hub"], stdin=subprocess.DEVNULL)
+        try:
+            until(relay.exists)
+            assert sot07.comm(env, far, "send", "@a", "up").out == "filed -> @a\n"
+        finally:
+            tunnel.kill()
+            tunnel.wait()
+    assert [line["msg"] for line in nodes.lines("a")] == ["up"]
+    assert "other daemon" not in nodes.sotbus("a", "ask", "@nobody", "x").stderr
+
+
 def test_a_bridge_forwards_piped_requests(nodes: NodeWorld) -> None:
     nodes.serve()
     done = subprocess.run(
