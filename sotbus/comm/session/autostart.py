@@ -72,17 +72,18 @@ Descriptor 3 preserves standard input, which a plain ``&`` would replace with /d
 """
 
 
-def make_node_client(client: Client, name: str = "") -> NodeClient:
+def make_node_client(client: Client, name: str = "", *, environ: Mapping[str, str] | None = None) -> NodeClient:
     """Return a client for this box's node, which starts the node on demand.
 
     :param name: the caller's handle.
+    :param environ: the environment that says where the node's socket is; by default the client's.
     """
     from sotbus.client.node import NodeClient
 
     settings = client.settings
     named = (client.environ.get(name, "") for name in harnesses.shared_variables())
     return NodeClient(
-        client.environ,
+        client.environ if environ is None else environ,
         client.box.declared_host,
         socket=settings.node_socket,
         agent_socket=settings.agent_socket,

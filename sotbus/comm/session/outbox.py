@@ -155,24 +155,19 @@ class Outbox:
 
         *Errors*: the daemon's error, or the one that ``alone()`` returns if no daemon is reachable.
         """
-        from sotbus.client.node import SOCKET
-        from sotbus.comm.session.autostart import START_S, ensure_node, make_node_client
-        from sotbus.comm.session.relay import Relay, file_by
+        from sotbus.comm.session.autostart import START_S, ensure_node
+        from sotbus.comm.session.relay import Relay, send_to_own_daemon
         from sotbus.wire.operations import FileRequest
 
-        client, sender = self.client, self.sender.handle
-        request = FileRequest(sender, to, text, broadcast, message_id, more=self.fields)
+        client = self.client
+        request = FileRequest(self.sender.handle, to, text, broadcast, message_id, more=self.fields)
         if message_id is not None or client.has_others():  # on a single box, a mistyped handle must not start a node
             ensure_node(client, START_S)
         if relay := Relay.chosen(client, to, self.agents):
             relay.send(request)
             return
         try:
-            node = make_node_client(client, sender)
-            if client.environ.get(SOCKET):
-                file_by(node, request)
-            else:
-                node.call(request)
+            send_to_own_daemon(client, request)
         except NeedsNode as missing:
             relay = Relay.find(client)
             if relay is None or not (relay.is_named or (to in self.agents and message_id is None)):

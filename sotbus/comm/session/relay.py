@@ -1,4 +1,4 @@
-"""Mail for a handle that goes to a daemon other than this box's node, such as sot-comm's ``sotd`` (docs/sot-comm.md).
+"""The choice between this box's node and another daemon, such as sot-comm's ``sotd``, for mail (docs/sot-comm.md).
 
 The daemon is chosen before anything is sent, and its answer is final (sot-comm v1, The wire).
 """
@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 
 from sotbus.client.connection import NoDaemonError
-from sotbus.client.node import RELAY_ENDPOINT, SOCKET, NodeClient
+from sotbus.client.node import RELAY_ENDPOINT, SOCKET, NodeClient, is_sotd_socket
 from sotbus.comm.lock.gate import determine_role
 from sotbus.comm.registry import handles
 from sotbus.comm.registry.entry import Entry
@@ -46,6 +46,8 @@ class Relay:
         """Return the daemon that this box could use, whether it does or not. Nothing is contacted."""
         if endpoint := client.environ.get(RELAY_ENDPOINT):
             return cls(client, endpoint, is_named=True)
+        if is_sotd_socket(endpoint := client.environ.get(SOCKET, "")):
+            return cls(client, endpoint.removeprefix("unix:"), is_named=False)
         path = sotd_socket_path(client.environ)
         return cls(client, path, is_named=False) if os.path.lexists(path) else None
 
@@ -65,7 +67,7 @@ class Relay:
             if status.socket == relay.endpoint.removeprefix("unix:"):  # the node has taken that daemon's place
                 return None
             roles = [link.role for link in status.links]
-        elif is_listed or (client.environ.get(SOCKET) and not relay.is_named):
+        elif is_listed or (SOCKET in _own_environ(client) and not relay.is_named):
             return None  # the box's own daemon may be another program's, and comes first
         else:
             roles = client.settings.peer_roles()
@@ -81,7 +83,7 @@ class Relay:
             if not self.is_named:
                 check_private_folder(os.path.dirname(self.endpoint))  # a path that nobody chose may be no symlink
             environ = {**self._client.environ, SOCKET: self.endpoint}
-            file_by(NodeClient(environ, self._client.box.declared_host, name=request.sender), request)
+            _file_by(NodeClient(environ, self._client.box.declared_host, name=request.sender), request)
         except (NoDaemonError, FolderError) as error:
             if unreachable is not None:
                 raise unreachable() from error
@@ -89,6 +91,16 @@ class Relay:
                 text = f"no box knows that handle: {request.to} (this box's sotd was not asked: {error})"
                 raise NotHere(text) from error
             raise NeedsNode(f"${RELAY_ENDPOINT}: {error}; nothing was sent", hint=endpoint_hint(error)) from error
+
+
+def send_to_own_daemon(client: Client, request: FileRequest) -> None:
+    """Have this box's node, or the daemon that ``$SOT_SOCKET`` puts in its place, file a message."""
+    environ = _own_environ(client)
+    daemon = make_node_client(client, request.sender, environ=environ)
+    if SOCKET in environ:
+        _file_by(daemon, request)
+    else:
+        daemon.call(request)
 
 
 def has_boxes(roles: Iterable[str]) -> bool:
@@ -103,7 +115,7 @@ def endpoint_hint(error: SotbusError) -> str:
     return error.hint
 
 
-def file_by(daemon: NodeClient, request: FileRequest) -> None:
+def _file_by(daemon: NodeClient, request: FileRequest) -> None:
     """Have a daemon that may be another program's file a message, in a form that it accepts.
 
     *Errors*: as :meth:`NodeClient.call`; Refused if that daemon would drop the message's ID, or wake for quiet mail.
@@ -127,9 +139,17 @@ def explain(client: Client, to: str, error: SotbusError) -> None:
         error.hint = f"the node has not asked the other daemon on this box; {ONLY_PLAIN.format(to[1:])}"
 
 
+def _own_environ(client: Client) -> Mapping[str, str]:
+    """Return the client's environment, without a ``$SOT_SOCKET`` that is empty or only names the local ``sotd``."""
+    named = client.environ.get(SOCKET, "")
+    if named and not is_sotd_socket(named):
+        return client.environ
+    return {name: value for name, value in client.environ.items() if name != SOCKET}
+
+
 def _own_status(client: Client) -> NodeStatus | None:
     """Return the status of this box's node, or None if no sotbus node answers."""
     try:
-        return make_node_client(client).call(StatusRequest(), STATUS_S).status
+        return make_node_client(client, environ=_own_environ(client)).call(StatusRequest(), STATUS_S).status
     except SotbusError:
         return None

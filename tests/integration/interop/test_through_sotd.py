@@ -16,11 +16,14 @@ from sotbus.sync import open_bus
 class Lab:
     """The box vm with the session ``a`` and a ``sotd``, and a sot-comm box with the session ``far``, linked to it."""
 
-    def __init__(self, nodes, stack, is_named):
+    def __init__(self, nodes, stack, route):
         self.nodes = nodes
         self.far = self.box("box2")
-        self.sotd = stack.enter_context(sot07.Daemon(self.box("hub") if is_named else nodes.environ()))
-        self.env = {"SOT_RELAY_ENDPOINT": f"unix:{self.sotd.path}"} if is_named else {}
+        self.sotd = stack.enter_context(sot07.Daemon(self.box("hub") if route == "relay" else nodes.environ()))
+        self.env = {
+            "relay": {"SOT_RELAY_ENDPOINT": f"unix:{self.sotd.path}"},
+            "row": {"SOT_SOCKET": self.sotd.path},
+        }.get(route, {})
         self.far_sotd = stack.enter_context(sot07.Daemon(self.far, link=f"unix:{self.sotd.path}"))
         until(lambda: self.sotd.links)
         assert sot07.comm(self.far, nodes.project("far"), "join", "--name", "far").status == 0
@@ -42,10 +45,10 @@ class Lab:
 @pytest.fixture
 def lab(nodes, request):
     with ExitStack() as stack:
-        yield Lab(nodes, stack, getattr(request, "param", "") == "relay")
+        yield Lab(nodes, stack, getattr(request, "param", "local"))
 
 
-both_routes = pytest.mark.parametrize("lab", ["local", "relay"], indirect=True)
+each_route = pytest.mark.parametrize("lab", ["local", "relay", "row"], indirect=True)
 
 
 def failure(sent):
@@ -53,7 +56,7 @@ def failure(sent):
     return sent.stderr
 
 
-@both_routes
+@each_route
 def test_plain_mail_goes_there_with_or_without_a_node(lab):
     assert lab.run("comm", "send", "@far", "alone").stdout == "filed -> @far\n"
     lab.nodes.serve()
@@ -82,7 +85,7 @@ def test_the_library_and_the_mcp_tool_take_the_same_route(lab, monkeypatch):
     assert lab.mail() == ["[program:daemon] one", "[program:daemon] two", "[a:daemon] three"]
 
 
-@both_routes
+@each_route
 def test_a_refused_hello_gives_the_daemons_words_and_a_certain_outcome(lab):
     lab.sotd.accounts["vm"] = {"uid:900001"}
     for options in ((), ("--from", "ci")):
@@ -121,6 +124,7 @@ def test_a_box_with_sotbus_links_does_not_use_it(lab, role):
     assert lab.mail() == []
 
 
+@each_route
 def test_a_hub_of_sot_comm_boxes_does_not_use_it(lab):
     lab.nodes.serve()
     with sot07.Daemon(lab.box("box3"), link=f"unix:{lab.nodes.socket}") as linked:
