@@ -80,14 +80,16 @@ class Setup:
             raise fault.error()
         return found
 
-    def try_hooks(self) -> None:
-        """Call the hooks of a node's start, except ``sotbus_delivery``, so that ``faults`` has their failures."""
+    def try_hooks(self) -> list[str]:
+        """Call the hooks of a node's start, so that ``faults`` has their failures. Return the deliveries' names."""
         plugins = self.plugins
+        names = [name for name, _ in plugins.deliveries(self.facts())]
         self._try_link_hooks()
         plugins.variables()
         plugins.harnesses()
         plugins.schedulers()
         plugins.wakers(self.facts())
+        return names
 
     def _try_link_hooks(self) -> None:
         self.plugins.addresses(self.box.declared_host)
@@ -150,7 +152,13 @@ def read(
     client = make()
     step("peers")
     peers_path = peers_file(configuration.config_folder(environ), box.declared_host)
-    peers = own.read_peers(peers_path, plugins)
+    try:
+        peers = own.read_peers(peers_path, plugins)
+    except ConfigError:
+        for fault in plugins.faults.current(*NEEDED_HOOKS):  # those hooks say what an entry must have
+            step("plugins")
+            raise fault.error() from None
+        raise
     step("state")
     state = state_folder(environ, config.node_state, box.mountinfo())
     step("socket")

@@ -272,8 +272,7 @@ def _former_hosts(setup: Setup, client: Client) -> Iterator[Line]:
 
 
 def _plugins(setup: Setup) -> Iterator[Line]:
-    names = [name for name, _ in setup.plugins.deliveries(setup.facts())]
-    setup.try_hooks()
+    names = setup.try_hooks()
     loaded = ", ".join(plugin.name for plugin in setup.plugins.loaded) or "none"
     yield Line("plugins", f"{loaded}; delivery by {', '.join(names)}" if names else loaded)
     for fault in setup.faults.current():

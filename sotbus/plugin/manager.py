@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import dataclasses
 import inspect
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Set
+from collections.abc import Callable, Container, Coroutine, Iterable, Iterator, Mapping, Set
 from functools import cached_property
 from typing import Any
 
@@ -46,6 +46,10 @@ if TYPE_CHECKING:
 LOCK_MANAGER_HOOK = "sotbus_lock_manager"
 FILE_SYSTEMS_HOOK = "sotbus_file_systems"
 SETTINGS_HOOK = "sotbus_settings"
+DELIVERY_HOOK = "sotbus_delivery"
+
+LINK = "its link"
+"""The name of the fault of a plugin that should carry a peer's mail, and has no delivery."""
 
 PROTOCOLS = {
     LOCK_MANAGER_HOOK: "LockManager",
@@ -216,6 +220,8 @@ class Plugins:
                 self.settings[name] = typed_table(reader, name, table or {}, kind)
             except Exception as error:
                 reader.wrong((PLUGIN, name), f"{plugin.described}: its settings type raised {_cause(error)}")
+        elif table is not None and (failed := self._failure(plugin, SETTINGS_HOOK)):
+            reader.wrong((PLUGIN, name), f"[plugin.{name}] cannot be read: {failed.text}")
         elif table is not None:
             reader.wrong((PLUGIN, name), f"[plugin.{name}] belongs to a plugin that has no settings", is_unknown=True)
         for problem in reader.problems:
@@ -412,7 +418,7 @@ class Plugins:
         from sotbus.plugin.link_delivery import LinkDelivery
 
         found: list[tuple[str, Delivery]] = []
-        for plugin, made in self._call_each("sotbus_delivery", lambda name: {"box": self.facts_for(box, name)}):
+        for plugin, made in self._call_each(DELIVERY_HOOK, lambda name: {"box": self.facts_for(box, name)}):
             if not isinstance(made, LinkDelivery):
                 found.append((plugin.name, GuardedDelivery(plugin.described, made, self.faults)))
                 continue
@@ -420,7 +426,29 @@ class Plugins:
             made.transport = GuardedTransport(plugin.described, made.transport, self.faults)
             is_ours = type(made) is LinkDelivery  # so only its transport needs a guard
             found.append((plugin.name, made if is_ours else GuardedLinkDelivery(plugin.described, made, self.faults)))
+        self.check_carriers(box, [name for name, _ in found])
         return found
+
+    def check_carriers(self, box: BoxFacts, delivering: Container[str]) -> None:
+        """Record a fault of each third-party plugin that a peer's entry selects, but that has no delivery.
+
+        :param delivering: the names of the plugins that have one.
+        """
+        for plugin in self.loaded:
+            if plugin.described not in self.faults.third_party or plugin.name in delivering:
+                continue
+            stranded = [peer.name for peer in box.peers if self.carrier(box.host, peer) == plugin.name]
+            if stranded and not self._failure(plugin, DELIVERY_HOOK):
+                why = "returned None" if DELIVERY_HOOK in plugin.hooks else "is not marked with @hookimpl, or missing"
+                problem = f"to {', '.join(stranded)} is missing: {DELIVERY_HOOK} {why}"
+                module = self._manager.get_plugin(plugin.name)
+                self.faults.add(Fault(plugin.described, LINK, problem, locations.definition(module, DELIVERY_HOOK)))
+            else:
+                self.faults.end(plugin.described, LINK)
+
+    def _failure(self, plugin: Loaded, hook: str) -> Fault | None:
+        """Return the fault of a plugin's hook, if its last call failed."""
+        return next((fault for fault in self.faults.current(hook) if fault.plugin == plugin.described), None)
 
     def wakers(self, box: BoxFacts) -> list[tuple[str, GuardedWaker]]:
         """Return each plugin's name and :class:`Waker`, wrapped to catch its errors, in the config's order."""
@@ -538,7 +566,7 @@ def _import_plugin(name: str, point: EntryPoint) -> object:
 
 def _mistake(hook: str, answer: object) -> str:
     """Describe a hook's result if it is the wrong kind of thing, and otherwise return ``""``."""
-    if hook == "sotbus_delivery":
+    if hook == DELIVERY_HOOK:
         return _delivery_mistake(answer)
     if hook in PROTOCOLS:
         mistake = _protocol_mistake(answer, PROTOCOLS[hook])

@@ -1,7 +1,7 @@
 """A third-party plugin whose methods misbehave on request. ``$FAULTY`` is a folder with a file for each one that does.
 
 The file's text is the way: ``raise``, ``hang``, ``thread`` (hang in a worker thread) or ``block`` (trio's thread).
-``deliver`` also knows ``keep``, and ``sotbus_delivery`` and ``sotbus_wake`` know ``wrong``.
+``deliver`` also knows ``keep``, the hooks know ``wrong``, and ``sotbus_delivery`` knows ``none``.
 """
 
 import os
@@ -81,10 +81,16 @@ class Link:
 
     @hookimpl
     def sotbus_pairing(self):
-        return LinkMethod()
+        return LinkMethod if way("sotbus_pairing") == "wrong" else LinkMethod()
+
+    @hookimpl
+    def sotbus_settings(self):
+        return {} if way("sotbus_settings") == "wrong" else None
 
     @hookimpl
     def sotbus_delivery(self, box):
+        if way("sotbus_delivery") == "none":
+            return None
         return Sockets(box) if way("sotbus_delivery") == "wrong" else LinkDelivery(Sockets(box))
 
 

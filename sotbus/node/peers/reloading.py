@@ -100,6 +100,7 @@ class Reloading:
             )
         peers = setup.read_peers()
         facts = setup.facts(peers)
+        setup.plugins.check_carriers(facts, self._links.deliveries)
         over_links = [
             (name, delivery) for name, delivery in self._links.deliveries.items() if hasattr(delivery, "prepare")
         ]

@@ -1,6 +1,7 @@
 """A real node with a third-party plugin that misbehaves: what the sender, the log and ``doctor`` say."""
 
 import json
+import signal
 from contextlib import closing
 from pathlib import Path
 
@@ -96,6 +97,32 @@ def test_serve_check_and_doctor_name_hooks_that_return_the_wrong_thing(box):
     assert "LinkDelivery(transport)" in box.check("node")["text"]
     assert "sotbus_wake returned" in box.check()["text"]
     assert box.begin().wait() == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("hook", ["sotbus_pairing", "sotbus_settings"])
+def test_a_broken_hook_is_blamed_instead_of_the_file_that_it_describes(box, hook):
+    box.let(hook, "wrong")
+    if hook == "sotbus_settings":
+        (box.config / "sotbus/vm.supplement.toml").write_text("[plugin.sock]\nport = 1\n")
+    checked = box.command("serve", "--check")
+    assert checked.returncode == 1
+    assert f"{hook} returned" in checked.stdout
+    assert "has no settings" not in checked.stdout + box.command("doctor").stdout
+
+
+@pytest.mark.slow
+def test_a_plugin_that_gives_its_peers_no_link_is_named_while_it_has_any(box):
+    box.let("sotbus_delivery", "none")
+    words = "its link to u.far is missing: sotbus_delivery returned None"
+    assert words in box.command("serve", "--check").stdout
+    assert words in box.check()["text"]
+    node = box.serve()
+    assert until(lambda: node.events("plugin failed"))[0]["plugin"] == "sock"
+    assert words in box.check()["text"]
+    (box.config / "sotbus/vm.peers.toml").write_text("")
+    node.tell(signal.SIGHUP)
+    until(lambda: not box.current())
 
 
 @pytest.mark.slow

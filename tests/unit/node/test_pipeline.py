@@ -23,6 +23,7 @@ from sotbus.node.peers.links import Links
 from sotbus.node.send.pipeline import REPLY, Waiters
 from sotbus.node.sessions.registry_view import MISSING, UNREADABLE
 from sotbus.node.store.store import Store
+from sotbus.plugin.guards import GuardedDelivery
 from sotbus.plugin.link_delivery import LinkDelivery
 from sotbus.plugin.protocols import Filing, NotSentError, OutcomeUnknownError
 from sotbus.testing import FakeDelivery, FakeTransport
@@ -504,7 +505,8 @@ async def test_each_operation_has_a_deadline(operation, deadline_s, autojump_clo
 async def test_any_delivery_gets_mail_for_its_recipients_and_cannot_hang_a_send(listed, node, to, autojump_clock):
     own, writer = FakeDelivery(node), Bench(listed)
     other_folder = FolderDelivery(Folder(f"{listed.client.folder.root}-other"), "u.vm", None)
-    pipeline = pipeline_of(listed, Links({"other": other_folder, "own": own}, [Peer("u", "hub", "", "hub")]), writer)
+    deliveries = {"other": other_folder, "own": GuardedDelivery("own", own)}
+    pipeline = pipeline_of(listed, Links(deliveries, [Peer("u", "hub", "", "hub")]), writer)
     assert await response_of(pipeline, FileRequest("a", to, "t")) == OK
     assert (list(own.mailboxes), writer.appended) == ([to], [])
     own.deliver = lambda *_: trio.sleep_forever()
