@@ -143,14 +143,17 @@ async def offer(links: Links, boxes: Sequence[str], request: FileRequest, deadli
             results[box] = Offered(box, error)
         if results[box].result == FILED:
             nursery.cancel_scope.cancel()
-        elif results[box].result in (NOT_LISTED, NOT_SENT):
+
+    async def ask_with_daemons(box: str) -> None:  # if ask() named itself, that cycle would keep the text in memory
+        await ask(box)
+        if results[box].result in (NOT_LISTED, NOT_SENT):
             for daemon in (daemon for daemon, node in after.items() if node == box):
                 nursery.start_soon(ask, daemon)
 
     async with trio.open_nursery() as nursery:
         for box in boxes:
             if box not in after:
-                nursery.start_soon(ask, box)
+                nursery.start_soon(ask_with_daemons, box)
     for outcome in results.values():
         if outcome.result == FILED:
             return outcome
