@@ -63,9 +63,13 @@ def _run(given: Namespace, box: Box | None, *, as_json: bool) -> int:
     """Import and run the parsed command, and return its exit status.
 
     Most commands run under the watchdog, which exits the process if a file system hangs. The value of ``--config`` is
-    exported as ``$SOTBUS_CONFIG`` meanwhile, so that child processes use it too.
+    exported as ``$SOTBUS_CONFIG`` meanwhile, so that child processes use it too. A command that manages the node
+    ignores the ``$SOT_SOCKET`` that sot-comm's daemon sets in its rows.
     """
-    name, before = given.subcommand, os.environ.get("SOTBUS_CONFIG")
+    name, before = (
+        given.subcommand,
+        {variable: os.environ.get(variable) for variable in ("SOTBUS_CONFIG", "SOT_SOCKET")},
+    )
     if name not in UNBOUNDED:
         from sotbus.cli import output
 
@@ -75,6 +79,8 @@ def _run(given: Namespace, box: Box | None, *, as_json: bool) -> int:
         context.box, context.is_script = box, given.script
         if given.config and name != "config":  # "config" reads the option itself, to show how the file was found
             os.environ["SOTBUS_CONFIG"] = os.path.abspath(given.config)
+        if before["SOT_SOCKET"] and _manages_node(name) and _is_served_by_sotd(before["SOT_SOCKET"]):
+            del os.environ["SOT_SOCKET"]
         if name == "doctor":
             from sotbus.cli import sandbox
 
@@ -89,10 +95,24 @@ def _run(given: Namespace, box: Box | None, *, as_json: bool) -> int:
     finally:
         watchdog.stop()
         context.box, context.is_script = None, False
-        if before is None:
-            os.environ.pop("SOTBUS_CONFIG", None)
-        else:
-            os.environ["SOTBUS_CONFIG"] = before
+        for variable, value in before.items():
+            if value is None:
+                os.environ.pop(variable, None)
+            else:
+                os.environ[variable] = value
+
+
+def _manages_node(name: str) -> bool:
+    return name in ("setup", "top", "doctor") or commands.COMMANDS[name].group == commands.ADMINISTRATION
+
+
+def _is_served_by_sotd(endpoint: str) -> bool:
+    """Check whether sot-comm's daemon has this socket, and not a node that has taken its place."""
+    from sotbus.client.node import is_sotd_socket
+    from sotbus.machine.runtime_folder import lock_path
+
+    path = endpoint.removeprefix("unix:")
+    return is_sotd_socket(path) and os.path.exists(path) and not os.path.exists(lock_path(path))
 
 
 def _failed(name: str, error: SotbusError | OSError, *, as_json: bool, is_script: bool) -> int:

@@ -18,7 +18,8 @@ from sotbus.comm.folder import MADE_FOLDERS
 from sotbus.comm.lock import declared, gate
 from sotbus.comm.lock.managers import inbox_lock_manager
 from sotbus.comm.session.former_hosts import former_hosts
-from sotbus.comm.settings import GUEST, HUB, LINKED
+from sotbus.comm.session.relay import has_boxes
+from sotbus.comm.settings import ENDPOINT, GUEST, HUB, LINKED
 from sotbus.config.loader import config_folder
 from sotbus.config.peers import BOTH_LINKED
 from sotbus.errors import FolderError, RegistryUnreadable, SotbusError
@@ -405,7 +406,13 @@ def _peers(setup: Setup, client: Client) -> Iterator[Line]:
     yield Line("peers", f"{links or 'none'} (in {setup.peers_path})")
     yield from _misplaced(setup, client)
     why = "" if any(peer.role == HUB for peer in setup.peers) else _needs_hub(client)
-    if why:
+    relay = None if has_boxes(peer.role for peer in setup.peers) else NodeClient.relay(setup.environ, "")
+    if why and relay is not None:
+        try:
+            yield Line("peers", f"commands send mail for other boxes to the daemon at unix:{relay.path}")
+        except SotbusError as error:
+            yield Line("peers", f"${ENDPOINT}: {error}, so {why}", WARNING, error.hint)
+    elif why:
         hub = client.topology.hub or "HUB"
         hint = f"run 'sotbus link {hub}', or the 'sotbus keys trust' command that 'sotbus keys show' prints on the hub"
         yield Line("peers", f"no peer has the role hub, so {why}", WARNING, hint)

@@ -136,7 +136,7 @@ def _file_by(daemon: NodeClient, request: FileRequest) -> None:
 def explain(client: Client, to: str, error: SotbusError) -> None:
     """Add a hint to the node's error for the target ``to``, if plain mail for it would have gone to another daemon."""
     if error.code == NotHere.code and to.startswith("@") and Relay.chosen(client, to[1:], {}):
-        error.hint = f"the node has not asked the other daemon on this box; {ONLY_PLAIN.format(to[1:])}"
+        error.hint = f"the node has not asked the daemon that takes this box's mail; {ONLY_PLAIN.format(to[1:])}"
 
 
 def _own_environ(client: Client) -> Mapping[str, str]:

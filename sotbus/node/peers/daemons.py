@@ -173,7 +173,8 @@ class Daemons:
             return Response(f"{text}; nothing was sent", Conflict.code)
         if not earlier[1]:
             raise OutcomeUnknownError(
-                "an earlier attempt may have been filed there, and a repeat would be a second copy"
+                "an earlier attempt may have been filed there, and a repeat would be a second copy",
+                hint="only the recipient can tell whether it arrived; a new key or ID sends it again",
             )
         return Response()
 

@@ -333,3 +333,4 @@ def test_a_command_inside_a_row_finds_the_node_although_sot_socket_names_sotd(de
     words = ("recipients", "--json")
     assert '"sender"' in desk.sender.run(*words, SOT_SOCKET=sotd.path)[1]
     assert desk.sender.run(*words, SOT_SOCKET=str(desk.nodes.runtime / "other.sock"))[0] == 1
+    assert json.loads(desk.sender.run("node", "--json", SOT_SOCKET=sotd.path)[1])["socket"] == str(desk.nodes.socket)

@@ -181,8 +181,10 @@ def test_an_ssh_endpoint_is_refused_with_the_alternative(nodes):
 
 
 @pytest.mark.parametrize("lab", ["relay"], indirect=True)
-def test_doctor_accepts_a_node_without_a_hub_beside_a_relay(lab):
+def test_the_checks_accept_a_node_without_a_hub_beside_a_relay(lab):
     lab.nodes.serve(env=lab.env)
+    assert "WARNING" not in lab.run("serve", "--check").stdout
+    assert "ssh endpoints are not supported" in lab.run("serve", "--check", SOT_RELAY_ENDPOINT="ssh:hub").stdout
     assert "mail for other boxes goes to the daemon at $SOT_RELAY_ENDPOINT" in " ".join(
         lab.run("doctor").stdout.split()
     )

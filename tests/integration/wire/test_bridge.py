@@ -211,7 +211,7 @@ def test_a_reverse_tunnel_to_the_place_of_sotd_reaches_a_node_that_listens_there
             tunnel.kill()
             tunnel.wait()
     assert [line["msg"] for line in nodes.lines("a")] == ["up"]
-    assert "other daemon" not in nodes.sotbus("a", "ask", "@nobody", "x").stderr
+    assert "has not asked" not in nodes.sotbus("a", "ask", "@nobody", "x").stderr
 
 
 def test_a_bridge_forwards_piped_requests(nodes: NodeWorld) -> None:
