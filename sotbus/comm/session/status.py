@@ -1,0 +1,379 @@
+"""The answer to "will this session read its mail, and if not, why?" (docs/adr/0024-one-status.md).
+
+A caller gathers :class:`Facts`, and :func:`judge` turns them into a :class:`Status`. Everything else only formats that.
+A caller with fewer facts gets a status that says less, but never something else. This module does no I/O.
+"""
+
+from __future__ import annotations
+
+import time
+
+from sotbus.comm.session.budget import MANUAL, PAUSE_REASONS, SPENT, how_to_resume, pause_reason
+from sotbus.comm.session.record import BLOCKED, IDLE, WORKING
+from sotbus.wire.message import stamp
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from sotbus.comm.registry.entry import Entry
+    from sotbus.comm.session.record import Record
+
+NEVER = float("inf")
+
+DONE, SUSPENDED, PARKED, PAUSED = "done", "suspended", "parked", "paused"
+"""What a session may be doing besides ``IDLE``, ``WORKING`` and ``BLOCKED``. ``PAUSED`` is only a ``state``."""
+
+LIMIT, OUTAGE, LOGIN, FAILED = FAILURES = ("limit", "outage", "login", "failed")
+"""The obstacles after a failed turn. The first two may pass by themselves."""
+
+DIED, ENDED, CLOSED = ENDINGS = ("died", "ended", "closed")
+"""The obstacles of a session that is not running. ``ENDED``: a signal may have ended it, or nothing shows how."""
+
+BUDGET, UNWAKEABLE, UNREAD, SILENT = SPENT, "unwakeable", "unread", "silent"
+
+STOP_S = 60.0
+"""Seconds for which a session is not woken after its end-of-turn hook has set ``stop_at`` in its registry entry."""
+
+TURN_S = 180.0
+"""Seconds for which a report that a session is busy holds back wakes, if the agent program cannot confirm it.
+
+The end of a turn can go unreported.
+"""
+
+READ_S = 60.0
+"""Seconds in which an idle agent is normally woken and reads its mail."""
+
+SILENT_S = 3600.0
+"""Seconds without a hook event after which a turn counts as stuck. A long tool call looks the same."""
+
+HOLDS = {WORKING: "working", BLOCKED: "waiting for user input"}
+BUSY = "agent reports busy"
+
+NO_WATCHER = "no hook of it waits for mail"
+
+
+class Obstacle:
+    """One reason why a session does not read its mail.
+
+    :param sentence: the text that follows the session's name.
+    :param remedy: what the person can do, with ``{name}`` for that name.
+    :param patience_s: after how long the person is told.
+    :param condition: what else must be true for that, for the manual.
+    :param early_s: after how long the sender of a message that expects an answer is told.
+    """
+
+    __slots__ = ("condition", "early_s", "patience_s", "remedy", "sentence")
+
+    def __init__(self, sentence: str, remedy: str, patience_s: float, condition: str, early_s: float) -> None:
+        self.sentence = sentence
+        self.remedy = remedy
+        self.patience_s = patience_s
+        self.condition = condition
+        self.early_s = early_s
+
+
+SETTLE_S = 2.0
+"""Seconds that a recipient must stay ended or paused. ``/clear`` ends one conversation before it starts the next."""
+
+PRESENT_S = 60.0
+"""Seconds in which a person who is present has acted."""
+
+_MAIL = "mail that would wake it is unread"
+_NO_SUCCESS = "no turn has succeeded since; after 5 minutes if it will not be tried again"
+_NOT_TYPED = "you have not typed there since"
+_RESUME = "run 'sotbus spawn --resume {name}'"
+_RESUME_PAUSED = how_to_resume("{name}")
+
+OBSTACLES = {
+    BLOCKED: Obstacle("is blocked, waiting for its user", "answer it in its own terminal", 300, "", PRESENT_S),
+    BUDGET: Obstacle(f"is {PAUSE_REASONS[SPENT]}", _RESUME_PAUSED, 0, "", SETTLE_S),
+    PAUSED: Obstacle(f"is {PAUSE_REASONS[MANUAL]}", _RESUME_PAUSED, NEVER, "", SETTLE_S),
+    LIMIT: Obstacle("has hit a usage limit", "type a prompt into it once the limit has reset", 600, _NO_SUCCESS, 600),
+    OUTAGE: Obstacle("cannot reach its model", "type a prompt into it once the model is back", 600, _NO_SUCCESS, 600),
+    LOGIN: Obstacle(
+        "was refused by its model's service",
+        "check its login and billing, then type a prompt into it",
+        300,
+        _NOT_TYPED,
+        PRESENT_S,
+    ),
+    FAILED: Obstacle(
+        "has stopped at an error", "read the error in its terminal, then type a prompt", 300, _NOT_TYPED, PRESENT_S
+    ),
+    DIED: Obstacle(
+        "has died",
+        _RESUME,
+        60,
+        f"it was in a turn, or had jobs or expectations open; after 10 minutes if {_MAIL}",
+        SETTLE_S,
+    ),
+    ENDED: Obstacle(
+        "is no longer running",
+        _RESUME,
+        60,
+        f"it was in a turn that mail began, or had jobs or expectations open; after 10 minutes if {_MAIL}",
+        SETTLE_S,
+    ),
+    CLOSED: Obstacle("was closed", _RESUME, 600, "a job's result, an awaited reply or your mail waits", SETTLE_S),
+    SUSPENDED: Obstacle("is suspended", "run 'fg' in its terminal", 600, _MAIL, PRESENT_S),
+    UNWAKEABLE: Obstacle("cannot be woken", "type a prompt into it, or run 'sotbus doctor'", 600, _MAIL, PRESENT_S),
+    UNREAD: Obstacle("has not read its mail", "look at its terminal, and type a prompt into it", 600, _MAIL, 600),
+    SILENT: Obstacle(
+        "is working, but has shown no sign of progress for an hour",
+        "look at its terminal; a command may hang",
+        SILENT_S,
+        _MAIL,
+        SILENT_S,
+    ),
+}
+"""Every obstacle. docs/why-no-answer.md is generated from this table."""
+
+
+class Failure:
+    """A run of failed turns. It ends when the model answers again, or the person takes over.
+
+    It never holds the error's text, which is untrusted and may contain a key.
+
+    :param kind: the last error's kind, one of ``FAILURES``.
+    :param since: when the first turn failed, and ``at`` when the last one did, in seconds since the epoch.
+    :param resets_at: when the limit resets, or 0 if that is unknown.
+    """
+
+    def __init__(self, kind: str, since: float, at: float, resets_at: float = 0.0) -> None:
+        self.kind = kind
+        self.since = since
+        self.at = at
+        self.resets_at = resets_at
+        self.had_output = False
+        """True if the model had answered in the turn that failed first, so that its work was cut short."""
+        self.continues = False
+        """True while the agent program itself waits to continue."""
+        self.is_cancelled = False
+        """True if the person has cancelled that wait."""
+
+
+class Ending:
+    """The way in which a session stopped running.
+
+    :param how: one of ``ENDINGS``.
+    :param at: when it ended, or when that was found out, in seconds since the epoch.
+    :param was_in_turn: whether a turn was running, and ``was_woken`` whether mail had begun that turn.
+    """
+
+    def __init__(self, how: str, at: float, *, was_in_turn: bool = False, was_woken: bool = False) -> None:
+        self.how = how
+        self.at = at
+        self.was_in_turn = was_in_turn
+        self.was_woken = was_woken
+
+
+class Facts:
+    """All that a caller knows about a session. Each default means unknown. Times are in seconds since the epoch.
+
+    :param record: the session's record, unless that now describes another conversation.
+    :param entry: the registry entry of the handle that it holds.
+    :param budget: the config's ``wake.budget`` on its box.
+    """
+
+    def __init__(self, record: Record | None, entry: Entry | None, budget: int, *, is_agent: bool) -> None:
+        self.record = record
+        self.entry = entry
+        self.budget = budget
+        self.is_agent = is_agent
+        self.is_shared = False
+        """Whether its process runs other conversations too."""
+        self.is_alive: bool | None = None
+        self.is_stopped = False
+        self.ending: Ending | None = None
+        self.is_busy: bool | None = None
+        """Whether the agent program's own files show a turn, and ``has_dialog`` whether they show a dialog."""
+        self.has_dialog: bool | None = None
+        self.own_file = ""
+        """The agent program's file that changes when ``is_busy`` does."""
+        self.failure: Failure | None = None
+        self.retry_at = 0.0
+        """When the node tries the failed turn again."""
+        self.waker = ""
+        """The name of a waker that reaches it when it is idle."""
+        self.unwakeable = ""
+        """The reason why none does, with its remedy in ``wake_hint``."""
+        self.wake_hint = ""
+        self.mail_since = 0.0
+        """When the oldest unread message that would wake it was filed."""
+        self.woken_at = 0.0
+        """When it was last woken for that mail."""
+        self.refusal = ""
+        """The reason why the last attempt to wake it failed."""
+        self.is_asking = False
+        """Whether it waits in ``ask``, and so reads the reply without a wake."""
+        self.jobs: Sequence[str] = ()
+        """The names of the unfinished jobs whose results it will get."""
+
+
+class Status:
+    """What a session is doing, and what keeps it from reading its mail.
+
+    :param obstacle: a key of ``OBSTACLES``, or ``""``.
+    :param since: when the obstacle began, in seconds since the epoch; 0 if that is unknown.
+    """
+
+    def __init__(self, doing: str, obstacle: str = "", since: float = 0.0) -> None:
+        self.doing = doing
+        self.obstacle = obstacle
+        self.since = since
+        self.detail = ""
+        """The obstacle's cause, in sotbus's or a waker's words."""
+        self.hint = ""
+        """A remedy that replaces the table's."""
+        self.resets_at = 0.0
+        self.retry_at = 0.0
+        """When a failed turn is tried again, by the node or by the agent program; 0 if it is not."""
+        self.pause = ""
+        """The reason for a pause, even if another obstacle outranks it."""
+        self.is_confirmed = True
+        """False if only a hook has reported the turn or dialog, whose end can go unreported."""
+        self.waker = ""
+        self.jobs: Sequence[str] = ()
+        self.hold = ""
+        """The reason for not waking it now, apart from a pause; ``""`` if it may be woken."""
+        self.recheck_at = NEVER
+        """When ``hold`` may end without a change of its record, its entry or the agent program's file; 0: any time."""
+
+    def __repr__(self) -> str:
+        return f"<Status {self.doing}, {self.obstacle or 'no obstacle'}>"
+
+    @property
+    def state(self) -> str:
+        """The ``state`` of listings: ``doing``, or ``paused`` if resuming the session would help."""
+        return PAUSED if self.pause and self.doing not in (BLOCKED, SUSPENDED, PARKED) else self.doing
+
+    @property
+    def patience_s(self) -> float:
+        """The seconds after which the person is told of the obstacle, if its condition holds."""
+        return self._row().patience_s if self.obstacle else NEVER
+
+    @property
+    def early_s(self) -> float:
+        """The seconds after which a sender that expects an answer is told of the obstacle."""
+        return self._row().early_s if self.obstacle else NEVER
+
+    def _row(self) -> Obstacle:
+        is_final = self.obstacle in FAILURES and not self.retry_at
+        return OBSTACLES[FAILED if is_final else self.obstacle]
+
+    def sentence(self) -> str:
+        """Describe the session, in words that follow its name."""
+        if not self.obstacle:
+            return f"is {self.doing}"
+        text = OBSTACLES[self.obstacle].sentence
+        if self.resets_at:
+            text += f", which resets at {time_of_day(self.resets_at)}"
+        if self.retry_at:
+            text += f"; the next attempt is at {time_of_day(self.retry_at)}"
+        return f"{text}: {self.detail}" if self.detail else text
+
+    def remedy(self, name: str) -> str:
+        """Return what the person can do about the obstacle, or ``""`` if there is none."""
+        if self.retry_at:
+            return f"wait, or run 'sotbus pause {name}' to stop the attempts"
+        return self.hint or (OBSTACLES[self.obstacle].remedy.replace("{name}", name) if self.obstacle else "")
+
+
+def time_of_day(at: float) -> str:
+    """Format a time for a text that may be read much later, and on another box."""
+    return time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(at))
+
+
+def declared_state(entry: Entry | None) -> str:
+    """Return the work state in a registry entry, or ``idle`` if it has no valid one."""
+    return entry.state if entry is not None and entry.state in (WORKING, BLOCKED, DONE) else IDLE
+
+
+def judge(facts: Facts, now: float) -> Status:
+    """Decide what a session is doing, what keeps it from its mail, and whether it may be woken now."""
+    record = facts.record
+    if facts.is_alive is False or (record is not None and record.ended):
+        ending = facts.ending or Ending(ENDED, 0.0)
+        status = Status(PARKED, ending.how, ending.at)
+        status.hold = "conversation ended"
+        return status
+    status = Status(SUSPENDED if facts.is_stopped else _doing(facts))
+    status.pause, status.waker, status.jobs = pause_reason(record, facts.budget), facts.waker, facts.jobs
+    status.is_confirmed = facts.is_busy is not None and (status.doing != BLOCKED or facts.has_dialog is not None)
+    status.hold, status.recheck_at = _hold(facts, now)
+    status.obstacle, status.since = _obstacle(facts, status, now)
+    if status.obstacle == UNWAKEABLE:
+        status.detail, status.hint = facts.unwakeable, facts.wake_hint
+    elif status.obstacle == UNREAD:
+        status.detail = facts.refusal or (f"it was woken at {time_of_day(facts.woken_at)}" if facts.woken_at else "")
+    elif status.obstacle in FAILURES and facts.failure is not None:
+        status.resets_at, status.retry_at = facts.failure.resets_at, facts.retry_at
+    return status
+
+
+def _doing(facts: Facts) -> str:
+    """Return what a running session is doing. The agent program's files outrank its hooks, and those its entry.
+
+    A ``blocked`` or ``done`` that the agent set with ``sotbus status`` is still shown after its turn has ended.
+    """
+    declared = declared_state(facts.entry)
+    reported = (facts.record.activity if facts.record is not None else "") or declared
+    if facts.has_dialog:
+        return BLOCKED
+    if facts.is_busy and facts.has_dialog is False and reported == BLOCKED:  # no hook reports an answered dialog
+        return WORKING
+    if facts.is_busy is False and reported in HOLDS:  # nor an interrupted turn
+        return IDLE
+    if facts.is_busy or reported in HOLDS:
+        return BLOCKED if BLOCKED in (reported, declared) else WORKING
+    return IDLE if declared == WORKING else declared
+
+
+def _hold(facts: Facts, now: float) -> tuple[str, float]:
+    """Return the reason for not waking a running session now, and when that may end by itself."""
+    record, entry = facts.record, facts.entry
+    if record is not None and not record.interactive:
+        return "non-interactive run", NEVER
+    if facts.is_stopped:
+        return SUSPENDED, 0.0
+    if facts.is_busy is not None:
+        # An agent program counts background subagents as work, even though the main agent is at its prompt.
+        only_subagents = record is not None and record.activity == IDLE and bool(record.running)
+        if facts.is_busy and not only_subagents:
+            return BUSY, NEVER if facts.own_file else 0.0
+    elif record is not None and record.activity:
+        if record.activity in HOLDS and now < record.active_at + TURN_S:
+            return HOLDS[record.activity], record.active_at + TURN_S
+    elif entry is not None:
+        if entry.state in HOLDS and not (facts.is_shared and entry.status_at < stamp(now - TURN_S)):
+            return HOLDS[entry.state], 0.0 if facts.is_shared else NEVER
+        if stamp(now - STOP_S) <= entry.stop_at <= stamp(now + 1):
+            return "finishing its turn", 0.0
+    return "", NEVER
+
+
+def _obstacle(facts: Facts, status: Status, now: float) -> tuple[str, float]:
+    """Return the obstacle of a running session that the person would have to remove first, and when it began."""
+    record = facts.record
+    activity, active_at = (record.activity, record.active_at) if record is not None else ("", 0.0)
+    if facts.is_stopped:
+        return SUSPENDED, 0.0
+    has_dialog = facts.has_dialog or (status.doing == BLOCKED and activity == BLOCKED)  # not the agent's own "blocked"
+    if has_dialog and facts.failure is None:  # otherwise it is the agent program's menu about the failure
+        return BLOCKED, active_at if activity == BLOCKED else 0.0
+    if status.pause and record is not None:
+        return BUDGET if status.pause == SPENT else PAUSED, record.paused_at
+    if facts.failure is not None:
+        return facts.failure.kind, facts.failure.since
+    if not facts.is_agent or facts.is_asking or (record is not None and not record.interactive):
+        return "", 0.0
+    if facts.unwakeable:
+        return UNWAKEABLE, 0.0
+    if not facts.mail_since:
+        return "", 0.0
+    if facts.is_busy or (facts.is_busy is None and activity == WORKING):
+        quiet_since = max(active_at, facts.mail_since)
+        return (SILENT, quiet_since) if now - quiet_since >= SILENT_S else ("", 0.0)
+    is_late = now - max(active_at, facts.mail_since, facts.woken_at) >= READ_S
+    return (UNREAD, facts.mail_since) if is_late else ("", 0.0)
