@@ -118,12 +118,12 @@ class Agent(Conversation):
         self.terminal.press("Escape")
         self.expect_idle()
 
-    def fail_turn(self):
+    def fail_turn(self, error=ERROR):
         """Fail the open request and its retries."""
-        self.box.model.failing = True
-        self.respond(ERROR)
+        self.box.model.failing = error
+        self.respond(error)
         self.expect_idle()
-        self.box.model.failing = False
+        self.box.model.failing = None
 
     def call_approved(self, step, caller=None):
         """Call a tool that has nothing to do with mail, and approve it as the user if asked.

@@ -2,16 +2,53 @@
 
 A response is one *step*: a string is text and ends the turn; ``{"run": COMMAND}`` calls the shell tool;
 ``{"tool": NAME, "given": {...}}`` calls another tool; ``{"child": PROMPT}`` starts a subagent; ``{"wait": true}`` waits
-for Codex's subagents.
+for Codex's subagents; an `ApiError` fails the request.
+
+We wrote the error responses after the APIs' documentation and the agents' code. None was recorded from a real service.
 """
 
 import json
 import re
+import time
+from dataclasses import dataclass
 from itertools import count, takewhile
 
 SUBAGENT_TOOLS = "multi_agent_v1"
 USAGE = {"input_tokens": 10, "output_tokens": 10}
 NUMBERS = count(1)
+
+SECRET = "sk-made-up-0123456789abcdef"
+"""Part of every error's text, which sotbus must never repeat."""
+
+ERROR_TYPES = {
+    400: ("invalid_request_error", "invalid_request_error"),
+    401: ("authentication_error", "invalid_api_key"),
+    429: ("rate_limit_error", "rate_limit_exceeded"),
+    503: ("overloaded_error", "server_error"),
+    529: ("overloaded_error", "server_error"),
+}
+"""Anthropic's and OpenAI's names for each status."""
+
+
+@dataclass(frozen=True)
+class ApiError:
+    """The step that fails a request with an HTTP status.
+
+    :param resets_at: for 429, when the limit resets, in seconds since the epoch.
+    :param is_plan: for 429, whether it is a subscription's usage limit; see `Home.subscribe`.
+    """
+
+    status: int
+    resets_at: float = 0
+    is_plan: bool = False
+
+    @property
+    def text(self):
+        return f"{'overloaded' if self.status >= 500 else 'simulated API error'} ({SECRET})"
+
+    @property
+    def retry_after(self):
+        return {"retry-after": max(1, round(self.resets_at - time.time()))} if self.resets_at else {}
 
 
 def text_of(content):
@@ -52,6 +89,13 @@ class Anthropic:
         reason = "end_turn" if isinstance(step, str) else "tool_use"
         yield {"type": "message_delta", "delta": {"stop_reason": reason, "stop_sequence": None}, "usage": USAGE}
         yield {"type": "message_stop"}
+
+    def error(self, step):
+        """Return the headers and the body of a failed response."""
+        plan = {"status": "rejected", "reset": int(step.resets_at), "representative-claim": "five_hour"}
+        headers = {f"anthropic-ratelimit-unified-{name}": value for name, value in plan.items() if step.is_plan}
+        error = {"type": ERROR_TYPES[step.status][0], "message": step.text}
+        return headers | step.retry_after, {"type": "error", "error": error}
 
     def _call(self, step):
         if "run" in step:
@@ -95,6 +139,15 @@ class OpenAI:
         yield {"type": "response.output_item.done", "output_index": 0, "item": item}
         yield {"type": "response.completed", "response": response | {"usage": USAGE | {"total_tokens": 20}}}
 
+    def error(self, step):
+        if not step.is_plan:
+            name = ERROR_TYPES[step.status][1]
+            return step.retry_after, {"error": {"type": name, "code": name, "message": step.text}}
+        window = {"used-percent": 100, "window-minutes": 300, "reset-at": int(step.resets_at)}
+        error = {"type": "usage_limit_reached", "message": step.text, "plan_type": "plus"}
+        headers = {f"x-codex-primary-{name}": value for name, value in window.items()}
+        return headers, {"error": error | {"resets_at": int(step.resets_at)}}
+
     def _call(self, step):
         if "run" in step:
             return "exec_command", {"cmd": step["run"]} | step.get("more", {})
@@ -134,6 +187,8 @@ class Chat:
         chunk = {"id": f"chat_{number}", "object": "chat.completion.chunk", "created": 0, "model": self.body["model"]}
         yield chunk | {"choices": [{"index": 0, "delta": {"role": "assistant", **delta}, "finish_reason": None}]}
         yield chunk | {"choices": [{"index": 0, "delta": {}, "finish_reason": reason}]}
+
+    error = OpenAI.error
 
 
 APIS = {"/v1/messages": Anthropic, "/v1/responses": OpenAI, "/v1/chat/completions": Chat}

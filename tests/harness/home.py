@@ -100,6 +100,19 @@ class Home:
         (self.path / ".codex").mkdir()
         (self.path / ".codex/config.toml").write_text(CODEX_CONFIG.format(url=self.model_url, project=self.project))
 
+    def subscribe(self) -> dict[str, str]:
+        """Log Claude Code in with a made-up subscription. Return the variables with which it then ignores the key."""
+        scopes = ["user:inference", "user:profile"]
+        login = {"accessToken": KEY, "expiresAt": 1 << 42, "scopes": scopes, "subscriptionType": "max"}
+        (self.path / ".claude/.credentials.json").write_text(json.dumps({"claudeAiOauth": login}))
+        return {"ANTHROPIC_API_KEY": ""}
+
+    def retry_once(self) -> dict[str, str]:
+        """Make both agents give up on a failing request within seconds. Return the variables that Claude Code needs."""
+        path, wire = self.path / ".codex/config.toml", 'wire_api = "responses"\n'
+        path.write_text(path.read_text().replace(wire, f"{wire}request_max_retries = 1\nstream_max_retries = 1\n"))
+        return {"CLAUDE_CODE_MAX_RETRIES": "1"}
+
     def set_claude(self, **tables: Mapping[str, object]) -> None:
         """Add to tables of Claude Code's user settings."""
         path = self.path / ".claude/settings.json"

@@ -11,14 +11,14 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from itertools import takewhile
 from threading import Thread
 
-from harness.apis import APIS, Chat
+from harness.apis import APIS, ApiError, Chat
 from harness.terminal import wait_until
 
 MARK = "steps ["
-ERROR = {"type": "error", "error": {"type": "invalid_request_error", "message": "simulated API error"}}
+ERROR = ApiError(400)
 """The step that fails a request."""
 
-OVERLOADED = {"type": "error", "error": {"type": "overloaded_error", "message": "overloaded"}}
+OVERLOADED = ApiError(503)
 """The step that fails a request in a way that agents retry."""
 
 
@@ -66,7 +66,10 @@ class Model(ThreadingHTTPServer):
         super().__init__(("127.0.0.1", 0), Handler)
         self.url = f"http://127.0.0.1:{self.server_port}"
         self.pending = []
-        self.failing = False
+        self.failing = None
+        """The `ApiError` with which every request fails."""
+        self.failed = []
+        """The conversation of each request that failed because of that."""
         self.answers_repeats = False
         """Whether a request that was answered with text gets the same text if it comes again."""
         self._answered = {}
@@ -80,8 +83,9 @@ class Model(ThreadingHTTPServer):
     def step_for(self, call):
         if not call.body.get("tools"):  # a title or a summary
             return "ok"
-        if self.failing:
-            return ERROR
+        if error := self.failing:
+            self.failed.append(call.thread())
+            return error
         history = list(call.history())
         if step := scripted_step(history):
             return step
@@ -105,8 +109,9 @@ class Handler(BaseHTTPRequestHandler):
             return
         call = api(json.loads(body), self.headers)
         step = self.server.step_for(call)
-        if step is ERROR or step is OVERLOADED:
-            self._send(400 if step is ERROR else 503, "application/json", json.dumps(step))
+        if isinstance(step, ApiError):
+            headers, error = call.error(step)
+            self._send(step.status, "application/json", json.dumps(error), headers)
         elif api is Chat:
             chunks = [*map(json.dumps, call.events(step)), "[DONE]"]
             self._send(200, "text/event-stream", "".join(f"data: {chunk}\n\n" for chunk in chunks))
@@ -114,11 +119,13 @@ class Handler(BaseHTTPRequestHandler):
             events = (f"event: {event['type']}\ndata: {json.dumps(event)}\n\n" for event in call.events(step))
             self._send(200, "text/event-stream", "".join(events))
 
-    def _send(self, status, content_type, text):
+    def _send(self, status, content_type, text, headers=None):
         with suppress(ConnectionError):  # the turn was interrupted
             self.send_response(status)
             self.send_header("Content-Type", content_type)
             self.send_header("Content-Length", str(len(text.encode())))
+            for name, value in (headers or {}).items():
+                self.send_header(name, str(value))
             self.end_headers()
             self.wfile.write(text.encode())
 

@@ -11,7 +11,7 @@ from pathlib import Path
 from harness.agents import Conversation, unique
 from harness.drivers import hermes_recorder
 from harness.drivers.hermes import Delegate, Hermes
-from harness.model import steps
+from harness.model import ERROR, steps
 from harness.sandbox import SCRATCH
 from harness.scenario import scenario
 from harness.scenarios.extensions import expect_gone, expect_no_turn
@@ -190,7 +190,7 @@ def delegates(box, kind):
     agent.next_request("the delegate's result")
     wait_until(lambda: unread in agent.read_mail(), "the parent gets the unread mail")
     agent.respond("done")
-    box.model.failing = True  # the result and the mail may each have queued a turn
+    box.model.failing = ERROR  # the result and the mail may each have queued a turn
     agent.quit()
     box.model.pending.clear()
 
