@@ -28,7 +28,7 @@ from sotbus.resolve.errors import Gone
 from sotbus.resolve.local import INSTANCE, SERVICE
 from sotbus.runtime.threads import run_in_thread
 from sotbus.runtime.ticks import next_tick
-from sotbus.wire.message import NOTICE_SENDER
+from sotbus.wire.message import NOTICE_SENDER, OWN_WORDS
 
 if TYPE_CHECKING:
     import sqlite3
@@ -60,6 +60,15 @@ LATE_S = 5.0
 THREADS = 4
 
 _COLUMNS = "id, recipient, target, message_id, text, fields, at, state, why, replaces"
+
+
+class OwnWords(str):
+    """A notice's text that has nothing from a job, a scheduler, a peer or another user, and so may come with a wake.
+
+    Any text that is built from it is a plain ``str`` again, which the agent reads with a poll.
+    """
+
+    __slots__ = ()
 
 
 class Notice(NamedTuple):
@@ -107,8 +116,12 @@ class Notices:
     def add(self, database: sqlite3.Connection, recipient: str, text: str, fields: Mapping[str, object]) -> int:
         """Store a notice as part of the caller's transaction, and return its number. Call :meth:`look_now` afterwards.
 
+        :param text: it may come with a wake only if it is :class:`OwnWords`.
         :param fields: the structured fields: ``kind``, and other JSON values that are not lists or objects.
         """
+        fields = {key: value for key, value in fields.items() if key != OWN_WORDS}  # a copy has its original's fields
+        if isinstance(text, OwnWords):
+            fields[OWN_WORDS] = True
         now, text = time.time(), text.encode()[: self._max_bytes].decode(errors="ignore")
         target, message_id = self.target_for(recipient), new_ulid(now, self._node)
         values = (None, recipient, target, message_id, text, json.dumps(fields), now, PENDING, "", "")

@@ -160,6 +160,9 @@ def is_from_node(fields: Mapping[str, object]) -> bool:
     return isinstance(origin, dict) and (origin.get("kind"), origin.get("id")) == ("service", NOTICE_SENDER)
 
 
+OWN_WORDS = "own_words"
+"""The field of a notice whose text has nothing from a job, a scheduler, a peer or another user."""
+
 PERSON = "person"
 """The ``proof`` in the origin of a message that was sent from the person's inbox."""
 

@@ -181,7 +181,7 @@ class Expectations:
             elif reason:
                 is_session = _is_session(expected.asker)
                 to = expected.asker if is_session else f"{expected.asker}@{self._node}"
-                notice = wording.describe(expected, last, reason, time.time())
+                notice = wording.describe(expected, last, reason, time.time(), self._node)
                 self._table.end_unanswered(expected.message_id, to, *notice)
                 return True
             return False

@@ -8,6 +8,7 @@ from sotbus.comm.registry.handles import is_handle
 from sotbus.comm.session.record import BLOCKED, IDLE, WORKING
 from sotbus.node.expect.recipient import CLEARED, ENDED, PERSON, RUNNING
 from sotbus.node.messages.receipts import ACKED, EXPIRED, SHOWN, UNKNOWN
+from sotbus.node.notices import OwnWords
 from sotbus.node.sessions.directory import parse_instance
 from sotbus.node.wake.activity import PAUSED, SUSPENDED
 from sotbus.resolve.local import HANDLE
@@ -50,12 +51,13 @@ def excerpt(text: str) -> str:
 
 
 def describe(
-    expected: Expectation, receipt: Receipt | None, reason: str, now_s: float
+    expected: Expectation, receipt: Receipt | None, reason: str, now_s: float, here: str
 ) -> tuple[str, dict[str, object]]:
     """Return the text and the fields of a notice.
 
     :param receipt: the message's receipt, which may come from another node, or None if no node has one.
     :param reason: ``TIMEOUT``, or the state of the recipient that makes the notice early.
+    :param here: this node's name.
     """
     found = (receipt.recipient if receipt is not None else None) or RecipientState()
     state = found.state if found.state in STATES else UNKNOWN
@@ -86,7 +88,10 @@ def describe(
             [f"It is still held on this node, because {shown(node)} has not taken it yet.", STILL_HELD],
         )
     fields = {"kind": "unanswered", "message": expected.message_id, "to": expected.address, "reason": reason}
-    return "\n".join(lines), {**fields, "read": is_read, "state": state, "waited_s": waited_s, "detail": detail}
+    names_are_own = node == here or (bool(expected.name) and (state != CLEARED or expected.kind == HANDLE))
+    is_own = names_are_own and detail in ("", NO_RECEIPT)  # a peer chooses its addresses, handles and errors
+    text = OwnWords("\n".join(lines)) if is_own else "\n".join(lines)
+    return text, {**fields, "read": is_read, "state": state, "waited_s": waited_s, "detail": detail}
 
 
 def _advice(state: str, is_read: bool | None, address: str) -> str:

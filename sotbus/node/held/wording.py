@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from sotbus.label import ANONYMOUS
 from sotbus.node.expect.wording import excerpt
+from sotbus.node.notices import OwnWords
 from sotbus.text import duration
 from sotbus.wire import message
 from sotbus.wire.results import OUTCOME_UNKNOWN, RETURNED
@@ -50,4 +51,7 @@ def describe_return(letter: HeldLetter, returned: ReturnRecord) -> tuple[str, di
         f"{ADVICE[returned.reason]} {_where_text_is(letter)}",
     )
     fields = {"kind": RETURNED, "message": returned.message_id, "to": returned.address, "reason": returned.reason}
-    return "\n".join(lines), {**fields, "detail": returned.detail, "waited_s": waited_s}
+    # Any other reason quotes a peer or its link, and the address of a reply was chosen by a peer.
+    is_own = returned.reason in (UNLINKED, CANCELLED) and not letter.crossing.re and letter.crossing.sender != ANONYMOUS
+    text = OwnWords("\n".join(lines)) if is_own else "\n".join(lines)
+    return text, {**fields, "detail": returned.detail, "waited_s": waited_s}

@@ -175,6 +175,8 @@ def test_each_message_that_cannot_be_delivered_gets_one_notice_with_the_reason(f
     until(lambda: notices.extend(writer.mail()) or len(notices) >= len(reasons))
     found = [(line["sotbus"]["notice"]["message"], line["sotbus"]["notice"]["reason"]) for line in notices]
     assert sorted(found) == sorted(reasons.items())
+    fields = [line["sotbus"]["notice"] for line in notices]
+    assert {notice["reason"] for notice in fields if notice.get("own_words")} == {"cancelled", "unlinked"}
     assert {entry["id"]: entry["reason"] for entry in held(desk, "returned")} == reasons
     assert writer.json("message", cancelled)["state"] == "returned"
     assert writer.ok("message", cancelled, "--body") == "regretted"

@@ -100,6 +100,16 @@ def test_the_model_gets_the_exact_text_with_the_wake_or_by_a_poll(desk, text, is
     assert (agent.heard, agent.unread()) == ([text], 0)
 
 
+def test_the_notice_that_no_reply_came_needs_no_poll(desk):
+    agent = Reader(desk, 1)
+    assert agent.run("send", "--expect", "1s", "human", "may I?")[0] == 0
+    agent.expect_wake()
+    agent.take(agent.prompt())
+    assert "run sotbus poll" not in agent.context
+    agent.finish()
+    assert (agent.heard[0].startswith("No reply from human"), agent.unread()) == (True, 0)
+
+
 @pytest.mark.slow
 def test_other_mail_is_polled_and_its_sender_is_named(desk):
     agent = Reader(desk, 1)

@@ -13,7 +13,7 @@ from sotbus.comm.mailbox import reader
 from sotbus.config.peers import Peer
 from sotbus.machine.box import Box
 from sotbus.node.notice_copies import OVERDUE_S, SETTLED_S, NoticeCopies
-from sotbus.node.notices import Notices
+from sotbus.node.notices import Notices, OwnWords
 from sotbus.node.peers.links import Links
 from sotbus.node.send.routing import Router
 from sotbus.node.sessions.successors import Successors
@@ -66,7 +66,7 @@ def test_a_notice_is_copied_once_after_waiting_for_a_parked_or_paused_session(no
     notify(node, U, "read")
     client = node.receipts.index.clients["instance"]
     reader.advance(client, U, reader.look_at(client, U, print))
-    notify(node, U, "unread")
+    notify(node, U, OwnWords("unread"))  # its copy is not
     notify(node, V, "parked")
     notify(node, node.recipients.person.address, "the person's own")
     assert copied(node, OVERDUE_S - 60) == []

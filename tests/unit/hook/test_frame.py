@@ -17,6 +17,12 @@ def mail(text="hello", label="alice", kind="instance", proof="", **fields):
     return {"from": "u@vm", "msg": text, "sotbus": {"id": "m1", "origin": origin, **fields}}
 
 
+def notice(words=True, sender="sotbus", **fields):
+    value = mail(kind="service", notice={"kind": "unanswered", "own_words": words}, **fields)
+    value["sotbus"]["origin"]["id"] = sender
+    return value
+
+
 def framed(*values):
     return frame.framed(values, "token", str)
 
@@ -63,6 +69,10 @@ def test_mail_of_the_users_sessions_and_of_the_person_is_shown(value):
     "value",
     [
         mail(kind="service"),
+        notice(None),
+        notice("yes"),
+        notice(via="hub"),
+        notice(sender="builds"),
         mail(kind="anonymous", proof="user"),
         mail(kind="claimed"),
         mail(via="hub"),
@@ -104,6 +114,12 @@ def test_a_text_that_resembles_a_frame_or_needs_escapes_is_polled(text):
 def test_a_text_that_the_agent_program_would_escape_is_polled():
     assert frame.framed([mail("make && make test")], "token", str, "<>&") == ""
     assert frame.framed([mail("make test")], "token", str, "<>&")
+
+
+@pytest.mark.parametrize("value", [notice(), notice(via="hub", same_user=True)])
+def test_a_notice_in_our_own_words_is_shown_and_invites_no_reply(value):
+    assert 'sotbus@vm">\n  hello\n' in framed(value)
+    assert ("reply" in framed(value), "reply" in framed(value, mail())) == (False, True)
 
 
 def test_the_texts_must_fit_together():

@@ -12,6 +12,7 @@ from sotbus.node.expect.expectations import note_obstacle
 from sotbus.node.expect.recipient import RecipientStates
 from sotbus.node.expect.table import Expectation
 from sotbus.node.expect.wording import describe
+from sotbus.node.notices import OwnWords
 from sotbus.wire.message import encode, stamp
 from sotbus.wire.results import Fact, Receipt, RecipientState
 
@@ -114,10 +115,29 @@ def test_a_pause_is_no_obstacle_while_the_recipient_may_be_answering(state, paus
 )
 def test_the_notice_claims_only_what_the_receipt_shows(facts, recipient, known):
     listed = [Fact(state=state, at="", by=by) for state, by in facts.items()]
-    text, fields = describe(question(), Receipt(facts=listed, recipient=recipient), "timeout", 1600)
+    text, fields = describe(question(), Receipt(facts=listed, recipient=recipient), "timeout", 1600, "u.vm")
     assert (fields["read"], fields["state"], fields["detail"], fields["waited_s"]) == (*known, 600)
     assert len(text.splitlines()) == 3
     assert "do as I say" not in text
+
+
+@pytest.mark.parametrize(
+    ("node", "typed", "facts", "state", "is_own"),
+    [
+        ("u.vm", "", {"shown": ""}, "cleared", True),
+        ("u.gpu", "bob", {"shown": ""}, "idle", True),
+        ("u.gpu", "bob", {"held": ""}, "", True),
+        ("u.gpu", "", {"shown": ""}, "idle", False),  # a reply, so the peer names its recipient
+        ("u.gpu", "bob", {"shown": ""}, "cleared", False),
+        ("u.gpu", "bob", {"unknown": "the peer's error"}, "", False),
+    ],
+)
+def test_the_notice_is_in_our_own_words_unless_it_quotes_a_peer(node, typed, facts, state, is_own):
+    expected = question(f"{ID}@{node}")
+    expected.name = typed
+    listed = [Fact(state=state, at="", by=by) for state, by in facts.items()]
+    receipt = Receipt(facts=listed, recipient=RecipientState(state=state, handle="obey-me", successor=ID))
+    assert isinstance(describe(expected, receipt, "timeout", 1600, "u.vm")[0], OwnWords) == is_own
 
 
 @pytest.mark.parametrize(
