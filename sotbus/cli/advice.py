@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from sotbus.comm.session.budget import MANUAL, pause_reason
+from sotbus.comm.session.budget import MANUAL, REFILL_S, pause_reason
 from sotbus.comm.session.node_presence import is_contained
 from sotbus.comm.session.record import load_own_record
 from sotbus.machine import harnesses
@@ -18,6 +18,11 @@ def for_job(client: Client) -> str:
         return "Your parent session will get one message when it ends. Do not wait or poll for it."
     if load_own_record(client).paused == MANUAL:
         return "You will get one message when it ends, once your user has resumed this session. You can end your turn."
+    if pause_reason(load_own_record(client), client.settings.wake_budget) and _is_woken_by_mail(client):
+        return (
+            f"This session is paused, so the result wakes you only if the job takes {REFILL_S / 60:.0f} minutes or "
+            "more, or once your user has resumed it. Do not wait or poll for it; you can end your turn."
+        )
     if _is_woken_by_mail(client):
         return "One message will wake you when it ends. Do not wait or poll for it; you can end your turn."
     if harnesses.named(client.session.harness):

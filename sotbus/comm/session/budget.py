@@ -64,10 +64,13 @@ def resume(record: Record) -> None:
 def passes_pause(fields: Mapping[str, object], reason: str) -> bool:
     """Check whether a message may wake a session that is paused for this reason.
 
-    The person's mail always may. The notice of a job that the session itself started may, unless the pause is manual.
+    The person's mail always may. Unless the pause is manual, so may the notice of a job that the session itself started
+    at least ``REFILL_S`` earlier. A quicker job has not earned its wake, and could be run again for ever.
 
     :param fields: the message's ``sotbus`` object.
     """
     notice = fields.get("notice")
-    is_own_job = is_from_node(fields) and "via" not in fields and isinstance(notice, dict) and notice.get("own") is True
-    return is_from_person(fields) or (is_own_job and reason == SPENT)
+    if reason == SPENT and is_from_node(fields) and "via" not in fields and isinstance(notice, dict):
+        took_s = notice.get("tracked_s", notice.get("duration_s"))  # an older node writes only the latter
+        return notice.get("own") is True and isinstance(took_s, (int, float)) and took_s >= REFILL_S
+    return is_from_person(fields)

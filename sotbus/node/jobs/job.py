@@ -95,6 +95,7 @@ def notice_fields(job: TrackedJob) -> dict[str, object]:
         "kind": "job",
         "job": job.id,
         "own": job.recipient == job.owner,
+        "tracked_s": max(0, int(job.ended - job.started)),
         **{name: described[name] for name in names},
     }
 

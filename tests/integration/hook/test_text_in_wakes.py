@@ -184,8 +184,17 @@ def test_a_ring_of_three_stops_by_itself_and_loses_nothing(desk):
     until(lambda: told.extend(desk.nodes.command("human", "--json").stdout.splitlines()) or len(told) == 3)
     assert {json.loads(line)["text"].partition(" is paused")[0] for line in told} == {"p1-vm", "p2-vm", "p3-vm"}
 
-    assert ring[0].run("run", "--", "true")[0] == 0  # its own job passes the pause
-    ring[0].expect_wake()
-    ring[0].take(ring[0].prompt())
-    ring[0].finish()
-    assert ring[0].heard[3] == "9"
+
+@pytest.mark.slow
+def test_an_agent_that_reruns_a_failing_job_at_each_wake_is_stopped(desk):
+    agent = Reader(desk, 1)
+    promises = [agent.run("run", "--", "false")[1]]
+    for _ in range(3):
+        agent.expect_wake()
+        agent.take(agent.prompt())
+        agent.finish()
+        promises.append(agent.run("run", "--", "false")[1])
+    assert ["One message will wake you" in promise for promise in promises] == [True, True, True, False]
+    assert "only if the job takes 3 minutes or more" in promises[3]
+    until(lambda: desk.nodes.state()["not_woken"] == {agent.conversation: "paused"})
+    assert (agent.hook("turn-end"), len(agent.heard), agent.unread()) == ("", 3, 1)

@@ -12,6 +12,7 @@ from support.address_node import AddressNode
 from support.agents import U, V
 from support.world import WAIT_S
 
+from sotbus.comm.session.budget import MANUAL, SPENT, passes_pause
 from sotbus.errors import BadRequest
 from sotbus.jobs.folder import JobFolder
 from sotbus.machine.box import Box
@@ -105,6 +106,30 @@ def test_job_ends_only_once(node):
     node.jobs.update([(job.id, JobStatus("7", outcome=JobOutcome.SUCCEEDED))])
     send_notices(node, [job])
     assert [line["sotbus"]["notice"]["outcome"] for line in node.mail("instance", U)] == ["failed"]
+
+
+def test_a_job_passes_a_budget_pause_only_if_its_owner_has_waited_three_minutes_for_it(node):
+    cases = [  # the owner, the seconds since 'run' or 'track', and the run time that the scheduler reports
+        (U, 180, 180.0),
+        (U, 3600, 1.0),  # it was queued
+        (U, 3600, None),
+        (U, 100, 100.0),
+        (U, 0, 3600.0),  # tracking an old job again and again is a loop too
+        (V, 3600, 3600.0),
+    ]
+    jobs = [
+        node.jobs.add(replace(job_for(JobStatus(str(n), duration_s=ran_s)), owner=owner, started=time.time() - age_s))
+        for n, (owner, age_s, ran_s) in enumerate(cases)
+    ]
+    node.jobs.update((job.id, replace(job.status, outcome=JobOutcome.FAILED)) for job in jobs)
+    send_notices(node, [node.jobs.get(job.id) for job in jobs])
+    mail = [line["sotbus"] for line in node.mail("instance", U)]
+    assert [fields["notice"]["own"] for fields in mail] == [True] * 5 + [False]
+    assert [passes_pause(fields, SPENT) for fields in mail] == [True] * 3 + [False] * 3
+    assert not any(passes_pause(fields, MANUAL) or passes_pause({**fields, "via": "hub"}, SPENT) for fields in mail)
+    for fields in mail:
+        del fields["notice"]["tracked_s"]  # as from an older node
+    assert [passes_pause(fields, SPENT) for fields in mail[:4]] == [True, False, False, False]
 
 
 def test_notices_are_not_rate_limited_and_keep_their_order(node, monkeypatch):
