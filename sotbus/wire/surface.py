@@ -180,7 +180,7 @@ MORE = {
 }
 EXPECT = Argument(
     "you need an answer within this time, such as 10m. End your turn: the answer wakes you, or else one notice that "
-    "says why none came",
+    "says why none came. Any answer ends the deadline; after 'more later', reply with a new one",
     DURATION,
     field="expect_s",
 )
@@ -233,7 +233,8 @@ OPERATIONS: dict[str, PublishedOperation] = {
             "send",
             "Send a message to another session or a service. The outcome is 'delivered', or 'queued' if the "
             "recipient will read it later; both mean that the message is on disk. 'held' means that its node is "
-            "unreachable: it will be delivered later or returned with a notice, so do not send it again.",
+            "unreachable: it will be delivered later or returned with a notice, so do not send it again. Nor resend "
+            "if 'recipient' says that it has hit a limit, has died or cannot be woken.",
             operations.SendRequest.op,
             {"to": TO, "text": WORDS, "expect": EXPECT, **MORE},
             ("to", "text"),
@@ -259,7 +260,8 @@ OPERATIONS: dict[str, PublishedOperation] = {
         ),
         PublishedOperation(
             "reply",
-            "Reply to a message. The reply goes to the exact session that sent it.",
+            "Reply to a message. The reply goes to the exact session that sent it, and ends its deadline, so reply "
+            "when you have the result.",
             operations.SendRequest.op,
             {"id": Argument(ID.says, field="re", longest=MAX_ID_BYTES), "text": WORDS, "expect": EXPECT, **MORE},
             ("id", "text"),

@@ -46,6 +46,9 @@ def test_the_skill_has_the_conventions() -> None:
         "`[design]`, `[question]`, `[breaks]`, `[challenge]`, `[consensus]`",
         "Write `[consensus]` only after someone has written `[breaks]` in the thread",
         "never an approval",
+        "Any answer ends the deadline",
+        "report progress only with `send --quiet`",
+        "check what was already done",
     ):
         assert words in skill
 
