@@ -86,6 +86,9 @@ def report(event: str, call: HookCall, client: Client) -> None:
                 record.tick, record.interactive = tick, call.is_interactive
                 record.gate = gate_path(client.environ, call.key)
                 record.transcript = call.text("transcript_path") or record.transcript
+                record.folder = (was_current and record.folder) or call.folder or client.project.root
+                if event == "prompt":
+                    record.woken = call.is_wake or call.fields.get("by_person") is False
                 if event in ACTIVITY and call.text("source") != "compact":
                     record.activity, record.active_at = ACTIVITY[event], float(client.clock())
             if not agent_id and isinstance(by_person := call.fields.get("by_person"), bool):
@@ -110,6 +113,10 @@ def report_end(call: HookCall, client: Client) -> None:
     try:
         with OwnRecordEditor(client) as record:
             record.ended, record.since, record.tick = True, float(client.clock()), _start_tick(client)
+            record.closed |= call.fields.get("closed") is True or call.text("reason") in CONTINUING_REASONS
+            is_in_turn = record.activity in (WORKING, BLOCKED) and record.transcript
+            if is_in_turn and call.harness.was_busy(record.transcript, record.pid) is False:  # its files may go with it
+                record.activity = IDLE
     finally:
         leave(client)
     if record.shared:  # its process lives on, so the node cannot see the end
@@ -168,6 +175,7 @@ def note_activity(client: Client, activity: str) -> None:
     _check_caller(client)
     with OwnRecordEditor(client) as record:
         record.activity, record.active_at = activity, float(client.clock())
+        record.woken = activity == WORKING  # mail has kept the turn from ending
 
 
 def _check_caller(client: Client) -> None:

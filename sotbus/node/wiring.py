@@ -57,6 +57,7 @@ from sotbus.node.send.held import HeldMail
 from sotbus.node.send.pipeline import Counters, Pipeline, Waiters
 from sotbus.node.send.repeats import Repeats
 from sotbus.node.sessions.directory import LocalRecipients
+from sotbus.node.sessions.endings import Endings
 from sotbus.node.sessions.hand_over import HandOver
 from sotbus.node.sessions.instances import Instances
 from sotbus.node.sessions.reconciler import Reconciler
@@ -163,6 +164,8 @@ class AddressParts:
         self._held_before = self._receipts.held.totals()
         self._probes = Probes(self._store, self.instances, index)
         self._reconciler = Reconciler(client, self.instances, self.children, self._hand_over, self.successors)
+        self.endings = Endings(self.instances, self._reconciler, self.successors, self._store, time.time)
+        self.endings.load()
         self._notices = Notices(self._store, self._receipts, self.successors, client.settings.max_text_bytes)
         self._expected = ExpectationTable(self._store, self._notices)
         self._expected.load()
@@ -192,6 +195,8 @@ class AddressParts:
         """Recover sessions and services from disk, and warn of lost state. *Errors*: StoreError, OSError."""
         before, has_run = find_state_folder(client)
         self._reconciler.recover(self._targets[INSTANCE].folder.root, time.time() - self._remember_s)
+        with suppress(SotbusError):  # the next pass tries again
+            self.endings.update()
         self.services.recover(is_new_store=self._store.is_new)
         if has_run and os.path.realpath(before) != os.path.realpath(state) and os.path.isdir(before):
             reason = "mail in the previous folder is no longer read; set node.state to that folder to restore it"
@@ -342,11 +347,15 @@ class AddressParts:
         while True:
             await tick(LOOK_S)
             with suppress(SotbusError):  # a full disk, say: hooks report it, and the next pass retries
-                await run_in_thread(self._reconciler.run, thread)
+                await run_in_thread(self._read_sessions, thread)
                 for name in await run_in_thread(self.pauses.report, thread):
                     self._notices.look_now()
                     for tell in self.pauses.on_paused:
                         tell(name)
+
+    def _read_sessions(self) -> None:
+        self._reconciler.run()
+        self.endings.update()
 
     async def run(self) -> None:
         """Do the sessions' periodic upkeep until cancelled. *Errors*: SotbusError.

@@ -84,6 +84,9 @@ class BaseHarness:
     If so, the session is shown as ``working`` from the moment that the user submits a prompt.
     """
 
+    reports_exit = False
+    """Whether the agent runs the ``end`` hook at every regular exit. If so, an exit without it counts as a death."""
+
     has_watcher = True
     """Whether the agent's hooks can run ``sotbus hook wait``, which waits for mail and wakes an idle session.
 
@@ -182,6 +185,10 @@ class BaseHarness:
         """Return whether the transcript file at this path shows a running turn; None if that is unknown."""
         return None
 
+    def was_busy(self, transcript: str, pid: int) -> bool | None:
+        """Return whether a turn was running when the process ``pid`` ended; None if the agent's files do not tell."""
+        return self.is_busy(transcript)
+
     def sessions(self, environ: Mapping[str, str]) -> Sequence[HarnessSession]:
         return ()
 
@@ -203,6 +210,21 @@ class BaseHarness:
     def spawn_command(self, command: Sequence[str], *, has_task: bool, has_node: bool) -> Sequence[str]:
         """Return the command line for ``sotbus spawn``. Override this if the arguments depend on the version."""
         return [command[0], *self.spawn_arguments(command[1:], has_task=has_task, has_node=has_node)]
+
+    def resume_arguments(self, conversation: str, given: Sequence[str], prompt: str, transcript: str) -> Sequence[str]:
+        """Return the arguments with which the first of ``programs`` resumes a conversation, and submits a prompt.
+
+        They then pass through :meth:`spawn_command`. The result is empty if the agent cannot do that.
+
+        :param given: further arguments from the user.
+        :param transcript: the path that the conversation's hooks have named, or ``""``.
+        """
+        return ()
+
+    @property
+    def can_resume(self) -> bool:
+        """Whether :meth:`resume_arguments` is implemented."""
+        return bool(self.programs and self.resume_arguments("ID", (), "PROMPT", ""))
 
     def unprompted_folder(self, argv: Sequence[str]) -> str | None:
         """Return the working folder of an agent that joins the bus only at its first prompt, given its command line.

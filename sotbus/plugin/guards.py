@@ -526,7 +526,7 @@ class GuardedHarness(_Guard[Harness], BaseHarness):
     name, words, wake_words, usage, daemon_argument, server_argument, subagent_variable = map(_attribute, [str] * 7)
     parkable, one_process_each, ends_every_turn, has_watcher, needs_waker, meta_argument = map(_attribute, [bool] * 6)
     programs, packages, variables, identity_variables, settings_variables = map(_attribute, [_texts] * 5)
-    events, foreground_s = _attribute(dict), _attribute(float)
+    events, foreground_s, reports_exit = _attribute(dict), _attribute(float), _attribute(bool)
 
     def _optional(self, name: str) -> Any:
         """Return an optional attribute or method of the plugin's harness object, or a default if the object lacks it.
@@ -557,6 +557,10 @@ class GuardedHarness(_Guard[Harness], BaseHarness):
 
     def is_busy(self, transcript: str) -> bool | None:
         busy: bool | None = self._call("is_busy", bool, None, transcript)
+        return busy
+
+    def was_busy(self, transcript: str, pid: int) -> bool | None:
+        busy: bool | None = self._call("was_busy", bool, None, transcript, pid)
         return busy
 
     def runs_in(self, argv: Sequence[str]) -> bool:
@@ -616,6 +620,9 @@ class GuardedHarness(_Guard[Harness], BaseHarness):
 
     def spawn_command(self, command: Sequence[str], *, has_task: bool, has_node: bool) -> Sequence[str]:
         return _texts(self._call("spawn_command", list | tuple, command, command, has_task=has_task, has_node=has_node))
+
+    def resume_arguments(self, conversation: str, given: Sequence[str], prompt: str, transcript: str) -> Sequence[str]:
+        return _texts(self._call("resume_arguments", list | tuple, (), conversation, given, prompt, transcript))
 
     def unprompted_folder(self, argv: Sequence[str]) -> str | None:
         folder: str | None = self._call("unprompted_folder", str, None, argv)

@@ -27,6 +27,9 @@ TASK = f"You were started by 'sotbus spawn' with a task. To read it, {BaseHarnes
 NOT_TYPED = ("<task-notification", "<cross-session-message", "<teammate-message", "<channel")
 """The beginnings of the prompts that Claude Code submits by itself."""
 
+CLOSING = ("prompt_input_exit", "logout")
+"""The reasons of ``SessionEnd`` that only the person causes. A signal and a closed terminal give ``other``."""
+
 GLYPH = "❯\xa0"
 
 RULE = "─"
@@ -43,7 +46,7 @@ class Claude(BaseHarness):
     """See :class:`sotbus.api.Harness`."""
 
     name = "claude"
-    parkable = True
+    parkable = reports_exit = True
     foreground_s = 120.0
     programs = ("claude", "claude.exe", "claude bg-spare")
     """Its daemon starts a background session by the executable's real path, or uses a spare process with that title."""
@@ -84,6 +87,7 @@ class Claude(BaseHarness):
             **hook_input,
             "cwd": folder,
             "running_agents": running,
+            "closed": event == "end" and hook_input.get("reason") in CLOSING,
             "is_wake": WAKE in prompt,
             "by_person": event == "prompt" and WAKE not in prompt and not prompt.startswith(NOT_TYPED),
             "shows_text": has_transcript and event != "wait",
@@ -110,6 +114,26 @@ class Claude(BaseHarness):
         """
         has_prompt = "--" in given or (given and not given[0].startswith("-"))
         return [*given, "--", TASK] if has_task and not has_node and not has_prompt else list(given)
+
+    def resume_arguments(self, conversation: str, given: Sequence[str], prompt: str, transcript: str) -> Sequence[str]:
+        """A conversation that never had a prompt has no transcript, and is started again under its ID."""
+        from os.path import exists
+
+        return [
+            "--session-id" if transcript and not exists(transcript) else "--resume",
+            conversation,
+            *given,
+            "--",
+            prompt,
+        ]
+
+    def was_busy(self, transcript: str, pid: int) -> bool | None:
+        """Ask the file that a killed process leaves behind, and else the transcript. No hook reports Esc."""
+        from sotbus_claude.session_files import last_busy
+        from sotbus_claude.transcript import was_interrupted
+
+        busy = last_busy(transcript, pid)
+        return False if busy is None and was_interrupted(transcript) else busy
 
     def installer(self, environ: Mapping[str, str]) -> Installer:
         from sotbus_claude.installer import ClaudeInstaller

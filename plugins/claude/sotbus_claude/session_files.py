@@ -57,6 +57,16 @@ def process_sessions(environ: Mapping[str, str], pid: int) -> list[HarnessSessio
     return [session] if session else []
 
 
+def last_busy(transcript: str, pid: int) -> bool | None:
+    """Return whether a killed process was busy, by the file that it left; None if it left none.
+
+    :param transcript: its conversation's file, which is ``<config folder>/projects/<project>/<conversation>.jsonl``.
+    """
+    state = _read(f"{transcript.rsplit('/', 3)[0]}/sessions/{pid}.json")
+    is_own = transcript.endswith(f"/{_text(state, 'sessionId')}.jsonl")
+    return BUSY.get(_text(state, "status")) if is_own else None
+
+
 def _is_pid(text: str) -> bool:
     return text.isascii() and text.isdigit() and len(text) <= 10
 
@@ -108,17 +118,22 @@ def state_of(environ: Mapping[str, str], pid: int) -> dict[str, Any]:
 
 def _state(folder: str, pid: int, domain: str) -> dict[str, Any]:
     """A process's own file; empty where it is missing, broken, or of another process."""
+    state = _read(f"{folder}/{pid}.json")
+    if state.get("pid") != pid or state.get("pidDomain") != domain:
+        return {}
+    return state if _text(state, "sessionId") and is_alive(pid, _start(state)) else {}
+
+
+def _read(path: str) -> dict[str, Any]:
     try:
-        fd = os.open(f"{folder}/{pid}.json", os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
+        fd = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
         try:
             state: Any = json.loads(os.read(fd, MAX_BYTES))
         finally:
             os.close(fd)
     except (OSError, ValueError, RecursionError):
         return {}
-    if not isinstance(state, dict) or state.get("pid") != pid or state.get("pidDomain") != domain:
-        return {}
-    return state if _text(state, "sessionId") and is_alive(pid, _start(state)) else {}
+    return state if isinstance(state, dict) else {}
 
 
 def _session(folder: str, pid: int, domain: str) -> HarnessSession | None:

@@ -6,6 +6,8 @@ import json
 
 from sotbus.api import read_tail
 
+INTERRUPTED = "[Request interrupted by user"
+
 
 def has_shown(path: str, token: str) -> bool:
     """Check whether the model has begun a response since the token entered the conversation.
@@ -22,4 +24,17 @@ def has_shown(path: str, token: str) -> bool:
                 return True
         except (ValueError, LookupError, TypeError):
             continue
+    return False
+
+
+def was_interrupted(path: str) -> bool:
+    """Check whether the last message of the main conversation is the mark that Esc leaves."""
+    for line in reversed(read_tail(path).split(b"\n")):
+        try:
+            row = json.loads(line)
+            if row["type"] in ("user", "assistant") and not row.get("isSidechain"):
+                return row["type"] == "user" and bool(row["message"]["content"][-1]["text"].startswith(INTERRUPTED))
+        except (ValueError, LookupError, TypeError, AttributeError):
+            if b'"message"' in line:
+                return False
     return False

@@ -29,7 +29,7 @@ class Codex(BaseHarness):
     """See :class:`sotbus.api.Harness`."""
 
     name = "codex"
-    parkable = True
+    parkable = reports_exit = True
     foreground_s = 10.0
     one_process_each = False
     programs = packages = ("codex",)
@@ -111,6 +111,9 @@ class Codex(BaseHarness):
         from sotbus_codex.spawn import arguments
 
         return arguments(given, has_task=has_task)
+
+    def resume_arguments(self, conversation: str, given: Sequence[str], prompt: str, transcript: str) -> Sequence[str]:
+        return ["resume", *given, "--", conversation, prompt]
 
     def unprompted_folder(self, argv: Sequence[str]) -> str | None:
         from sotbus_codex.command_line import unprompted_folder

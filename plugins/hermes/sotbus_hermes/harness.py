@@ -22,7 +22,7 @@ class Hermes(BaseHarness):
         *("hermes", "hermes-acp", "hermes_cli.main"),
         *("acp_adapter", "acp_adapter.entry", "tui_gateway.entry", "tui_gateway.compute_host"),
     )
-    ends_every_turn = True
+    ends_every_turn = reports_exit = True
     identity_variables = ("HERMES_SESSION_ID",)
     settings_variables = ("HERMES_HOME",)
     words = "read it with the tool sotbus_inbox if available, otherwise run sotbus poll"

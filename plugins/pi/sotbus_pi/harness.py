@@ -25,7 +25,7 @@ class Pi(BaseHarness):
     subagent_variable = "PI_SESSION_ID"
     identity_variables = ("AI_AGENT", "PI_CODING_AGENT", "PI_SESSION_FILE")
     settings_variables = ("PI_CODING_AGENT_DIR",)
-    ends_every_turn = True
+    ends_every_turn = reports_exit = True
 
     def spawn_arguments(self, given: Sequence[str], *, has_task: bool, has_node: bool) -> Sequence[str]:
         """A node wakes it for its task; otherwise it needs a prompt, which Pi runs after those of the caller."""

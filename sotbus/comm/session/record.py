@@ -105,12 +105,18 @@ class Record:
         self.since = 0.0
         """The time at which the session last registered or ended, in seconds since the epoch."""
         self.ended = False
+        self.closed = False
+        """True if the conversation was ended on purpose: by the person, by ``/clear`` or by ``sotbus despawn``."""
+        self.folder = ""
+        """The working directory in which an agent's conversation started, and can be resumed."""
         self.pending = False
         """True if the node has not stored the last registration, so that the next hook must repeat it."""
 
         self.activity = ""
         """``IDLE``, ``WORKING`` or ``BLOCKED``; empty for a session without hooks."""
         self.active_at = 0.0
+        self.woken = False
+        """True if the last turn began without the person, as by mail."""
         self.tick = 0
         """The start time, in clock ticks, of the newest hook process that has reported the session's activity.
 
@@ -211,6 +217,30 @@ class Records:
         found = map(read, paths_in(self.current))
         return (record for record in found if record is not None and not record.ended and self.runs(record))
 
+    def last(self, instance: str, process: ProcessId, path: str = "") -> Record | None:
+        """Return the last record that one process wrote for a session, or None if it is gone.
+
+        :param path: the record's file in ``current``, if it is known.
+        """
+        found = map(read, (*([path] if path else paths_in(self.current)), self.path_of_id(instance)))
+        return next(
+            (record for record in found if record and (record.instance, record.process) == (instance, process)), None
+        )
+
+    def keep(self, record: Record) -> None:
+        """Update the copy in ``by_id`` from an agent's record that is about to be removed or replaced. Best effort.
+
+        The copy then shows how the session ended. One that a later run has written, or a prune has removed, stays so.
+        """
+        kept = read(path := self.path_of_id(record.instance))
+        if kept is not None and kept.since <= record.since and vars(kept) != vars(record):
+            try:
+                times = os.stat(path)
+                write(path, record)
+                os.utime(path, ns=(times.st_atime_ns, times.st_mtime_ns))  # a prune goes by its age
+            except OSError:
+                return
+
     def note_takeover(self, handle: str, taker: str, wait_s: float) -> None:
         """Mark a handle as lost in the record files of the sessions that held it before. Best effort.
 
@@ -247,6 +277,7 @@ class Records:
             try:
                 is_over = is_obsolete and record.ended and record.since < time.time() - ENDED_KEPT_S
                 if is_over or ((is_obsolete or os.stat(path).st_mtime < before_s) and not runs):
+                    self.keep(record)
                     os.unlink(path)
                     remove_quietly(f"{path}.lock")
             except OSError:
@@ -363,7 +394,7 @@ class OwnRecordEditor:
             self._path = own_record_path(client)
             self._lock = lock(self._path, client.settings.lock_wait_s)
             stored = read(self._path)
-            self._before = (repr(vars(stored)), stored.since) if stored else ("", None)
+            self._before = (repr(vars(stored)), stored.copy()) if stored else ("", None)
             client.edited = _completed(client, stored)
         return client.edited
 
@@ -372,8 +403,12 @@ class OwnRecordEditor:
         if record is None or not self._is_outermost:
             return
         client.edited = None
-        text, since = self._before
+        text, before = self._before
+        since = before and before.since
         with self._lock:
+            if before is not None and before.harness and before.instance != record.instance:
+                before.closed |= before.process.matches(record.process)
+                Records(client.folder, client.box).keep(before)
             if repr(vars(record)) != text:
                 write(self._path, record)
             if record.since != since and record.harness and record.instance:
@@ -415,6 +450,7 @@ def describe_process(client: RecordOwner, record: Record) -> None:
     process = session.running_in
     if session.harness and not record.process.matches(process):
         record.activity, record.tick, record.running = "", 0, {}
+        record.woken = False
     record.harness, record.pid, record.start = session.harness, process.pid, process.start
     record.native = session.conversation
     record.pidns, record.boot = process.pidns, process.boot

@@ -228,7 +228,7 @@ def _store_id(client: Client, record: Record, instance: str, handle: str, conver
         record.told = {}
     describe_process(client, record)
     record.instance, record.conversation = instance, conversation
-    record.since, record.ended = float(client.clock()), False
+    record.since, record.ended, record.closed = float(client.clock()), False, False
     if not handle:
         return
     if client.session.guarded:

@@ -83,6 +83,7 @@ _MAIL = "mail that would wake it is unread"
 _NO_SUCCESS = "no turn has succeeded since; after 5 minutes if it will not be tried again"
 _NOT_TYPED = "you have not typed there since"
 _RESUME = "run 'sotbus spawn --resume {name}'"
+RESUME_BY_HAND = "start it again where it ran, and resume its conversation there"
 _RESUME_PAUSED = how_to_resume("{name}")
 
 OBSTACLES = {
@@ -186,6 +187,8 @@ class Facts:
         self.is_alive: bool | None = None
         self.is_stopped = False
         self.ending: Ending | None = None
+        self.can_resume: bool | None = None
+        """Whether ``sotbus spawn --resume`` can bring it back."""
         self.is_busy: bool | None = None
         """Whether the agent program's own files show a turn, and ``has_dialog`` whether they show a dialog."""
         self.has_dialog: bool | None = None
@@ -297,6 +300,7 @@ def judge(facts: Facts, now: float) -> Status:
         ending = facts.ending or Ending(ENDED, 0.0)
         status = Status(PARKED, ending.how, ending.at)
         status.hold = "conversation ended"
+        status.hint = RESUME_BY_HAND if facts.can_resume is False else ""
         return status
     status = Status(SUSPENDED if facts.is_stopped else _doing(facts))
     status.pause, status.waker, status.jobs = pause_reason(record, facts.budget), facts.waker, facts.jobs

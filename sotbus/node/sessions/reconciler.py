@@ -59,6 +59,7 @@ class Reconciler:
         self.records = Records(client.folder, client.box)
         self.version = 0  # rises after each change of what cached() returns
         self.mail_version = 0  # the same, but only for the mailboxes and partial reads, which seldom change
+        self.run_version = 0  # the same, but only for a record that is new, or says that its session has ended
         self._client = client
         self._processes = instances.processes
         self._instances = instances
@@ -82,6 +83,10 @@ class Reconciler:
         found = self._latest.get((str(session.instance), session.process))
         return found[1] if found else None
 
+    def all_cached(self) -> list[Record]:
+        """Return all record files as they were last read, also those of sessions that no longer run. No I/O."""
+        return [record for _, record in list(self._latest.values())]
+
     def current(self, session: RegisteredSession) -> Record | None:
         """Read a session's record file from disk. Return None if it has none."""
         if self.cached(session) is None:
@@ -98,7 +103,11 @@ class Reconciler:
 
     def path(self, session: RegisteredSession) -> str:
         """Return the path of a session's record file, or ``""`` if none is known. No I/O."""
-        found = self._latest.get((str(session.instance), session.process))
+        return self.path_of(str(session.instance), session.process)
+
+    def path_of(self, instance: str, process: ProcessId | None) -> str:
+        """Return the path of the record file that a process wrote for a session ID, or ``""``. No I/O."""
+        found = self._latest.get((instance, process))
         return found[0] if found else ""
 
     def edit(self, session: RegisteredSession, change: Callable[[Record], None]) -> bool:
@@ -212,6 +221,7 @@ class Reconciler:
                 self.version += 1
                 self.mail_version += before is None or _mail_facts(before[1]) != _mail_facts(record)
                 self._apply(record)
+                self.run_version += before is None or record.ended or record.closed
             self._applied[path] = version
         return record
 

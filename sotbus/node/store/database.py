@@ -167,6 +167,12 @@ MIGRATIONS: tuple[tuple[str, ...], ...] = (
         " message_id TEXT NOT NULL, daemon TEXT NOT NULL, body_hash BLOB NOT NULL, filed INTEGER NOT NULL,"
         " at REAL NOT NULL, PRIMARY KEY (message_id, daemon)) WITHOUT ROWID",
     ),
+    (
+        "CREATE TABLE endings ("
+        " instance TEXT PRIMARY KEY, pid INTEGER NOT NULL, start INTEGER NOT NULL, pidns TEXT NOT NULL,"
+        " boot TEXT NOT NULL, how TEXT NOT NULL, at REAL NOT NULL, in_turn INTEGER NOT NULL, woken INTEGER NOT NULL)"
+        " WITHOUT ROWID",
+    ),
 )
 """The SQL statements that upgrade the schema, one tuple per version. Append only; never edit a released one."""
 

@@ -1,0 +1,145 @@
+"""The table of how each agent session stopped running.
+
+A session gets a row while it runs, so that a node which starts after a reboot knows whom to look for. A session that
+ended before this table existed has no row, and so no ending.
+"""
+
+from __future__ import annotations
+
+import threading
+from typing import TYPE_CHECKING, NamedTuple
+
+from sotbus.comm.session.ending import can_resume, find_ending
+from sotbus.comm.session.status import CLOSED, ENDED, Ending
+from sotbus.machine.processes import ProcessId
+
+if TYPE_CHECKING:
+    import sqlite3
+    from collections.abc import Callable, Iterator
+
+    from sotbus.comm.session.record import Record
+    from sotbus.node.sessions.instances import Instances
+    from sotbus.node.sessions.reconciler import Reconciler
+    from sotbus.node.sessions.successors import Successors
+    from sotbus.node.store.store import Store
+    from sotbus.resolve.directory import RegisteredSession
+
+
+class Run(NamedTuple):
+    """The process that ran a session last, and how that ended. The other fields are empty while it runs."""
+
+    process: ProcessId
+    how: str = ""
+    at: float = 0.0
+    was_in_turn: bool = False
+    was_woken: bool = False
+
+
+class Endings:
+    """The last run of each agent session, by session ID. Thread-safe; only :meth:`load` and :meth:`update` do I/O."""
+
+    def __init__(
+        self,
+        instances: Instances,
+        reconciler: Reconciler,
+        successors: Successors,
+        store: Store,
+        clock: Callable[[], float],
+    ) -> None:
+        self.version = 0  # rises after each change
+        self._instances = instances
+        self._processes = instances.processes
+        self._reconciler = reconciler
+        self._successors = successors
+        self._store = store
+        self._clock = clock
+        self._mutex = threading.Lock()
+        self._runs: dict[str, Run] = {}  # replaced whole, never changed
+        self._updated_at: object = None
+
+    def load(self) -> None:
+        """Load the runs from the store. *Errors*: StoreError."""
+        rows = self._store.read("SELECT instance, pid, start, pidns, boot, how, at, in_turn, woken FROM endings")
+        self._runs = {
+            name: Run(ProcessId(*process), how, at, bool(in_turn), bool(woken))
+            for name, *process, how, at, in_turn, woken in rows
+        }
+        for run in self._runs.values():
+            if not run.how:
+                self._processes.note_namespace(run.process.pidns)
+
+    def get(self, session: RegisteredSession) -> Ending | None:
+        """Return how a session ended, or None if it runs, or that is not known."""
+        run = self._runs.get(str(session.instance))
+        if run is None or not run.how or session.process not in (None, run.process):
+            return None
+        return Ending(run.how, run.at, was_in_turn=run.was_in_turn, was_woken=run.was_woken)
+
+    def can_resume(self, session: RegisteredSession) -> bool:
+        """Check whether ``sotbus spawn --resume`` can bring a session back."""
+        run = self._runs.get(str(session.instance))
+        is_contained = self._processes.is_contained(run.process if run else session.process)
+        return not is_contained and can_resume(session.harness)
+
+    def update(self) -> None:
+        """Note the sessions that have started, and find out how those ended that no longer run.
+
+        This costs next to nothing unless a session or a process has come or gone. *Errors*: StoreError.
+        """
+        with self._mutex:
+            version = self._instances.version, self._processes.version(), self._reconciler.run_version
+            if version == self._updated_at:
+                return
+            self._instances.park_dead()
+            running = {
+                str(session.instance): Run(session.process)
+                for session in self._instances.running()
+                if session.harness and session.process
+            }
+            runs = {name: run for name, run in self._runs.items() if self._instances.with_id(name)} | running
+            for name, run, record in self._stopped(runs):
+                if name not in running:
+                    runs[name] = self._end(name, run, record)
+            self._save(runs)
+            self._updated_at = version
+
+    def _stopped(self, runs: dict[str, Run]) -> Iterator[tuple[str, Run, Record | None]]:
+        """Yield the runs that may need an ending, each with its record if that has been read already.
+
+        These are the runs that have none yet, those whose end was reported late, and those that the node never saw.
+        """
+        yield from ((name, run, None) for name, run in list(runs.items()) if not run.how)
+        for record in sorted(self._reconciler.all_cached(), key=lambda record: record.since):
+            run = runs.get(record.instance)
+            if run is not None and run.process == record.process:
+                if run.how not in ("", CLOSED) and (record.closed or (record.ended and run.how != ENDED)):
+                    yield record.instance, run, record
+            elif (run is None or run.at < record.since) and record.folder and self._instances.with_id(record.instance):
+                yield record.instance, Run(record.process), record  # an older release's hooks write no folder
+
+    def _end(self, name: str, run: Run, record: Record | None) -> Run:
+        now = run.at or self._clock()
+        record = record or self._reconciler.records.last(name, run.process, self._reconciler.path_of(name, run.process))
+        if self._processes.runs(run.process) and not (record and record.ended):
+            ending = Ending(CLOSED, now)  # its process has gone on to another conversation
+        elif record is None:
+            ending = Ending(ENDED, now)
+        else:
+            ending = find_ending(record, now, is_local=not self._processes.is_contained(run.process))
+        is_replaced = self._successors.current(name) not in (name, name.partition("~")[0])
+        if is_replaced and not ending.was_in_turn:  # a shared process keeps a conversation open after /clear
+            ending.how = CLOSED
+        return Run(run.process, ending.how, run.at or ending.at, ending.was_in_turn, ending.was_woken)
+
+    def _save(self, runs: dict[str, Run]) -> None:
+        changed = [(name, *run.process, *run[1:]) for name, run in runs.items() if run != self._runs.get(name)]
+        gone = [(name,) for name in self._runs.keys() - runs.keys()]
+
+        def write(database: sqlite3.Connection) -> None:
+            database.executemany("INSERT OR REPLACE INTO endings VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)", changed)
+            database.executemany("DELETE FROM endings WHERE instance = ?", gone)
+
+        if changed or gone:
+            self._store.change(write)
+            self._runs = runs
+            self.version += 1
