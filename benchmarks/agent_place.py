@@ -18,27 +18,32 @@ SOTBUS = str(Path(sys.executable).with_name("sotbus"))
 PYTHON = (sys.executable, "-c", "pass")
 
 PARENT = """\
-import json, subprocess, sys, time
+import json, resource, subprocess, sys, time
 from subprocess import PIPE, STDOUT
 
-background = None
+used_s = lambda: sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
+background = []
 try:
     for line in sys.stdin:
         action, words, given, timeout_s = json.loads(line)
-        began, output = time.perf_counter(), b""
-        process = background if action == "finish" else subprocess.Popen(words, stdin=PIPE, stdout=PIPE, stderr=STDOUT)
+        before_s, began, output = used_s(), time.perf_counter(), b""
+        if action == "finish":
+            process = background.pop(0)
+        else:
+            process = subprocess.Popen(words, stdin=PIPE, stdout=PIPE, stderr=STDOUT)
         if action == "start":
-            background = process
+            background.append(process)
             process.stdin.write(given.encode())
             process.stdin.close()
             process.stdin = None
         else:  # with a timeout, communicate() polls for the exit, which would add to the time
             output = process.communicate(given.encode(), timeout_s if action == "finish" else None)[0]
-        print(json.dumps([process.returncode, output.decode(), time.perf_counter() - began, process.pid]), flush=True)
+        wall_s = time.perf_counter() - began
+        print(json.dumps([process.returncode, output.decode(), wall_s, used_s() - before_s, process.pid]), flush=True)
 finally:
-    if background:
-        background.kill()
-        background.wait()
+    for process in background:
+        process.kill()
+        process.wait()
 """
 """Runs and times the commands that it reads. sotbus recognises an agent by the name of this script."""
 
@@ -47,6 +52,7 @@ class Ran(NamedTuple):
     status: int | None
     output: str
     wall_s: float
+    cpu_s: float
     pid: int
 
 
@@ -72,12 +78,12 @@ class Parent:
         return _checked(self._ask("run", words, given), 0, expect)
 
     def start(self, *words: str, given: str = "") -> int:
-        """Start the one background command, and return its pid."""
+        """Start a background command, and return its pid."""
         return self._ask("start", words, given).pid
 
-    def finish(self, status: int, expect: str) -> None:
-        """Wait for the background command. Raises RuntimeError unless it has this status and output."""
-        _checked(self._ask("finish", (), ""), status, expect)
+    def finish(self, status: int, expect: str) -> Ran:
+        """Wait for the oldest background command. Raises RuntimeError unless it has this status and output."""
+        return _checked(self._ask("finish", (), ""), status, expect)
 
     def _ask(self, action: str, words: Sequence[str], given: str) -> Ran:
         assert self.process.stdout
@@ -100,14 +106,14 @@ class Agent(Parent):
         self.project, self.conversation = home.path / name, str(uuid.uuid4())
         self.project.mkdir()
         environ = {"CLAUDE_CODE_SESSION_ID": self.conversation, "CLAUDE_PROJECT_DIR": str(self.project)}
+        self.transcript = self.project / f"{self.conversation}.jsonl"
         super().__init__(self.project / "claude", home.environ | environ)
         greeting = self.hook("start", source="startup").output
         self.address = greeting.partition("Your address is ")[2].partition(". ")[0]
         self.handle = self.address.partition("@")[0]
 
     def hook_input(self, **fields: Any) -> str:
-        transcript = str(self.project / f"{self.conversation}.jsonl")
-        usual = {"session_id": self.conversation, "transcript_path": transcript, "cwd": str(self.project)}
+        usual = {"session_id": self.conversation, "transcript_path": str(self.transcript), "cwd": str(self.project)}
         return json.dumps(usual | {"background_tasks": []} | fields)
 
     def hook(self, event: str, **fields: Any) -> Ran:

@@ -50,10 +50,14 @@ USER = pwd.getpwuid(os.geteuid()).pw_name
 
 
 class NodePlace:
-    """One node's home below ``base``; :meth:`running` runs it."""
+    """One node's home below ``base``; :meth:`running` runs it.
 
-    def __init__(self, base: Path, host: str) -> None:
+    :param python: the interpreter whose sotbus runs the node.
+    """
+
+    def __init__(self, base: Path, host: str, python: str = sys.executable) -> None:
         self.host, self.base = host, base / host
+        self._serve = (python, *SOTBUS[1:], "serve")
         self.comm = self.base / "comm"
         self.config = self.base / "conf" / "sotbus"
         self.socket = str(self.base / "run" / "sotbus" / "sotbus.sock")
@@ -129,7 +133,7 @@ class NodePlace:
     @contextmanager
     def running(self, links: int = 0) -> Iterator[int]:
         """The node serves meanwhile, with ``links`` of its links up; answers its pid. SIGTERM ends it."""
-        with running((*SOTBUS, "serve"), self.base / "node.log", env=self.environ) as process:
+        with running(self._serve, self.base / "node.log", env=self.environ) as process:
             self.until_up(process, links)
             yield process.pid
 
@@ -191,9 +195,12 @@ def filing(to: str, text: str, message_id: str | None = None) -> bytes:
     return encode(1, "comm.file", payload)
 
 
-def sending(to: str, text: str) -> bytes:
-    """A ``send`` of one message to an address."""
-    return encode(1, "send", {"to": to, "text": text})
+def sending(to: str, text: str, *, with_note: bool = False) -> bytes:
+    """A ``send`` of one message to an address.
+
+    :param with_note: ask for the recipient's state, as ``sotbus send`` and the MCP tool do.
+    """
+    return encode(1, "send", {"to": to, "text": text} | ({"describe": True} if with_note else {}))
 
 
 def must(sock: socket.socket, frame: bytes) -> dict[str, Any]:

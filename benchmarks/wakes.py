@@ -1,12 +1,14 @@
-"""Wakes: how soon an idle recipient hears of a message, and what unread mail costs other senders."""
+"""Wakes: how soon an idle recipient hears of a message, what that costs, and what unread mail costs other senders."""
 
 from __future__ import annotations
 
+import json
 import os
 import socket
 import subprocess
 import sys
 import time
+from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
@@ -14,8 +16,9 @@ from pathlib import Path
 from statistics import median
 from uuid import uuid4
 
+from benchmarks import agent_place
 from benchmarks.crowd import crowd, report_status
-from benchmarks.harness import at_most, cpu_s, in_blocks, ms, ratio, sized, until
+from benchmarks.harness import RegressionLimit, at_most, cpu_s, in_blocks, ms, ratio, sized, until, until_idle
 from benchmarks.node_place import SOTBUS, NodePlace, ask
 from sotbus.comm.mailbox.reader import advance, look_at
 from sotbus.comm.registry.entry import Entry
@@ -29,6 +32,9 @@ ROUNDS = sized(30, 1)
 WOKEN_MS = 100.0
 SETTLE_S = sized(0.3, 0.0)
 """Seconds between a watcher's arrival and a send, so that the check on its arrival does not find the message."""
+WHOLE_ROUNDS = sized(20, 1)
+"""Fewer than the wake budget."""
+WHOLE_LIMIT = RegressionLimit(20)
 UNREAD = sized(5000, 5)
 SENDS = sized(4000, 5)
 SESSIONS = sized(1000, 2)
@@ -113,6 +119,44 @@ print(run("hook", "wait", "--harness", "claude").returncode, flush=True)
 """A harness with one session, and its watcher."""
 
 
+def whole(base: Path) -> None:
+    """Measure the CPU time of every process in one wake of Claude Code, with the hooks that ``sotbus setup`` installs.
+
+    The prompt starts a watcher too, which the one of the turn's end replaces. The agent polls, although the prompt hook
+    has given it the text.
+    """
+    home, sotbus = agent_place.Home(base), agent_place.SOTBUS
+    used: dict[str, list[float]] = defaultdict(list)
+    with home.running() as node, home.agent("alpha") as alpha, home.agent("beta") as beta:
+        beta.hook("turn-end")
+        until_idle(node, beta.watch())
+        for number in range(WHOLE_ROUNDS):
+            text, before = f"round {number}: ".ljust(200, "x"), cpu_s(node)
+            ran = {"python -c pass": alpha.run(*agent_place.PYTHON)}
+            ran["send"] = alpha.run(sotbus, "send", beta.address, text, expect="delivered")
+            ran["the watcher that wakes"] = woke = beta.finish(2, "you have mail")
+            ran["the prompt hook"] = prompt = beta.hook("prompt", prompt=woke.output)
+            until_idle(node, beta.watch())
+            response = {"type": "assistant", "message": {"id": f"response-{number}", "model": "model"}}
+            with beta.transcript.open("a") as transcript:
+                transcript.write(f"{prompt.output}{json.dumps(response)}\n")
+            ran["poll"] = beta.run(sotbus, "poll", expect=text)
+            ran["the turn-end hook"] = end = beta.hook("turn-end")
+            if text not in prompt.output or end.output:
+                raise RuntimeError(f"the hooks printed {prompt.output!r} and {end.output!r}")
+            watcher = beta.watch()
+            ran["the prompt's watcher"] = beta.finish(0, "")
+            until_idle(node, watcher)
+            used["the node"].append(cpu_s(node) - before)
+            for name, process in ran.items():
+                used[name].append(process.cpu_s)
+    bare = used.pop("python -c pass")
+    total = [*map(sum, zip(*used.values(), strict=True))]
+    for name, times in (*used.items(), ("a whole wake", total), ("python -c pass", bare)):
+        print(f"CPU time of {name}: {ms(times)}; {ratio(times, bare):.2f} x")
+    at_most("CPU time of a whole wake / python -c pass", ratio(total, bare), WHOLE_LIMIT)
+
+
 def backlog(base: Path) -> None:
     """Measure what unread mail costs the node, and a send to another session, beside a node that has none.
 
@@ -168,4 +212,4 @@ def _send(sock: socket.socket, to: str) -> None:
     assert sent.get("ok"), sent
 
 
-BENCHMARKS = (woken, backlog)
+BENCHMARKS = (woken, whole, backlog)
