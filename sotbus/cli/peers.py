@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from sotbus.cli import output
 from sotbus.cli.context import open_client
 from sotbus.comm.session.autostart import make_node_client
+from sotbus.comm.settings import LINK
 from sotbus.text import clock_difference
 from sotbus.wire.operations import NodeRequest, PeersRequest
 
@@ -20,13 +21,17 @@ if TYPE_CHECKING:
 
 def run_peers(given: Namespace) -> int:
     node = make_node_client(open_client())
-    node.call(NodeRequest())  # starts the node if none runs
+    links = node.call(NodeRequest()).links  # starts the node if none runs
     peers = node.call(PeersRequest(given.node)).peers
-    if not peers and not given.json:
+    others = [] if given.json or given.node else [link for link in links if link.role == LINK]
+    if not (peers or others or given.json):
         output.out("no peers; run 'sotbus link HOST' to link another box")
     for peer in peers:
         for line in [json.dumps(peer)] if given.json else _lines(peer):
             output.out(output.shown(line))
+    for link in others:
+        state = "up" if link.up else f"down: {link.why}"
+        output.out(output.shown(f"{link.node} (runs sot-comm, and takes only mail to @handles): {state}"))
     return 0
 
 

@@ -8,7 +8,7 @@ import shlex
 from sotbus.comm.lock import gate
 from sotbus.comm.session.autostart import start_hint
 from sotbus.comm.session.relay import has_boxes
-from sotbus.comm.settings import ENDPOINT, HUB
+from sotbus.comm.settings import ENDPOINT, HUB, LINK
 from sotbus.config.loader import setup_record
 from sotbus.doctor.boxes import UPGRADE, hand_over_fault, roaming_remedy
 from sotbus.doctor.check import FAULT, Check, NotChecked, fault, ok, some, warning
@@ -65,6 +65,12 @@ def node(place: Place) -> Check:
             f"{'are' if names[1:] else 'is'} down: {reasons}",
             "start each one's node, and run 'sotbus doctor' there; if a box is often switched off, "
             + roaming_remedy(names, place.box.declared_host),
+        )
+    away = [f"{link.node} ({link.why})" for link in place.node.links if link.role == LINK and not link.up]
+    if away and not found.remedy:
+        return warning(
+            shown(f"running (pid {place.node.pid}), but no mail reaches a sot-comm box that is down: {some(away)}"),
+            "check that its sotd runs and can log in here with ssh; a box that stays away is forgotten after a day",
         )
     return found
 
@@ -183,7 +189,7 @@ def _check_hub(place: Place) -> Check:
         return ok(f"{NONE_NEEDED}: no other box is linked to this one")
     if not view.serves(place.folder.root):
         return _wrong_folder(place)
-    if any(link.role != "link" for link in view.links) and not view.holds_links:  # sot-comm boxes use the socket
+    if any(link.role != LINK for link in view.links) and not view.holds_links:  # sot-comm boxes use the socket
         where = place.config_path or "the config"
         return fault(
             f"running (pid {view.pid}), but no transport plugin is configured, so other boxes cannot reach it",

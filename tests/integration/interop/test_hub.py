@@ -160,6 +160,19 @@ def test_a_box_whose_link_is_down_is_named_and_its_mail_can_be_sent_again(lab):
 
 
 @pytest.mark.slow
+def test_peers_and_doctor_name_a_box_whose_link_is_down(lab):
+    with SotBox(lab.hub, "off").linked():
+        pass
+    listed = lab.hub.command("peers").stdout
+    assert "sotd-far (runs sot-comm, and takes only mail to @handles): up\n" in listed
+    assert "sotd-off (runs sot-comm, and takes only mail to @handles): down: " in listed
+    assert "sotd-" not in lab.hub.command("peers", "--json").stdout
+    (check,) = (check for check in json.loads(lab.hub.command("doctor", "--json").stdout) if check["name"] == "node")
+    assert ("sotd-off (" in check["text"], "sotd-far" in check["text"]) == (True, False)
+    assert (check["status"], "its sotd" in check["remedy"]) == ("ok", True)  # a warning
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("host", ["gpu", "twin"], ids=["on one box", "on two boxes"])
 def test_a_comm_folder_that_both_programs_serve_gets_one_copy(lab, host):
     both = SotBox(lab.hub, host, SOT_COMM_HOME=str(lab.gpu.home))
