@@ -86,7 +86,7 @@ def _control(action: str, box: Box) -> int:
         read(node.record.node["environ"], None)
         if not node.record.unit and (refused := caller_refusal(node.client)):
             raise SotbusError(f"{refused[0]}; nothing was stopped", hint=refused[1])
-    pid = node.stop()
+    pid = node.stop(to_restart=action == "restart")
     output.out(f"Stopped the node (pid {pid})." if pid else "No node was running.")
     if action == "restart":
         if node_steps.plugin_variables(node):

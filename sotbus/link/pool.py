@@ -149,7 +149,7 @@ def _copy_variables(node: NodeControl, pool: LoginPool) -> None:
     values = variables.read(loader.setup_record(os.environ, pool.first))
     if values != variables.read(node.record.path):
         if node.record.node:
-            node.stop(recorded=True)  # a node reads them only when it starts
+            node.stop(recorded=True, to_restart=True)  # a node reads them only when it starts
         variables.write(node.record.path, values)
 
 

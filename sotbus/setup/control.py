@@ -113,12 +113,13 @@ class NodeControl:
             os.kill(pid, signal.SIGHUP)
         return reloaded_at() is not None and wait_until(lambda: (reloaded_at() or 0) >= asked_at, RELOAD_S)
 
-    def stop(self, *, recorded: bool = False) -> int | None:
+    def stop(self, *, recorded: bool = False, to_restart: bool = False) -> int | None:
         """Stop the node, and keep commands from starting it automatically.
 
         Return its pid, or None if it was not running.
 
         :param recorded: stop the node that ``sotbus setup`` last set up, even if it uses other folders.
+        :param to_restart: keep commands from starting it only while this process lives, since that may be killed.
         """
         record = self.record
         home = record.node.get("environ", {}).get("SOT_COMM_HOME")
@@ -128,7 +129,7 @@ class NodeControl:
             return self.pid(recorded=managed) or self.pid()
 
         if managed:
-            Path(autostart.stop_marker(record.path)).touch()
+            _mark_stopped(Path(autostart.stop_marker(record.path)), to_restart)
             # Wait for a node that is still starting.
             wait_until(lambda: find() or not is_locked(autostart.lock_path(record.node)), STOP_S)
         pid = find()
@@ -165,6 +166,13 @@ class NodeControl:
                 f"the node did not start: {'; '.join(lines[-2:]) or 'it logged nothing'}",
                 hint=f"see {log} and 'sotbus serve --check', then run 'sotbus setup'",
             )
+
+
+def _mark_stopped(marker: Path, to_restart: bool) -> None:
+    marker.write_text("")
+    if to_restart:
+        with suppress(OSError):  # on a full disk, the marker stays empty
+            marker.write_text(autostart.restarter())
 
 
 def _stop_manual_unit(pid: int) -> None:

@@ -150,7 +150,7 @@ def remove(plan: SetupPlan, node: NodeControl) -> None:
 
 def restart(node: NodeControl) -> None:
     """Restart the node that ``sotbus setup`` set up, with the config file that is in effect now."""
-    node.stop(recorded=True)
+    node.stop(recorded=True, to_restart=True)
     record_config(node)
     node.start()
 
@@ -308,7 +308,7 @@ def _run(node: NodeControl, environ: Mapping[str, str], unit: str, has_new_setti
     is_same = running == wanted["environ"][launch.FINGERPRINT] and unit == record.unit
     is_same = is_same and not has_new_settings and values == variables.read(record.path)
     if not is_same:
-        node.stop(recorded=True)
+        node.stop(recorded=True, to_restart=True)
     variables.write(record.path, values)
     if record.unit not in ("", unit):
         systemd.remove(record.unit)

@@ -21,6 +21,13 @@ ensure_node(open_client(), 0)
 print(*sys.modules)
 """
 
+KILLED_SETUP = """
+import os
+from sotbus.machine.box import Box
+from sotbus.setup.control import NodeControl
+NodeControl(Box.here(os.environ)).stop(recorded=True, to_restart=True)
+"""
+
 PROXY = """
 import http.server, sys
 class Proxy(http.server.BaseHTTPRequestHandler):
@@ -96,6 +103,14 @@ def test_the_node_comes_back_unless_the_user_stopped_it(box):
     box.run("touch .config/sotbus/vm.setup.stopped")  # "node stop" of an older release that cannot reach systemd
     terminate(box)
     assert box.show("ActiveState") == "inactive"
+
+
+def test_a_command_starts_the_unit_that_a_killed_setup_has_stopped(box):
+    box.run(f"sotbus setup --yes; {sys.executable} -c '{KILLED_SETUP}'")
+    assert box.show("ActiveState") == "inactive"
+    box.run(NEEDS_NODE)
+    box.run(f"systemctl --user stop {UNIT}")
+    box.run(NEEDS_NODE, 1)
 
 
 def test_the_unit_gives_way_to_another_node_and_a_hook_starts_it_afterwards(box):

@@ -203,7 +203,8 @@ def _start_unit(unit: str, launch: Mapping[str, Any], client: Client, wait_s: fl
         finally:
             os.close(lock)
 
-    return start_unit(unit, launch["environ"], lambda: is_up(client), may_start, wait_s)
+    is_owed = _was_restart_abandoned(client.settings.setup_record or "")
+    return start_unit(unit, launch["environ"], lambda: is_up(client), may_start, wait_s, is_owed=is_owed)
 
 
 def _read_pool(record_path: str) -> LoginPool | None:
@@ -420,15 +421,38 @@ def serves(launch: Mapping[str, Any], client: Client, config: str) -> bool:
 
 
 def stop_marker(record_path: str) -> str:
-    """Return the path of the marker file that ``sotbus node stop`` creates."""
+    """Return the path of the marker file that keeps commands from starting the node.
+
+    ``sotbus node stop`` leaves it empty. A command that will start the node again writes :func:`restarter` into it.
+    """
     return record_path.removesuffix(".json") + ".stopped"
 
 
+def restarter() -> str:
+    """Identify this process for the stop marker."""
+    from sotbus.machine.processes import pid_namespace, start_ticks
+
+    return f"{os.getpid()} {start_ticks(os.getpid())} {pid_namespace(os.getpid())}"
+
+
 def is_stopped(record_path: str) -> bool:
-    """Check whether the user has stopped the node since this machine booted."""
+    """Check whether the user has stopped the node since this machine booted, or a command is restarting it."""
     try:
-        return time.time() - os.stat(stop_marker(record_path)).st_mtime < system.elapsed_s()
+        is_recent = time.time() - os.stat(stop_marker(record_path)).st_mtime < system.elapsed_s()
     except OSError:
+        return False
+    return is_recent and not _was_restart_abandoned(record_path)
+
+
+def _was_restart_abandoned(record_path: str) -> bool:
+    """Check whether the command that stopped the node in order to restart it has ended without starting it."""
+    from sotbus.machine.processes import is_alive, pid_namespace
+
+    try:
+        with open(stop_marker(record_path), encoding="ascii") as file:
+            pid, start, namespace = file.read(100).split()
+        return namespace == str(pid_namespace(os.getpid())) and not is_alive(int(pid), start)
+    except (OSError, ValueError):
         return False
 
 

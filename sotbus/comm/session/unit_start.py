@@ -17,7 +17,13 @@ POLL_S = 0.1
 
 
 def start_unit(
-    path: str, environ: Mapping[str, str], is_up: Callable[[], bool], may_start: Callable[[], bool], wait_s: float
+    path: str,
+    environ: Mapping[str, str],
+    is_up: Callable[[], bool],
+    may_start: Callable[[], bool],
+    wait_s: float,
+    *,
+    is_owed: bool = False,
 ) -> bool:
     """Start a unit if it is due, and return whether its node accepts connections within ``wait_s`` seconds.
 
@@ -25,6 +31,7 @@ def start_unit(
 
     :param environ: the node's environment.
     :param may_start: claims the right to start the unit, so that two commands do not restart each other's node.
+    :param is_owed: the unit was stopped not by the user, but by a command that then failed to start it again.
 
     *Errors*: SotbusError if the manager does not answer.
     """
@@ -32,7 +39,7 @@ def start_unit(
     while True:
         state = user_manager.unit_properties(unit, PROPERTIES, environ)
         is_changing = state["Job"] not in ("", "0") or state["ActiveState"] == "deactivating"
-        if not is_changing and _is_due(state):
+        if not is_changing and (_is_due(state) or (is_owed and state["ActiveState"] == "inactive")):
             if is_tried:
                 return is_up()
             if is_tried := may_start():  # unlike "start", "restart" does not wait for RestartSec

@@ -76,6 +76,21 @@ def test_stop_also_stops_a_node_that_is_still_starting(home):
     assert not home.nodes()
 
 
+def test_a_restart_that_is_killed_halfway_is_no_stop(home):
+    halfway = (
+        "import os; from sotbus.machine.box import Box; from sotbus.setup.control import NodeControl;"
+        "NodeControl(Box.here(os.environ)).stop(recorded=True, to_restart=True); print(flush=True); input()"
+    )
+    starts, pipe = counted(home, "true"), subprocess.PIPE
+    with subprocess.Popen([sys.executable, "-c", halfway], env=home.environ, stdin=pipe, stdout=pipe) as setup:
+        assert setup.stdout.readline()
+        assert (ensure_node(home.client(), 600), starts.exists()) == (False, False)
+        setup.kill()
+    assert "node stop" not in autostart.start_hint(str(home.record))
+    ensure_node(home.client(), 600)
+    assert starts.read_text() == "\n"
+
+
 def test_a_stop_does_not_persist_across_a_reboot(home):
     os.utime(home.write(autostart.stop_marker(str(home.record)), ""), (0, 0))
     assert not autostart.is_stopped(str(home.record))
