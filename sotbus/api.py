@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from sotbus.errors import TooLarge as TooLarge
     from sotbus.files import read_tail as read_tail
     from sotbus.files import read_whole as read_whole
+    from sotbus.lean_json import decode_json as decode_json
     from sotbus.lean_json import encode_json as encode_json
     from sotbus.machine import system as system
     from sotbus.machine.harnesses import harness_name as harness_name
@@ -99,7 +100,7 @@ __all__, __getattr__, __dir__ = public_names(
         "sotbus.comm.lock.flock": "LockTimeoutError",
         "sotbus.comm.lock.managers": "FlockManager identity_of",
         "sotbus.files": "read_tail read_whole",
-        "sotbus.lean_json": "encode_json",
+        "sotbus.lean_json": "decode_json encode_json",
         "sotbus.machine.mounts": "Mount FileSystem stale_read_reason",
         "sotbus_filesystem": "LOCAL_FILE_SYSTEMS",
         "sotbus_nfs": "recovers_lost_locks",

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Any
 
-__all__ = ["Decoder", "dumps", "encode", "encode_json", "encode_string"]
+__all__ = ["Decoder", "decode_json", "dumps", "encode", "encode_json", "encode_string"]
 
 WHITESPACE = " \t\n\r"
 
@@ -104,6 +104,11 @@ class Decoder:
             import json.decoder  # noqa: F401
 
             return self._scan(text, start)
+
+
+def decode_json(data: bytes) -> Any:
+    """Parse one JSON document in UTF-8. *Errors*: ValueError, RecursionError."""
+    return Decoder(parse_constant=float).decode(data.decode("utf-8", "surrogatepass"))
 
 
 def _scanner(hooks: Any) -> Any:

@@ -16,7 +16,7 @@ import time
 
 from sotbus.comm.folder import make_folders, open_regular, write_whole
 from sotbus.comm.session.self_file import row_leaf
-from sotbus.lean_json import Decoder
+from sotbus.lean_json import decode_json
 from sotbus.machine import harnesses
 from sotbus.wire.message import shown, stamp
 
@@ -191,7 +191,7 @@ def read_input(fd: int, note: Callable[[str], None]) -> tuple[Mapping[str, Any],
         while len(data) <= MAX_INPUT_BYTES and (more := os.read(fd, 1 << 20)):
             data += more
         if len(data) <= MAX_INPUT_BYTES:
-            given = Decoder(parse_constant=float).decode(data.decode("utf-8", "surrogatepass"))
+            given = decode_json(data)
     except (OSError, ValueError, RecursionError) as error:
         note(f"cannot read the hook's input: {error}")
     else:

@@ -63,7 +63,7 @@ def make_offer(
     offer = Offer()
     if not client.settings.wake_text or sum(seen.end - seen.start for seen in snapshots) > MAX_READ_BYTES:
         return offer
-    lines = b"".join(in_order(snapshots)).split(b"\n")
+    lines = [line for line in b"".join(in_order(snapshots)).split(b"\n") if line]  # a parse error would import json
     if not (values := [value for value in map(message.parse, lines) if value is not None]):
         return offer
     offer.senders, offer.summary = f" from {frame.senders(values)}", frame.summary(values)

@@ -8,7 +8,6 @@ from __future__ import annotations
 import os
 import sys
 import time
-from contextlib import suppress
 
 from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.node_presence import is_contained
@@ -130,10 +129,12 @@ def _register_again(call: HookCall, client: Client) -> None:
 
     The node finds any other session by its record.
     """
-    with suppress(SotbusError, OSError):
+    try:
         with OwnRecordEditor(client) as record:
             record.pending = True
         session.report("wait", call, client)
+    except (SotbusError, OSError):
+        return
 
 
 def _keep_live(client: Client) -> None:

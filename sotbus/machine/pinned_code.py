@@ -29,8 +29,12 @@ class PinnedModule(SourceFileLoader):
 
     def __init__(self, name: str, path: str) -> None:
         super().__init__(name, path)
-        with open(path, "rb", buffering=0) as file:
-            self._version, self._source = _version(os.fstat(file.fileno())), file.readall()
+        fd = os.open(path, os.O_RDONLY)  # a file object makes twice as many system calls
+        try:
+            found = os.fstat(fd)
+            self._version, self._source = _version(found), os.read(fd, found.st_size)
+        finally:
+            os.close(fd)
 
     def is_replaced(self) -> bool:
         try:

@@ -72,6 +72,7 @@ class Cold:
 
     def __init__(self, session: Claude) -> None:
         self.session = session
+        self.fields = {"session_id": session.conversation}
         paths = [str(PACKAGE.parent / path) for path in (".", *IN_TREE)]
         self.environ = session.hook_environ() | {"PYTHONPATH": os.pathsep.join([*paths, *site.getsitepackages()])}
         self.run("poll")  # fills the caches of this interpreter
@@ -79,7 +80,7 @@ class Cold:
     def run(self, *words: str, under: tuple[str, ...] = ()) -> tuple[str, set[str]]:
         """The command's output, and the modules that it has imported."""
         command = (*under, sys.executable, "-S", "-X", "importtime", "-c", COMMAND, *words)
-        given = json.dumps({"session_id": self.session.conversation})
+        given = json.dumps(self.fields)
         status, out, errors = self.session.agent.command(*command, stdin=given, TEST_COLD="1", **self.environ)
         assert status == 0, errors
         assert "sotbus hook:" not in errors
@@ -135,6 +136,27 @@ def test_the_commands_of_a_conversation_import_nothing_slow(desk: Desk, cold: Co
     unlisted = cold.run("send", "@elsewhere", TEXT, under=("sh", "-c", '! "$@"', "sh"))[1]
     assert "sotbus.config.peers" not in unlisted
     assert cold.run("list")[1] & SLOW <= {"zlib", "datetime"}
+
+
+def test_the_hooks_that_show_mail_import_nothing_slow(desk, cold):
+    (desk.nodes.config / "sotbus/vm.toml").write_text("[wake]\ntext = true\n")
+    transcript = desk.nodes.base / "transcript.jsonl"
+    cold.fields["transcript_path"] = str(transcript)
+    cold.run("poll")  # fills the cache of the config
+    desk.send(conversation(1), TEXT)
+    offer, offering = cold.run(*TURN_END)
+    assert "two lines" in offer
+    transcript.write_text(offer + json.dumps({"type": "assistant", "message": {"id": "1", "model": "m"}}) + "\n")
+    output, settling = cold.run(*TURN_END)
+    assert (output, "sotbus_claude.transcript" in settling) == ("", True)
+    if "sotbus.comm.lock.waiter" not in offering | settling:
+        assert (offering | settling) & SLOW <= {"zlib"}
+
+
+def test_the_watcher_imports_nothing_slow():
+    program = "import sys, sotbus.hook.watcher; print(*sys.modules)"
+    loaded = subprocess.check_output([sys.executable, "-S", "-c", program], cwd=PACKAGE.parent, text=True)
+    assert set(loaded.split()) & SLOW <= {"zlib"}
 
 
 def test_what_ask_needs_to_show_a_reply_does_not_import_trio() -> None:

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import json
-
-from sotbus.api import read_tail
+from sotbus.api import decode_json, encode_json, read_tail
 
 INTERRUPTED = "[Request interrupted by user"
 
@@ -17,10 +15,10 @@ def has_shown(path: str, token: str) -> bool:
     before, _, after = read_tail(path).partition(token.encode())
     for line in after.split(b"\n")[1:-1]:
         try:
-            row = json.loads(line) if b'"assistant"' in line else {}
+            row = decode_json(line) if b'"assistant"' in line else {}
             response = row["message"]
             is_own = row["type"] == "assistant" and not row.get("isSidechain") and response["model"] != "<synthetic>"
-            if is_own and not row.get("isApiErrorMessage") and json.dumps(response["id"]).encode() not in before:
+            if is_own and not row.get("isApiErrorMessage") and encode_json(response["id"]).encode() not in before:
                 return True
         except (ValueError, LookupError, TypeError):
             continue
@@ -31,7 +29,7 @@ def was_interrupted(path: str) -> bool:
     """Check whether the last message of the main conversation is the mark that Esc leaves."""
     for line in reversed(read_tail(path).split(b"\n")):
         try:
-            row = json.loads(line)
+            row = decode_json(line)
             if row["type"] in ("user", "assistant") and not row.get("isSidechain"):
                 return row["type"] == "user" and bool(row["message"]["content"][-1]["text"].startswith(INTERRUPTED))
         except (ValueError, LookupError, TypeError, AttributeError):
