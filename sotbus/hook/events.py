@@ -103,12 +103,12 @@ def _respond(event: str, call: HookCall, client: Client, note: Callable[[str], N
         presence.stamp(client)
     if call.text("agent_id") or not (event == "tool" or (event == "prompt" and call.is_wake)):
         return ""
-    if event == "tool" and is_in_doubt:  # a notice now would repeat the offered mail
+    if event == "tool" and is_in_doubt:  # an announcement would repeat the offered mail
         presence.make_due()
         return ""
-    from sotbus.hook.notice import notice, wake_notice
+    from sotbus.hook.announce import announce_after_tool, announce_at_wake
 
-    return (notice if event == "tool" else wake_notice)(call, client)
+    return (announce_after_tool if event == "tool" else announce_at_wake)(call, client)
 
 
 def _end_turn(

@@ -71,7 +71,7 @@ class TurnEnd:
         if handle is not None and not self._is_listed(handle):
             return ""
         output = self._announce(boxes)
-        self._set_stop_at(handle, is_held=bool(output))  # stop_at prevents a wake while the turn continues
+        self._set_stop_at(handle, is_extended=bool(output))  # stop_at prevents a wake while the turn continues
         return output
 
     def _is_listed(self, handle: str) -> bool:
@@ -80,15 +80,15 @@ class TurnEnd:
         except RegistryUnreadable:
             return True
 
-    def _set_stop_at(self, handle: str | None, *, is_held: bool) -> None:
+    def _set_stop_at(self, handle: str | None, *, is_extended: bool) -> None:
         """Set ``stop_at`` in the session's registry entry to the current time, or remove it. Errors are ignored.
 
         For a short while after that time, the node and other programs do not wake the session. In a row,
         sot-comm's own Stop hook may set the field too, so only a mark that this method set is changed there.
 
-        :param is_held: true to set the field, because this hook is keeping the turn from ending; false to remove it.
+        :param is_extended: true to set the field, because this hook keeps the turn from ending; false to remove it.
         """
-        at = message.stamp(self._client.clock()) if is_held else ""
+        at = message.stamp(self._client.clock()) if is_extended else ""
 
         session, mark = self._client.session, Tick(self._client.folder, f"{MAIL_TICK}{self._call.key}.stop")
 
@@ -120,7 +120,7 @@ class TurnEnd:
         try:
             return box.read(warn, waits=False, after=after)
         except InboxBusy:
-            self._set_stop_at(handle, is_held=True)
+            self._set_stop_at(handle, is_extended=True)
             return box.read(warn, after=after)
 
     def _announce(self, boxes: Mailboxes) -> str:

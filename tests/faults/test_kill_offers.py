@@ -11,8 +11,8 @@ from faults.survival import survive
 from sotbus.comm.session.join import join
 from sotbus.comm.session.mail import own_mailboxes
 from sotbus.comm.settings import Settings
+from sotbus.hook.announce import announce_at_wake
 from sotbus.hook.call import HookCall
-from sotbus.hook.notice import wake_notice
 from sotbus.hook.offer import settle
 from sotbus.plugin.base_harness import BaseHarness
 
@@ -43,7 +43,7 @@ def test_a_killed_hook_never_hides_mail(world):
         deliver("offered")
 
     def hooks():
-        output = json.loads(wake_notice(call(), client))
+        output = json.loads(announce_at_wake(call(), client))
         answer(output["offer"])
         deliver("later")
         settle("tool", call(shown=[output["offer"]]), client)

@@ -1,6 +1,6 @@
 """A session's wake budget and pause, which stop agents from waking each other for ever. This module does no I/O.
 
-Each wake, extended turn, and notice with text during a turn costs one unit. Hooks extend turns even while no node runs,
+Each wake, extended turn, and text shown during a turn costs one unit. Hooks extend turns even while no node runs,
 so the budget is kept in the session's record file, where both the hooks and the node change it.
 """
 

@@ -1,4 +1,4 @@
-"""The notices that a hook gives at a wake's prompt or after a tool call. No mail is announced twice in a turn."""
+"""The announcement of mail at a wake's prompt or after a tool call. No mail is announced twice in a turn."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ if TYPE_CHECKING:
     from sotbus.hook.call import HookCall
 
 
-def notice(call: HookCall, client: Client) -> str:
-    """Return the output that tells a working agent of new mail, or ``""`` if none has arrived since the last notice.
+def announce_after_tool(call: HookCall, client: Client) -> str:
+    """Return the output that tells a working agent of new mail, or ``""`` if all of it has been announced.
 
     *Errors*: SotbusError, OSError.
     """
     boxes, size = own_mailboxes(client), client.settings.wake_budget
-    with OwnRecordEditor(client) as record:  # parallel tool calls give one notice
+    with OwnRecordEditor(client) as record:  # parallel tool calls announce it once
         snapshots = boxes.read(client.notify)
         is_new = has_new_batch(boxes, snapshots, record.told, budget.pause_reason(record, size))
         record.told = line_counts(boxes, snapshots)
@@ -34,7 +34,7 @@ def notice(call: HookCall, client: Client) -> str:
     )
 
 
-def wake_notice(call: HookCall, client: Client) -> str:
+def announce_at_wake(call: HookCall, client: Client) -> str:
     """Return the output that adds the mail, or else its senders, to the prompt of a wake.
 
     The node has charged the wake to the session's budget. *Errors*: SotbusError, OSError.
