@@ -24,9 +24,9 @@ from sotbus.comm.mailbox.reader import advance, look_at
 from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session import join
 from sotbus.comm.session.outbox import Outbox
+from sotbus.comm.session.status import BUSY
 from sotbus.machine.processes import start_ticks
-from sotbus.node.wake.activity import BUSY
-from sotbus.node.wake.loop import NO_WAKER
+from sotbus.node.wake.history import NO_WAKER
 
 ROUNDS = sized(30, 1)
 WOKEN_MS = 100.0

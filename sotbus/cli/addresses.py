@@ -169,6 +169,9 @@ def _remarks(item: Listed, held: list[Listed]) -> str:
     remarks = ["a person"] if item.state == INBOX else [item.kind] if item.kind in ("service", "subagent") else []
     remarks += [item.label] if item.label not in ("", typed, *handles) else []
     remarks += (f"@{handle}" for handle in handles if handle != typed)
+    remarks += (
+        [item.status.text] if item.status is not None and item.status.obstacle not in (item.state, "closed") else []
+    )
     if waiting := [box for box in (item, *held) if box.unread]:
         remarks.append(f"{sum(box.unread for box in waiting)} unread since {min(box.unread_since for box in waiting)}")
     return f"({', '.join(remarks)})" if remarks else ""

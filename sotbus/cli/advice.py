@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from sotbus.comm.session.budget import MANUAL, REFILL_S, pause_reason
-from sotbus.comm.session.node_presence import is_contained
+from sotbus.comm.session.recipient_note import will_be_woken
 from sotbus.comm.session.record import load_own_record
 from sotbus.machine import harnesses
 
@@ -18,12 +18,13 @@ def for_job(client: Client) -> str:
         return "Your parent session will get one message when it ends. Do not wait or poll for it."
     if load_own_record(client).paused == MANUAL:
         return "You will get one message when it ends, once your user has resumed this session. You can end your turn."
-    if pause_reason(load_own_record(client), client.settings.wake_budget) and _is_woken_by_mail(client):
+    is_woken = will_be_woken(client)
+    if pause_reason(load_own_record(client), client.settings.wake_budget) and is_woken:
         return (
             f"This session is paused, so the result wakes you only if the job takes {REFILL_S / 60:.0f} minutes or "
             "more, or once your user has resumed it. Do not wait or poll for it; you can end your turn."
         )
-    if _is_woken_by_mail(client):
+    if is_woken:
         return "One message will wake you when it ends. Do not wait or poll for it; you can end your turn."
     if harnesses.named(client.session.harness):
         return "You will get one message when it ends, but it will not wake you; wait for it with 'sotbus poll --wait'."
@@ -36,14 +37,6 @@ def for_answer(client: Client, *, is_subagent: bool) -> str:
         return "the answer, or one notice that none came, goes to your parent session if your turn has ended by then"
     if pause_reason(load_own_record(client), client.settings.wake_budget):
         return "this session is paused, so the answer wakes you only once your user has resumed it. End your turn"
-    if _is_woken_by_mail(client):
+    if will_be_woken(client):
         return "the answer, or one notice that none came, will wake you. Do not wait or poll; you can end your turn"
     return "you will get the answer, or one notice that none came; wait for it with 'sotbus poll --wait'"
-
-
-def _is_woken_by_mail(client: Client) -> bool:
-    """Check whether the caller is an agent whose hooks show that it gets wakes."""
-    kind, record = harnesses.named(client.session.harness), load_own_record(client)
-    if not (kind and record.activity and record.interactive):
-        return False
-    return bool(record.watcher) or (kind.harness.has_watcher and not is_contained(client))

@@ -271,6 +271,7 @@ def _own_handle(client: Client) -> str:
 def start(call: HookCall, client: Client) -> str:
     """Handle a session's start, and return a greeting with its handle and usage instructions. *Errors*: NotJoined."""
     from sotbus.comm.session.node_presence import is_contained
+    from sotbus.comm.session.recipient_note import will_be_woken
     from sotbus.comm.session.register import why_no_address
     from sotbus.plugin.own_node import own_node_name
 
@@ -282,9 +283,9 @@ def start(call: HookCall, client: Client) -> str:
         return ""
     if reason := why_no_address(client, handle):
         return wording.greeting_without_node(handle, reason)
-    is_woken = call.is_interactive and call.harness.has_watcher
+    is_woken = will_be_woken(client)
     if is_contained(client):
-        jobs = wording.CONTAINED if is_woken and not call.harness.needs_waker else wording.CONTAINED_WITHOUT_WAKE
+        jobs = wording.CONTAINED if is_woken else wording.CONTAINED_WITHOUT_WAKE
     else:
         jobs = wording.JOBS if is_woken else wording.JOBS_WITHOUT_WAKE
     return wording.greeting(

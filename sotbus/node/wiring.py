@@ -18,7 +18,7 @@ from sotbus.errors import SotbusError
 from sotbus.jobs.folder import JobFolder
 from sotbus.machine.harnesses import make_harness_kind, register
 from sotbus.machine.process_watch import Processes
-from sotbus.node.expect.asks import OpenAsks
+from sotbus.node.expect.asks import OpenAsks, Waits
 from sotbus.node.expect.expectations import Expectations
 from sotbus.node.expect.recipient import RecipientStates
 from sotbus.node.expect.table import ExpectationTable
@@ -32,6 +32,7 @@ from sotbus.node.handlers.held import HeldService
 from sotbus.node.handlers.inbox import InboxService
 from sotbus.node.handlers.jobs import JobService
 from sotbus.node.handlers.overview import OverviewService
+from sotbus.node.handlers.overview_jobs import JobsBySession
 from sotbus.node.handlers.overview_rows import LocalSessions
 from sotbus.node.handlers.recipient_note import RecipientNotes
 from sotbus.node.handlers.recipients import Roster
@@ -66,10 +67,11 @@ from sotbus.node.sessions.subagents import Children
 from sotbus.node.sessions.successors import Successors
 from sotbus.node.store.database import LOST
 from sotbus.node.store.store import KEPT_S
-from sotbus.node.wake.activity import Activity
-from sotbus.node.wake.loop import LOOK_S, WakeHistory, WakeLoop
+from sotbus.node.wake.history import WakeHistory
+from sotbus.node.wake.loop import LOOK_S, WakeLoop
 from sotbus.node.wake.mail import Changes, SessionMail
-from sotbus.node.wake.wakers import CommandWaker, Watchers
+from sotbus.node.wake.status import Statuses
+from sotbus.node.wake.wakers import CommandWaker, Wakers
 from sotbus.plugin.harnesses import sessions_in_all_profiles
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
 from sotbus.runtime.threads import run_in_thread
@@ -90,6 +92,7 @@ if TYPE_CHECKING:
     from sotbus.node.values import Outgoing
     from sotbus.plugin.guards import GuardedWaker
     from sotbus.plugin.protocols import Waker
+    from sotbus.resolve.directory import RegisteredSession
 
 DAY_S = 86_400.0
 
@@ -117,7 +120,7 @@ class AddressParts:
         self.children = Children(self.instances, store, time.time)
         harnesses = [harness for _, harness in setup.plugins.harnesses()]
         register(map(make_harness_kind, harnesses))
-        self._activity = Activity(harnesses, setup.environ, processes, budget=config.wake_budget)
+        self._harnesses = harnesses
         self.recipients = LocalRecipients(
             setup.own.user,
             setup.own.host,
@@ -221,7 +224,18 @@ class AddressParts:
         self.counters, self.waiters = Counters(log.warning), Waiters()
         mail = SessionMail(receipts.index.clients, self.services, self._reconciler)
         plugin_wakers = self._setup.plugins.wakers(self._setup.facts())
-        self.wakes = self._wake_loop(router, mail, plugin_wakers, log)
+        config, waits, wakers = self._setup.config, Waits(), self._wakers(plugin_wakers, log)
+        self.statuses = statuses = Statuses(
+            self.instances,
+            mail,
+            self._wakes,
+            wakers,
+            self._harnesses,
+            self._setup.environ,
+            config.wake_budget,
+            lambda instance: bool(waits.asked_by(instance)),
+        )
+        self.wakes = self._wake_loop(router, mail, wakers, log)
         self.notifications = self._notifications(plugin_wakers, log)
         if self.notifications.is_on:
             self.pauses.on_paused.append(self.notifications.paused)
@@ -229,10 +243,10 @@ class AddressParts:
             self._store,
             self._notices,
             router,
-            lambda session: bool(pause_reason(mail.last_record(session), self._activity.budget)),
+            lambda session: bool(pause_reason(mail.last_record(session), config.wake_budget)),
         )
-        sessions = LocalSessions(self.recipients, mail, self._activity, self.jobs, self.successors)
-        overview = OverviewService(router, sessions, self.wakes, receipts)
+        sessions = LocalSessions(self.recipients, mail, statuses, self.jobs, self.successors)
+        overview = OverviewService(router, sessions, receipts)
         self._repeats = Repeats(self._store, folder, receipts.is_taken)
 
         def show_failure(new: Outgoing, error: SotbusError) -> None:
@@ -240,7 +254,6 @@ class AddressParts:
                 overview.events.failed(new, error)
 
         deliveries = Deliveries(self.recipients.node, router.links, self.writers, receipts, self._hand_over)
-        config = self._setup.config
         self.held = HeldMail(router, deliveries.remote, receipts, config.max_held, config.max_held_bytes)
         self.held.restore(self._held_before)
         pipeline = Pipeline(
@@ -264,7 +277,7 @@ class AddressParts:
         self.courier = Courier(self.held, pipeline, receipts, self._store, returns)
         auth = Authenticator(self._callers, router, mail)
         self._pipeline = pipeline
-        states = RecipientStates(router, receipts, mail, self._activity, self.successors)
+        states = RecipientStates(router, receipts, statuses, self.successors, self._awaited_jobs)
         self.expectations = Expectations(
             self._expected, pipeline, receipts, states, mail, self.successors, self._notices.look_now
         )
@@ -274,7 +287,7 @@ class AddressParts:
             receipts,
             self.waiters,
             self.expectations,
-            OpenAsks(receipts, states, pipeline.deliveries.remote),
+            OpenAsks(waits, receipts, states, pipeline.deliveries.remote),
             self.wakes,
             self._reconciler,
             self._hand_over,
@@ -286,9 +299,12 @@ class AddressParts:
             InboxService(auth, self.person, receipts.index.clients[SERVICE]),
             self.pauses,
             self.notifications,
-            RecipientNotes(router, mail, self._activity, self.wakes),
+            RecipientNotes(router, mail.clients[HANDLE], statuses),
             HeldService(auth, self.held, receipts, returns, router.nodes),
         )
+
+    def _awaited_jobs(self, session: RegisteredSession) -> list[str]:
+        return JobsBySession(self.jobs.unfinished(), self.successors.current).awaited_by(session, self.recipients.node)
 
     def retry_mail(self) -> None:
         """Try held mail and unsent notices again, because a link has come up or the peers have changed."""
@@ -302,7 +318,7 @@ class AddressParts:
     async def watch_dialogs(self) -> None:
         """Notify the person of sessions that wait at a dialog, until cancelled. Call :meth:`open` first."""
         if self.notifications.is_on:
-            await DialogWatch(self.instances, self._reconciler.cached, self._activity).run(self.notifications.blocked)
+            await DialogWatch(self.instances, self._reconciler.cached, self.statuses).run(self.notifications.blocked)
         await trio.sleep_forever()
 
     def _notifications(self, plugin_wakers: Sequence[tuple[str, GuardedWaker]], log: EventLog) -> Notifications:
@@ -316,27 +332,19 @@ class AddressParts:
             wakers.append(("command", _command_waker(config.wake_command, log)))
         return Notifications(wakers, self.recipients.node, self.person.has_received, log, with_text=config.notify_text)
 
-    def _wake_loop(
-        self, router: Router, mail: SessionMail, plugin_wakers: Sequence[tuple[str, Waker]], log: EventLog
-    ) -> WakeLoop:
-        """Build the loop that wakes idle sessions.
+    def _wakers(self, plugin_wakers: Sequence[tuple[str, Waker]], log: EventLog) -> Wakers:
+        """List the wakers: the agents' own watchers, the plugins' in the config's order, and last the wake command."""
+        config, others = self._setup.config, list(plugin_wakers)
+        if config.wake_command is not None:
+            others.append(("command", _command_waker(config.wake_command, log)))
+        return Wakers(others, self.instances.processes, uses_hook=config.wake_hook)
 
-        To wake a session, the loop first tries the ``sotbus hook wait`` process that the agent runs in the background.
-        It then tries the plugins' wakers in the config's order, and last the wake command, if the user configured one.
-        """
-        setup, watchers = self._setup, Watchers()
-        wakers: list[tuple[str, Waker]] = [("hook", watchers)] if setup.config.wake_hook else []
-        wakers += plugin_wakers
-        if setup.config.wake_command is not None:
-            wakers.append(("command", _command_waker(setup.config.wake_command, log)))
-
+    def _wake_loop(self, router: Router, mail: SessionMail, wakers: Wakers, log: EventLog) -> WakeLoop:
         async def agents() -> Mapping[str, Any]:
             return (await router.snapshot(trio.current_time() + LOOK_AT_FOLDER_S)).agents
 
-        changes, charge, proc = Changes(self.instances, mail), self.pauses.charge, setup.box.proc
-        return WakeLoop(
-            self.instances, mail, changes, self._wakes, watchers, wakers, agents, self._activity, charge, log, proc
-        )
+        changes, charge = Changes(self.instances, mail), self.pauses.charge
+        return WakeLoop(self.instances, mail, changes, self._wakes, wakers, agents, self.statuses, charge, log)
 
     async def reconcile(self) -> None:
         """Periodically update the node's session tables from the sessions' record files, until cancelled.

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from sotbus.address import UUID
 from sotbus.comm.registry.entry import age_s
 from sotbus.top import tables
-from sotbus.top.tables import StyledLine
+from sotbus.top.tables import StyledLine, remedy
 from sotbus.top.widgets import wrapped
 from sotbus.wire.message import shown
 
@@ -55,7 +55,7 @@ def details(session: Session, width: int) -> list[StyledLine]:
     summary = (
         session.summary if session.local else f"Its summary and unread mail (?) are only visible on {session.box}."
     )
-    for text in filter(None, (summary, session.hint and f"hint: {session.hint}")):
+    for text in filter(None, (summary, remedy(session) and f"hint: {remedy(session)}")):
         lines += wrapped([StyledLine(shown(text))], width)[:2]
     return lines
 

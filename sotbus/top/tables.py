@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.cli.layout import cells, padded
 from sotbus.text import counted
-from sotbus.wire.listing import INBOX
+from sotbus.wire.listing import INBOX, PARKED
 from sotbus.wire.message import shown
 
 if TYPE_CHECKING:
@@ -113,11 +113,23 @@ def in_order(sessions: Iterable[Session], wanted: str = "") -> list[Session]:
             not (session.state == INBOX and session.unread),
             session.state != "blocked",
             not session.why,
+            session.status is None,
             not session.local,
             session.box,
             session.handle or session.label,
         ),
     )
+
+
+def reason(session: Session) -> str:
+    """Return the reason why a session has not read its mail, or why it would not; ``""`` if there is none."""
+    if session.status is not None and (not session.why or session.state == PARKED):
+        return f"it {session.status.text}"
+    return session.why
+
+
+def remedy(session: Session) -> str:
+    return session.hint or (session.status.remedy if session.status is not None else "")
 
 
 def headline(overview: Overview) -> str:
@@ -152,13 +164,13 @@ class Table:
             self._row(names, shown(session.state), unread, oldest, shown(session.summary)),
             STATE_STYLES.get(session.state, ""),
         )
-        notes = (StyledLine(shown(session.why), "yellow"), StyledLine(jobs_line(session), "cyan"))
+        notes = (StyledLine(shown(reason(session)), "yellow"), StyledLine(jobs_line(session), "cyan"))
         return [row, *(StyledLine(f"  └ {text}", style) for text, style in notes if text)]
 
     @staticmethod
     def height(session: Session) -> int:
         """Return the length of :meth:`lines` without formatting them."""
-        return 1 + bool(session.why) + bool(session.jobs)
+        return 1 + bool(reason(session)) + bool(session.jobs)
 
     def _row(self, names: Sequence[str], state: str, unread: str, oldest: str, summary: str) -> str:
         left = " ".join(padded(clipped(text, width), width) for text, width in zip(names, self._widths, strict=True))
@@ -199,8 +211,8 @@ def report(overview: Overview) -> list[str]:
     table = Table(sessions)
     lines = [f"{shown(overview.node)}: {headline(overview)}", "", table.heading.text]
     for session in sessions:
-        lines += [table.lines(session)[0].text, *([f"    {shown(session.why)}"] if session.why else ())]
-        lines += [f"    hint: {shown(session.hint)}"] if session.hint else []
+        lines += [table.lines(session)[0].text, *([f"    {shown(reason(session))}"] if reason(session) else ())]
+        lines += [f"    hint: {shown(remedy(session))}"] if remedy(session) else []
         lines += [f"    {jobs_line(session)}"] if session.jobs else []
     lines += ["", links_line(overview.links)]
     return lines + [line.text for event in overview.events for line in event_lines(event, now_s)]

@@ -166,6 +166,16 @@ class WakesRequest(Request[results.Wakes], op="sotbus.wakes", for_agents=False):
     """A request to check whether each live agent could be woken, for ``sotbus doctor``."""
 
 
+class DescribeRequest(Request[results.RecipientNote], op="sotbus.describe"):
+    """A request for the status of the local session with this ID.
+
+    :param name: its name in the result's ``note``; by default its label or handle.
+    """
+
+    id: str
+    name: str = ""
+
+
 class NotifyRequest(Request[results.Notifiers], op="sotbus.notify", for_agents=False):
     """A request for the state of the wakers that notify the person.
 

@@ -208,12 +208,27 @@ class Status(Result):
     status: NodeStatus | None = None
 
 
+class SessionStatus(Result):
+    """The obstacle that keeps a session from its mail. Times are in seconds since the epoch, or 0 if there is none.
+
+    ``text`` describes it in words that follow the session's name. ``remedy`` is given only on the session's own box.
+    """
+
+    obstacle: str
+    text: str = ""
+    remedy: str = ""
+    since: float = 0.0
+    resets_at: float = 0.0
+    retry_at: float = 0.0
+
+
 class WakeCheck(Result):
     """The result of checking whether a live agent can be woken.
 
     If it can, ``waker`` names the way in which it would be woken. Otherwise ``problem`` says why not, and ``hint``
     gives the remedy. ``busy`` is empty if the agent is idle, and otherwise says why it counts as busy.
-    ``paused`` is the reason for its pause, if any: ``budget`` or ``manual``.
+    ``paused`` is the reason for its pause, if any: ``budget`` or ``manual``. ``unwakeable`` is the reason why nothing
+    will wake it, which may also be the lack of a waker.
     """
 
     id: str
@@ -225,6 +240,8 @@ class WakeCheck(Result):
     problem: str = ""
     hint: str = ""
     paused: str = ""
+    unwakeable: str = ""
+    status: SessionStatus | None = None
 
 
 class NotifierStatus(Result):
@@ -295,13 +312,16 @@ class RecipientNote(Result):
     """The recipient of a message as it was just after the send. ``name`` is empty if it has only an ID.
 
     ``paused`` is the reason for its pause, if it is paused: ``budget`` or ``manual``. ``unwakeable`` is the reason
-    why nothing can wake it, if it is an agent and that is so. ``note`` says it all in words.
+    why nothing can wake it, if it is an agent and that is so. ``wakes`` is true if the message is known to wake it once
+    it is idle. ``note`` says it all in words.
     """
 
     name: str
     state: str
     paused: str = ""
     unwakeable: str = ""
+    wakes: bool = False
+    status: SessionStatus | None = None
     note: str = ""
 
 
@@ -344,6 +364,7 @@ class Listed(Addressed):
     project: str = ""
     harness: str = ""
     state: str = ""
+    status: SessionStatus | None = None
     summary: str = ""
 
 
@@ -454,9 +475,10 @@ class Fact(Result):
 class RecipientState(Result):
     """The state of a message's recipient, which one node reports to another. An empty ``state`` means unknown.
 
-    ``id`` and ``handle`` name the session or service that reads the mailbox. If it cannot answer, ``obstacle`` repeats
-    the state, which has lasted at least ``obstacle_s`` seconds. ``successor`` is the ID of the conversation that has
-    replaced it. ``asking`` lists the IDs of its own messages for whose replies it is waiting now.
+    ``id`` and ``handle`` name the session or service that reads the mailbox. If it cannot answer, ``obstacle`` says
+    why, and that has lasted at least ``obstacle_s`` seconds. ``successor`` is the ID of the conversation that has
+    replaced it. ``asking`` lists the IDs of its own messages for whose replies it is waiting now, and ``jobs`` the
+    numbers and names of the first jobs whose results it awaits.
     """
 
     id: str = ""
@@ -466,6 +488,8 @@ class RecipientState(Result):
     obstacle_s: float = 0.0
     successor: str = ""
     asking: list[str] = []
+    jobs: list[str] = []
+    status: SessionStatus | None = None
 
 
 class Receipt(Result):
@@ -668,6 +692,7 @@ class Session(Result):
     why: str = ""
     hint: str = ""
     paused: str = ""
+    status: SessionStatus | None = None
     jobs: list[SessionJob] = []
     job_count: int = 0
     awaited_count: int = 0

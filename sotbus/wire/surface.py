@@ -138,6 +138,7 @@ _JOB_DETAILS: dict[str, Schema] = {
 _RECIPIENT_DETAILS: dict[str, Schema] = {
     "to": {"description": "the shortest address of this recipient; send to this"},
     "state": {"description": "what the recipient is doing, such as working, idle, blocked or paused"},
+    "status": {"description": "what keeps the recipient from reading its mail, if anything does"},
 }
 
 _OWN_DETAILS = {

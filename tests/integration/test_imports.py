@@ -121,7 +121,8 @@ def test_the_commands_of_a_conversation_import_nothing_slow(desk: Desk, cold: Co
 
     run("send", "sender", TEXT, expect="delivered", without=("sotbus.comm.registry.registry", "sotbus_nfs"))
     run("send", "--quiet", "--expires", "2h", "--json", "sender", "-", expect="delivered")
-    run("send", "@sender", TEXT, expect="filed", without=("_socket",))
+    run("send", "@sender", TEXT, expect="filed")
+    run("send", "--json", "@sender", TEXT, expect="delivered", without=("_socket",))  # only the note asks the node
     run(*TURN_END, without=("sotbus.wire.operations",))
     for poll in (["poll"], ["comm", "poll"], ["poll", "--json"], ["poll", "--ack"]):
         desk.send(conversation(1), TEXT)

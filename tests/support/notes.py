@@ -18,3 +18,9 @@ class _StateNote:
 
 
 STATE_NOTE = _StateNote()
+
+
+UNWAKEABLE = (
+    "is idle, and nothing can wake it: no hook of it waits for mail. Your message is stored, and is read when the "
+    "session is next active; do not send it again"
+)

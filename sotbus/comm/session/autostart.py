@@ -72,8 +72,10 @@ Descriptor 3 preserves standard input, which a plain ``&`` would replace with /d
 """
 
 
-def make_node_client(client: Client, name: str = "", *, environ: Mapping[str, str] | None = None) -> NodeClient:
-    """Return a client for this box's node, which starts the node on demand.
+def make_node_client(
+    client: Client, name: str = "", *, environ: Mapping[str, str] | None = None, starts: bool = True
+) -> NodeClient:
+    """Return a client for this box's node, which starts the node on demand unless ``starts`` is false.
 
     :param name: the caller's handle.
     :param environ: the environment that says where the node's socket is; by default the client's.
@@ -90,7 +92,7 @@ def make_node_client(client: Client, name: str = "", *, environ: Mapping[str, st
         comm_home=client.folder.root,
         name=name,
         conversation=f"@{client.bus_name}" if client.bus_name else next(filter(None, named), ""),
-        start=lambda wait_s: ensure_node(client, wait_s),
+        start=lambda wait_s: starts and ensure_node(client, wait_s),
         start_hint=lambda: _hint(client),
         elsewhere=lambda: _sockets_of_login_session(client),
     )

@@ -3,71 +3,139 @@
 from __future__ import annotations
 
 from sotbus.comm.session import record as records
-from sotbus.comm.session.budget import PAUSE_REASONS, pause_reason
-from sotbus.comm.session.node_presence import NodePresence
+from sotbus.comm.session.budget import PAUSE_REASONS
+from sotbus.comm.session.node_presence import NodePresence, is_contained
 from sotbus.comm.session.session import agent_key, namespace_mark
-from sotbus.comm.session.work_state import STATES
+from sotbus.comm.session.status import (
+    CLOSED,
+    DONE,
+    ENDINGS,
+    FAILURES,
+    HOLDS,
+    NO_WATCHER,
+    PARKED,
+    SUSPENDED,
+    UNWAKEABLE,
+    Facts,
+    Status,
+    judge,
+)
+from sotbus.errors import SotbusError
+from sotbus.machine import harnesses
+from sotbus.machine.processes import is_stopped
 from sotbus.wire.message import shown
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.comm.registry.entry import Entry
     from sotbus.comm.session.client import Client
+    from sotbus.wire.results import RecipientNote
 
 MEANINGS = {
     records.BLOCKED: "blocked, waiting for its user",
-    "suspended": "suspended, and reads no mail until its user continues it",
+    SUSPENDED: "suspended, and reads no mail until its user continues it",
     "inbox": "a person's inbox; an answer may take hours",
-    "parked": "closed, and reads no mail until it is resumed",
+    PARKED: "closed, and reads no mail until it is resumed",
 }
 """The description of each state whose name alone would not tell a sender what to expect."""
 
-NO_WATCHER = "no hook of it waits for mail"
+NOT_RUNNING = "not running"
+"""The state of a terminal or a script that has exited. Its mail waits for the next run."""
+
+ASK_S = 1.0
+"""Seconds for which a command waits for the node's word on a session."""
 
 
-def state_note(name: str, state: str, pause: str = "", *, by_person: bool = False, unwakeable: str = "") -> str:
+def describe(name: str, status: Status, *, by_person: bool = False, is_woken: bool = False) -> str:
     """Describe a recipient to the sender of a message.
 
-    :param pause: the reason for the recipient's pause, if it is paused.
     :param by_person: whether the message was sent from the person's inbox, and so passes a pause.
-    :param unwakeable: the reason why nothing can wake the recipient, if that is so.
+    :param is_woken: whether a waker reaches the recipient, and the message is one that wakes.
     """
-    if pause in PAUSE_REASONS and by_person:
-        return f"{name} is {PAUSE_REASONS[pause]}. Your mail still wakes it; other mail waits for 'sotbus resume'"
-    if pause in PAUSE_REASONS:
+    doing, obstacle, once = MEANINGS.get(status.doing, status.doing), status.obstacle, "do not send it again"
+    if (pause := PAUSE_REASONS.get(status.pause)) and by_person:
+        return f"{name} is {pause}. Your mail still wakes it; other mail waits for 'sotbus resume'"
+    if pause:
+        return f"{name} is {pause}. Your message is stored, but will not wake it until its user resumes it; {once}"
+    if obstacle in FAILURES:
+        when = "when it goes on" if status.retry_at else "once a turn succeeds, which may need its user"
+        return f"{name} {status.sentence()}. Your message is stored, and is read {when}; {once}"
+    if obstacle in ENDINGS and obstacle != CLOSED:
+        return f"{name} {status.sentence()}, and reads no mail until it is resumed"
+    if status.unwakeable and obstacle != SUSPENDED:
+        when = "once its turn has ended, " if status.doing in HOLDS else ""
         return (
-            f"{name} is {PAUSE_REASONS[pause]}. Your message is stored, but will not wake it until its user resumes "
-            "it; do not send it again"
+            f"{name} is {doing}, and {when}nothing can wake it: {status.unwakeable}. Your message is stored, and is "
+            f"read when the session is next active; {once}"
         )
-    if unwakeable:
-        when = "once its turn has ended, " if state in (records.WORKING, records.BLOCKED) else ""
-        return (
-            f"{name} is {MEANINGS.get(state, state)}, and {when}nothing can wake it: {unwakeable}. Your message is "
-            "stored, and is read when the session is next active; do not send it again"
-        )
-    return f"{name} is {MEANINGS.get(state, state)}"
+    if obstacle not in ("", records.BLOCKED, SUSPENDED, CLOSED, UNWAKEABLE):
+        return f"{name} {status.sentence()}. Your message is stored; {once}"
+    return f"{name} is {doing}" + ", and is being woken to read it" * (
+        is_woken and status.doing in (records.IDLE, DONE)
+    )
 
 
 def handle_note(client: Client, handle: str, entry: Entry, *, only_unwakeable: bool = False) -> str:
-    """Describe the holder of a handle without a node, by what its hooks or the session itself last reported.
+    """Describe the holder of a handle to a command that has appended to its inbox.
 
-    :param only_unwakeable: return ``""`` unless nothing can wake it.
+    :param only_unwakeable: return ``""`` unless nothing can wake it, and never ask the node.
     """
-    unwakeable = why_unwakeable(client, entry)
-    if only_unwakeable and not unwakeable:
+    if not only_unwakeable and entry.harness and (found := ask_node(client, entry.host, entry.instance, f"@{handle}")):
+        return found.note
+    status = judge_holder(client, entry)
+    if only_unwakeable and not (status.unwakeable or status.obstacle in ENDINGS):
         return ""
-    record = _record(client, entry)
-    state = entry.state if entry.state in STATES else records.IDLE
-    if record is not None and record.activity and (record.activity != records.IDLE or state == records.WORKING):
-        state = record.activity
-    budget = client.settings.wake_budget if entry.is_on(client.box.declared_host) else 1  # that box has its own config
-    return state_note(f"@{handle}", state, pause_reason(record, budget), unwakeable=unwakeable)
+    if (
+        entry.harness
+        and status.doing in HOLDS
+        and not (status.pause or status.unwakeable or status.obstacle in FAILURES)
+    ):
+        return f"@{handle} was {MEANINGS.get(status.doing, status.doing)} when it last reported"
+    return describe(f"@{handle}", status)
 
 
-def why_unwakeable(client: Client, entry: Entry) -> str:
-    """Return why no node can wake the agent that holds a registry entry, or ``""`` if one may, or it is no agent."""
-    if not entry.harness:
-        return ""
+def ask_node(client: Client, host: str, instance: str, name: str = "") -> RecipientNote | None:
+    """Ask this box's node about a session of ``host``. Return None if it cannot tell at once. This starts no node."""
+    if not instance or host.lower() != client.box.declared_host.lower() or not NodePresence(client, host).runs:
+        return None
+    from sotbus.comm.session.autostart import make_node_client
+    from sotbus.wire.operations import DescribeRequest
+
+    try:
+        return make_node_client(client, starts=False).call(DescribeRequest(instance, name), ASK_S)
+    except SotbusError:
+        return None
+
+
+def judge_holder(client: Client, entry: Entry) -> Status:
+    """Judge the session that holds a registry entry, by the comm folder and this box's processes alone."""
+    is_here = entry.is_on(client.box.declared_host)
+    budget = client.settings.wake_budget if is_here else 1  # another box has its own config
+    facts = Facts(_record(client, entry), entry, budget, is_agent=bool(entry.harness))
+    facts.is_alive = entry.is_alive(client.session)
+    if facts.is_alive is False and not entry.harness:
+        return Status(NOT_RUNNING)
+    if facts.is_alive and entry.process and entry.pidns == client.session.pidns:
+        facts.is_stopped = is_stopped(entry.process.pid, client.box.proc)
+    if entry.harness:
+        facts.unwakeable = _why_out_of_reach(client, entry, facts.record)
+    return judge(facts, client.clock())
+
+
+def will_be_woken(client: Client) -> bool:
+    """Check whether mail will wake the calling session once its turn has ended, unless it is paused."""
+    kind, record = harnesses.named(client.session.harness), records.load_own_record(client)
+    if not (kind and record.activity and record.interactive):
+        return False
+    if found := ask_node(client, client.box.declared_host, record.instance):
+        return not found.unwakeable
+    return bool(record.watcher) or (
+        kind.harness.has_watcher and not (kind.harness.needs_waker and is_contained(client))
+    )
+
+
+def _why_out_of_reach(client: Client, entry: Entry, record: records.Record | None) -> str:
+    """Return why no node can wake the agent that holds a registry entry, or ``""`` if one may."""
     node = NodePresence(client, entry.host)
     if node.pidns is None and entry.workspace_id:  # a daemon that does not report its presence watches it
         return ""
@@ -75,7 +143,7 @@ def why_unwakeable(client: Client, entry: Entry) -> str:
         return f"no node runs on {shown(entry.host)}"
     if not node.is_outside(entry.pidns):
         return ""
-    if (record := _record(client, entry)) is None or record.pending:
+    if record is None or record.pending:
         return "it runs in a container that has not reached the node"
     return "" if record.watcher else NO_WATCHER
 

@@ -14,8 +14,6 @@ from sotbus.wire.message import stamp
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Sequence
-
     from sotbus.comm.registry.entry import Entry
     from sotbus.comm.session.record import Record
 
@@ -198,10 +196,15 @@ class Facts:
         self.retry_at = 0.0
         """When the node tries the failed turn again."""
         self.waker = ""
-        """The name of a waker that reaches it when it is idle."""
+        """The name of a waker that reaches it now."""
         self.unwakeable = ""
         """The reason why none does, with its remedy in ``wake_hint``."""
         self.wake_hint = ""
+        self.wake_error = False
+        """True if that reason is an error of a waker or a mailbox, and not the lack of a waker."""
+        self.starts_watcher = False
+        """Whether its hooks start a watcher when a turn ends. Between turns, that may take until ``watcher_by``."""
+        self.watcher_by = 0.0
         self.mail_since = 0.0
         """When the oldest unread message that would wake it was filed."""
         self.woken_at = 0.0
@@ -210,8 +213,6 @@ class Facts:
         """The reason why the last attempt to wake it failed."""
         self.is_asking = False
         """Whether it waits in ``ask``, and so reads the reply without a wake."""
-        self.jobs: Sequence[str] = ()
-        """The names of the unfinished jobs whose results it will get."""
 
 
 class Status:
@@ -236,8 +237,8 @@ class Status:
         """The reason for a pause, even if another obstacle outranks it."""
         self.is_confirmed = True
         """False if only a hook has reported the turn or dialog, whose end can go unreported."""
-        self.waker = ""
-        self.jobs: Sequence[str] = ()
+        self.unwakeable = ""
+        """The reason why nothing can wake it. That is an obstacle only between turns."""
         self.hold = ""
         """The reason for not waking it now, apart from a pause; ``""`` if it may be woken."""
         self.recheck_at = NEVER
@@ -254,16 +255,16 @@ class Status:
     @property
     def patience_s(self) -> float:
         """The seconds after which the person is told of the obstacle, if its condition holds."""
-        return self._row().patience_s if self.obstacle else NEVER
+        return self._limited(OBSTACLES[self.obstacle].patience_s) if self.obstacle else NEVER
 
     @property
     def early_s(self) -> float:
         """The seconds after which a sender that expects an answer is told of the obstacle."""
-        return self._row().early_s if self.obstacle else NEVER
+        return self._limited(OBSTACLES[self.obstacle].early_s) if self.obstacle else NEVER
 
-    def _row(self) -> Obstacle:
+    def _limited(self, wait_s: float) -> float:
         is_final = self.obstacle in FAILURES and not self.retry_at
-        return OBSTACLES[FAILED if is_final else self.obstacle]
+        return min(wait_s, OBSTACLES[FAILED].patience_s) if is_final else wait_s
 
     def sentence(self) -> str:
         """Describe the session, in words that follow its name."""
@@ -303,8 +304,10 @@ def judge(facts: Facts, now: float) -> Status:
         status.hint = RESUME_BY_HAND if facts.can_resume is False else ""
         return status
     status = Status(SUSPENDED if facts.is_stopped else _doing(facts))
-    status.pause, status.waker, status.jobs = pause_reason(record, facts.budget), facts.waker, facts.jobs
-    status.is_confirmed = facts.is_busy is not None and (status.doing != BLOCKED or facts.has_dialog is not None)
+    status.pause = pause_reason(record, facts.budget)
+    if not (facts.starts_watcher and (_is_in_turn(facts) or now < facts.watcher_by)):
+        status.unwakeable = facts.unwakeable
+    status.is_confirmed = (facts.has_dialog if status.doing == BLOCKED else facts.is_busy) is not None
     status.hold, status.recheck_at = _hold(facts, now)
     status.obstacle, status.since = _obstacle(facts, status, now)
     if status.obstacle == UNWAKEABLE:
@@ -332,6 +335,12 @@ def _doing(facts: Facts) -> str:
     if facts.is_busy or reported in HOLDS:
         return BLOCKED if BLOCKED in (reported, declared) else WORKING
     return IDLE if declared == WORKING else declared
+
+
+def _is_in_turn(facts: Facts) -> bool:
+    if facts.is_busy is not None:
+        return facts.is_busy
+    return facts.record is not None and facts.record.activity in HOLDS
 
 
 def _hold(facts: Facts, now: float) -> tuple[str, float]:
@@ -372,12 +381,10 @@ def _obstacle(facts: Facts, status: Status, now: float) -> tuple[str, float]:
         return facts.failure.kind, facts.failure.since
     if not facts.is_agent or facts.is_asking or (record is not None and not record.interactive):
         return "", 0.0
-    if facts.unwakeable:
+    quiet_since = max(active_at, facts.mail_since)
+    if _is_in_turn(facts):
+        return (SILENT, quiet_since) if facts.mail_since and now - quiet_since >= SILENT_S else ("", 0.0)
+    if status.unwakeable:
         return UNWAKEABLE, 0.0
-    if not facts.mail_since:
-        return "", 0.0
-    if facts.is_busy or (facts.is_busy is None and activity == WORKING):
-        quiet_since = max(active_at, facts.mail_since)
-        return (SILENT, quiet_since) if now - quiet_since >= SILENT_S else ("", 0.0)
-    is_late = now - max(active_at, facts.mail_since, facts.woken_at) >= READ_S
+    is_late = facts.mail_since and now - max(quiet_since, facts.woken_at) >= READ_S
     return (UNREAD, facts.mail_since) if is_late else ("", 0.0)

@@ -11,8 +11,9 @@ from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session.autostart import refusal
 from sotbus.comm.session.budget import PAUSE_REASONS, how_to_resume
 from sotbus.comm.session.client import Client
-from sotbus.comm.session.record import Record, Records
+from sotbus.comm.session.record import BLOCKED, Record, Records
 from sotbus.comm.session.session import describe_row, is_closed_to
+from sotbus.comm.session.status import FAILURES, SILENT, SUSPENDED, UNREAD
 from sotbus.comm.session.unprompted import unprompted
 from sotbus.comm.settings import Settings
 from sotbus.doctor.check import Check, NotChecked, fault, ok, some, warning
@@ -20,9 +21,8 @@ from sotbus.errors import ConfigError, NeedsNode, Refused
 from sotbus.machine import system
 from sotbus.machine.installation import install_hint
 from sotbus.machine.processes import environ_at_start, pid_namespace
-from sotbus.node.wake.activity import SUSPENDED
 from sotbus.node.wake.wakers import RETURN_S
-from sotbus.plugin.harnesses import harness_named, is_configured, sessions_in_all_profiles
+from sotbus.plugin.harnesses import harness_named, sessions_in_all_profiles
 from sotbus.setup.legacy import old_server_problems
 from sotbus.setup.record import SetupRecord
 
@@ -88,6 +88,7 @@ def agents(place: Place) -> Check:
     ]
     report = fault if problems else warning
     problems += [_describe_pause(row) for row in rows.values() if row.paused]
+    problems += [problem for row in rows.values() for problem in _other_obstacles(row)]
     problems += _old_servers(place)
     if problems:
         texts = [*(text for text, _ in problems), *waiting]
@@ -102,11 +103,11 @@ def after_upgrade(place: Place) -> list[Problem]:
 
     This waits for the agents' watchers to reach that node, for at most ``RETURN_S``. *Errors*: NotChecked, SotbusError.
     """
-    deadline = time.monotonic() + RETURN_S
+    deadline = time.monotonic() + RETURN_S + ASK_AGAIN_S
     while True:
-        problems = [problem for row in _ask_node(place).values() for problem in _wake_problems(place, row)]
-        if not problems or time.monotonic() >= deadline:
-            return problems + _old_servers(place)
+        rows = _ask_node(place).values()
+        if all(row.waker or row.busy or row.unwakeable for row in rows) or time.monotonic() >= deadline:
+            return [problem for row in rows for problem in _wake_problems(place, row)] + _old_servers(place)
         time.sleep(ASK_AGAIN_S)
 
 
@@ -172,21 +173,18 @@ def _describe_pause(row: WakeCheck) -> Problem:
     return text, how_to_resume(row.handle or row.id)
 
 
+def _other_obstacles(row: WakeCheck) -> Iterator[Problem]:
+    if row.status is not None and row.status.obstacle in (*FAILURES, UNREAD, SILENT):
+        yield f"{_name(row.handle, row.id)} {row.status.text}", row.status.remedy
+
+
 def _wake_problems(place: Place, row: WakeCheck) -> Iterator[Problem]:
-    name, harness = _name(row.handle, row.id), row.harness
+    """Yield the reason why nothing wakes an agent, unless it is of a kind that always has to poll."""
+    name = _name(row.handle, row.id)
     if row.problem:
         yield f"{name}: {row.problem}", row.hint or "run 'sotbus node' for details"
-    elif row.waker or (row.busy and is_configured(harness, place.config)):
-        return  # a busy session starts its watcher when its turn ends
-    elif harness not in place.installers or not harness_named(harness).has_watcher:
-        return  # no hook could wake it; the summary says that it must poll
-    elif not is_configured(harness, place.config):
-        yield f"nothing wakes {name}: the plugin {harness} is not in the config", "run 'sotbus setup'"
-    elif not place.config.wake_hook:
-        yield f"nothing wakes {name}: wake.hook is off", f"remove 'hook = false' from the config, then {RESTART}"
-    else:
-        remedy = "type any prompt into that session; if it has no hooks, run 'sotbus setup' and restart it"
-        yield f"nothing wakes {name} ({harness}, pid {row.pid}): it has no watcher", remedy
+    elif row.unwakeable and row.harness in place.installers and harness_named(row.harness).has_watcher:
+        yield f"nothing wakes {name} ({row.harness}, pid {row.pid}): {row.unwakeable}", row.hint
 
 
 def _not_joined(place: Place, recorded: set[int]) -> Iterator[Problem]:
@@ -205,9 +203,14 @@ def _not_joined(place: Place, recorded: set[int]) -> Iterator[Problem]:
 
 
 def _summary(row: WakeCheck) -> str:
-    if row.busy == SUSPENDED:
-        return f"{_name(row.handle, row.id)} is suspended"
-    state = "is busy" if row.busy else f"would be woken by {row.waker}" if row.waker else "must poll"
+    if row.status is not None and row.status.obstacle in (BLOCKED, SUSPENDED):
+        state = row.status.text
+    elif row.busy:
+        state = "is suspended" if row.busy == SUSPENDED else "is busy"
+    elif row.unwakeable:
+        state = f"must poll, because {row.unwakeable}"
+    else:
+        state = f"would be woken by {row.waker}" if row.waker else "has no watcher yet"
     return f"{_name(row.handle, row.id)} {state}"
 
 

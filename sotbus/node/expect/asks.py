@@ -20,6 +20,7 @@ from sotbus.wire.operations import MUTUAL_ASK
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator
 
+    from sotbus.config.peers import Peer
     from sotbus.node.expect.recipient import RecipientStates
     from sotbus.node.messages.receipts import Receipts
     from sotbus.node.send.remote import Remote
@@ -35,15 +36,14 @@ MAX_LISTED = 32
 THREADS = 2
 
 
-class OpenAsks:
-    """The table of the long polls for replies that are in progress. Trio thread only."""
+class Waits:
+    """The long polls for replies that are in progress. Only the trio thread changes them."""
 
-    def __init__(self, receipts: Receipts, states: RecipientStates, remote: Remote) -> None:
-        self._receipts = receipts
-        self._states = states
-        self._remote = remote
+    def __init__(self) -> None:
         self._waits: Counter[tuple[str, str]] = Counter()
-        self._threads = trio.CapacityLimiter(THREADS)
+
+    def __len__(self) -> int:
+        return len(self._waits)
 
     @contextmanager
     def waiting(self, sender: Sender, message_id: str) -> Iterator[None]:
@@ -57,20 +57,35 @@ class OpenAsks:
             if not self._waits[key]:
                 del self._waits[key]
 
-    async def describe_for_peer(self, message_id: str, peer: str, bound_s: float) -> RecipientState | None:
+    def asked_by(self, sender: str) -> list[str]:
+        """Return the IDs of the messages for whose replies a sender waits."""
+        return [message_id for waiter, message_id in list(self._waits) if waiter == sender.lower()][:MAX_LISTED]
+
+
+class OpenAsks:
+    """The detector of sessions that wait for each other. Trio thread only."""
+
+    def __init__(self, waits: Waits, receipts: Receipts, states: RecipientStates, remote: Remote) -> None:
+        self.waits = waits
+        self._receipts = receipts
+        self._states = states
+        self._remote = remote
+        self._threads = trio.CapacityLimiter(THREADS)
+
+    async def describe_for_peer(self, message_id: str, peer: Peer, bound_s: float) -> RecipientState | None:
         """Return the state of the recipient of a peer's message, with its open questions that went to that peer.
 
         *Errors*: SotbusError.
         """
         if (filed := await in_thread(partial(self._find, message_id), bound_s, self._threads)) is None:
             return None
-        found = await self._states.look_up(filed, bound_s)
-        if asked := self._asked_by(found.id):
+        found = await self._states.look_up(filed, bound_s, private=peer.same_user)
+        if asked := self.waits.asked_by(found.id):
             sent = await in_thread(lambda: list(map(self._receipts.crossings.own, asked)), bound_s, self._threads)
             found["asking"] = [
                 crossing.link_id
                 for crossing in sent
-                if crossing and crossing.peer in (peer, ANY_BOX) and "/" not in crossing.sender
+                if crossing and crossing.peer in (peer.name, ANY_BOX) and "/" not in crossing.sender
             ]
         return found
 
@@ -100,8 +115,8 @@ class OpenAsks:
             own: Indexed | None = crossing.indexed()
             found = (await self._remote.receipt(crossing, trio.current_time() + CHECK_S, with_recipient=True)).recipient
             asked = list(filter(ULID.fullmatch, found.asking[:MAX_LISTED])) if found is not None else []
-        elif len(self._waits) > 1 and (own := await in_thread(partial(self._find, message_id), CHECK_S, self._threads)):
-            asked = self._asked_by((await self._states.look_up(own, CHECK_S)).id)
+        elif len(self.waits) > 1 and (own := await in_thread(partial(self._find, message_id), CHECK_S, self._threads)):
+            asked = self.waits.asked_by((await self._states.look_up(own, CHECK_S)).id)
         else:
             return None
         if not asked or own is None:
@@ -116,9 +131,6 @@ class OpenAsks:
             return None
 
         return await in_thread(find_received, CHECK_S, self._threads)
-
-    def _asked_by(self, sender: str) -> list[str]:
-        return [message_id for waiter, message_id in self._waits if waiter == sender.lower()][:MAX_LISTED]
 
     def _find(self, message_id: str) -> Indexed | None:
         return self._receipts.recent.get(message_id) or self._receipts.index.find(message_id)

@@ -13,17 +13,17 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from sotbus.comm.session.record import BLOCKED
+from sotbus.comm.session.status import ENDED, OBSTACLES, PRESENT_S, SETTLE_S
 from sotbus.errors import BadRequest, Refused, SotbusError
 from sotbus.label import ANONYMOUS as ANON
 from sotbus.node.expect import wording
 from sotbus.node.expect.answers import find_ends, has_answer
-from sotbus.node.expect.recipient import CLEARED, ENDED
+from sotbus.node.expect.recipient import CLEARED, SHARED
 from sotbus.node.expect.table import Expectation
 from sotbus.node.messages.receipts import REPLIED, UNKNOWN, message_state
 from sotbus.node.sessions.directory import parse_instance
+from sotbus.node.status_fields import read_status
 from sotbus.node.values import ANONYMOUS, FEDERATED_S, in_thread
-from sotbus.node.wake.activity import PAUSED, SUSPENDED
 from sotbus.resolve.local import INSTANCE, SERVICE, SUBAGENT
 from sotbus.runtime.threads import run_in_thread
 from sotbus.runtime.ticks import tick
@@ -42,15 +42,6 @@ if TYPE_CHECKING:
     from sotbus.node.sessions.successors import Successors
     from sotbus.node.values import Dispatch, Indexed, Outgoing
     from sotbus.node.wake.mail import SessionMail
-
-SETTLE_S = 2.0
-"""Seconds that a recipient must stay ended or paused. ``/clear`` ends one conversation before it starts the next."""
-
-DIALOG_S = 60.0
-"""Seconds that a recipient must stay blocked or suspended. A person who is present has acted by then."""
-
-PATIENCE_S = {ENDED: SETTLE_S, CLEARED: SETTLE_S, PAUSED: SETTLE_S, BLOCKED: DIALOG_S, SUSPENDED: DIALOG_S}
-"""The obstacles that cause an early notice, and for how long each must last."""
 
 TICK_S, IDLE_TICK_S = 1.0, 2.0
 """Seconds between two searches for the checks that are due, with and without open expectations."""
@@ -161,14 +152,15 @@ class Expectations:
 
     async def _check(self, expected: Expectation) -> None:
         snapshot = await self._pipeline.router.snapshot(trio.current_time() + FEDERATED_S)
-        crossing, filed, found = await run_in_thread(partial(self._look_here, expected, snapshot), self._checking)
+        crossing, filed = await run_in_thread(partial(self._look_here, expected, snapshot), self._checking)
+        found = await self._states.look_up(filed, FEDERATED_S) if filed is not None else RecipientState()
         receipt = None
         if crossing is not None:
             remote = self._pipeline.deliveries.remote
             receipt = await remote.receipt(crossing, trio.current_time() + FEDERATED_S, with_recipient=True)
             found = receipt.recipient or found
         expected.aliases |= {found.id, found.handle} - {""}
-        reason = note_obstacle(expected, found, time.time())
+        reason = notice_reason(expected, found, time.time())
         if receipt is not None and receipt.state == UNKNOWN and time.time() < self._linked_at:
             reason = ""
 
@@ -189,17 +181,14 @@ class Expectations:
         if await run_in_thread(conclude, self._checking):
             self._on_notice()
 
-    def _look_here(
-        self, expected: Expectation, snapshot: RegistrySnapshot
-    ) -> tuple[Crossing | None, Indexed | None, RecipientState]:
-        """Return the record of a message that went to another node, or else its index entry and recipient's state."""
+    def _look_here(self, expected: Expectation, snapshot: RegistrySnapshot) -> tuple[Crossing | None, Indexed | None]:
+        """Return the record of a message that went to another node, or else its index entry."""
         receipts, message_id = self._receipts, expected.message_id
         name, _, node = expected.address.rpartition("@")
         is_here = node == self._node if name else node in snapshot.agents
         if not is_here and (crossing := receipts.crossings.own(message_id)) is not None:
-            return crossing, None, RecipientState()
-        filed = receipts.recent.get(message_id) or receipts.index.find(message_id)
-        return None, filed, self._states.describe(filed, snapshot) if filed is not None else RecipientState()
+            return crossing, None
+        return None, receipts.recent.get(message_id) or receipts.index.find(message_id)
 
     def _build_receipt(self, filed: Indexed, found: RecipientState) -> Receipt | None:
         indexed = self._receipts.index.find(filed.message_id, [(filed.kind, filed.mailbox)])
@@ -221,16 +210,20 @@ class Expectations:
         return [self._mail.clients[kind].folder.inbox(key) for kind, key in dict.fromkeys(keys)]
 
 
-def note_obstacle(expected: Expectation, found: RecipientState, now_s: float) -> str:
+def notice_reason(expected: Expectation, found: RecipientState, now_s: float) -> str:
     """Record what keeps the recipient from answering. Return the reason for a notice now, or ``""`` if none is due.
 
     If an obstacle has not lasted long enough yet, the next check is brought forward to the time when it will have.
     """
-    obstacle = found.obstacle if found.obstacle in PATIENCE_S else ""
+    obstacle = found.obstacle if found.obstacle in (*OBSTACLES, CLEARED) else ""
     if obstacle != expected.obstacle or found.obstacle_s:
         expected.obstacle, expected.obstacle_at = obstacle, now_s - found.obstacle_s
     if obstacle:
-        if now_s >= (due := expected.obstacle_at + PATIENCE_S[obstacle]):
+        if obstacle in SHARED:
+            due = expected.obstacle_at + OBSTACLES.get(obstacle, OBSTACLES[ENDED]).early_s
+        else:  # the wake for this message may yet end it
+            due = max(expected.obstacle_at + read_status(found.state, found.status).early_s, expected.at + PRESENT_S)
+        if now_s >= due:
             return obstacle
         expected.check_at = min(expected.check_at, due)
     return wording.TIMEOUT if now_s >= expected.due else ""

@@ -8,28 +8,29 @@ from typing import TYPE_CHECKING
 import trio
 
 from sotbus.comm.registry.entry import Entry
-from sotbus.comm.session.budget import MANUAL, pause_reason
+from sotbus.comm.session.budget import MANUAL
 from sotbus.comm.session.record import BLOCKED, IDLE
+from sotbus.comm.session.status import BUDGET, ENDED, PARKED, PAUSED, SUSPENDED, judge
 from sotbus.node.messages.receipts import SHOWN
-from sotbus.node.sessions.directory import own_entry
+from sotbus.node.status_fields import add_status
 from sotbus.node.values import in_thread
-from sotbus.node.wake.activity import PAUSED, SUSPENDED
 from sotbus.resolve.local import HANDLE, SERVICE
 from sotbus.wire.message import stamp
 from sotbus.wire.results import RecipientState
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from sotbus.node.messages.receipts import Receipts
     from sotbus.node.send.routing import Router
     from sotbus.node.sessions.registry_view import RegistrySnapshot
     from sotbus.node.sessions.successors import Successors
     from sotbus.node.values import Indexed
-    from sotbus.node.wake.activity import Activity
-    from sotbus.node.wake.mail import SessionMail
+    from sotbus.node.wake.status import Statuses
     from sotbus.resolve.directory import RegisteredSession
 
-ENDED, CLEARED = "ended", "cleared"
-"""The states of a recipient that no longer runs, and of one that a new conversation has replaced, as by ``/clear``."""
+CLEARED = "cleared"
+"""The state of a recipient that a new conversation has replaced, as by ``/clear``."""
 
 RUNNING = "running"
 """The state of a live recipient that does not report what it is doing, such as a terminal or a service."""
@@ -37,31 +38,56 @@ RUNNING = "running"
 PERSON = "person"
 """The state of the person's inbox."""
 
+SHARED = (ENDED, CLEARED, BLOCKED, SUSPENDED, PAUSED)
+"""The obstacles that are states too. Only these are reported to another user's node."""
+
+ASK_S = 1.0
+"""Seconds for which the wakers may be asked whether they reach a recipient."""
+
 THREADS = 4
 
 
 class RecipientStates:
-    """The finder of what the recipients of this node's mailboxes are doing."""
+    """The finder of what the recipients of this node's mailboxes are doing.
+
+    :param awaited: describes the unfinished jobs whose results a session will get.
+    """
 
     def __init__(
-        self, router: Router, receipts: Receipts, mail: SessionMail, activity: Activity, successors: Successors
+        self,
+        router: Router,
+        receipts: Receipts,
+        statuses: Statuses,
+        successors: Successors,
+        awaited: Callable[[RegisteredSession], list[str]],
     ) -> None:
         self._router = router
         self._recipients = router.recipients
         self._instances = router.recipients.instances
         self._receipts = receipts
-        self._mail = mail
-        self._activity = activity
+        self._statuses = statuses
+        self._awaited = awaited
         self._successors = successors
         self._threads = trio.CapacityLimiter(THREADS)
 
-    async def look_up(self, filed: Indexed, bound_s: float) -> RecipientState:
-        """Run :meth:`describe` in a thread. *Errors*: SotbusError."""
-        snapshot = await self._router.snapshot(trio.current_time() + bound_s)
-        return await in_thread(lambda: self.describe(filed, snapshot), bound_s, self._threads)
+    async def look_up(self, filed: Indexed, bound_s: float, *, private: bool = True) -> RecipientState:
+        """Return the state of a message's recipient.
 
-    def describe(self, filed: Indexed, snapshot: RegistrySnapshot) -> RecipientState:
-        """Return the state of a message's recipient. This blocks. *Errors*: StoreError."""
+        :param private: include what only this user may see.
+
+        *Errors*: SotbusError.
+        """
+        snapshot = await self._router.snapshot(trio.current_time() + bound_s)
+        name = Entry.find_or_empty(snapshot.agents, filed.mailbox).instance if filed.kind == HANDLE else filed.mailbox
+        with trio.move_on_after(min(ASK_S, bound_s / 2)):
+            await self._statuses.ask_wakers(self._instances.with_id(name.partition("/")[0]))
+        found = await in_thread(lambda: self._describe(filed, snapshot), bound_s, self._threads)
+        if not private:
+            for key in ("status", "jobs", *(() if found.obstacle in SHARED else ("obstacle", "obstacle_s"))):
+                found.pop(key, None)
+        return found
+
+    def _describe(self, filed: Indexed, snapshot: RegistrySnapshot) -> RecipientState:
         if filed.kind == HANDLE:
             return self._describe_holder(filed, snapshot)
         if filed.kind == SERVICE and self._recipients.services.is_inbox(filed.mailbox):
@@ -76,7 +102,7 @@ class RecipientStates:
         successor = self._successors.current(name)
         if self._successors.is_live(successor):
             return RecipientState(**_gone(name, CLEARED), successor=successor)
-        return _gone(name, ENDED)
+        return self._describe_ended(name, snapshot)
 
     def _describe_holder(self, filed: Indexed, snapshot: RegistrySnapshot) -> RecipientState:
         """Describe the session that holds a handle. A new holder gets the handle's unread mail, but no other."""
@@ -89,28 +115,40 @@ class RecipientStates:
             return self._describe_session(session, filed, snapshot)
         is_here = entry.is_on(self._router.host) and self._instances.knows(entry.instance)
         if is_here or entry.is_alive(self._instances.processes) is False:
-            return _gone(entry.instance, ENDED)
+            return self._describe_ended(entry.instance, snapshot)
         return RecipientState(id=entry.instance, state=RUNNING if self._router.is_live(filed.mailbox, entry) else "")
 
     def _describe_session(
         self, session: RegisteredSession, filed: Indexed, snapshot: RegistrySnapshot
     ) -> RecipientState:
-        record, shown = self._mail.last_record(session), self._activity.shown(session)
-        # Without the registry entry, since the "blocked" that an agent declares there is no dialog.
-        state = self._activity.work_state(session, record, None, shown)
-        handle = session.handle if own_entry(session, snapshot.agents) is not None else ""
-        found = RecipientState(id=str(session.instance), handle=handle, state=state)
-        if state in (BLOCKED, SUSPENDED):
-            found["obstacle"] = state
-            if record is not None and record.activity == state:
-                found["obstacle_s"] = max(0.0, time.time() - record.active_at)
-        elif record is not None and (pause := pause_reason(record, self._activity.budget)):
+        facts = self._statuses.facts(session, snapshot.agents, is_fresh=False)
+        handle, facts.entry = session.handle if facts.entry else "", None  # the "blocked" declared there is no dialog
+        now, record = time.time(), facts.record
+        status = judge(facts, now)
+        if status.doing == PARKED:
+            return self._describe_ended(str(session.instance), snapshot)
+        found = RecipientState(id=str(session.instance), handle=handle, state=status.doing)
+        if status.obstacle in (BUDGET, PAUSED):
             # The wake that spends the last of the budget may be the one for this message, which it is about to read.
-            came_later = pause == MANUAL or filed.ts > stamp(record.paused_at)
-            if state == IDLE or (came_later and not self._read_at(filed)):
+            came_later = status.pause == MANUAL or filed.ts > stamp(status.since)
+            if status.doing == IDLE or (came_later and not self._read_at(filed)):
                 found.update(state=PAUSED, obstacle=PAUSED)
-        elif state == IDLE and shown is None and not (record is not None and record.activity):
+        elif status.obstacle:
+            found["obstacle"] = status.obstacle
+            if status.since:
+                found["obstacle_s"] = max(0.0, now - status.since)
+        if found.state == IDLE and facts.is_busy is None and not (record is not None and record.activity):
             found["state"] = RUNNING
+        if found.obstacle:
+            add_status(found, status)
+        if jobs := self._awaited(session):
+            found["jobs"] = jobs
+        return found
+
+    def _describe_ended(self, instance: str, snapshot: RegistrySnapshot) -> RecipientState:
+        found = _gone(instance, ENDED)
+        for session in self._instances.with_id(instance)[-1:]:
+            add_status(found, self._statuses.status(session, snapshot.agents))
         return found
 
     def _read_at(self, filed: Indexed) -> str:

@@ -6,11 +6,12 @@ from typing import TYPE_CHECKING
 
 from sotbus.comm.registry.handles import is_handle
 from sotbus.comm.session.record import BLOCKED, IDLE, WORKING
-from sotbus.node.expect.recipient import CLEARED, ENDED, PERSON, RUNNING
+from sotbus.comm.session.status import DIED, ENDED, PAUSED, SUSPENDED, Status
+from sotbus.node.expect.recipient import CLEARED, PERSON, RUNNING, SHARED
 from sotbus.node.messages.receipts import ACKED, EXPIRED, SHOWN, UNKNOWN
 from sotbus.node.notices import OwnWords
 from sotbus.node.sessions.directory import parse_instance
-from sotbus.node.wake.activity import PAUSED, SUSPENDED
+from sotbus.node.status_fields import read_status
 from sotbus.resolve.local import HANDLE
 from sotbus.text import duration
 from sotbus.wire.message import shown
@@ -24,6 +25,8 @@ TIMEOUT = "timeout"
 """The reason for a notice that is not early."""
 
 EXCERPT_CHARACTERS, DETAIL_CHARACTERS = 80, 200
+
+LISTED_JOBS = 3
 
 STATES = {
     WORKING: "It is still working.",
@@ -42,6 +45,8 @@ NO_RECEIPT = "this node cannot get its receipt"
 
 STILL_HELD = "Do not send it again: it will be delivered or returned, and a later reply still reaches you."
 
+AFTER_JOB = "It will be woken when that ends, and may answer then. Do not send it again; go on, or end your turn."
+
 LATER = "There will be no further notice, but a later reply still reaches you."
 
 
@@ -56,7 +61,7 @@ def describe(
     """Return the text and the fields of a notice.
 
     :param receipt: the message's receipt, which may come from another node, or None if no node has one.
-    :param reason: ``TIMEOUT``, or the state of the recipient that makes the notice early.
+    :param reason: ``TIMEOUT``, or the recipient's obstacle that makes the notice early.
     :param here: this node's name.
     """
     found = (receipt.recipient if receipt is not None else None) or RecipientState()
@@ -77,10 +82,19 @@ def describe(
     else:
         reading = f"It has not read the message{', which has expired' if EXPIRED in facts else ''}."
     question = f'your message {shown(expected.message_id)}: "{expected.excerpt}"'
+    status = read_status(state, found.status)
+    doing, advice = STATES[state], _advice(state, is_read, address if state == CLEARED else name)
+    if status.obstacle == DIED:
+        doing = f"It {status.sentence()}."
+    elif status.obstacle and found.obstacle not in SHARED:
+        doing, advice = f"It {status.sentence()}.", _advice_for(status)
+    elif found.jobs and state == IDLE:
+        jobs = ", ".join(_line(job, EXCERPT_CHARACTERS) for job in found.jobs[:LISTED_JOBS])
+        doing, advice = f"It is waiting for its job{'s' * (len(found.jobs) > 1)} {jobs}.", AFTER_JOB
     lines = [
         f"No reply from {name} after {duration(waited_s)} to {question}",
-        f"{reading} {STATES[state]}",
-        f"{_advice(state, is_read, address if state == CLEARED else name)} {LATER}",
+        f"{reading} {doing}",
+        f"{advice} {LATER}",
     ]
     if HELD in facts and not is_read:
         state, lines[1:] = (
@@ -89,7 +103,7 @@ def describe(
         )
     fields = {"kind": "unanswered", "message": expected.message_id, "to": expected.address, "reason": reason}
     names_are_own = node == here or (bool(expected.name) and (state != CLEARED or expected.kind == HANDLE))
-    is_own = names_are_own and detail in ("", NO_RECEIPT)  # a peer chooses its addresses, handles and errors
+    is_own = names_are_own and detail in ("", NO_RECEIPT) and advice != AFTER_JOB  # no text of a peer or a job
     text = OwnWords("\n".join(lines)) if is_own else "\n".join(lines)
     return text, {**fields, "read": is_read, "state": state, "waited_s": waited_s, "detail": detail}
 
@@ -109,6 +123,13 @@ def _advice(state: str, is_read: bool | None, address: str) -> str:
     if state == WORKING:
         return "Go on with other work, or end your turn. If you need another deadline, remind it with --expect."
     return "Ask another session, go on without the answer, or tell your user."
+
+
+def _advice_for(status: Status) -> str:
+    """Say what the asker can do about an obstacle that leaves its recipient running."""
+    if status.retry_at:
+        return "Do not send it again: it goes on by itself when it can. Go on with other work, or end your turn."
+    return "Do not send it again. Tell your user, ask another session, or go on without the answer."
 
 
 def _line(text: str, most: int) -> str:

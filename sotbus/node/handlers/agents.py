@@ -165,8 +165,12 @@ class AgentService:
     async def check_wakes(self, _: ops.WakesRequest, __: Caller, bound_s: float) -> results.Wakes:
         """Report, for each live agent, anything that prevents it from being woken or reading its mail."""
         with trio.move_on_after(bound_s):
-            return results.Wakes(sessions=await self._wakes.check())
+            return results.Wakes(sessions=await self.notes.check_all(bound_s))
         raise MountHung(f"timed out after {seconds(bound_s)} checking the sessions")
+
+    async def describe(self, request: ops.DescribeRequest, _: Caller, bound_s: float) -> results.RecipientNote:
+        """Report what one session is doing, and what keeps it from its mail."""
+        return await self.notes.look_up(request.id, request.name, bound_s)
 
     async def pause(self, request: ops.PauseRequest, caller: Caller, bound_s: float) -> results.Paused:
         """Pause or resume sessions. Any process of this user may ask, since it could edit their records itself."""
@@ -364,7 +368,7 @@ class AgentService:
         message_id = await self._canonical(request.id, bound_s)
         work = partial(self.messages.replies, sender, message_id, request.after)
         look = partial(in_thread, work, bound_s, self._searching)
-        with self.asks.waiting(sender, message_id):
+        with self.asks.waits.waiting(sender, message_id):
             found = await self._waiters.long_poll((REPLY, request.id), look, bool, request.wait_s, caller.disconnected)
         return results.Replies(replies=found)
 
@@ -386,7 +390,7 @@ class AgentService:
             return line
 
         topic, wait_s, disconnected = (REPLY, request.id), request.wait_s, caller.disconnected
-        with self.asks.waiting(sender, message_id):
+        with self.asks.waits.waiting(sender, message_id):
             line = await self._waiters.long_poll(topic, look, lambda found: found is not None, wait_s, disconnected)
         return results.FirstReply(line=line or "")
 

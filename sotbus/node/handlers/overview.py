@@ -40,7 +40,6 @@ if TYPE_CHECKING:
     from sotbus.node.peers.listing import Listing
     from sotbus.node.send.routing import Router
     from sotbus.node.values import Dispatch, Outgoing
-    from sotbus.node.wake.loop import WakeLoop
     from sotbus.wire.fields import Result
     from sotbus.wire.results import NodeStatus, Session
 
@@ -83,12 +82,6 @@ OVERVIEW_PAGE_BYTES = 700_000
 """Maximum size of the session rows in one response, in bytes.
 
 A response is limited to 1 MiB, and the remainder is left for links and events.
-"""
-
-EXPLAIN_S = 0.5
-"""Seconds that one overview request may spend finding out why sessions cannot be woken.
-
-The next request continues with the remaining sessions.
 """
 
 
@@ -190,11 +183,10 @@ def _sent(sender: str, receipts: Receipts) -> Iterator[tuple[bytes, dict[str, An
 class OverviewService:
     """The handlers of the overview, history and feed requests, for the trio thread. Deadlines use trio's clock."""
 
-    def __init__(self, router: Router, sessions: LocalSessions, wakes: WakeLoop, receipts: Receipts) -> None:
+    def __init__(self, router: Router, sessions: LocalSessions, receipts: Receipts) -> None:
         self.events = Events()
         self._router = router
         self._sessions = sessions
-        self._wakes = wakes
         self._receipts = receipts
         self._filed = 0
         self._thread = trio.CapacityLimiter(1)
@@ -216,11 +208,8 @@ class OverviewService:
         """
         if skip < 0:
             raise BadRequest("skip must be 0 or more")
+        await self._sessions.ask_wakers()
         local, links = await self._local(deadline), self._router.links
-        explain_until = trio.current_time() + EXPLAIN_S
-        for row, _, session in local:
-            if session is not None and row.unread and not row.why:
-                row["why"], row["hint"] = await self._wakes.explain(session, row.state, explain_until)
         spokes = self._router.nodes.spokes
         listed = await spokes.with_peers(sorted(links.federated), deadline - GRACE_S, Filter(LIVE))
         remote = (row for listing in listed.values() for row in listing.rows)
@@ -242,7 +231,7 @@ class OverviewService:
 
         *Errors*: NotFound; SotbusError if it cannot be read.
         """
-        for row, boxes, _ in await self._local(deadline):
+        for row, boxes in await self._local(deadline):
             if row.address == address:
                 sender = row.label if row.kind == SERVICE else row.id
                 work = partial(read_history, boxes, sender, self._receipts)

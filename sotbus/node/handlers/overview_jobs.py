@@ -8,13 +8,14 @@ from functools import cache
 from typing import TYPE_CHECKING
 
 from sotbus.node.jobs.job import describe
-from sotbus.wire.results import SessionJob
+from sotbus.resolve.local import INSTANCE
+from sotbus.wire.results import Session, SessionJob
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from sotbus.node.jobs.job import TrackedJob
-    from sotbus.wire.results import Session
+    from sotbus.resolve.directory import RegisteredSession
 
 LISTED = 3
 """Maximum number of jobs that a row describes. The others are only counted."""
@@ -39,6 +40,13 @@ class JobsBySession:
     def names(self) -> set[str]:
         """The session IDs and addresses that have a job."""
         return {*self._started, *self._awaited}
+
+    def awaited_by(self, session: RegisteredSession, node: str) -> list[str]:
+        """Return the numbers and names of the first jobs whose results a session will get."""
+        row = Session(kind=INSTANCE, address=f"{session.instance}@{node}", box="", state="")
+        row.update(id=str(session.instance), handle=session.handle)
+        self.add_to(row, node)
+        return [f"#{job.id} {job.name}" for job in row.jobs if job.awaited]
 
     def add_to(self, row: Session, node: str) -> None:
         """Add a local row's jobs to it: first those that it awaits, and otherwise the oldest first."""

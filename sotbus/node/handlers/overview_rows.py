@@ -7,19 +7,25 @@ import time
 from functools import cache
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+import trio
+
 from sotbus.comm.mailbox import shown_replies
 from sotbus.comm.registry.entry import Entry, age_s
 from sotbus.comm.registry.handles import is_handle
-from sotbus.comm.session.budget import PAUSE_REASONS, how_to_resume, pause_reason
+from sotbus.comm.session.budget import PAUSE_REASONS, how_to_resume
 from sotbus.comm.session.mail import Mailbox
-from sotbus.comm.session.record import IDLE, WORKING
+from sotbus.comm.session.record import BLOCKED, IDLE, WORKING
+from sotbus.comm.session.status import BUSY, HOLDS, SUSPENDED, UNWAKEABLE, Facts, Status, declared_state, judge
 from sotbus.errors import SotbusError
 from sotbus.label import clean
 from sotbus.node.handlers.overview_jobs import JobsBySession
+from sotbus.node.pauses import name_of
 from sotbus.node.sessions.directory import own_entry, try_resolve
-from sotbus.node.wake.activity import declared_state
+from sotbus.node.status_fields import add_status
+from sotbus.node.wake.history import NO_WAKER
 from sotbus.node.wake.mail import Backlog, read_backlog
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
+from sotbus.text import ago
 from sotbus.wire.listing import INBOX, MAX_SUMMARY, PARKED
 from sotbus.wire.message import stamp, to_valid_unicode
 from sotbus.wire.results import Session
@@ -30,8 +36,8 @@ if TYPE_CHECKING:
     from sotbus.node.jobs.table import JobTable
     from sotbus.node.sessions.directory import LocalRecipients
     from sotbus.node.sessions.successors import Successors
-    from sotbus.node.wake.activity import Activity
     from sotbus.node.wake.mail import SessionMail
+    from sotbus.node.wake.status import Statuses
     from sotbus.resolve.directory import Directory, RegisteredSession
     from sotbus.wire.results import Listed
 
@@ -49,7 +55,13 @@ PARKED_S = 30.0
 The check is rare because there may be thousands of closed conversations.
 """
 
-PARKED_HINT = "resume it in its agent, and type a prompt if it stays parked"
+BUSY_HINTS = {
+    WORKING: "it is told of its mail after a tool call, or when its turn ends",
+    BLOCKED: "answer it in its own terminal",
+}
+
+ASK_S = 0.5
+"""Seconds that one listing may spend asking the wakers about sessions. The next one continues with the others."""
 
 
 class UnreadCounts:
@@ -103,23 +115,22 @@ def _version(path: str) -> Version:
 class Local(NamedTuple):
     """A row of ``sotbus top`` for a local session or service.
 
-    ``boxes`` lists the mailboxes of that session or service that this node can read. ``session`` is None unless this
-    node is responsible for waking the session.
+    ``boxes`` lists the mailboxes of that session or service that this node can read.
     """
 
     row: Session
     boxes: Sequence[Mailbox]
-    session: RegisteredSession | None = None
 
 
 class LocalSessions:
     """The builder of the rows that ``sotbus top`` shows for this node's sessions and services.
 
-    Only one worker thread may use it at a time, except for :meth:`with_states` and :meth:`mail_queued`.
+    Only one worker thread may use it at a time, except for :meth:`with_states`. :meth:`mail_queued` and
+    :meth:`ask_wakers` are for the trio thread.
     """
 
     def __init__(
-        self, recipients: LocalRecipients, mail: SessionMail, activity: Activity, jobs: JobTable, successors: Successors
+        self, recipients: LocalRecipients, mail: SessionMail, statuses: Statuses, jobs: JobTable, successors: Successors
     ) -> None:
         self._jobs = jobs
         self._successors = successors
@@ -127,7 +138,7 @@ class LocalSessions:
         self._recipients = recipients
         self._instances = recipients.instances
         self._mail = mail
-        self._activity = activity
+        self._statuses = statuses
         self._parked: list[RegisteredSession] = []
         self._parked_at: object = None
 
@@ -135,16 +146,20 @@ class LocalSessions:
         """Note that a closed conversation has new mail, so that the next :meth:`rows` call rechecks all closed ones."""
         self._parked_at = None
 
+    async def ask_wakers(self) -> None:
+        """Bring up to date what :meth:`rows` and :meth:`with_states` say about the sessions that have no watcher."""
+        with trio.move_on_after(ASK_S):
+            await self._statuses.ask_wakers(self._instances.running())
+
     def rows(self, agents: Mapping[str, Any], host: str, is_live: Callable[[str, Entry], bool]) -> list[Local]:
         """Build rows for live sessions, closed sessions with unread mail or jobs, services, and other live handles."""
         recipients = self._recipients
-        directory, state_of = recipients.directory(agents, is_live), self._states(agents)
+        directory = recipients.directory(agents, is_live)
         self.unread.begin()
         found, dead = [], []
         for one in self._instances.running():
             if self._instances.is_live(one):
-                found.append(self._session(one, agents, state_of(one))._replace(session=one))
-                self._add_pause(found[-1].row, one)
+                found.append(self._session(one, agents))
             else:
                 dead.append(one)
         found += self._parked_with_mail(dead, agents, directory, {one.row.id for one in found})
@@ -169,21 +184,28 @@ class LocalSessions:
     def with_states(self, rows: Iterable[Listed], agents: Mapping[str, Any], *, private: bool = True) -> None:
         """Fill in ``harness`` (the agent program) and the work ``state`` in the rows of live sessions and handles.
 
-        :param private: also fill in ``project`` and ``summary``, which only this user may see.
+        :param private: also fill in ``status``, ``project`` and ``summary``, which only this user may see.
         """
         running = {str(session.instance): session for session in self._instances.running()}
-        states = self._states(agents)
-        state_of = cache(lambda name: states(running[name]))  # a session and its handle have a row each
+        # A session and its handle have a row each.
+        status_of = cache(lambda name: self._statuses.status(running[name], agents, is_fresh=False))
         for row in rows:
             name = row.address.partition("@")[0]
             if row.kind == SERVICE and self._recipients.services.is_inbox(name):
                 row["state"] = INBOX
-            if not row.live or row.kind not in (INSTANCE, HANDLE):
+            if row.kind not in (INSTANCE, HANDLE):
+                continue
+            if not row.live:
+                for ended in self._instances.with_id(row.instance or name)[-1:] if private else ():
+                    add_status(row, self._statuses.status(ended, agents, is_fresh=False), name_of(ended))
                 continue
             session = running.get(name if row.kind == INSTANCE else row.instance)
             if session is not None and self._instances.is_live(session):
                 entry = own_entry(session, agents) or Entry({})
-                harness, state, folder = session.harness, state_of(str(session.instance)), session.cwd
+                status = status_of(str(session.instance))
+                harness, state, folder = session.harness, status.state, session.cwd
+                if private:
+                    add_status(row, status, name_of(session))
             else:
                 entry = Entry.find_or_empty(agents, name if row.kind == HANDLE else "")
                 harness, state, folder = entry.harness, declared_state(entry), ""
@@ -192,20 +214,6 @@ class LocalSessions:
                 row["project"] = project
             if private and entry.summary:
                 row["summary"] = to_valid_unicode(entry.summary[:MAX_SUMMARY])
-
-    def _states(self, agents: Mapping[str, Any]) -> Callable[[RegisteredSession], str]:
-        shown = {(one.pid, one.conversation.lower()): one for one in self._recipients.shown()}
-
-        def state_of(one: RegisteredSession) -> str:
-            seen = shown.get((one.process.pid if one.process else 0, one.instance.uuid))
-            return self._activity.state(one, self._mail.last_record(one), own_entry(one, agents), seen)
-
-        return state_of
-
-    def _add_pause(self, row: Session, session: RegisteredSession) -> None:
-        """Add the reason and the remedy to the row of a paused session, whether or not it has unread mail."""
-        if reason := pause_reason(self._mail.last_record(session), self._activity.budget):
-            row.update(paused=reason, why=PAUSE_REASONS.get(reason, "paused"), hint=how_to_resume(row.handle or row.id))
 
     def _parked_with_mail(
         self, dead: list[RegisteredSession], agents: Mapping[str, Any], directory: Directory, live: set[str]
@@ -216,10 +224,11 @@ class LocalSessions:
         found: dict[str, tuple[RegisteredSession, Local]] = {}
         for session in candidates:
             if not session.ended and str(session.instance) not in live:
-                local = self._session(session, agents, PARKED)
+                local = self._session(session, agents)
                 if local.row.unread and try_resolve(session.instance, directory) is not None:
                     why = "the conversation was closed; it gets its mail once it is resumed"
-                    local.row.update(why=why, label=session.label or session.handle, hint=PARKED_HINT)
+                    hint = local.row.status.remedy if local.row.status else ""
+                    local.row.update(why=why, label=session.label or session.handle, hint=hint)
                     found[local.row.id] = session, local
         self._parked = [session for session, _ in found.values()]
         return [local for _, local in found.values()]
@@ -230,20 +239,28 @@ class LocalSessions:
         for name in sorted(names):
             for session in self._instances.with_id(name):
                 if not session.ended and try_resolve(session.instance, directory):
-                    found[name] = self._session(session, agents, PARKED)
+                    found[name] = self._session(session, agents)
                     found[name].row["label"] = session.label or session.handle
         return list(found.values())
 
-    def _session(self, session: RegisteredSession, agents: Mapping[str, Any], state: str) -> Local:
-        name, entry = str(session.instance), own_entry(session, agents)
-        row = self._row(INSTANCE, f"{name}@{self._recipients.node}", state)
+    def _session(self, session: RegisteredSession, agents: Mapping[str, Any]) -> Local:
+        facts = self._statuses.facts(session, agents, is_fresh=False)
+        name, entry, status = str(session.instance), own_entry(session, agents), judge(facts, time.time())
+        row = self._row(INSTANCE, f"{name}@{self._recipients.node}", status.state)
+        add_status(row, status, name_of(session))
         row.update(id=name, label=session.label or "", harness=session.harness[:MAX_TEXT])
         if entry is not None:
             row.update(handle=session.handle, summary=entry.summary[:MAX_TEXT])
         services = self._mail.clients[SERVICE]  # services have their own rows
-        return self._with_mail(
+        local = self._with_mail(
             row, [box for box in self._mail.mailboxes(session, agents) if box.client is not services]
         )
+        if status.pause:
+            why = PAUSE_REASONS.get(status.pause, "paused")
+            row.update(paused=status.pause, why=why, hint=how_to_resume(row.handle or row.id))
+        elif facts.is_alive and row.unread and not row.why:
+            row["why"], row["hint"] = _why_unread(facts, status, name_of(session))
+        return local
 
     def _handle(self, name: str, entry: Entry, here: str) -> Local:
         row, host = self._row(HANDLE, f"@{name}", declared_state(entry)), entry.host[:MAX_TEXT]
@@ -278,6 +295,24 @@ class LocalSessions:
         return Local(row, boxes)
 
 
+def _why_unread(facts: Facts, status: Status, name: str) -> tuple[str, str]:
+    """Word the reason why a running session has not read mail that would wake it, and a hint, which may be empty."""
+    if status.obstacle == SUSPENDED:
+        return "its process is suspended", status.remedy(name)
+    if status.obstacle == UNWAKEABLE:
+        return f"not woken: {status.detail}", status.remedy(name)
+    if status.obstacle not in ("", BLOCKED):
+        return f"it {status.sentence()}", status.remedy(name)
+    if not facts.refusal:
+        age_s = int(time.time() - facts.woken_at)
+        return f"woken {ago(age_s)}, but has not read its mail" if facts.woken_at else "about to be woken", ""
+    if facts.refusal in (BUSY, *HOLDS.values()) and status.doing in HOLDS:
+        return f"not woken: {HOLDS[status.doing]}", BUSY_HINTS[status.doing] if facts.is_agent else ""
+    if facts.refusal == NO_WAKER and not facts.is_agent:
+        return "not woken: not an agent", "it reads its mail with 'sotbus poll'"
+    return f"not woken: {facts.refusal}", ""
+
+
 def with_remote(local: Iterable[Session], listed: Iterable[Listed], box_of: Callable[[str], str]) -> Iterator[Session]:
     """Yield the rows of ``sotbus top``: first this node's, then those that its peers listed.
 
@@ -290,6 +325,8 @@ def with_remote(local: Iterable[Session], listed: Iterable[Listed], box_of: Call
         by_status = UP if remote.kind == SERVICE else {True: WORKING, False: IDLE, None: "live"}[remote.busy]
         state = remote.state or by_status
         row = Session(kind=remote.kind, address=remote.address, box=box_of(node), state=state, harness=remote.harness)
+        if remote.status is not None:
+            row["status"] = remote.status
         if remote.kind == INSTANCE:
             row.update(id=name, label=remote.label)
             sessions[remote.address] = row
@@ -301,6 +338,8 @@ def with_remote(local: Iterable[Session], listed: Iterable[Listed], box_of: Call
         shared.add((row.handle, row.id))
         if row.kind == HANDLE and (holder := by_id.get(row.id)) is not None:
             row["state"] = holder.state  # a peer supplies only the state, never the address
+            if holder.status is not None:
+                row["status"] = holder.status
             sessions.pop(holder.address, None)
         yield row
     for row in others:

@@ -124,7 +124,7 @@ class PeerService:
             if peer.same_user and (why := why_no_reply(self._router, new, sent)):
                 result["no_reply"] = why
             if new.describe:
-                await self._notes.add_to(result, new, sent)
+                await self._notes.add_to(result, new, sent, private=peer.same_user)
             return result
         raise hung(bound_s)
 
@@ -186,7 +186,7 @@ class PeerService:
                 fact["by"] = f"on {self._node}"
         if with_recipient:
             with suppress(SotbusError):  # the receipt is still worth having
-                found["recipient"] = await self._asks.describe_for_peer(given["id"], peer.name, CHECK_S)
+                found["recipient"] = await self._asks.describe_for_peer(given["id"], peer, CHECK_S)
         return found
 
     async def _responded_to(

@@ -1,36 +1,39 @@
-"""The name and state of a message's recipient, for a sender that asks for them."""
+"""The status of one session, for the sender of a message or a command that asks; and of all agents, for ``doctor``."""
 
 from __future__ import annotations
 
+import time
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import trio
 
 from sotbus.comm.registry.entry import Entry
-from sotbus.comm.session.budget import pause_reason
-from sotbus.comm.session.recipient_note import state_note, why_unwakeable
-from sotbus.comm.session.record import IDLE, WORKING
+from sotbus.comm.session.recipient_note import NOT_RUNNING, describe, judge_holder
+from sotbus.comm.session.record import WORKING
+from sotbus.comm.session.status import PARKED, Status, judge
 from sotbus.errors import SotbusError
 from sotbus.label import clean
 from sotbus.node.handlers.overview_rows import UP
-from sotbus.node.sessions.directory import own_entry, session_label
+from sotbus.node.pauses import name_of
+from sotbus.node.sessions.directory import session_label
+from sotbus.node.status_fields import add_status, read_status
 from sotbus.node.values import in_thread
-from sotbus.node.wake.activity import declared_state
+from sotbus.resolve.errors import NotFound
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
-from sotbus.wire.listing import INBOX, PARKED
+from sotbus.text import bounded
+from sotbus.wire.listing import INBOX
 from sotbus.wire.message import PERSON
-from sotbus.wire.results import RecipientNote
+from sotbus.wire.results import RecipientNote, WakeCheck
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+    from sotbus.comm.session.client import Client
     from sotbus.node.send.routing import Router
     from sotbus.node.values import Dispatch, Outgoing, Sender
-    from sotbus.node.wake.activity import Activity
-    from sotbus.node.wake.loop import WakeLoop
-    from sotbus.node.wake.mail import SessionMail
+    from sotbus.node.wake.status import Statuses
     from sotbus.resolve.directory import RegisteredSession
     from sotbus.wire.results import SendResult
 
@@ -42,77 +45,139 @@ LOOK_S = 0.5
 UNNAMED = "the recipient"
 
 
-class RecipientNotes:
-    """The lookup of what a message's recipient is doing. Use it in the trio thread."""
+class _Recipient(NamedTuple):
+    """A recipient's name and status. ``is_woken``: a waker reaches it, or will in a moment."""
 
-    def __init__(self, router: Router, mail: SessionMail, activity: Activity, wakes: WakeLoop) -> None:
+    name: str
+    status: Status
+    is_woken: bool = False
+
+
+class RecipientNotes:
+    """The lookup of what a message's recipient is doing. Use it in the trio thread.
+
+    :param client: the client of the comm folder.
+    """
+
+    def __init__(self, router: Router, client: Client, statuses: Statuses) -> None:
         self._router = router
         self._instances = router.recipients.instances
-        self._mail = mail
-        self._activity = activity
-        self._wakes = wakes
+        self._client = client
+        self._statuses = statuses
         self._threads = trio.CapacityLimiter(THREADS)
 
-    async def add_to(self, result: SendResult, new: Outgoing, sent: Dispatch) -> None:
+    async def add_to(self, result: SendResult, new: Outgoing, sent: Dispatch, *, private: bool = True) -> None:
         """Add ``recipient`` to the result of a send, if the state is known and it is not the sender.
 
         This never raises and ends before the send's deadline, because the message is filed already.
+
+        :param private: include the obstacle, which only this user may see.
         """
         if _is_to_itself(new.sender, sent):
             return
-        found = new.recipient
+        found, where = None, ""
         if sent.is_local:
             with suppress(SotbusError, OSError), trio.move_on_at(min(new.deadline, trio.current_time() + LOOK_S)):
-                agents = (await self._router.snapshot(new.deadline)).agents
-                found = await in_thread(partial(self._local, sent, agents), LOOK_S, self._threads)
-                if found is not None and found.state in (IDLE, "done") and (agent := self._live_agent(sent, agents)):
-                    found["unwakeable"] = await self._wakes.why_unwakeable(agent)
+                found = await self._local(sent, (await self._router.snapshot(new.deadline)).agents)
+        elif new.recipient is not None:
+            found = _from_peer(new.recipient)
+            where = f" on {self._router.nodes.selector(sent.address.rpartition('@')[2])}"
         if found is None:
             return
-        name, state, pause = (clean(text) or "" for text in (found.name, found.state, found.paused))  # from a peer
-        unwakeable = found.unwakeable if sent.is_local else clean(found.unwakeable) or ""
-        where = "" if sent.is_local else f" on {self._router.nodes.selector(sent.address.rpartition('@')[2])}"
-        by_person = new.sender.proof == PERSON
-        note = state_note(name + where if name else UNNAMED, state, pause, by_person=by_person, unwakeable=unwakeable)
-        result["recipient"] = RecipientNote(name=name, state=state, paused=pause, unwakeable=unwakeable, note=note)
+        if not private:
+            found.status.obstacle = ""
+        found = found._replace(is_woken=found.is_woken and not new.fields.get("quiet"))
+        name = found.name + where if found.name else UNNAMED
+        result["recipient"] = _build_note(found, name, by_person=new.sender.proof == PERSON)
 
-    def _live_agent(self, sent: Dispatch, agents: Mapping[str, Any]) -> RegisteredSession | None:
-        """Return the running agent that has got a message, or None if the recipient is anything else."""
-        instance = Entry.find_or_empty(agents, sent.mailbox).instance if sent.kind == HANDLE else sent.mailbox
-        session = self._instances.find_live(instance) if sent.kind in (HANDLE, INSTANCE) else None
-        return session if session is not None and session.harness else None
+    async def look_up(self, instance: str, name: str, bound_s: float) -> RecipientNote:
+        """Describe the agent with this ID under the given name. *Errors*: NotFound, SotbusError."""
+        if (session := self._session(instance)) is None:
+            raise NotFound(f"this node does not know {bounded(instance)}")
+        agents = (await self._router.snapshot(trio.current_time() + bound_s)).agents
+        found = await self._describe(session_label(session, agents), session, agents)
+        return _build_note(found, bounded(name) or found.name or UNNAMED, by_person=False)
 
-    def _local(self, sent: Dispatch, agents: Mapping[str, Any]) -> RecipientNote | None:
+    async def check_all(self, bound_s: float) -> list[WakeCheck]:
+        """Report for each live interactive agent whether it could be woken. *Errors*: SotbusError."""
+        sessions = [session for session in self._instances.running() if session.harness]
+        await self._statuses.ask_wakers(sessions, max_age_s=0)
+        agents = (await self._router.snapshot(trio.current_time() + bound_s)).agents
+        rows = await in_thread(lambda: [self._check(session, agents) for session in sessions], bound_s, self._threads)
+        return list(filter(None, rows))
+
+    def _check(self, session: RegisteredSession, agents: Mapping[str, Any]) -> WakeCheck | None:
+        facts = self._statuses.facts(session, agents, checks_mail=True)
+        if not (facts.is_alive and session.process) or (facts.record is not None and not facts.record.interactive):
+            return None
+        status, pid = judge(facts, time.time()), self._instances.processes.locate(session.process)
+        row = WakeCheck(
+            id=str(session.instance), handle=session.handle, harness=session.harness, pid=pid, busy=status.hold
+        )
+        if facts.wake_error:
+            row.update(problem=facts.unwakeable, hint=facts.wake_hint)
+        else:
+            row["waker"] = facts.waker
+        if status.unwakeable:
+            row.update(unwakeable=status.unwakeable, hint=facts.wake_hint)
+        if status.pause:
+            row["paused"] = status.pause
+        add_status(row, status, name_of(session))
+        return row
+
+    async def _local(self, sent: Dispatch, agents: Mapping[str, Any]) -> _Recipient | None:
         if sent.kind == SERVICE:
             is_inbox = self._router.recipients.person.has_received(sent)
-            return RecipientNote(name=sent.address.partition("@")[0], state=INBOX if is_inbox else UP)
+            return _Recipient(sent.address.partition("@")[0], Status(INBOX if is_inbox else UP))
         if sent.kind == SUBAGENT:
             parent, _, agent_id = sent.mailbox.partition("/")
             session = self._session(parent)
             named = self._router.recipients.children.named(session.instance, agent_id) if session else ()
-            return RecipientNote(name=next((child.name for child in named), ""), state=WORKING)
+            return _Recipient(next((child.name for child in named), ""), Status(WORKING))
         if sent.kind == HANDLE:
-            entry = Entry.find_or_empty(agents, sent.mailbox)
+            entry, name = Entry.find_or_empty(agents, sent.mailbox), sent.mailbox
             session = self._session(entry.instance)
             if session is None or not entry.is_on(self._router.host):
-                unwakeable = why_unwakeable(self._mail.clients[HANDLE], entry)
-                return RecipientNote(name=sent.mailbox, state=declared_state(entry), unwakeable=unwakeable)
-            return self._describe(sent.mailbox, session, entry, sent)
-        if sent.kind == INSTANCE and (session := self._session(sent.mailbox)) is not None:
+                status = await in_thread(partial(judge_holder, self._client, entry), LOOK_S, self._threads)
+                return _Recipient(name, status)
+        elif sent.kind == INSTANCE and (session := self._session(sent.mailbox)) is not None:
             name = session_label(session, agents) or (session.handle if sent.waits else "")
-            return self._describe(name, session, own_entry(session, agents), sent)
-        return None
+        else:
+            return None
+        if not (session.harness or self._instances.is_live(session)):
+            return _Recipient(name, Status(PARKED if sent.waits else NOT_RUNNING))
+        return await self._describe(name, session, agents)
 
     def _session(self, instance: str) -> RegisteredSession | None:
         """Return the session with this ID, preferably one that runs."""
         return max(reversed(self._instances.with_id(instance)), key=self._instances.is_live, default=None)
 
-    def _describe(self, name: str, session: RegisteredSession, entry: Entry | None, sent: Dispatch) -> RecipientNote:
-        if not self._instances.is_live(session):
-            return RecipientNote(name=name, state=PARKED if sent.waits or session.harness else "not running")
-        record, activity = self._mail.record(session), self._activity
-        state = activity.state(session, record, entry, activity.shown(session))
-        return RecipientNote(name=name, state=state, paused=pause_reason(record, activity.budget))
+    async def _describe(self, name: str, session: RegisteredSession, agents: Mapping[str, Any]) -> _Recipient:
+        with trio.move_on_after(LOOK_S / 2):  # the rest is worth telling without their answer
+            await self._statuses.ask_wakers([session])
+        facts = await in_thread(partial(self._statuses.facts, session, agents), LOOK_S, self._threads)
+        status = judge(facts, time.time())
+        return _Recipient(name, status, bool(facts.waker or facts.starts_watcher) and not status.unwakeable)
+
+
+def _from_peer(found: RecipientNote) -> _Recipient:
+    name, state, pause, unwakeable = (
+        clean(text) or "" for text in (found.name, found.state, found.paused, found.unwakeable)
+    )
+    status = read_status(state, found.status)
+    status.pause, status.unwakeable = pause, unwakeable
+    return _Recipient(name, status, found.wakes)
+
+
+def _build_note(found: _Recipient, shown_name: str, *, by_person: bool) -> RecipientNote:
+    status = found.status
+    text = describe(shown_name, status, by_person=by_person, is_woken=found.is_woken)
+    note = RecipientNote(
+        name=clean(found.name) or "", state=status.state, paused=status.pause, unwakeable=status.unwakeable, note=text
+    )
+    note["wakes"] = found.is_woken and not status.obstacle
+    add_status(note, status)
+    return note
 
 
 def _is_to_itself(sender: Sender, sent: Dispatch) -> bool:

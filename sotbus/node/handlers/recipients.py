@@ -95,6 +95,7 @@ class Roster:
             shortest.add_to(page.recipients)
             _fit(page)
 
+        await self._sessions.ask_wakers()
         await in_thread(add_details, deadline - trio.current_time(), self._threads)
         if links.federated:
             page["nodes"] = [found[node].answer if node != here else NodeAnswer(node=here, status=OK) for node in nodes]
@@ -120,6 +121,7 @@ class Roster:
             _fit(page)
 
         if states:
+            await self._sessions.ask_wakers()
             await in_thread(add_details, deadline - trio.current_time(), self._threads)
         return page
 

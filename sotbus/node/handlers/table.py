@@ -326,6 +326,7 @@ OPERATIONS: dict[str, Operation[NodeService, Any]] = {
         _own(ops.InboxRequest, AGENTS, NodeService.read_inbox),
         _own(ops.InboxSendRequest, AGENTS, NodeService.send_from_inbox),
         _of_agents(ops.WakesRequest, CLIENTS, AgentService.check_wakes),
+        _of_agents(ops.DescribeRequest, AGENTS, AgentService.describe),
         _of_agents(ops.RegisterRequest, AGENTS, AgentService.register),
         _of_agents(ops.SyncRequest, AGENTS, AgentService.sync),
         _of_agents(ops.ProcessRequest, AGENTS, AgentService.check_process),

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
     from sotbus.comm.session.record import Record
     from sotbus.node.sessions.instances import Instances
-    from sotbus.node.wake.activity import Activity
+    from sotbus.node.wake.status import Statuses
     from sotbus.resolve.directory import RegisteredSession
 
 BLOCKED_S = 300.0
@@ -73,12 +73,12 @@ class DialogWatch:
         self,
         instances: Instances,
         cached: Callable[[RegisteredSession], Record | None],
-        activity: Activity,
+        statuses: Statuses,
         clock: Callable[[], float] = time.time,
     ) -> None:
         self._instances = instances
         self._cached = cached
-        self._activity = activity
+        self._statuses = statuses
         self._clock = clock
         self._silences: dict[object, _Silence] = {}
 
@@ -115,9 +115,8 @@ class DialogWatch:
         """Read a session's state, and update ``silence``. Return the session's dialog if it must be reported now."""
         if not self._instances.is_live(session):
             return None
-        shown = self._activity.shown(session)
-        # Without the registry entry, since the "blocked" that an agent declares there is no dialog.
-        state = self._activity.work_state(session, record, None, shown)
+        status = self._statuses.status(session, {}, is_fresh=False)
+        state = status.doing
         if state != BLOCKED:
             silence.blocked_at, silence.is_reported = None, False
             if state == IDLE and not record.running:  # a subagent's dialog does not change the record
@@ -126,5 +125,5 @@ class DialogWatch:
             silence.blocked_at, silence.check_at = now, now + BLOCKED_S
         elif not silence.is_reported:
             silence.is_reported = True
-            return Dialog(name_of(session), now - silence.blocked_at, bool(shown and shown.waiting))
+            return Dialog(name_of(session), now - silence.blocked_at, status.is_confirmed)
         return None

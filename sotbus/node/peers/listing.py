@@ -15,6 +15,7 @@ from sotbus.errors import BadRequest, Refused, SotbusError
 from sotbus.label import clean
 from sotbus.node.peers.links import LIST_S
 from sotbus.node.sessions.shortest import by_label, is_typable
+from sotbus.node.status_fields import add_status, read_status
 from sotbus.resolve.directory import Claim
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
 from sotbus.text import seconds
@@ -152,6 +153,7 @@ def _checked(listed: Listed, node: str, states: bool) -> Listed | None:
         row["project"] = project
     if states:
         row.update(harness=clean(listed.harness) or "", state=clean(listed.state) or "")
+        add_status(row, read_status(listed.state, listed.status))
         if listed.summary:
             row["summary"] = to_valid_unicode(listed.summary[:MAX_SUMMARY])
         if listed.to and listed.kind in (INSTANCE, SUBAGENT) and row.label and is_typable(by_label(row)):

@@ -22,7 +22,7 @@ from sotbus.node.sessions.instances import Instances
 from sotbus.node.sessions.subagents import Children
 from sotbus.node.sessions.successors import Successors
 from sotbus.node.store.store import FILE, Store
-from sotbus.node.wake.loop import WakeHistory
+from sotbus.node.wake.history import WakeHistory
 from sotbus.resolve.local import HANDLE
 
 if TYPE_CHECKING:

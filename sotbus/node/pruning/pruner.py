@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from sotbus.node.sessions.instances import Instances
     from sotbus.node.sessions.subagents import Children
     from sotbus.node.store.store import Store
-    from sotbus.node.wake.loop import WakeHistory
+    from sotbus.node.wake.history import WakeHistory
     from sotbus.wire.operations import PruneRequest
 
 KINDS = (INSTANCE, HANDLE, SUBAGENT)

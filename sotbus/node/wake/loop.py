@@ -1,55 +1,40 @@
-"""The loop that wakes idle sessions with unread mail, and the stored history of each session's last wake.
-
-The history keeps a restarted node from repeating a wake. It also shows if a waker has typed a prompt into a terminal
-and has yet to press Enter.
-"""
+"""The loop that wakes idle sessions with unread mail."""
 
 from __future__ import annotations
 
-import json
 import math
 import time
 from collections import Counter
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import trio
 
-from sotbus.comm.registry.entry import Entry
-from sotbus.comm.session.budget import PAUSE_REASONS, how_to_resume, pause_reason
-from sotbus.comm.session.recipient_note import NO_WATCHER
-from sotbus.comm.session.record import BLOCKED, WORKING
+from sotbus.comm.session.status import PAUSED, judge
 from sotbus.errors import PluginError, SotbusError
-from sotbus.machine import PROC
-from sotbus.machine.processes import environ_at_start
-from sotbus.node.wake.activity import BUSY, PAUSED, REASONS, SUSPENDED, Hold
+from sotbus.node.wake.history import NO_WAKER, PID, START, Wake
 from sotbus.node.wake.mail import holds, request_notice
 from sotbus.node.wake.retries import SELDOM_S, SOON_S, Retries, Retry
-from sotbus.node.wake.wakers import RETURN_S, wake_key, watcher_key
+from sotbus.node.wake.wakers import describe, wake_key
 from sotbus.plugin.protocols import WakeOutcome
 from sotbus.runtime.threads import run_in_thread
 from sotbus.runtime.ticks import next_tick
-from sotbus.text import ago
-from sotbus.wire.results import WakeCheck
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Sequence
+    from collections.abc import Awaitable, Callable
 
     from sotbus.node.log.log import EventLog
     from sotbus.node.sessions.instances import Instances
-    from sotbus.node.store.store import Store
     from sotbus.node.values import Dispatch, Outgoing
-    from sotbus.node.wake.activity import Activity
+    from sotbus.node.wake.history import WakeHistory
     from sotbus.node.wake.mail import Changes, SessionMail, Waiting
-    from sotbus.node.wake.wakers import Watchers
+    from sotbus.node.wake.status import Statuses
+    from sotbus.node.wake.wakers import Wakers
     from sotbus.plugin.protocols import Waker
     from sotbus.resolve.directory import RegisteredSession
 
-
-PID, START = "/pid", "/start"
 
 LOOK_S = 2.0
 """Seconds between the wake loop's full passes, which find mail that inotify misses, and sessions due for a retry."""
@@ -84,36 +69,21 @@ The first exceeds the pause of a sender that has reached its rate limit.
 REFUSED_S = 60.0
 """Seconds for which the wakes of a session must keep failing before the reason is logged."""
 
-OBSTACLE_S = 30.0
-"""Seconds for which the reason why a session cannot be woken is cached. Asking a waker for it may start a process."""
-
 BACKLOG = "mail that was held is still arriving"
-NO_WAKER = "no waker can reach it"
-UNREACHABLE = "nothing can wake it now", "type a prompt into it, or run 'sotbus doctor'"
-
-BUSY_HINTS = {
-    WORKING: "it is told of its mail after a tool call, or when its turn ends",
-    BLOCKED: "answer it in its own terminal",
-}
 
 
-@dataclass(frozen=True)
-class Wake:
-    """The record of one wake of a session.
+class Delay(NamedTuple):
+    """A reason for not waking a session now, and what may end it besides a change of its record or registry entry.
 
-    :param totals: each mailbox's line count at the time, by mailbox name. The extra entries ``PID`` and ``START``
-        identify the woken process, so that the wake can be disregarded if the conversation is resumed in another one.
-        The pid is not enough, since a restarted container gives out the same pids.
-    :param at: the time of the wake, in seconds since the epoch.
-    :param is_repeat: whether this was the second wake for the same unread mail.
-    :param by: the name of the waker that has typed a prompt into the session's terminal and has yet to press Enter. It
-        is ``""`` if the wake is complete.
+    :param until: the time at which it ends by itself, in seconds since the epoch.
+    :param file: the agent program's file that it rests on, or ``""``.
+    :param is_polled: whether it can end without a change that the node could see.
     """
 
-    totals: Mapping[str, int]
-    at: float
-    is_repeat: bool = False
-    by: str = ""
+    why: str
+    until: float = math.inf
+    file: str = ""
+    is_polled: bool = False
 
 
 class Verdict(NamedTuple):
@@ -125,57 +95,13 @@ class Verdict(NamedTuple):
     """
 
     waiting: Waiting | None
-    hold: Hold | None = None
+    hold: Delay | None = None
     environ: Mapping[str, str] = {}
-
-
-class WakeHistory:
-    """The stored last wake of each session, keyed by :func:`wake_key`.
-
-    Any thread may use it.
-    """
-
-    def __init__(self, store: Store) -> None:
-        self._store = store
-        self._last: dict[str, Wake] = {}
-
-    def load(self) -> None:
-        """Load the wakes from the store. *Errors*: StoreError."""
-        for session, totals, at, is_repeat, by in self._store.read(
-            "SELECT session, totals, at, is_repeat, by FROM wakes"
-        ):
-            self._last[session] = Wake(json.loads(totals), at, bool(is_repeat), by)
-
-    def of(self, session: str) -> Wake | None:
-        return self._last.get(session)
-
-    def put(self, session: str, wake: Wake) -> None:
-        """Record a session's latest wake. This blocks on the disk.
-
-        The wake is kept in memory even if saving it fails, so that a full disk cannot cause endless wakes.
-
-        *Durability*: synced when this returns.
-        *Errors*: StoreError.
-        """
-        values = (session, json.dumps(wake.totals), wake.at, wake.is_repeat, wake.by)
-        sql = "INSERT OR REPLACE INTO wakes (session, totals, at, is_repeat, by) VALUES (?, ?, ?, ?, ?)"
-        self._last[session] = wake
-        self._store.commit(sql, values)
-
-    def forget(self, session: str) -> None:
-        """Forget a session's last wake, so that any unread mail counts as new and wakes it again. No I/O.
-
-        *Durability*: saved with the store's next shared commit. If a crash brings the wake back, it holds back no mail
-        that came after it, and no other process.
-        """
-        if self._last.pop(session, None) is not None:
-            self._store.defer("DELETE FROM wakes WHERE session = ?", (session,))
 
 
 class WakeLoop:
     """The loop that decides which sessions to wake, and tries the wakers in order.
 
-    :param wakers: pairs of name and waker. The first one that does not refuse handles the wake.
     :param agents: returns the registry's entries.
     :param charge: spends one unit of a session's wake budget. It blocks.
     """
@@ -186,17 +112,15 @@ class WakeLoop:
         mail: SessionMail,
         changes: Changes,
         records: WakeHistory,
-        watchers: Watchers,
-        wakers: Sequence[tuple[str, Waker]],
+        wakers: Wakers,
         agents: Callable[[], Awaitable[Mapping[str, Any]]],
-        activity: Activity,
+        statuses: Statuses,
         charge: Callable[[RegisteredSession], None],
         log: EventLog,
-        proc: str = PROC,
         clock: Callable[[], float] = time.time,
     ) -> None:
-        self.watchers = watchers
-        self.why_not: dict[str, tuple[float, str]] = {}
+        self.watchers = wakers.watchers
+        self._refusals = records.refusals
         self.woken: Counter[str] = Counter()
         self._instances = instances
         self._mail = mail
@@ -204,12 +128,10 @@ class WakeLoop:
         self._records = records
         self._wakers = wakers
         self._agents = agents
-        self._activity = activity
+        self._statuses = statuses
         self._charge = charge
         self._log = log
-        self._proc = proc
         self._clock = clock
-        self._began_at = clock()
         self._threads = trio.CapacityLimiter(4)
         self._due = trio.CancelScope()  # cancelled to start the next pass
         self._pause_s = 0.0
@@ -219,9 +141,8 @@ class WakeLoop:
         self._changed: set[str] = set()  # the sessions whose changes have not been considered yet
         self._retries = Retries()
         self._under_way: set[str] = set()
-        self._unreported: set[str] = set()  # the sessions in why_not whose reason has not been logged
+        self._unreported: set[str] = set()  # the sessions in _refusals whose reason has not been logged
         self._backlogs: dict[str, tuple[float, float]] = {}  # by path, when held mail began to arrive and the wait ends
-        self._obstacles: dict[str, tuple[float, str, str]] = {}
 
     def filed(self, _: Outgoing, sent: Dispatch) -> None:
         """Schedule a check of the mailbox that a message was just written to, in case its session must be woken."""
@@ -251,7 +172,7 @@ class WakeLoop:
         """Return why each live session with unread mail has not been woken, by its ID."""
         return {
             str(session.instance): why
-            for key, (_, why) in self.why_not.copy().items()
+            for key, (_, why) in self._refusals.copy().items()
             if (session := self._changes.sessions.get(key)) is not None and self._instances.is_live(session)
         }
 
@@ -318,7 +239,7 @@ class WakeLoop:
                 self._retries.waiting.pop(key, None)
             else:
                 self._retries.waiting[key] = retry
-            if key in self.why_not:
+            if key in self._refusals:
                 await trio.sleep(REFUSED_PAUSE_S)
         finally:
             self._under_way.discard(key)
@@ -348,7 +269,7 @@ class WakeLoop:
         owed_to = last.by if last is not None and is_again and self._clock() - last.at < AGAIN_S else ""
         is_repeat = last is not None and is_again and (last.is_repeat or not owed_to)
         why, outcome = NO_WAKER, WakeOutcome.REFUSED
-        wakers = (pair for pair in self._wakers_for(session) if owed_to in ("", pair[0]))  # who began must finish
+        wakers = (pair for pair in self._wakers.allowed(session) if owed_to in ("", pair[0]))  # who began must finish
         for tried, (name, waker) in enumerate(wakers):
             if tried and await self._waiting(session, last, agents) is None:  # read meanwhile
                 return self._retry(session, waiting, SOON_S)
@@ -377,15 +298,6 @@ class WakeLoop:
         refused_s = self._refused(key, why)
         is_unreachable = outcome is WakeOutcome.REFUSED and not owed_to
         return self._retry(session, waiting, min(max(SOON_S, refused_s), UNREACHABLE_S) if is_unreachable else SOON_S)
-
-    def _wakers_for(self, session: RegisteredSession) -> Sequence[tuple[str, Waker]]:
-        """Return the wakers that may act on a session. One in a container is woken only through its own hook.
-
-        The others would run programs on the host, or type into its terminals, as the session's environment directs.
-        """
-        if self._instances.processes.is_contained(session.process):
-            return [(name, waker) for name, waker in self._wakers if waker is self.watchers]
-        return self._wakers
 
     def _retry(
         self,
@@ -419,27 +331,23 @@ class WakeLoop:
         woken = last.totals if last is not None else {}
         if (unread := self._mail.waiting(session, woken, agents)) is None:
             return Verdict(None)
-        record = self._mail.record(session)
-        pause = pause_reason(record, self._activity.budget)
+        facts = self._statuses.facts(session, agents, checks_mail=False)
+        status = judge(facts, self._clock())
+        pause = status.pause
         if (waiting := self._mail.waiting(session, woken, agents, pause) if pause else unread) is None:
-            return Verdict(unread, Hold(PAUSED))
+            return Verdict(unread, Delay(PAUSED))
         if last is not None and not self._is_due(last, waiting):
-            return Verdict(waiting, Hold("", math.inf if last.is_repeat else last.at + AGAIN_S))
+            return Verdict(waiting, Delay("", math.inf if last.is_repeat else last.at + AGAIN_S))
         for began, until in filter(None, map(self._backlogs.get, self._mail.paths(session) if self._backlogs else ())):
             if began <= self._clock() < until:
-                return Verdict(waiting, Hold(BACKLOG, until))
-        if (hold := self._activity.hold(session, record, Entry.find(agents, session.handle))) is None:
-            return Verdict(waiting, environ=self._environ(session))
-        if record is not None:
-            request_notice(record, waiting)
-        return Verdict(waiting, hold)
-
-    def _environ(self, session: RegisteredSession) -> Mapping[str, str]:
-        """Return a session's environment, or nothing if it shares its process or is in a container. This may block."""
-        is_shared = session.shared and session.harness
-        if session.process is None or is_shared or self._instances.processes.is_contained(session.process):
-            return {}
-        return environ_at_start(session.process.pid, self._proc)
+                return Verdict(waiting, Delay(BACKLOG, until))
+        if not status.hold:
+            return Verdict(waiting, environ=self._wakers.environ(session))
+        if facts.record is not None:
+            request_notice(facts.record, waiting)
+        return Verdict(
+            waiting, Delay(status.hold, status.recheck_at or math.inf, facts.own_file, not status.recheck_at)
+        )
 
     def _is_due(self, last: Wake, waiting: Waiting) -> bool:
         if waiting.is_new:
@@ -455,110 +363,18 @@ class WakeLoop:
         :param is_owed: whether this waker has already typed a prompt into the session's terminal, and has yet to press
             Enter.
         """
-        recipient = _describe(session, waker.facts(environ))
+        recipient = describe(session, waker.facts(environ))
         return await waker.wake({**recipient, "owed": "1" if is_owed else ""}, unread)
 
-    async def check(self) -> list[WakeCheck]:
-        """Report for each live interactive agent whether it could be woken."""
-        found = []
-        for session in self._instances:
-            if not (session.harness and session.process and self._instances.is_live(session)):
-                continue
-            record = await run_in_thread(partial(self._mail.record, session), self._threads)
-            if record is not None and not record.interactive:
-                continue
-            agents = await self._agents()
-            find_hold = partial(self._activity.hold, session, record, Entry.find(agents, session.handle))
-            hold, name = await run_in_thread(find_hold, self._threads), str(session.instance)
-            busy = hold.why if hold else ""
-            pid = self._instances.processes.locate(session.process)
-            row = WakeCheck(id=name, handle=session.handle, harness=session.harness, pid=pid, busy=busy)
-            found.append(row)
-            if pause := pause_reason(record, self._activity.budget):
-                row.update(paused=pause)
-            try:
-                await self._waiting(session, None, agents)
-                row.update(waker=await self._first_waker(session, record.transcript if record else ""))
-            except SotbusError as error:
-                row.update(problem=str(error), hint=error.hint)
-        return found
-
-    async def explain(self, session: RegisteredSession, state: str, deadline: float) -> tuple[str, str]:
-        """Explain why a live session has not read its mail. Return the reason and a hint, which may be empty.
-
-        :param state: the session's displayed state, such as ``working`` or ``blocked``. It is needed because the agent
-            program may report only "busy", both for work and for waiting at a dialog.
-        :param deadline: a time on trio's clock. Until then, the wakers may be asked why they cannot reach the session.
-            After it, their last answer or a general reason is used.
-        """
-        if state == SUSPENDED:
-            return "its process is suspended", "run 'fg' in its terminal"
-        key = wake_key(session)
-        _, why = self.why_not.get(key, (0, ""))
-        if why == PAUSED:
-            pause = pause_reason(self._mail.last_record(session), self._activity.budget)
-            hint = how_to_resume(session.handle or str(session.instance))
-            return f"not woken: {PAUSE_REASONS.get(pause, PAUSED)}", hint
-        if not why:
-            if (last := self._records.of(key)) is not None:
-                return f"woken {ago(int(self._clock() - last.at))}, but has not read its mail", ""
-            return "about to be woken", ""
-        if why in (BUSY, *REASONS.values()) and state in REASONS:
-            return f"not woken: {REASONS[state]}", BUSY_HINTS[state] if session.harness else ""
-        if why != NO_WAKER:
-            return f"not woken: {why}", ""
-        if not session.harness:
-            return "not woken: not an agent", "it reads its mail with 'sotbus poll'"
-        at, problem, hint = self._obstacles.get(key, (-math.inf, *UNREACHABLE))
-        if at + OBSTACLE_S < trio.current_time() < deadline:
-            self._obstacles[key] = trio.current_time(), problem, hint
-            record = self._mail.last_record(session)
-            with trio.move_on_after(1.0):
-                try:
-                    await self._first_waker(session, record.transcript if record else "")
-                    problem, hint = UNREACHABLE
-                except SotbusError as error:
-                    problem, hint = str(error), error.hint
-                self._obstacles[key] = trio.current_time(), problem, hint
-        return f"not woken: {problem}", hint
-
-    async def why_unwakeable(self, session: RegisteredSession) -> str:
-        """Return why nothing can wake an idle agent, or ``""`` if something can or may soon."""
-        record, key, now = self._mail.last_record(session), wake_key(session), self._clock()
-        if (last := self._records.of(key)) is not None and now - last.at < AGAIN_S:
-            return ""
-        if record and record.watcher and now - max(record.active_at, self._began_at) < RETURN_S:
-            return ""
-        try:
-            waker = await self._first_waker(session, record.transcript if record else "")
-        except SotbusError as error:
-            return str(error)
-        return "" if waker or self.watchers.has_just_woken(session) else NO_WATCHER
-
-    async def _first_waker(self, session: RegisteredSession, transcript: str) -> str:
-        """Return the name of the first waker that could reach a session, or ``""``.
-
-        *Errors*: SotbusError from a waker that applies to the session but cannot wake it.
-        """
-        environ = await run_in_thread(partial(self._environ, session), self._threads)
-        for name, waker in self._wakers_for(session):
-            facts = waker.facts(environ)
-            recipient = {**_describe(session, facts), "transcript": transcript}
-            reaches = await waker.check(recipient) if hasattr(waker, "check") else True
-            if reaches or (reaches is None and facts):
-                return name
-        return ""
-
     def _settled(self, key: str) -> None:
-        self.why_not.pop(key, None)
+        self._refusals.pop(key, None)
         self._unreported.discard(key)
-        self._obstacles.pop(key, None)
 
     def _refused(self, key: str, why: str) -> float:
         """Record why a session was not woken. Return for how many seconds its wakes have been refused."""
         now = self._clock()
-        since, before = self.why_not.get(key, (now, ""))
-        self.why_not[key] = since, why
+        since, before = self._refusals.get(key, (now, ""))
+        self._refusals[key] = since, why
         if not before:
             self._unreported.add(key)
         return now - since
@@ -566,23 +382,6 @@ class WakeLoop:
     def _report_refusals(self) -> None:
         """Log, once, the reason of each session whose wakes have been refused for ``REFUSED_S`` seconds."""
         before = self._clock() - REFUSED_S
-        for key in [key for key in self._unreported if self.why_not[key][0] <= before]:
+        for key in [key for key in self._unreported if self._refusals[key][0] <= before]:
             self._unreported.remove(key)
-            self._log.info("not woken", address=key.partition(" ")[0], reason=self.why_not[key][1])
-
-
-def _describe(session: RegisteredSession, facts: Mapping[str, str]) -> dict[str, str]:
-    """Build the dict that describes a session to a waker.
-
-    :param facts: what the waker found in the session's environment, such as a tmux pane.
-    """
-    return {
-        **facts,
-        "watcher": watcher_key(session),
-        "session": wake_key(session),
-        "handle": session.handle,
-        "address": str(session.instance),
-        "harness": session.harness,
-        "conversation": session.conversation,
-        "pid": str(session.process.pid) if session.process is not None else "",
-    }
+            self._log.info("not woken", address=key.partition(" ")[0], reason=self._refusals[key][1])

@@ -54,6 +54,8 @@ class Backlog(NamedTuple):
     :param marks: an identifier for each reply that ``sotbus ask`` has already shown. These do not count as unread.
     :param clear: the most recent summary of this mailbox that had no unread mail. If ``marks`` changes, ``unread`` may
         be wrong, so the lines after that summary are counted again.
+    :param asked_at: the time stamp of the first unread message that should wake the session and never expires. Without
+        such a message, it is that of the newest one in ``asking``.
     """
 
     read_to: Cursor
@@ -64,6 +66,7 @@ class Backlog(NamedTuple):
     oldest: str = ""
     marks: frozenset[bytes] = frozenset()
     clear: Backlog | None = None
+    asked_at: str = ""
 
     def asks(self, now: str, after: int = 0) -> bool:
         """Check whether any unread message after line ``after`` still warrants a wake at the time stamp ``now``."""
@@ -97,22 +100,29 @@ def read_backlog(box: Mailbox, before: Backlog | None, pause: str = "") -> Backl
 def _extended(before: Backlog, seen: Snapshot, key: str, marks: frozenset[bytes], pause: str) -> Backlog:
     seen.marks = marks
     total, unread, asking, oldest = before.total, before.unread, before.asking, before.oldest
+    asked_at = before.asked_at
     for block in seen.new_blocks():
         total += block.count(b"\n")
         if count := plain_lines.count_unread(block, key):
             new, latest, lines = [], "", block[:-1].split(b"\n")
             if not unread:
-                first = message.parse(next((line for line in lines if message.counts(line, key)), b"")) or {}
-                oldest = str(first.get("ts", ""))
+                oldest = _first_stamp(line for line in lines if message.counts(line, key))
             unread += count
             for back, line in enumerate(reversed(lines)):
                 if (until := attention_deadline(line, key, pause)) > latest:
                     new.append((total - back, latest := until))
                     if until == FOREVER:
                         break
+            if new and all(until != FOREVER for _, until in asking):
+                lasting = (line for line in lines if attention_deadline(line, key, pause) == FOREVER)
+                asked_at = _first_stamp(lasting if latest == FOREVER else [lines[new[0][0] - total - 1]])
             asking = (*(earlier for earlier in asking if earlier[1] > latest), *reversed(new))
     last, clear = seen.hint if seen.has_lines else before.last, before.clear if before.unread else before
-    return Backlog(before.read_to, total, unread, asking, last, oldest, marks, clear if unread else None)
+    return Backlog(before.read_to, total, unread, asking, last, oldest, marks, clear if unread else None, asked_at)
+
+
+def _first_stamp(lines: Iterable[bytes]) -> str:
+    return str((message.parse(next(iter(lines), b"")) or {}).get("ts", ""))
 
 
 @dataclass(frozen=True)
@@ -124,12 +134,14 @@ class Waiting:
         often the session read only part of its mail because of a size limit.
     :param is_new: whether, since the last wake, more such mail has arrived or the ``READS`` count has risen.
     :param cursors: the paths of the files that change when the mail is read.
+    :param since: the time stamp of the oldest message that warrants a wake.
     """
 
     count: int
     totals: Mapping[str, int]
     is_new: bool
     cursors: tuple[str, ...] = ()
+    since: str = ""
 
 
 class SessionMail:
@@ -231,7 +243,8 @@ class SessionMail:
             candidate.asks(now, woken.get(name, 0)) for name, candidate in found.items()
         )
         cursors = tuple(box.client.folder.cursor(box.key) for box in boxes if found[box.name].unread)
-        return Waiting(sum(candidate.unread for candidate in found.values()), totals, is_new, cursors)
+        since = min(backlog.asked_at for backlog in found.values() if backlog.asks(now))
+        return Waiting(sum(candidate.unread for candidate in found.values()), totals, is_new, cursors, since)
 
     def unfinished_reads(self, session: RegisteredSession) -> int:
         """Return how many of a session's mail reads stopped at their size limit and left mail unread. No I/O."""

@@ -1,4 +1,4 @@
-"""The two built-in ways to wake a session: its watcher process, and the user's wake command.
+"""The node's list of wakers, and the two that are built in: a session's watcher, and the user's wake command.
 
 The watcher is ``sotbus hook wait``. The agent runs it in the background and starts a turn when it exits with status 2,
 so no keystroke is needed. The wake command is any program that the user chooses, for example one that shows a desktop
@@ -11,6 +11,7 @@ import math
 import os
 import signal
 import subprocess
+import time
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
@@ -18,19 +19,24 @@ import trio
 
 from sotbus.comm.session.session import namespace_mark
 from sotbus.errors import SotbusError
+from sotbus.machine.processes import environ_at_start
 from sotbus.node.send.admission import RateLimited, Rates
 from sotbus.plugin.protocols import WakeOutcome
 from sotbus.wire.results import Woken
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Mapping, Sequence
 
-    from sotbus.plugin.protocols import Notification
+    from sotbus.machine.process_watch import Processes
+    from sotbus.plugin.protocols import Notification, Waker
     from sotbus.resolve.directory import RegisteredSession
 
 
 WOKEN, REPLACED, ENDED = "woken", "replaced", "ended"
 """Reasons for ending a watcher's wait: mail arrived, a newer watcher replaced it, or the session or node ended."""
+
+HOOK = "hook"
+"""The name of the waker that uses watchers."""
 
 RETURN_S = 10.0
 """Seconds that a watcher may need to reach the node, after a wake, the end of a turn or the start of the node."""
@@ -101,21 +107,25 @@ class Watchers:
         if not await self.check(recipient):
             return WakeOutcome.REFUSED
         self._end(recipient["watcher"], WOKEN)
-        self._woken_at[recipient["watcher"]] = trio.current_time()
+        self._woken_at[recipient["watcher"]] = time.monotonic()
         return WakeOutcome.WOKEN
 
     def has_just_woken(self, session: RegisteredSession) -> bool:
         """Check whether a session lacks a watcher only because that has just woken it."""
-        return trio.current_time() - self._woken_at.get(watcher_key(session), -math.inf) < RETURN_S
+        return time.monotonic() - self._woken_at.get(watcher_key(session), -math.inf) < RETURN_S
 
     async def check(self, recipient: Mapping[str, str]) -> bool:
         await trio.lowlevel.checkpoint()
-        watcher = self._waiting.get(recipient["watcher"])
+        return self.has(recipient["watcher"])
+
+    def has(self, key: str) -> bool:
+        """Check whether a running watcher waits under this :func:`watcher_key`. Any thread may call this."""
+        watcher = self._waiting.get(key)
         return watcher is not None and watcher.runs()
 
     def end_without(self, is_live: Callable[[RegisteredSession], bool]) -> None:
         """End each pending :meth:`wait` whose ``sotbus hook wait`` process has exited, or whose session is not live."""
-        self._woken_at = {key: at for key, at in self._woken_at.items() if trio.current_time() - at < RETURN_S}
+        self._woken_at = {key: at for key, at in self._woken_at.items() if time.monotonic() - at < RETURN_S}
         for key, watcher in tuple(self._waiting.items()):
             if not (watcher.runs() and is_live(watcher.session)):
                 self._end(key, ENDED)
@@ -131,6 +141,65 @@ class Watchers:
             watcher.why = why
             watcher.over.set()
         return watcher is not None
+
+
+class Wakers:
+    """The node's wakers, in the order in which they are tried. The first one that does not refuse handles a wake.
+
+    :param others: pairs of name and waker, which follow the watchers.
+    :param uses_hook: the config's ``wake.hook``.
+    """
+
+    def __init__(self, others: Sequence[tuple[str, Waker]], processes: Processes, *, uses_hook: bool) -> None:
+        self.watchers = Watchers()
+        self.uses_hook = uses_hook
+        self._own: Sequence[tuple[str, Waker]] = [(HOOK, self.watchers)] if uses_hook else []
+        self._all = [*self._own, *others]
+        self._processes = processes
+
+    def allowed(self, session: RegisteredSession) -> Sequence[tuple[str, Waker]]:
+        """Return the wakers that may act on a session. One in a container is woken only through its own hook.
+
+        The others would run programs on the host, or type into its terminals, as the session's environment directs.
+        """
+        return self._own if self._processes.is_contained(session.process) else self._all
+
+    def environ(self, session: RegisteredSession) -> Mapping[str, str]:
+        """Return a session's environment, or nothing if it shares its process or is in a container. This may block."""
+        is_shared = session.shared and session.harness
+        if session.process is None or is_shared or self._processes.is_contained(session.process):
+            return {}
+        return environ_at_start(session.process.pid, self._processes.proc)
+
+    async def first_reaching(self, session: RegisteredSession, environ: Mapping[str, str], transcript: str) -> str:
+        """Return the name of the first waker besides the watchers that could reach a session, or ``""``.
+
+        *Errors*: SotbusError from a waker that applies to the session but cannot wake it.
+        """
+        for name, waker in self.allowed(session)[len(self._own) :]:
+            facts = waker.facts(environ)
+            recipient = {**describe(session, facts), "transcript": transcript}
+            reaches = await waker.check(recipient) if hasattr(waker, "check") else True
+            if reaches or (reaches is None and facts):
+                return name
+        return ""
+
+
+def describe(session: RegisteredSession, facts: Mapping[str, str]) -> dict[str, str]:
+    """Build the dict that describes a session to a waker.
+
+    :param facts: what the waker found in the session's environment, such as a tmux pane.
+    """
+    return {
+        **facts,
+        "watcher": watcher_key(session),
+        "session": wake_key(session),
+        "handle": session.handle,
+        "address": str(session.instance),
+        "harness": session.harness,
+        "conversation": session.conversation,
+        "pid": str(session.process.pid) if session.process is not None else "",
+    }
 
 
 def watcher_key(session: RegisteredSession) -> str:

@@ -11,10 +11,11 @@ import pytest
 from support.agents import NODE, Bench, U, V
 from support.conversations import poll, send, states
 from support.mcp_client import CLIENT, use
+from support.notes import UNWAKEABLE
 from support.subagents import Parent
 from support.world import ENTRY, until
 
-from sotbus.comm.session.recipient_note import NO_WATCHER, state_note
+from sotbus.comm.session.status import NO_WATCHER
 
 pytestmark = pytest.mark.slow  # each starts servers, whose SDK takes a second to import
 
@@ -22,8 +23,8 @@ pytestmark = pytest.mark.slow  # each starts servers, whose SDK takes a second t
 def test_two_agents_write_to_each_other(one: Parent, two: Parent) -> None:
     (sent,) = use(one, ("send", {"to": V, "text": "may I?", "expires": "2h"}))
     assert (sent["outcome"], sent["to"]["address"]) == ("delivered", f"{V}@{NODE}")
-    note = state_note("two", "idle", unwakeable=NO_WATCHER)
-    assert sent["recipient"] == {"name": "two", "state": "idle", "paused": "", "unwakeable": NO_WATCHER, "note": note}
+    expected = {"name": "two", "state": "idle", "paused": "", "unwakeable": NO_WATCHER, "note": f"two {UNWAKEABLE}"}
+    assert expected.items() <= sent["recipient"].items()
     one.run("pause", "one")
     inbox, again, reply, ack = use(
         two,

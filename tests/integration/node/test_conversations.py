@@ -16,11 +16,9 @@ import pytest
 from support.agents import NODE, Bench, U, V
 from support.conversations import poll, send, states
 from support.node_world import NodeWorld
-from support.notes import STATE_NOTE
+from support.notes import STATE_NOTE, UNWAKEABLE
 from support.subagents import Parent, parent
 from support.world import ENTRY, until
-
-from sotbus.comm.session.recipient_note import NO_WATCHER, state_note
 
 ID = re.compile(r", id ([0-9A-Z]{26})\]")
 
@@ -208,7 +206,7 @@ def test_several_recipients_each_have_a_line(one: Parent, two: Parent) -> None:
     assert one.run("send", V, "@two", "--", "to all") == (
         0,
         f"delivered -> {V}@{NODE}\n  filed -> @two\n",
-        f"note: {state_note('two', 'idle', unwakeable=NO_WATCHER)}\nnote: @two is idle\n",
+        f"note: two {UNWAKEABLE}\nnote: @two {UNWAKEABLE}\n",
     )
     assert poll(two).count("to all") == 2
     for words in (("git", "checkout"), ("git", "@two"), ("@nosuch",)):

@@ -31,7 +31,7 @@ from sotbus.node.pruning.job_logs import JobLogs
 from sotbus.node.sessions.successors import Successors
 from sotbus.node.store import database
 from sotbus.node.store.store import Store
-from sotbus.node.wake.loop import Wake, WakeHistory
+from sotbus.node.wake.history import Wake, WakeHistory
 from sotbus.resolve.errors import NotFound
 from sotbus.wire.operations import PruneRequest
 

@@ -120,6 +120,7 @@ def test_other_boxes_show_state_and_harness_but_no_mail_and_a_lost_link_has_a_re
     assert row(here, handle="far", state="blocked") == {
         "kind": "instance", "address": far.address, "id": far.id, "box": "gpu",
         "handle": "far", "label": "far", "harness": "pi", "state": "blocked",
+        "status": {"obstacle": "unwakeable", "text": "cannot be woken"},
     }  # fmt: skip
     found = overview(here)
     assert [one["label"] for one in found["sessions"]] == ["builds", "far"]

@@ -7,8 +7,9 @@ import pytest
 
 from sotbus.comm.session.foreground import Foreground
 from sotbus.comm.session.record import Record
+from sotbus.comm.session.status import Facts
 from sotbus.node.expect.answers import find_ends, has_answer, is_answer
-from sotbus.node.expect.expectations import note_obstacle
+from sotbus.node.expect.expectations import notice_reason
 from sotbus.node.expect.recipient import RecipientStates
 from sotbus.node.expect.table import Expectation
 from sotbus.node.expect.wording import describe
@@ -69,12 +70,12 @@ def test_earlier_mail_is_no_answer_even_after_the_mailbox_was_rewritten(tmp_path
 
 def test_a_dialog_must_last_a_minute():
     expected, blocked = question(), RecipientState(obstacle="blocked")
-    assert (note_obstacle(expected, blocked, 1000), expected.check_at) == ("", 1060)
-    assert note_obstacle(expected, RecipientState(), 1050) == ""
-    assert [note_obstacle(expected, blocked, now) for now in (1070, 1129, 1130)] == ["", "", "blocked"]
-    assert note_obstacle(expected, RecipientState(obstacle="blocked", obstacle_s=5), 1140) == ""  # a new dialog
-    assert note_obstacle(question(), RecipientState(obstacle="blocked", obstacle_s=60), 1000) == "blocked"
-    assert note_obstacle(question(), RecipientState(obstacle="of a later release"), 1600) == "timeout"
+    assert (notice_reason(expected, blocked, 1000), expected.check_at) == ("", 1060)
+    assert notice_reason(expected, RecipientState(), 1050) == ""
+    assert [notice_reason(expected, blocked, now) for now in (1070, 1129, 1130)] == ["", "", "blocked"]
+    assert notice_reason(expected, RecipientState(obstacle="blocked", obstacle_s=5), 1140) == ""  # a new dialog
+    assert notice_reason(question(), RecipientState(obstacle="blocked", obstacle_s=60), 1000) == "blocked"
+    assert notice_reason(question(), RecipientState(obstacle="of a later release"), 1600) == "timeout"
 
 
 @pytest.mark.parametrize(
@@ -90,18 +91,18 @@ def test_a_dialog_must_last_a_minute():
 )
 def test_a_pause_is_no_obstacle_while_the_recipient_may_be_answering(state, pause, sent_at, is_read, obstacle):
     record, session = Record(), SimpleNamespace(instance=ID, handle="")
-    record.paused, record.paused_at = pause, 1000.0
+    record.paused, record.paused_at, record.activity = pause, 1000.0, state
     instances = SimpleNamespace(find_live={ID: session}.get)
     filed = SimpleNamespace(message_id="Q", kind="instance", mailbox=ID, ts=stamp(sent_at))
     facts = [Fact(state="shown", at=stamp(1002), by="")] * is_read
     states = RecipientStates(
         SimpleNamespace(recipients=SimpleNamespace(instances=instances)),
         SimpleNamespace(index=SimpleNamespace(find=lambda *_: filed), of=lambda _: facts),
-        SimpleNamespace(last_record=lambda _: record),
-        SimpleNamespace(shown=lambda _: None, work_state=lambda *_: state, budget=30),
+        SimpleNamespace(facts=lambda *_, **__: Facts(record, None, 30, is_agent=True)),
         None,
+        lambda _: [],
     )
-    assert states.describe(filed, SimpleNamespace(agents={})).obstacle == obstacle
+    assert states._describe(filed, SimpleNamespace(agents={})).obstacle == obstacle
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,9 @@ from sotbus.machine.process_watch import Processes
 from sotbus.node.notify.dialogs import BLOCKED_S, PASS_S, RECHECK_S, Dialog, DialogWatch
 from sotbus.node.notify.notifications import GAP_S, GATHER_S, RETRY_S, Notifications
 from sotbus.node.values import Dispatch, Outgoing, Sender
-from sotbus.node.wake.activity import Activity
+from sotbus.node.wake.history import WakeHistory
+from sotbus.node.wake.status import Statuses
+from sotbus.node.wake.wakers import Wakers
 from sotbus.plugin.guards import GuardedWaker
 from sotbus.plugin.protocols import HarnessSession
 from sotbus.resolve.directory import RegisteredSession
@@ -175,9 +177,15 @@ class Agents:
         self.record, self.now, self.waiting, self.reads, self.is_running = Record(), 1e9, False, 0, True
         self.reported = []
         harness = SimpleNamespace(name="claude", one_process_each=True, sessions_of=self._read)
-        self._watch = DialogWatch(
-            self, lambda _: self.record, Activity([harness], {}, Processes(Box.here({}))), lambda: self.now
-        )
+        harness.has_watcher = harness.needs_waker = False
+        self.processes = Processes(Box.here({}))
+        wakers, mail = Wakers([], self.processes, uses_hook=False), SimpleNamespace(last_record=self._record)
+        statuses = Statuses(self, mail, WakeHistory(None), wakers, [harness], {}, 0, lambda _: False)
+        self._watch = DialogWatch(self, lambda _: self.record, statuses, lambda: self.now)
+
+    def _record(self, session):
+        self.record.instance = str(session.instance)
+        return self.record
 
     def running(self):
         return self.sessions

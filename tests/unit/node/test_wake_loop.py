@@ -19,10 +19,11 @@ from sotbus.machine.process_watch import Processes
 from sotbus.machine.processes import ProcessId
 from sotbus.node.store.store import Store
 from sotbus.node.wake import loop as wake_loop
-from sotbus.node.wake.activity import Activity
-from sotbus.node.wake.loop import AGAIN_S, WakeHistory, WakeLoop
+from sotbus.node.wake.history import WakeHistory
+from sotbus.node.wake.loop import AGAIN_S, WakeLoop
 from sotbus.node.wake.mail import Waiting, holds
-from sotbus.node.wake.wakers import Watchers, wake_key
+from sotbus.node.wake.status import Statuses
+from sotbus.node.wake.wakers import Wakers, wake_key
 from sotbus.plugin.protocols import HarnessSession, WakeOutcome
 from sotbus.resolve.directory import RegisteredSession
 from sotbus.wire import message
@@ -105,13 +106,12 @@ class Session:
         records.load()
         self._seen = 0
         own = cast("Any", self)
-        harness = SimpleNamespace(name="claude", sessions_of=lambda *_: self.shown)
-        activity = Activity([harness], {}, self.processes, trio.current_time)
+        harness = SimpleNamespace(name="claude", sessions_of=lambda *_: self.shown, has_watcher=True, needs_waker=False)
+        wakers = Wakers(list(self._wakers.items()), self.processes, uses_hook=False)
+        statuses = Statuses(own, own, records, wakers, [harness], {}, 0, lambda _: False, trio.current_time)
         loop = WakeLoop(
-            own, own, own, records, Watchers(), list(self._wakers.items()), self.agents, activity,
-            self.charged.append, own,
-            proc=str(self._state), clock=trio.current_time,
-        )  # fmt: skip
+            own, own, own, records, wakers, self.agents, statuses, self.charged.append, own, clock=trio.current_time
+        )
         async with trio.open_nursery() as nursery:
             nursery.start_soon(loop.run)
             yield loop
@@ -177,7 +177,7 @@ async def test_an_old_reason_is_dropped_once_only_mail_that_has_woken_the_sessio
     async with session.watched() as loop:
         session.total = 1
         await trio.sleep(10)
-        loop.why_not[wake_key(session.known)] = 0, "paused"
+        loop._refusals[wake_key(session.known)] = 0, "paused"
         loop.changed(session.known)
         await trio.sleep(10)
         assert loop.not_woken() == {}
@@ -217,7 +217,7 @@ async def test_a_session_is_left_alone_while_it_works_or_ends_a_turn(
         session.total = 1
         session.entry = {"state": "blocked"}
         await trio.sleep(100)
-        assert loop.why_not[f"{X} claude"][1] == "waiting for user input"
+        assert loop._refusals[f"{X} claude"][1] == "waiting for user input"
         assert [event for event, _ in session.events] == ["not woken"]
         session.entry = {"stop_at": message.stamp(trio.current_time())}
         await trio.sleep(50)
@@ -229,7 +229,7 @@ async def test_a_session_is_left_alone_while_it_works_or_ends_a_turn(
         session.shown = []
         await trio.sleep(5)
         assert len(waker.asked) == 1
-        assert loop.why_not == {}
+        assert loop._refusals == {}
 
 
 async def test_an_unfinished_wake_is_resumed_by_the_same_waker_even_after_a_restart(
@@ -268,7 +268,7 @@ async def test_a_blocked_enter_key_leads_to_one_more_wake_after_ten_minutes(
         session.total = 1
         await trio.sleep(AGAIN_S - 10)
         assert [one["owed"] for one in types.asked].count("") == 1
-        assert loop.why_not[f"{X} claude"][1] == "a draft is in the prompt"
+        assert loop._refusals[f"{X} claude"][1] == "a draft is in the prompt"
         await trio.sleep(3 * AGAIN_S)
         assert [one["owed"] for one in types.asked].count("") == 2
 
@@ -350,10 +350,10 @@ async def test_nothing_is_kept_of_a_session_that_ends_with_unread_mail(state, au
         await trio.sleep(5)
         session.total, session.entry = 2, {"state": "working"}
         await trio.sleep(5)
-        assert (len(loop.why_not), loop._records.of(wake_key(session.known)).totals["a"]) == (1, 1)
+        assert (len(loop._refusals), loop._records.of(wake_key(session.known)).totals["a"]) == (1, 1)
         session.sessions = {}
         await trio.sleep(5)
-        assert (loop.why_not, loop._retries.waiting, loop._records.of(wake_key(session.known))) == ({}, {}, None)
+        assert (loop._refusals, loop._retries.waiting, loop._records.of(wake_key(session.known))) == ({}, {}, None)
 
 
 async def test_a_busy_session_is_not_looked_at_until_its_status_file_changes(state, autojump_clock):
