@@ -37,6 +37,8 @@ def run_held(given: Namespace) -> int:
     for entry in _cancel_all(node, given.node) if given.all else _listed(node, given.node):
         if entry.state == HELD and not given.json and heading != (heading := (entry.to, entry.detail)):
             output.out(output.shown(f"held for {entry.to}" + (f": {entry.detail}" if entry.detail else "")))
+            if entry.hint:
+                output.out(output.shown(f"  the user must log in again or repair the link: {entry.hint}"))
         heading = heading or ("", "")
         _show(entry, given)
     if heading is None and not given.json:

@@ -37,6 +37,7 @@ class HeldEntry(Result):
     """A message whose ``state`` is ``held`` or ``returned``, since ``at``. ``detail`` says why.
 
     A held one has the start of its ``text``, and is returned at ``until``. A returned one has a ``reason``.
+    ``hint`` says what the person must do, if the link will not return by itself.
     """
 
     id: str
@@ -48,6 +49,7 @@ class HeldEntry(Result):
     text: str = ""
     until: str = ""
     reason: str = ""
+    hint: str = ""
 
 
 class HeldPage(Result):

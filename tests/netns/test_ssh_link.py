@@ -20,6 +20,8 @@ PROFILE = "echo 'Welcome to the cluster'; echo 'Quota: 93 %' >&2; printf 'no lin
 
 QUICK = "[plugin.ssh]\nheartbeat_s = 0.3\ndead_after_s = 2\nreconnect_min_s = 0.2\nreconnect_max_s = 0.5\n"
 
+MUST_LOG_IN = "the user must log in again"
+
 CONTRACT = """
 from pathlib import Path
 import pytest
@@ -155,8 +157,16 @@ def test_a_refused_login_is_not_repeated_until_the_user_helps(site):
     assert "Failed password" not in log
     assert log.count("[preauth]") == 1
 
+    for shell, name in ((laptop, "asker"), (login, "reader")):
+        shell.run(f"sotbus join --name {name}")
+    assert MUST_LOG_IN in laptop.run("sotbus send --expect 1s reader@gpu 'which port?'")
+    assert MUST_LOG_IN in json.loads(laptop.run("sotbus send --json reader@gpu 'and TLS?'"))["waits"]
+    assert re.search(rf"{MUST_LOG_IN}.*ssh-add", laptop.run("sotbus held"))
+    assert re.search(rf"still held on this node, because {MUST_LOG_IN}", laptop.run("sotbus poll --wait 30"))
+
     laptop.run('eval "$(ssh-agent)"; ssh-add ~/key; sotbus node restart')
     site.wait_for(": up")
+    assert "which port?" in login.run("sotbus poll --wait 30")
 
     site.lead_to(LOGIN, "ControlPath ~/.ssh/master-%h")
     login.run("rm ~/.ssh/authorized_keys")

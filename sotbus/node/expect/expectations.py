@@ -21,6 +21,7 @@ from sotbus.node.expect.answers import find_ends, has_answer
 from sotbus.node.expect.recipient import CLEARED, SHARED
 from sotbus.node.expect.table import Expectation
 from sotbus.node.messages.receipts import REPLIED, UNKNOWN, message_state
+from sotbus.node.peers.status import link_remedy
 from sotbus.node.sessions.directory import parse_instance
 from sotbus.node.status_fields import read_status
 from sotbus.node.values import ANONYMOUS, FEDERATED_S, in_thread
@@ -164,6 +165,8 @@ class Expectations:
         if receipt is not None and receipt.state == UNKNOWN and time.time() < self._linked_at:
             reason = ""
 
+        needs_person = bool(reason and crossing and link_remedy(self._pipeline.router.links, crossing.peer))
+
         def conclude() -> bool:
             paths = self._mailbox_paths(expected.asker, snapshot)
             last = receipt or (self._build_receipt(filed, found) if reason and filed is not None else None)
@@ -173,7 +176,7 @@ class Expectations:
             elif reason:
                 is_session = _is_session(expected.asker)
                 to = expected.asker if is_session else f"{expected.asker}@{self._node}"
-                notice = wording.describe(expected, last, reason, time.time(), self._node)
+                notice = wording.describe(expected, last, reason, time.time(), self._node, needs_person=needs_person)
                 self._table.end_unanswered(expected.message_id, to, *notice)
                 return True
             return False

@@ -10,6 +10,7 @@ from sotbus.comm.session.status import DIED, ENDED, PAUSED, SUSPENDED, Status
 from sotbus.node.expect.recipient import CLEARED, PERSON, RUNNING, SHARED
 from sotbus.node.messages.receipts import ACKED, EXPIRED, SHOWN, UNKNOWN
 from sotbus.node.notices import OwnWords
+from sotbus.node.send.held import NEEDS_PERSON
 from sotbus.node.sessions.directory import parse_instance
 from sotbus.node.status_fields import read_status
 from sotbus.resolve.local import HANDLE
@@ -56,13 +57,14 @@ def excerpt(text: str) -> str:
 
 
 def describe(
-    expected: Expectation, receipt: Receipt | None, reason: str, now_s: float, here: str
+    expected: Expectation, receipt: Receipt | None, reason: str, now_s: float, here: str, *, needs_person: bool = False
 ) -> tuple[str, dict[str, object]]:
     """Return the text and the fields of a notice.
 
     :param receipt: the message's receipt, which may come from another node, or None if no node has one.
     :param reason: ``TIMEOUT``, or the recipient's obstacle that makes the notice early.
     :param here: this node's name.
+    :param needs_person: whether the link to the message's node will not return by itself.
     """
     found = (receipt.recipient if receipt is not None else None) or RecipientState()
     state = found.state if found.state in STATES else UNKNOWN
@@ -97,10 +99,8 @@ def describe(
         f"{advice} {LATER}",
     ]
     if HELD in facts and not is_read:
-        state, lines[1:] = (
-            HELD,
-            [f"It is still held on this node, because {shown(node)} has not taken it yet.", STILL_HELD],
-        )
+        why = f"{NEEDS_PERSON}. Tell your user" if needs_person else f"{shown(node)} has not taken it yet"
+        state, lines[1:] = HELD, [f"It is still held on this node, because {why}.", STILL_HELD]
     fields = {"kind": "unanswered", "message": expected.message_id, "to": expected.address, "reason": reason}
     names_are_own = node == here or (bool(expected.name) and (state != CLEARED or expected.kind == HANDLE))
     is_own = names_are_own and detail in ("", NO_RECEIPT) and advice != AFTER_JOB  # no text of a peer or a job

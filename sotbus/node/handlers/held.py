@@ -53,10 +53,14 @@ class HeldService:
         """Return one page of the held mail, oldest first. The last page ends with the recent returns."""
         await in_thread(partial(self._auth.check_on_host, caller), bound_s, self._threads)
         whys = {(queue.peer, queue.node): queue.why for queue in self.mail.queues}
+        hints = {peer: self.mail.remedy(peer) for peer, _ in whys}
 
         def read() -> tuple[list[results.HeldEntry], int]:
             letters = self._table.listed(request.after, PAGE)
-            entries = [_held(letter, whys.get((letter.record.peer, letter.record.node), "")) for letter in letters]
+            entries = [
+                _held(letter, whys.get((letter.record.peer, letter.record.node), ""), hints.get(letter.record.peer, ""))
+                for letter in letters
+            ]
             if len(letters) == PAGE:
                 return entries, letters[-1].record.number
             return [*entries, *map(_returned, self._table.returned(time.time() - DAY_S, RETURNED_LISTED))], 0
@@ -109,12 +113,14 @@ class HeldService:
         return may_select(selector, node) or may_select(node, selector)
 
 
-def _held(letter: HeldLetter, why: str) -> results.HeldEntry:
+def _held(letter: HeldLetter, why: str, hint: str) -> results.HeldEntry:
     record, line = letter.record, message.parse(letter.line) or {}
     entry = results.HeldEntry(
         id=letter.crossing.message_id, state=results.HELD, to=record.address, at=message.stamp(record.at), detail=why
     )
     entry.update({"from": line.get("from", "")}, text=wording.start_of(letter), until=message.stamp(record.until))
+    if hint:
+        entry["hint"] = hint
     return entry
 
 

@@ -162,6 +162,11 @@ def why_down(links: Links, peer: str) -> str:
     return str(_reports(links).get(peer, {}).get("why", ""))
 
 
+def link_remedy(links: Links, peer: str) -> str:
+    """Return what the person must do for a peer's link to return, or ``""`` if it is up or may return by itself."""
+    return "" if links.up.get(peer) else str(_reports(links).get(peer, {}).get("hint", ""))
+
+
 def _per_s(rates: Mapping[str, Rate], name: str) -> float:
     """Return a peer's request rate per second, or 0 if it has had no requests."""
     return round(rates[name].per_s(), 3) if name in rates else 0.0

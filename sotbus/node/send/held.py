@@ -18,6 +18,7 @@ from sotbus.address import Address, parse_target
 from sotbus.errors import Busy, FilingFailed, Refused, SotbusError
 from sotbus.node.messages.held_table import NO_ATTEMPT, Attempt, HeldRecord, ReturnRecord
 from sotbus.node.messages.lines import id_on_links
+from sotbus.node.peers.status import link_remedy
 from sotbus.node.send.remote import describe
 from sotbus.plugin.protocols import NotSentError, OutcomeUnknownError
 from sotbus.resolve.nodes import may_select
@@ -41,7 +42,8 @@ THREADS = 32
 NO_VERDICT = frozenset({OutcomeUnknownError.code, FilingFailed.code, SotbusError.code})
 """The error codes with which a node reports its own or a link's failure, and does not judge the message."""
 
-PROMISE = "it will be delivered later, or you will get a notice. Do not send it again"
+NEEDS_PERSON = "the user must log in again or repair the link ('sotbus held' says how)"
+"""The words for a link that will not return by itself. The transport's own remedy may quote the other box."""
 
 
 class HoldFull(SotbusError):
@@ -160,6 +162,14 @@ class HeldMail:
         entry = self._router.links.federated.get(peer)
         return entry.hold_s if entry is not None else 0.0
 
+    def remedy(self, peer: str) -> str:
+        """Return what the person must do before mail for a peer can leave, or ``""`` if waiting may be enough."""
+        return link_remedy(self._router.links, peer)
+
+    def _promise(self, peer: str) -> str:
+        when = f"{NEEDS_PERSON}; it will be delivered then" if self.remedy(peer) else "it will be delivered later"
+        return f"{when}, or you will get a notice. Do not send it again"
+
     async def send(self, new: Outgoing, sent: Dispatch, *, is_repeat: bool) -> Dispatch:
         """Send a message to another node, or hold it if it may be held and must wait.
 
@@ -173,7 +183,7 @@ class HeldMail:
             link_id = id_on_links(sent.message_id, new.sender.node)
             state, earlier = await run_in_thread(partial(self._look_up, link_id), self._threads)
             if isinstance(state, HeldRecord):
-                return sent._replace(mailbox="", waits=f"it is already held; {PROMISE}")
+                return sent._replace(mailbox="", waits=f"it is already held; {self._promise(sent.node)}")
             if isinstance(state, ReturnRecord):
                 raise Refused(f"this message was returned ({state.reason}): {state.detail}", RETURNED)
             if earlier is not None:  # the elapsed time of that attempt is not known
@@ -252,4 +262,4 @@ class HeldMail:
             raise
         finally:
             queue.changed.set()
-        return sent._replace(mailbox="", waits=f"{why}; {PROMISE}")
+        return sent._replace(mailbox="", waits=f"{why}; {self._promise(peer)}")

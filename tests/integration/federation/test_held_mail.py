@@ -205,8 +205,9 @@ def test_an_expectation_that_runs_out_says_that_the_message_is_still_held(federa
     desk, laptop = linked(federation)
     writer = desk.agent("writer")
     stop(laptop, desk)
-    writer.send("reader@laptop", "question", "--expect", "1s")
+    sent = writer.send("reader@laptop", "question", "--expect", "1s")
     notice = next_notice(writer)
+    assert "log in" not in sent["waits"] + notice["msg"] + desk.command("held").stdout  # an outage ends by itself
     assert (notice["sotbus"]["notice"]["state"], "Do not send it again" in notice["msg"]) == ("held", True)
     assert len(held(desk)) == 1
 
