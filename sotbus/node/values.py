@@ -322,6 +322,7 @@ class Outgoing:
     :param describe: the sender wants to know the recipient's state. If another node reports it, it is in ``recipient``.
     :param taken_by: the peer that has taken this message for an ``@handle``.
     :param no_reply: the next node's reason why no reply can return; see :mod:`sotbus.node.send.reply_path`.
+    :param is_awaited: a request was waiting for this reply when it was filed.
     :param may_hold: the message may wait on this node if its destination is unreachable.
     :param is_first: no earlier attempt can have filed this message, although it has an ID for later ones.
     :param written_at: when a message that has waited on this node was written, in seconds since the epoch; else 0.
@@ -347,6 +348,7 @@ class Outgoing:
     written_at: float = 0.0
     taken_by: str = ""
     no_reply: str = ""
+    is_awaited: bool = False
 
     @property
     def is_repeatable(self) -> bool:

@@ -315,7 +315,7 @@ class RecipientNote(Result):
 
     ``paused`` is the reason for its pause, if it is paused: ``budget`` or ``manual``. ``unwakeable`` is the reason
     why nothing can wake it, if it is an agent and that is so. ``wakes`` is true if the message is known to wake it once
-    it is idle. ``note`` says it all in words.
+    it is idle, and ``awaits`` if it was waiting for this reply. ``note`` says it all in words.
     """
 
     name: str
@@ -323,6 +323,7 @@ class RecipientNote(Result):
     paused: str = ""
     unwakeable: str = ""
     wakes: bool = False
+    awaits: bool = False
     status: SessionStatus | None = None
     note: str = ""
 
@@ -480,7 +481,7 @@ class RecipientState(Result):
     ``id`` and ``handle`` name the session or service that reads the mailbox. If it cannot answer, ``obstacle`` says
     why, and that has lasted at least ``obstacle_s`` seconds. ``successor`` is the ID of the conversation that has
     replaced it. ``asking`` lists the IDs of its own messages for whose replies it is waiting now, and ``jobs`` the
-    numbers and names of the first jobs whose results it awaits.
+    numbers and names of the first jobs whose results it awaits. ``reported``: its person has been told of its stall.
     """
 
     id: str = ""
@@ -491,6 +492,7 @@ class RecipientState(Result):
     successor: str = ""
     asking: list[str] = []
     jobs: list[str] = []
+    reported: bool = False
     status: SessionStatus | None = None
 
 

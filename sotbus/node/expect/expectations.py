@@ -21,6 +21,7 @@ from sotbus.node.expect.answers import find_ends, has_answer
 from sotbus.node.expect.recipient import CLEARED, SHARED
 from sotbus.node.expect.table import Expectation
 from sotbus.node.messages.receipts import REPLIED, UNKNOWN, message_state
+from sotbus.node.pauses import name_of
 from sotbus.node.peers.status import link_remedy
 from sotbus.node.sessions.directory import parse_instance
 from sotbus.node.status_fields import read_status
@@ -78,6 +79,7 @@ class Expectations:
         self._table = table
         self._pipeline = pipeline
         self._instances = pipeline.router.recipients.instances
+        self._person = pipeline.router.recipients.person
         self._receipts = receipts
         self._node = receipts.node
         self._states = states
@@ -135,7 +137,7 @@ class Expectations:
             while True:
                 await tick(TICK_S if self._table.open else IDLE_TICK_S)
                 now, due = time.time(), dict[str, list[Expectation]]()
-                for expected in list(self._table.open.values()):
+                for expected in (*list(self._table.open.values()), *list(self._table.warned.values())):
                     if expected.check_at <= now:
                         due.setdefault(expected.address.rpartition("@")[2].lower(), []).append(expected)
                 for node in due.keys() - busy:
@@ -148,7 +150,9 @@ class Expectations:
         wait_s = max(min((now - expected.at) / 4, SLOWEST_S), len(self._table.open) * SPACING_S)
         expected.check_at = min(now + wait_s, expected.due if now < expected.due else now + SETTLE_S)
         with suppress(SotbusError):  # a full disk or a hung mount: the next check tries again
-            if expected.message_id in self._table.open:
+            if expected.message_id in self._table.warned and now < expected.due:
+                expected.check_at = expected.due
+            elif expected.message_id in self._table.open or expected.message_id in self._table.warned:
                 await self._check(expected)
 
     async def _check(self, expected: Expectation) -> None:
@@ -160,8 +164,9 @@ class Expectations:
             remote = self._pipeline.deliveries.remote
             receipt = await remote.receipt(crossing, trio.current_time() + FEDERATED_S, with_recipient=True)
             found = receipt.recipient or found
-        expected.aliases |= {found.id, found.handle} - {""}
-        reason = notice_reason(expected, found, time.time())
+        is_warned = expected.message_id in self._table.warned
+        expected.aliases |= {found.id, found.handle, found.successor if is_warned else ""} - {""}
+        reason = wording.TIMEOUT if is_warned else notice_reason(expected, found, time.time())
         if receipt is not None and receipt.state == UNKNOWN and time.time() < self._linked_at:
             reason = ""
 
@@ -171,18 +176,36 @@ class Expectations:
             paths = self._mailbox_paths(expected.asker, snapshot)
             last = receipt or (self._build_receipt(filed, found) if reason and filed is not None else None)
             has_ended = last is not None and last.state in (REPLIED, RETURNED)  # a return has its own notice
-            if has_ended or has_answer(expected, paths, self._node, self._table.has):
+            # After an early notice, the asker may have asked again, and that answer counts too.
+            if has_ended or has_answer(expected, paths, self._node, lambda re: not is_warned and self._table.has(re)):
                 self._table.end_answered(expected.message_id)
+                return False
+            if reason and is_warned:
+                self._tell_person(expected, last)
             elif reason:
-                is_session = _is_session(expected.asker)
-                to = expected.asker if is_session else f"{expected.asker}@{self._node}"
-                notice = wording.describe(expected, last, reason, time.time(), self._node, needs_person=needs_person)
-                self._table.end_unanswered(expected.message_id, to, *notice)
-                return True
-            return False
+                self._tell_asker(expected, last, reason, needs_person=needs_person)
+            return bool(reason)
 
         if await run_in_thread(conclude, self._checking):
             self._on_notice()
+
+    def _tell_asker(self, expected: Expectation, receipt: Receipt | None, reason: str, *, needs_person: bool) -> None:
+        now = time.time()
+        to = expected.asker if _is_session(expected.asker) else f"{expected.asker}@{self._node}"
+        is_agent = any(session.harness for session in self._instances.with_id(expected.asker.partition("/")[0]))
+        is_early = is_agent and now < expected.due and bool(self._person.address)
+        notice = wording.describe(expected, receipt, reason, now, self._node, needs_person=needs_person)
+        self._table.end_unanswered(expected.message_id, to, *notice, is_early=is_early)
+
+    def _tell_person(self, expected: Expectation, receipt: Receipt | None) -> None:
+        """Report a question that is still unanswered at its deadline, unless its recipient's stall was reported."""
+        found = (receipt.recipient if receipt is not None else None) or RecipientState()
+        if found.reported or not self._person.address:
+            self._table.end_answered(expected.message_id)
+            return
+        sessions = self._instances.with_id(expected.asker.partition("/")[0])
+        notice = wording.report(expected, found, name_of(sessions[-1]) if sessions else expected.asker)
+        self._table.end_unanswered(expected.message_id, self._person.address, *notice)
 
     def _look_here(self, expected: Expectation, snapshot: RegistrySnapshot) -> tuple[Crossing | None, Indexed | None]:
         """Return the record of a message that went to another node, or else its index entry."""

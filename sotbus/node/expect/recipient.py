@@ -83,7 +83,12 @@ class RecipientStates:
             await self._statuses.ask_wakers(self._instances.with_id(name.partition("/")[0]))
         found = await in_thread(lambda: self._describe(filed, snapshot), bound_s, self._threads)
         if not private:
-            for key in ("status", "jobs", *(() if found.obstacle in SHARED else ("obstacle", "obstacle_s"))):
+            for key in (
+                "status",
+                "jobs",
+                "reported",
+                *(() if found.obstacle in SHARED else ("obstacle", "obstacle_s")),
+            ):
                 found.pop(key, None)
         return found
 

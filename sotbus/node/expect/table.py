@@ -21,6 +21,7 @@ MAX_OPEN = 10_000
 """Maximum number of open expectations."""
 
 _COLUMNS = "message_id, asker, name, kind, address, excerpt, at, due, ends"
+_END = "UPDATE expectations SET ended = ?, warned = ? WHERE message_id = ?"
 
 
 @dataclass
@@ -55,22 +56,25 @@ class Expectation:
 class ExpectationTable:
     """The table of expectations. Thread-safe; its methods block on the disk unless they say otherwise.
 
-    An ended expectation keeps its row for a while, so that a retried send does not open it again.
+    An ended expectation keeps its row for a while, so that a retried send does not open it again. One that ended
+    with an early notice to an agent stays in ``warned`` until its deadline, when the person may have to be told.
 
     *Errors*: StoreError; nothing has changed.
     """
 
     def __init__(self, store: Store, notices: Notices) -> None:
         self.open: dict[str, Expectation] = {}
+        self.warned: dict[str, Expectation] = {}
         self._store = store
         self._notices = notices
         self._mutex = threading.Lock()
 
     def load(self) -> None:
-        """Load the open expectations."""
-        for *values, ends in self._store.read(f"SELECT {_COLUMNS} FROM expectations WHERE ended = 0"):
+        """Load the open and the warned expectations."""
+        query = f"SELECT {_COLUMNS}, warned FROM expectations WHERE ended = 0 OR warned"
+        for *values, ends, is_warned in self._store.read(query):
             values.append({path: tuple(end) for path, end in json.loads(ends).items()})
-            self.open[values[0]] = Expectation(*values)
+            (self.warned if is_warned else self.open)[values[0]] = Expectation(*values)
 
     def check_room(self) -> None:
         """Check that another expectation can be added. This does not block. *Errors*: Busy."""
@@ -98,24 +102,30 @@ class ExpectationTable:
 
         This does not block. If a crash loses the change, the next run finds the answer in the mailbox again.
         """
-        if self.open.pop(message_id, None) is not None:
-            self._store.defer("UPDATE expectations SET ended = ? WHERE message_id = ?", (time.time(), message_id))
+        if self.open.pop(message_id, None) or self.warned.pop(message_id, None):
+            self._store.defer(_END, (time.time(), False, message_id))
 
-    def end_unanswered(self, message_id: str, recipient: str, text: str, fields: Mapping[str, object]) -> None:
-        """End a message's expectation, if it is still open, and store its notice for ``recipient``.
+    def end_unanswered(
+        self, message_id: str, recipient: str, text: str, fields: Mapping[str, object], *, is_early: bool = False
+    ) -> None:
+        """End a message's expectation, if it is still open or warned, and store a notice for ``recipient``.
+
+        :param is_early: keep it among the warned ones.
 
         *Durability*: synced when this returns.
         """
 
         def write(database: sqlite3.Connection) -> None:
-            sql = "UPDATE expectations SET ended = ? WHERE message_id = ? AND ended = 0"
-            if message_id in self.open and database.execute(sql, (time.time(), message_id)).rowcount:
+            if message_id in self.open or message_id in self.warned:
+                database.execute(_END, (time.time(), is_early, message_id))
                 self._notices.add(database, recipient, text, fields)
 
         self._store.change(write)
-        self.open.pop(message_id, None)
+        self.warned.pop(message_id, None)
+        if (ended := self.open.pop(message_id, None)) is not None and is_early:
+            ended.check_at, self.warned[message_id] = ended.due, ended
 
     def expire(self, before_s: float) -> None:
         """Delete the expectations that ended before ``before_s``, in seconds since the epoch."""
-        sql = "DELETE FROM expectations WHERE ended > 0 AND ended < ?"
+        sql = "DELETE FROM expectations WHERE ended > 0 AND ended < ? AND NOT warned"
         self._store.change(lambda database: database.execute(sql, (before_s,)))

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from sotbus.comm.registry.handles import is_handle
 from sotbus.comm.session.record import BLOCKED, IDLE, WORKING
-from sotbus.comm.session.status import DIED, ENDED, PAUSED, SUSPENDED, Status
+from sotbus.comm.session.status import DIED, ENDED, PAUSED, SUSPENDED, Status, time_of_day
 from sotbus.node.expect.recipient import CLEARED, PERSON, RUNNING, SHARED
 from sotbus.node.messages.receipts import ACKED, EXPIRED, SHOWN, UNKNOWN
 from sotbus.node.notices import OwnWords
@@ -72,8 +72,7 @@ def describe(
     is_read = True if facts.keys() & {SHOWN, ACKED} else None if UNKNOWN in facts else False
     detail = _line(facts[UNKNOWN], DETAIL_CHARACTERS) if is_read is None else ""
     node = expected.address.rpartition("@")[2]
-    name = shown(expected.name) or (f"{found.handle}@{node}" if is_handle(found.handle) else expected.address)
-    address = expected.address
+    name, address = _name(expected, found), expected.address
     if state == CLEARED and expected.kind != HANDLE and (successor := parse_instance(found.successor)):
         address = f"{successor}@{node}"
     waited_s = max(0, round(now_s - expected.at))
@@ -106,6 +105,23 @@ def describe(
     is_own = names_are_own and detail in ("", NO_RECEIPT) and advice != AFTER_JOB  # no text of a peer or a job
     text = OwnWords("\n".join(lines)) if is_own else "\n".join(lines)
     return text, {**fields, "read": is_read, "state": state, "waited_s": waited_s, "detail": detail}
+
+
+def report(expected: Expectation, found: RecipientState, asker: str) -> tuple[str, dict[str, object]]:
+    """Return the text and the fields of the notice that tells the person of an agent's unanswered question."""
+    name, status = _name(expected, found), read_status(found.state, found.status)
+    doing = f"It {status.sentence()}." if status.obstacle else STATES.get(found.state, STATES[UNKNOWN])
+    text = (
+        f"{asker} has had no answer from {name} since {time_of_day(expected.at)}, and its deadline has passed: "
+        f'"{expected.excerpt}"\n{doing} {asker} was told early not to wait. Check whether its work still needs the '
+        f"answer: sotbus human send {asker} TEXT"
+    )
+    return text, {"kind": "overdue", "message": expected.message_id, "to": expected.address, "name": asker}
+
+
+def _name(expected: Expectation, found: RecipientState) -> str:
+    node = expected.address.rpartition("@")[2]
+    return shown(expected.name) or (f"{found.handle}@{node}" if is_handle(found.handle) else expected.address)
 
 
 def _advice(state: str, is_read: bool | None, address: str) -> str:

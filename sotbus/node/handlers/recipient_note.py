@@ -12,7 +12,7 @@ import trio
 from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session.recipient_note import NOT_RUNNING, describe, judge_holder
 from sotbus.comm.session.record import WORKING
-from sotbus.comm.session.status import PARKED, Status, judge
+from sotbus.comm.session.status import PARKED, UNWAKEABLE, Status, judge
 from sotbus.errors import SotbusError
 from sotbus.label import clean
 from sotbus.node.handlers.overview_rows import UP
@@ -46,11 +46,12 @@ UNNAMED = "the recipient"
 
 
 class _Recipient(NamedTuple):
-    """A recipient's name and status. ``is_woken``: a waker reaches it, or will in a moment."""
+    """A recipient's name and status. ``is_woken``: a waker reaches it. ``awaits``: it waited for this reply."""
 
     name: str
     status: Status
     is_woken: bool = False
+    awaits: bool = False
 
 
 class RecipientNotes:
@@ -86,7 +87,8 @@ class RecipientNotes:
             return
         if not private:
             found.status.obstacle = ""
-        found = found._replace(is_woken=found.is_woken and not new.fields.get("quiet"))
+        is_woken = found.is_woken and not new.fields.get("quiet")
+        found = found._replace(is_woken=is_woken, awaits=found.awaits or new.is_awaited)
         name = found.name + where if found.name else UNNAMED
         result["recipient"] = _build_note(found, name, by_person=new.sender.proof == PERSON)
 
@@ -157,7 +159,7 @@ class RecipientNotes:
             await self._statuses.ask_wakers([session])
         facts = await in_thread(partial(self._statuses.facts, session, agents), LOOK_S, self._threads)
         status = judge(facts, time.time())
-        return _Recipient(name, status, bool(facts.waker or facts.starts_watcher) and not status.unwakeable)
+        return _Recipient(name, status, bool(facts.waker))
 
 
 def _from_peer(found: RecipientNote) -> _Recipient:
@@ -166,16 +168,18 @@ def _from_peer(found: RecipientNote) -> _Recipient:
     )
     status = read_status(state, found.status)
     status.pause, status.unwakeable = pause, unwakeable
-    return _Recipient(name, status, found.wakes)
+    return _Recipient(name, status, found.wakes, found.awaits)
 
 
 def _build_note(found: _Recipient, shown_name: str, *, by_person: bool) -> RecipientNote:
     status = found.status
     text = describe(shown_name, status, by_person=by_person, is_woken=found.is_woken)
+    if found.awaits and status.obstacle in ("", UNWAKEABLE):  # its wait has just ended, and it needs no wake
+        text, status.obstacle, status.unwakeable = f"{shown_name} was waiting for this reply, and has it now", "", ""
     note = RecipientNote(
         name=clean(found.name) or "", state=status.state, paused=status.pause, unwakeable=status.unwakeable, note=text
     )
-    note["wakes"] = found.is_woken and not status.obstacle
+    note.update(wakes=found.is_woken and not status.obstacle, awaits=found.awaits)
     add_status(note, status)
     return note
 

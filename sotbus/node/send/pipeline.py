@@ -107,6 +107,7 @@ class Waiters:
             return
         for kind, name in ((sent.kind, sent.mailbox), (REPLY, str(new.fields.get("re", "")))):
             if (event := self._events.pop((kind, name.lower()), None)) is not None:
+                new.is_awaited |= kind == REPLY
                 event.set()
 
     def failed(self, _: Outgoing, error: SotbusError) -> None:

@@ -172,6 +172,8 @@ MIGRATIONS: tuple[tuple[str, ...], ...] = (
         " instance TEXT PRIMARY KEY, pid INTEGER NOT NULL, start INTEGER NOT NULL, pidns TEXT NOT NULL,"
         " boot TEXT NOT NULL, how TEXT NOT NULL, at REAL NOT NULL, in_turn INTEGER NOT NULL, woken INTEGER NOT NULL)"
         " WITHOUT ROWID",
+        # Whether the asker got an early notice, and the deadline has yet to be checked.
+        "ALTER TABLE expectations ADD COLUMN warned INTEGER NOT NULL DEFAULT 0",
     ),
 )
 """The SQL statements that upgrade the schema, one tuple per version. Append only; never edit a released one."""

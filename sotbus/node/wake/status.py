@@ -11,6 +11,7 @@ import trio
 from sotbus.comm.registry.entry import Entry, age_s
 from sotbus.comm.session.status import NO_WATCHER, Facts, Status, judge
 from sotbus.errors import SotbusError
+from sotbus.machine import harnesses
 from sotbus.machine.processes import environ_at_start, is_stopped
 from sotbus.node.sessions.directory import own_entry
 from sotbus.node.wake.mail import holds
@@ -49,6 +50,7 @@ class Statuses:
 
     Whether a waker other than the hook reaches a session is known only after :meth:`ask_wakers`.
 
+    :param configured: the harnesses of the config's plugins.
     :param environ: the node's environment, used if a session's own cannot be read.
     :param budget: the config's ``wake.budget``.
     :param is_asking: checks whether the session with an ID waits in ``ask``.
@@ -60,7 +62,7 @@ class Statuses:
         mail: SessionMail,
         history: WakeHistory,
         wakers: Wakers,
-        harnesses: Sequence[BaseHarness],
+        configured: Sequence[BaseHarness],
         environ: Mapping[str, str],
         budget: int,
         is_asking: Callable[[str], bool],
@@ -71,7 +73,7 @@ class Statuses:
         self._mail = mail
         self._history = history
         self._wakers = wakers
-        self._harnesses = {harness.name: harness for harness in reversed(harnesses)}
+        self._harnesses = {harness.name: harness for harness in reversed(configured)}
         self._environ = environ
         self._budget = budget
         self._is_asking = is_asking
@@ -160,22 +162,20 @@ class Statuses:
         return None
 
     def _add_waker(self, facts: Facts, session: RegisteredSession) -> None:
-        if self._has_watcher(session):
+        if self._has_watcher(session) or self._wakers.watchers.has_just_woken(session):
             facts.waker = HOOK
             return
-        harness, record = self._harnesses.get(session.harness), facts.record
-        has_hook = harness is not None and harness.has_watcher and not harness.needs_waker
+        kind, record = harnesses.named(session.harness), facts.record  # hooks work without the node's plugin
+        has_hook = kind is not None and kind.harness.has_watcher and not kind.harness.needs_waker
         if self._wakers.uses_hook and record is not None and (record.watcher or (has_hook and record.activity)):
-            is_rearming = self._wakers.watchers.has_just_woken(session)
-            facts.starts_watcher = True
-            facts.watcher_by = RETURN_S + (self._clock() if is_rearming else max(record.active_at, self._began_at))
+            facts.starts_watcher, facts.watcher_by = True, max(record.active_at, self._began_at) + RETURN_S
         if (answer := self._answers.get(wake_key(session))) is None:
             return
         if answer.waker:
             facts.waker = answer.waker
         elif answer.problem is not None:
             facts.unwakeable, facts.wake_hint, facts.wake_error = str(answer.problem), answer.problem.hint, True
-        elif harness is None:
+        elif session.harness not in self._harnesses:
             facts.unwakeable = f"the plugin {session.harness} is not in the config"
             facts.wake_hint = "run 'sotbus setup'"
         elif has_hook and not self._wakers.uses_hook:
