@@ -193,11 +193,11 @@ class Node:
             )
             folder = FolderWriter(self._folder, self._workers(limiter))
             on_state = await mount_limiter(os.path.dirname(setup.store))
-            agents = self.addresses.open(router, folder, lambda: self._workers(on_state), self.log)
+            handlers = self.addresses.open(router, folder, lambda: self._workers(on_state), self.log)
             for writer in self.addresses.writers.values():
                 await background.start(writer.run)
             standstill = Standstill(noticed=self._stood_still)
-            self.service = NodeService(agents, self.rows, self.log, self.status)
+            self.service = NodeService(self.addresses.pipeline, handlers, self.rows, self.log, self.status)
             self.inbound = NodeInbound(
                 self.service,
                 self.log.info,
@@ -284,7 +284,7 @@ class Node:
             "clients": len(self.wire.connections),
             "requests": dict(self.wire.requests),
             "malformed": self.wire.malformed,
-            "notices": self.service.notices,
+            "notices": self.service.alerts,
             "watchers": len(self.addresses.wakes.watchers),
             "woken": dict(self.addresses.wakes.woken),
             "not_woken": self.addresses.wakes.not_woken(),

@@ -34,14 +34,18 @@ from sotbus.node.handlers.jobs import JobService
 from sotbus.node.handlers.overview import OverviewService
 from sotbus.node.handlers.overview_jobs import JobsBySession
 from sotbus.node.handlers.overview_rows import LocalSessions
+from sotbus.node.handlers.peers import PeerService
 from sotbus.node.handlers.recipient_note import RecipientNotes
 from sotbus.node.handlers.recipients import Roster
+from sotbus.node.handlers.sessions import SessionService
+from sotbus.node.handlers.table import Handlers
 from sotbus.node.held.courier import Courier
 from sotbus.node.held.returns import Returns
 from sotbus.node.jobs.local import LocalJobs
 from sotbus.node.jobs.scheduled import ScheduledJobs
 from sotbus.node.jobs.table import JobTable
 from sotbus.node.messages.index import MessageIndex, Writes
+from sotbus.node.messages.messages import MessageQueries
 from sotbus.node.messages.mutes import MuteLists
 from sotbus.node.messages.receipts import Receipts
 from sotbus.node.notice_copies import NoticeCopies
@@ -211,8 +215,8 @@ class AddressParts:
 
     def open(
         self, router: Router, folder: FolderWriter, make_workers: Callable[[], Workers], log: EventLog
-    ) -> AgentService:
-        """Build the objects that send messages, and return the service that handles requests on ``agent.sock``.
+    ) -> Handlers:
+        """Build the objects that send messages, and return the handlers of requests.
 
         This also creates the mailbox writers in ``self.writers``, which the caller must run.
 
@@ -276,31 +280,33 @@ class AddressParts:
         returns = Returns(self._store, receipts.held, self._notices, self.person, log, self.waiters.returned)
         self.courier = Courier(self.held, pipeline, receipts, self._store, returns)
         auth = Authenticator(self._callers, router, mail)
-        self._pipeline = pipeline
+        self.pipeline = pipeline
         states = RecipientStates(router, receipts, statuses, self.successors, self._awaited_jobs)
         self.expectations = Expectations(
             self._expected, pipeline, receipts, states, mail, self.successors, self._notices.look_now
         )
-        return AgentService(
-            auth,
-            pipeline,
-            receipts,
-            self.waiters,
-            self.expectations,
-            OpenAsks(waits, receipts, states, pipeline.deliveries.remote),
-            self.wakes,
-            self._reconciler,
-            self._hand_over,
-            self._pruner,
-            self._probes,
-            Roster(router, receipts.index.clients, sessions),
-            overview,
+        messages, roster = MessageQueries(receipts), Roster(router, receipts.index.clients, sessions)
+        asks = OpenAsks(waits, receipts, states, pipeline.deliveries.remote)
+        notes = RecipientNotes(router, mail.clients[HANDLE], statuses)
+        return Handlers(
+            AgentService(auth, pipeline, messages, self.waiters, self.expectations, asks, roster, overview, notes),
+            SessionService(
+                auth,
+                router,
+                self.wakes,
+                notes,
+                self._reconciler,
+                self._hand_over,
+                self.pauses,
+                self._pruner,
+                self._probes,
+            ),
+            PeerService(pipeline, messages, roster, self.expectations, asks, notes),
             JobService(auth, pipeline, self.jobs, self.local_jobs, self.scheduled_jobs, self._notices),
             InboxService(auth, self.person, receipts.index.clients[SERVICE]),
-            self.pauses,
-            self.notifications,
-            RecipientNotes(router, mail.clients[HANDLE], statuses),
             HeldService(auth, self.held, receipts, returns, router.nodes),
+            overview,
+            self.notifications,
         )
 
     def _awaited_jobs(self, session: RegisteredSession) -> list[str]:
@@ -313,7 +319,7 @@ class AddressParts:
 
     async def send_notices(self) -> None:
         """Send the node's notices until cancelled. Call :meth:`open` first. *Errors*: SotbusError."""
-        await self._notices.run(self._pipeline)
+        await self._notices.run(self.pipeline)
 
     async def watch_dialogs(self) -> None:
         """Notify the person of sessions that wait at a dialog, until cancelled. Call :meth:`open` first."""

@@ -10,6 +10,7 @@ import trio
 from sotbus.comm.lock.managers import FlockManager
 from sotbus.errors import SotbusError
 from sotbus.node.handlers.overview import Events
+from sotbus.node.handlers.peers import PeerService
 from sotbus.node.handlers.table import NodeService
 from sotbus.node.messages.mutes import MuteLists
 from sotbus.node.peers.links import Links
@@ -88,20 +89,9 @@ def fake_pipeline(send=None, view=None):
 
 def service_of(pipeline, rows=None, log=None):
     """A service without the operations of ``agent.sock``."""
-    return NodeService(
-        SimpleNamespace(
-            pipeline=pipeline,
-            messages=SimpleNamespace(receipts=None),
-            roster=None,
-            expectations=None,
-            asks=None,
-            notes=None,
-            overview=SimpleNamespace(events=Events()),
-        ),
-        rows,
-        log,
-        dict,
-    )
+    peers = PeerService(pipeline, SimpleNamespace(receipts=None), None, None, None, None)
+    handlers = SimpleNamespace(peers=peers, overview=SimpleNamespace(events=Events()))
+    return NodeService(pipeline, handlers, rows, log, dict)
 
 
 async def response_of(pipeline, request, *, origin=None, bound_s=5.0):

@@ -47,7 +47,7 @@ if TYPE_CHECKING:
 KEPT = 20
 
 MAX_EVENT_TEXT = 500
-"""Maximum length of a stored error or notice, in characters."""
+"""Maximum length of a stored error or alert, in characters."""
 
 WATCHED_S = 60.0
 """Seconds after an overview request during which user notifications are recorded for ``sotbus top``.
@@ -55,10 +55,11 @@ WATCHED_S = 60.0
 Later ones are not recorded, because nobody is watching.
 """
 
-NOTICE = "notice"
+ALERT = "notice"
+"""The code of an event for an ``agent.send`` request."""
 
-NOTICE_TEXTS = ("title", "summary", "text", "msg", "message", "body")
-"""The keys of a notice's payload that hold human-readable text, which may begin with ``@``."""
+ALERT_TEXTS = ("title", "summary", "text", "msg", "message", "body")
+"""The keys of an alert's payload that hold human-readable text, which may begin with ``@``."""
 
 LIST_HINT = "run 'sotbus recipients' to list addresses"
 REMEDIES = {
@@ -111,10 +112,10 @@ class Events:
         subject = f"{bounded(sender or 'unknown sender')} -> {bounded(to)}"
         self._add(error.code, subject, str(error), error.hint or REMEDIES.get(error.code, DOCTOR_HINT))
 
-    def notice(self, sender: str, payload: Mapping[str, Any]) -> None:
+    def alert(self, sender: str, payload: Mapping[str, Any]) -> None:
         if time.monotonic() - self._watched_at < WATCHED_S:
-            texts = (text for key in NOTICE_TEXTS if isinstance(text := payload.get(key), str) and text)
-            self._add(NOTICE, bounded(sender), ": ".join(texts), "")
+            texts = (text for key in ALERT_TEXTS if isinstance(text := payload.get(key), str) and text)
+            self._add(ALERT, bounded(sender), ": ".join(texts), "")
 
     def recent(self) -> list[Event]:
         """Return the events, newest first.
@@ -127,7 +128,7 @@ class Events:
 
     def _add(self, code: str, subject: str, detail: str, hint: str) -> None:
         detail, hint = detail[:MAX_EVENT_TEXT], hint[:MAX_EVENT_TEXT]
-        key = code, subject, detail if code == NOTICE else ""
+        key = code, subject, detail if code == ALERT else ""
         before = self._events.pop(key, None)
         count = before.count + 1 if before else 1
         self._events[key] = Event(at=time.time(), code=code, subject=subject, detail=detail, hint=hint, count=count)

@@ -8,6 +8,7 @@ from __future__ import annotations
 import math
 import time
 from collections import Counter
+from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -20,8 +21,9 @@ from sotbus.errors import Busy, FilingFailed, FolderError, MountHung, Refused, S
 from sotbus.node.handlers.agents import AgentService
 from sotbus.node.handlers.boxes import BoxService
 from sotbus.node.handlers.jobs import JobService
-from sotbus.node.handlers.overview import NOTICE_TEXTS
+from sotbus.node.handlers.overview import ALERT_TEXTS
 from sotbus.node.handlers.peers import PeerService
+from sotbus.node.handlers.sessions import SessionService
 from sotbus.node.messages.mutes import Muted
 from sotbus.node.peers import rights
 from sotbus.node.peers.status import contact_peers
@@ -51,7 +53,12 @@ from sotbus.wire.response import refusal_payload
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
+    from sotbus.node.handlers.held import HeldService
+    from sotbus.node.handlers.inbox import InboxService
+    from sotbus.node.handlers.overview import OverviewService
     from sotbus.node.log.log import EventLog
+    from sotbus.node.notify.notifications import Notifications
+    from sotbus.node.send.pipeline import Pipeline
     from sotbus.node.sessions.rows import Rows
     from sotbus.node.values import Caller, Handler
 
@@ -65,13 +72,27 @@ BOXES = frozenset([HUB, LINKED, GUEST])
 NODES = BOXES | {PEER}
 
 ADDRESSEE = frozenset({"to", "handle"})
-"""The payload keys that always name a recipient. A notice with a value under one of them is refused as mail."""
+"""The payload keys that always name a recipient. An alert with a value under one of them is refused as mail."""
 
 NAMING = frozenset({"recipient", "mailbox"})
-"""The payload keys that may name a notice's recipient.
+"""The payload keys that may name an alert's recipient.
 
 The value counts as a recipient only if it looks like a handle, because it may also be the name of a window.
 """
+
+
+@dataclass(frozen=True)
+class Handlers:
+    """The objects that handle the operations on addresses, which :class:`NodeService` passes on."""
+
+    agents: AgentService
+    sessions: SessionService
+    peers: PeerService
+    jobs: JobService
+    inbox: InboxService
+    held: HeldService
+    overview: OverviewService
+    notifications: Notifications
 
 
 class NodeService:
@@ -80,24 +101,25 @@ class NodeService:
     ``under_way`` counts the requests whose response is not yet written. New requests are refused while ``draining``.
     ``outcomes`` counts requests by operation and by result: ``ok`` or the error code.
 
-    :param agents: handles the requests of ``agent.sock``.
     :param status: returns the data for ``sotbus node``.
     """
 
     def __init__(
-        self, agents: AgentService, rows: Rows, log: EventLog, status: Callable[[], results.NodeStatus]
+        self,
+        pipeline: Pipeline,
+        handlers: Handlers,
+        rows: Rows,
+        log: EventLog,
+        status: Callable[[], results.NodeStatus],
     ) -> None:
-        self.agents = agents
-        self.pipeline = pipeline = agents.pipeline
-        self.for_peers = PeerService(
-            pipeline, agents.messages, agents.roster, agents.expectations, agents.asks, agents.notes
-        )
+        self.pipeline = pipeline
+        self.handlers = handlers
         self.boxes = BoxService(pipeline.router)
         self.links = pipeline.router.links
         self.name = pipeline.router.recipients.node
         self.draining = False
         self.under_way = 0
-        self.notices = 0
+        self.alerts = 0
         self.outcomes: Counter[tuple[str, str]] = Counter()
         self._rows = rows
         self._log = log
@@ -173,7 +195,7 @@ class NodeService:
     async def peers(self, request: ops.PeersRequest, _: Caller, __: float) -> results.Peers:
         """Contact the peers and return their status, for ``sotbus peers``."""
         peers = await contact_peers(self.links, request.node)
-        return results.Peers(peers=[self.agents.held.mail.add_to(peer) for peer in peers])
+        return results.Peers(peers=[self.handlers.held.mail.add_to(peer) for peer in peers])
 
     async def join(self, request: ops.JoinRequest, _: Caller, bound_s: float) -> None:
         """Record that a session holds a handle, for an ``agent.join`` request.
@@ -205,20 +227,20 @@ class NodeService:
             declare = partial(self._rows.declare, request.workspace_id, request.handle, seen.agents)
             await in_thread(declare, begun + bound_s - trio.current_time(), self._saving)
 
-    async def notice(self, payload: Mapping[str, Any], caller: Caller, _: float) -> dict[str, Any]:
-        """Accept a notice, which is a notification for the user and never mail.
+    async def alert(self, payload: Mapping[str, Any], caller: Caller, _: float) -> dict[str, Any]:
+        """Accept an alert (``agent.send``), which is for the user and never mail. Logs and results call it a notice.
 
-        The node logs that it arrived, but not its text. It is also counted in ``notices``, and shown by a running
+        The node logs that it arrived, but not its text. It is also counted in ``alerts``, and shown by a running
         ``sotbus top``. The response is ``{"receivers": []}``, because sot-comm 0.6 clients treat a response without
         that key as a failure.
 
-        *Errors*: Refused with the code ``mail_requires_comm_file`` if the notice is addressed to a handle.
+        *Errors*: Refused with the code ``mail_requires_comm_file`` if the alert is addressed to a handle.
         """
         await trio.lowlevel.checkpoint()
         if names_handle(payload):
             raise Refused("agent.send cannot send mail; use comm.file", "mail_requires_comm_file")
-        self.notices += 1
-        self.agents.overview.events.notice(caller.name, payload)
+        self.alerts += 1
+        self.handlers.overview.events.alert(caller.name, payload)
         self._log.info("notice", client=caller.name)
         return {"receivers": []}
 
@@ -245,11 +267,11 @@ class NodeService:
 
     async def overview(self, request: ops.OverviewRequest, _: Caller, bound_s: float) -> results.Overview:
         """Return one page of the overview, for ``sotbus top``."""
-        return await self.agents.overview.overview(self.status_now(), request.skip, trio.current_time() + bound_s)
+        return await self.handlers.overview.overview(self.status_now(), request.skip, trio.current_time() + bound_s)
 
     async def notify(self, request: ops.NotifyRequest, _: Caller, __: float) -> results.Notifiers:
         """Report on the notifications, for ``sotbus doctor`` and ``sotbus notify``. Each waker has a time limit."""
-        return results.Notifiers(notifiers=await self.agents.notifications.report(test=request.test))
+        return results.Notifiers(notifiers=await self.handlers.notifications.report(test=request.test))
 
     async def wait(self, _: ops.WaitRequest, caller: Caller, __: float) -> results.Woken:
         """Hold the request of a session's ``sotbus hook wait`` process until mail arrives; see :meth:`Watchers.wait`.
@@ -258,19 +280,19 @@ class NodeService:
         """
         self.under_way -= 1
         try:
-            return await self.agents.wait(caller, ANSWER_S)
+            return await self.handlers.sessions.wait(caller, ANSWER_S)
         finally:
             self.under_way += 1
 
     async def read_inbox(self, request: ops.InboxRequest, caller: Caller, bound_s: float) -> results.InboxPage:
         """Read the person's inbox."""
-        return await self.agents.inbox.read(request, caller, bound_s)
+        return await self.handlers.inbox.read(request, caller, bound_s)
 
     async def send_from_inbox(
         self, request: ops.InboxSendRequest, caller: Caller, bound_s: float
     ) -> results.SendResult:
         """Send a message as the person."""
-        return await self.agents.inbox.send(request, caller, bound_s, self.agents.send)
+        return await self.handlers.inbox.send(request, caller, bound_s, self.handlers.agents.send)
 
     async def node(self, _: ops.NodeRequest, __: Caller, ___: float) -> results.Node:
         """Return this node's name, version, links and problems, for an agent's diagnostics."""
@@ -290,11 +312,17 @@ def _own(
 def _of_agents(
     request: type[R], callers: frozenset[str], method: Handler[AgentService, R]
 ) -> Operation[NodeService, R]:
-    return _own(request, callers, lambda service, *arguments: method(service.agents, *arguments))
+    return _own(request, callers, lambda service, *arguments: method(service.handlers.agents, *arguments))
+
+
+def _of_sessions(
+    request: type[R], method: Handler[SessionService, R], callers: frozenset[str] = AGENTS
+) -> Operation[NodeService, R]:
+    return _own(request, callers, lambda service, *arguments: method(service.handlers.sessions, *arguments))
 
 
 def _of_jobs(request: type[R], method: Handler[JobService, R]) -> Operation[NodeService, R]:
-    return _own(request, AGENTS, lambda service, *arguments: method(service.agents.jobs, *arguments))
+    return _own(request, AGENTS, lambda service, *arguments: method(service.handlers.jobs, *arguments))
 
 
 def _of_boxes(request: type[R], callers: frozenset[str], method: Handler[BoxService, R]) -> Operation[NodeService, R]:
@@ -305,14 +333,14 @@ def _of_boxes(request: type[R], callers: frozenset[str], method: Handler[BoxServ
 def _of_peers(
     request: type[R], method: Handler[PeerService, R], callers: frozenset[str] = NODES
 ) -> Operation[NodeService, R]:
-    return _own(request, callers, lambda service, *arguments: method(service.for_peers, *arguments))
+    return _own(request, callers, lambda service, *arguments: method(service.handlers.peers, *arguments))
 
 
 OPERATIONS: dict[str, Operation[NodeService, Any]] = {
     operation.name: operation
     for operation in (
         _own(ops.HelloRequest, NODES, NodeService.hello, math.inf),
-        Operation(ops.NOTICE, CLIENTS, dict, NodeService.notice, math.inf),
+        Operation(ops.NOTICE, CLIENTS, dict, NodeService.alert, math.inf),
         _own(ops.FileRequest, CLIENTS | BOXES, NodeService.file, FILE_S),
         _own(ops.JoinRequest, CLIENTS, NodeService.join),
         _own(ops.RowRequest, CLIENTS, NodeService.row),
@@ -325,23 +353,23 @@ OPERATIONS: dict[str, Operation[NodeService, Any]] = {
         _own(ops.NodeRequest, AGENTS | {HTTP}, NodeService.node),
         _own(ops.InboxRequest, AGENTS, NodeService.read_inbox),
         _own(ops.InboxSendRequest, AGENTS, NodeService.send_from_inbox),
-        _of_agents(ops.WakesRequest, CLIENTS, AgentService.check_wakes),
-        _of_agents(ops.DescribeRequest, AGENTS, AgentService.describe),
-        _of_agents(ops.RegisterRequest, AGENTS, AgentService.register),
-        _of_agents(ops.SyncRequest, AGENTS, AgentService.sync),
-        _of_agents(ops.ProcessRequest, AGENTS, AgentService.check_process),
-        _of_agents(ops.ReleaseRequest, AGENTS, AgentService.release),
-        _of_agents(ops.EndProbeRequest, AGENTS, AgentService.end_probe),
-        _of_agents(ops.ServiceRequest, AGENTS, AgentService.service),
-        _of_agents(ops.BindRequest, AGENTS, AgentService.bind),
-        _of_agents(ops.TurnRequest, AGENTS, AgentService.turn),
-        _of_agents(ops.ToolRequest, AGENTS, AgentService.tool),
+        _of_sessions(ops.WakesRequest, SessionService.check_wakes, CLIENTS),
+        _of_sessions(ops.DescribeRequest, SessionService.describe),
+        _of_sessions(ops.RegisterRequest, SessionService.register),
+        _of_sessions(ops.SyncRequest, SessionService.sync),
+        _of_sessions(ops.ProcessRequest, SessionService.check_process),
+        _of_sessions(ops.ReleaseRequest, SessionService.release),
+        _of_sessions(ops.EndProbeRequest, SessionService.end_probe),
+        _of_sessions(ops.ServiceRequest, SessionService.service),
+        _of_sessions(ops.BindRequest, SessionService.bind),
+        _of_sessions(ops.TurnRequest, SessionService.turn),
+        _of_sessions(ops.ToolRequest, SessionService.tool),
+        _of_sessions(ops.PruneRequest, SessionService.prune),
+        _of_sessions(ops.PauseRequest, SessionService.pause),
         _of_agents(ops.ThreadRequest, AGENTS, AgentService.thread),
         _of_agents(ops.HistoryRequest, AGENTS, AgentService.history),
         _of_agents(ops.FeedRequest, AGENTS, AgentService.feed),
-        _of_agents(ops.PruneRequest, AGENTS, AgentService.prune),
         _of_agents(ops.MuteRequest, AGENTS, AgentService.mute),
-        _of_agents(ops.PauseRequest, AGENTS, AgentService.pause),
         _of_agents(ops.SendRequest, AGENTS | {HTTP}, AgentService.send),
         _of_agents(ops.RecipientsRequest, AGENTS | {HTTP}, AgentService.recipients),
         _of_agents(ops.ResolveRequest, AGENTS | {HTTP}, AgentService.resolve),
@@ -350,8 +378,8 @@ OPERATIONS: dict[str, Operation[NodeService, Any]] = {
         _of_agents(ops.RepliesRequest, AGENTS | {HTTP}, AgentService.replies),
         _of_agents(ops.FirstReplyRequest, AGENTS, AgentService.first_reply),
         _of_agents(ops.MailRequest, AGENTS | {HTTP}, AgentService.mail),
-        _own(ops.HeldRequest, AGENTS, lambda service, *arguments: service.agents.held.list_mail(*arguments)),
-        _own(ops.CancelHeldRequest, AGENTS, lambda service, *arguments: service.agents.held.cancel(*arguments)),
+        _own(ops.HeldRequest, AGENTS, lambda service, *arguments: service.handlers.held.list_mail(*arguments)),
+        _own(ops.CancelHeldRequest, AGENTS, lambda service, *arguments: service.handlers.held.cancel(*arguments)),
         _of_jobs(ops.SuperviseRequest, JobService.supervise),
         _of_jobs(ops.CheckJobRequest, JobService.check),
         _of_jobs(ops.TrackRequest, JobService.track),
@@ -400,21 +428,21 @@ def operation_for(name: str, kind: str) -> Operation[NodeService, Any]:
 
 
 def names_handle(payload: Mapping[str, Any]) -> bool:
-    """Return whether a notice (a notification for the user) is addressed to a handle.
+    """Return whether an alert is addressed to a handle.
 
-    The sot-comm v1 specification treats such a notice as mail (section "The wire"), but does not say which key holds
+    The sot-comm v1 specification treats such an alert as mail (section "The wire"), but does not say which key holds
     the recipient. So the result is true in any of these cases:
 
     - A top-level key listed in ``ADDRESSEE`` has a non-empty value.
     - A key listed in ``NAMING``, at any depth, has a handle as its value.
-    - Any key, at any depth, has a value of the form ``@handle``. The free-text keys in ``NOTICE_TEXTS`` are skipped.
+    - Any key, at any depth, has a value of the form ``@handle``. The free-text keys in ``ALERT_TEXTS`` are skipped.
     """
     if any(payload.get(key) for key in ADDRESSEE):
         return True
     found: list[tuple[str, Any]] = list(payload.items())
     while found:
         key, value = found.pop()
-        if key in NOTICE_TEXTS:
+        if key in ALERT_TEXTS:
             continue
         if isinstance(value, dict):
             found.extend(value.items())

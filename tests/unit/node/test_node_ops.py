@@ -185,7 +185,7 @@ def test_a_notice_is_counted_and_reported_without_its_text(ops: Ops) -> None:
             assert await ops.ask("agent.send", text="private words", kind="info") == {"ok": True, "receivers": []}
         assert (await ops.ask("agent.send", text="private words", to="h"))["code"] == "mail_requires_comm_file"
         assert ops.told == [("notice", {"client": "sotd-window"})] * 2
-        assert ops.service.notices == 2
+        assert ops.service.alerts == 2
 
     ops.run(test)
 
