@@ -68,8 +68,9 @@ versions: $(VENV)/.dev    ## the wheel and the sdist; the main job with the olde
 	$(BIN)/python demo/doors.py >/dev/null
 	$(BIN)/python tests/versions.py $(PYTHONS)
 
-docs: $(VENV)/.dev        ## regenerate the command reference from the parser
+docs: $(VENV)/.dev        ## regenerate the command reference and the table of obstacles
 	$(BIN)/python docs/generate_commands.py
+	$(BIN)/python docs/generate_statuses.py
 
 plugin-index: $(VENV)/.dev  ## regenerate the index of the bundled plugins' hooks in sotbus/package.py
 	$(BIN)/python bin/index_plugins.py

@@ -26,3 +26,8 @@ def test_the_reference_has_every_visible_option_of_every_command():
         for option, action in parser._option_string_actions.items():
             if action.dest not in ("help", "config", "version"):
                 assert (option in sections[name]) == (action.help != argparse.SUPPRESS), (name, option)
+
+
+def test_the_page_of_obstacles_is_current():
+    generator = runpy.run_path(str(GENERATOR["PAGE"].with_name("generate_statuses.py")))
+    assert generator["PAGE"].read_text(encoding="utf-8") == generator["page"](), "run 'make docs'"
