@@ -62,10 +62,14 @@ class SharedThread:
         self._waiting.append(job := Job(work))
         return job
 
+    def start(self) -> None:
+        """Start a hop for the queued jobs."""
+        self._wanted.set()
+
     async def run(self, work: Callable[[], T]) -> T:
         """Run a job after those that are queued, and return its result."""
         job = self.add(work)
-        self._wanted.set()
+        self.start()
         return await job.result()
 
     async def serve(self) -> None:
@@ -97,4 +101,4 @@ class SharedThread:
         while self._finished:
             self._finished.popleft().over.set()
         if self._waiting:
-            self._wanted.set()
+            self.start()

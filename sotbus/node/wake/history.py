@@ -18,6 +18,8 @@ PID, START = "/pid", "/start"
 
 NO_WAKER = "no waker can reach it"
 
+_INSERT = "INSERT OR REPLACE INTO wakes (session, totals, at, is_repeat, by) VALUES (?, ?, ?, ?, ?)"
+
 
 @dataclass(frozen=True)
 class Wake:
@@ -47,6 +49,7 @@ class WakeHistory:
 
     def __init__(self, store: Store) -> None:
         self.refusals: dict[str, tuple[float, str]] = {}
+        self.has_unsaved = False
         self._store = store
         self._last: dict[str, Wake] = {}
 
@@ -68,10 +71,25 @@ class WakeHistory:
         *Durability*: synced when this returns.
         *Errors*: StoreError.
         """
-        values = (session, json.dumps(wake.totals), wake.at, wake.is_repeat, wake.by)
-        sql = "INSERT OR REPLACE INTO wakes (session, totals, at, is_repeat, by) VALUES (?, ?, ?, ?, ?)"
         self._last[session] = wake
-        self._store.commit(sql, values)
+        self._store.commit(_INSERT, _row(session, wake))
+
+    def put_unsaved(self, session: str, wake: Wake) -> None:
+        """Record a session's latest wake, if a crash may repeat it. No I/O.
+
+        *Durability*: saved by :meth:`save`, or with the store's next shared commit.
+        """
+        self._last[session] = wake
+        self._store.defer(_INSERT, _row(session, wake))
+        self.has_unsaved = True
+
+    def save(self) -> None:
+        """Commit the wakes of :meth:`put_unsaved`. This blocks on the disk.
+
+        *Errors*: StoreError; the store's next commit then saves them.
+        """
+        self.has_unsaved = False
+        self._store.flush_deferred()
 
     def forget(self, session: str) -> None:
         """Forget a session's last wake, so that any unread mail counts as new and wakes it again. No I/O.
@@ -81,3 +99,7 @@ class WakeHistory:
         """
         if self._last.pop(session, None) is not None:
             self._store.defer("DELETE FROM wakes WHERE session = ?", (session,))
+
+
+def _row(session: str, wake: Wake) -> tuple[object, ...]:
+    return session, json.dumps(wake.totals), wake.at, wake.is_repeat, wake.by

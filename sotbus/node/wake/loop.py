@@ -1,4 +1,11 @@
-"""The loop that wakes idle sessions with unread mail."""
+"""The loop that wakes idle sessions with unread mail.
+
+A pass takes one thread hop, in which it charges the last wakes, finds the sessions that have changed, and decides on
+each. Then each session gets a task of its own, so that a slow waker delays no other.
+
+Wakes through watchers are committed together, every ``LOOK_S`` seconds, so a crash may repeat one. Any other waker may
+have typed, and its wake is committed at once.
+"""
 
 from __future__ import annotations
 
@@ -19,6 +26,7 @@ from sotbus.node.wake.mail import holds, request_notice
 from sotbus.node.wake.retries import SELDOM_S, SOON_S, Retries, Retry
 from sotbus.node.wake.wakers import describe, wake_key
 from sotbus.plugin.protocols import WakeOutcome
+from sotbus.runtime.shared_thread import SharedThread
 from sotbus.runtime.threads import run_in_thread
 from sotbus.runtime.ticks import next_tick
 
@@ -34,6 +42,7 @@ if TYPE_CHECKING:
     from sotbus.node.wake.wakers import Wakers
     from sotbus.plugin.protocols import Waker
     from sotbus.resolve.directory import RegisteredSession
+    from sotbus.runtime.shared_thread import Job
 
 
 LOOK_S = 2.0
@@ -99,6 +108,14 @@ class Verdict(NamedTuple):
     environ: Mapping[str, str] = {}
 
 
+class Check(NamedTuple):
+    """A verdict on one session that is under way, and the last wake and the registry's entries on which it rests."""
+
+    last: Wake | None
+    agents: Mapping[str, Any]
+    verdict: Job[Verdict]
+
+
 class WakeLoop:
     """The loop that decides which sessions to wake, and tries the wakers in order.
 
@@ -133,6 +150,8 @@ class WakeLoop:
         self._log = log
         self._clock = clock
         self._threads = trio.CapacityLimiter(4)
+        self._saving = trio.CapacityLimiter(1)  # not shared, since the store's disk may hang
+        self._jobs = SharedThread(self._threads)
         self._due = trio.CancelScope()  # cancelled to start the next pass
         self._pause_s = 0.0
         self._look_at = -math.inf
@@ -177,9 +196,10 @@ class WakeLoop:
         }
 
     async def run(self) -> None:
-        """Run the loop until cancelled. *Errors*: StoreError."""
+        """Run the loop until cancelled. *Errors*: NoThread."""
         checked_at = trio.current_time()
         async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._jobs.serve)
             while True:
                 self._due, pause_s, self._pause_s = trio.CancelScope(), self._pause_s, 0.0
                 now, agents = trio.current_time(), None
@@ -189,13 +209,16 @@ class WakeLoop:
                 if is_full := now >= self._look_at:
                     self._look_at = next_tick(LOOK_S)
                     self._report_refusals()
-                    with suppress(SotbusError):  # the next pass tries again
-                        agents = await self._agents() if self._retries.waiting else None
+                    if self._records.has_unsaved:
+                        nursery.start_soon(self._save)
                 filed, touched, self._filed, self._touched = self._filed, self._touched, set(), set()
                 self._changed |= {key for key in touched if key in self._retries.waiting or key in self._under_way}
-                for session in await run_in_thread(partial(self._to_consider, filed, is_full, agents), self._threads):
+                if pause_s or self._changed or (is_full and self._retries.waiting):  # an idle pass needs no registry
+                    with suppress(SotbusError):  # each session then asks again, and records the error
+                        agents = await self._agents()
+                for session, check in await self._jobs.run(partial(self._to_consider, filed, is_full, agents)):
                     self._under_way.add(wake_key(session))
-                    nursery.start_soon(self._consider, session)
+                    nursery.start_soon(self._consider, session, check)
                 if pause_s:
                     await trio.sleep(pause_s)
                 self._due.deadline = self._look_at
@@ -203,15 +226,21 @@ class WakeLoop:
                     await self._changes.wait_written()
                     self._pause_s = PAUSE_S
 
-    def _to_consider(self, filed: set[str], is_full: bool, agents: Mapping[str, Any] | None) -> list[RegisteredSession]:
+    async def _save(self) -> None:
+        with suppress(SotbusError):  # the wakes are kept in memory
+            await run_in_thread(self._records.save, self._saving)
+
+    def _to_consider(
+        self, filed: set[str], is_full: bool, agents: Mapping[str, Any] | None
+    ) -> list[tuple[RegisteredSession, Check | None]]:
         """Return the live sessions that may need a wake, because they changed or got mail. This blocks on file I/O.
 
         :param filed: the paths of the mailboxes that this node has written to since the last call.
-        :param is_full: also find mail that inotify misses.
-        :param agents: the registry's entries, if the sessions that are due for a retry are wanted too.
+        :param is_full: also find mail that inotify misses, and the sessions that are due for a retry.
+        :param agents: the registry's entries. With them, each session's check is queued for this same thread.
         """
         self._changed |= self._changes.since_last(filed, is_full=is_full)
-        if agents is not None:
+        if is_full and agents is not None:
             self._changed |= self._retries.due(self._clock(), agents)
             self._changed |= self._retries.waiting.copy().keys() - self._changes.sessions.keys()
         found = []
@@ -222,16 +251,23 @@ class WakeLoop:
                 self._settled(key)
                 self._records.forget(key)  # a resumed session needs a new wake
             else:
-                found.append(session)
+                found.append((session, None if agents is None else self._check(session, agents)))
             self._changed.discard(key)
         return found
 
-    async def _consider(self, session: RegisteredSession) -> None:
+    def _check(self, session: RegisteredSession, agents: Mapping[str, Any]) -> Check:
+        """Queue the decision on a session. No I/O."""
+        last = self._records.of(wake_key(session))
+        if last is not None and any(last.totals.get(name, own) != own for name, own in _process(session).items()):
+            last = None  # the conversation was resumed
+        return Check(last, agents, self._jobs.add(partial(self._decide, session, last, agents)))
+
+    async def _consider(self, session: RegisteredSession, check: Check | None) -> None:
         """Wake one session if a wake is due. Errors are recorded as the reason for not waking it."""
         key = wake_key(session)
         try:
             try:
-                retry = await self._wake(session, key)
+                retry = await self._wake(session, key, check)
             except (SotbusError, OSError) as error:
                 self._refused(key, str(error))
                 retry = self._retry(session, None, SOON_S)
@@ -246,13 +282,12 @@ class WakeLoop:
         if key in self._changed:
             self._due.cancel()
 
-    async def _wake(self, session: RegisteredSession, key: str) -> Retry | None:
+    async def _wake(self, session: RegisteredSession, key: str, check: Check | None = None) -> Retry | None:
         """Wake a session if a wake is due. Return when to consider it again, or None if only new mail matters."""
-        last, process = self._records.of(key), dict(zip((PID, START), (session.process or (0, 0))[:2], strict=True))
-        if last is not None and any(last.totals.get(name, value) != value for name, value in process.items()):
-            last = None  # the conversation was resumed
-        agents = await self._agents()
-        waiting, hold, environ = await run_in_thread(partial(self._decide, session, last, agents), self._threads)
+        if check is None:
+            check = self._check(session, await self._agents())
+            self._jobs.start()
+        last, agents, (waiting, hold, environ) = check.last, check.agents, await check.verdict.result()
         if waiting is None:
             self._settled(key)
             self._records.forget(key)
@@ -264,7 +299,7 @@ class WakeLoop:
         if hold is not None:
             self._refused(key, hold.why)
             return self._retry(session, waiting, SOON_S if hold.is_polled else SELDOM_S, hold.until, hold.file)
-        totals = {**waiting.totals, **process}
+        totals = {**waiting.totals, **_process(session)}
         is_again = last is not None and not waiting.is_new
         owed_to = last.by if last is not None and is_again and self._clock() - last.at < AGAIN_S else ""
         is_repeat = last is not None and is_again and (last.is_repeat or not owed_to)
@@ -286,9 +321,7 @@ class WakeLoop:
                 )
                 return await self._wake(session, key)
             if outcome is WakeOutcome.WOKEN:
-                await run_in_thread(
-                    partial(self._woken, session, Wake(totals, self._clock(), is_repeat)), self._threads
-                )
+                await self._woken(session, Wake(totals, self._clock(), is_repeat), waker)
                 self._settled(key)
                 self.woken[name] += 1
                 self._log.info("woken", address=str(session.instance), plugin=name, count=waiting.count)
@@ -310,7 +343,17 @@ class WakeLoop:
         files = self._mail.record_path(session), file, *(waiting.cursors if waiting else ())
         return Retry(self._clock(), poll_s, until, [path for path in files if path], session.handle)
 
-    def _woken(self, session: RegisteredSession, wake: Wake) -> None:
+    async def _woken(self, session: RegisteredSession, wake: Wake, waker: Waker) -> None:
+        """Record a wake, and charge it to the session's budget. A watcher's wake is charged by the next pass."""
+        if waker is not self.watchers:
+            await run_in_thread(partial(self._store_now, session, wake), self._threads)
+            return
+        self._records.put_unsaved(wake_key(session), wake)
+        charge = self._jobs.add(partial(self._charge, session))
+        self._due.cancel()
+        await charge.result()
+
+    def _store_now(self, session: RegisteredSession, wake: Wake) -> None:
         """Store a wake, and charge it to the session's budget even if it cannot be stored. This blocks on the disk."""
         try:
             self._charge(session)
@@ -385,3 +428,8 @@ class WakeLoop:
         for key in [key for key in self._unreported if self._refusals[key][0] <= before]:
             self._unreported.remove(key)
             self._log.info("not woken", address=key.partition(" ")[0], reason=self._refusals[key][1])
+
+
+def _process(session: RegisteredSession) -> dict[str, int]:
+    """Return the entries of :attr:`Wake.totals` that identify a session's process."""
+    return dict(zip((PID, START), (session.process or (0, 0))[:2], strict=True))

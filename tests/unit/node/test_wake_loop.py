@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import threading
+import time
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, TypeVar, cast
@@ -26,6 +29,7 @@ from sotbus.node.wake.status import Statuses
 from sotbus.node.wake.wakers import Wakers, wake_key
 from sotbus.plugin.protocols import HarnessSession, WakeOutcome
 from sotbus.resolve.directory import RegisteredSession
+from sotbus.runtime import shared_thread
 from sotbus.wire import message
 
 T = TypeVar("T")
@@ -99,19 +103,17 @@ class Session:
         return {"a": self.entry}
 
     @asynccontextmanager
-    async def watched(self) -> AsyncIterator[WakeLoop]:
+    async def watched(self, clock=trio.current_time) -> AsyncIterator[WakeLoop]:
         """A node's life. Trio's clock is the wall clock too."""
-        store = Store(str(self._state / "node.db"))
+        store = self.store = Store(str(self._state / "node.db"))
         records = WakeHistory(store)
         records.load()
         self._seen = 0
         own = cast("Any", self)
         harness = SimpleNamespace(name="claude", sessions_of=lambda *_: self.shown, has_watcher=True, needs_waker=False)
-        wakers = Wakers(list(self._wakers.items()), self.processes, uses_hook=False)
-        statuses = Statuses(own, own, records, wakers, [harness], {}, 0, lambda _: False, trio.current_time)
-        loop = WakeLoop(
-            own, own, own, records, wakers, self.agents, statuses, self.charged.append, own, clock=trio.current_time
-        )
+        wakers = Wakers(list(self._wakers.items()), self.processes, uses_hook=not self._wakers)
+        statuses = Statuses(own, own, records, wakers, [harness], {}, 0, lambda _: False, clock)
+        loop = WakeLoop(own, own, own, records, wakers, self.agents, statuses, self.charged.append, own, clock=clock)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(loop.run)
             yield loop
@@ -132,6 +134,7 @@ async def at_once(work: Callable[[], T], _: trio.CapacityLimiter) -> T:
 @pytest.fixture
 def state(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setattr(wake_loop, "run_in_thread", at_once)
+    monkeypatch.setattr(shared_thread, "run_in_thread", at_once)
     (tmp_path / "state").mkdir(mode=0o700)
     return tmp_path / "state"
 
@@ -381,3 +384,77 @@ async def test_an_unreachable_session_is_tried_seldom_but_at_once_when_its_watch
         loop.changed(session.known)
         await trio.sleep(0.01)
         assert loop.woken == {"hook": 1}
+
+
+def with_twins(session, count):
+    """Give a session's mail to further sessions, and return them all."""
+    twins = [
+        replace(session.known, harness=f"twin-{pid}", process=ProcessId(pid, 1, "", "")) for pid in range(2, 2 + count)
+    ]
+    session.sessions |= {wake_key(twin): twin for twin in twins}
+    return [session.known, *twins]
+
+
+def stored_wakes(session):
+    return len(session.store.read("SELECT session FROM wakes"))
+
+
+async def test_wakes_through_watchers_share_their_thread_hops_and_one_commit(state, autojump_clock, monkeypatch):
+    hops = []
+
+    async def counted(work, threads):
+        hops.append(work)
+        return await at_once(work, threads)
+
+    monkeypatch.setattr(wake_loop, "run_in_thread", counted)
+    monkeypatch.setattr(shared_thread, "run_in_thread", counted)
+    monkeypatch.setattr(wake_loop, "next_tick", lambda every_s: trio.current_time() + every_s)
+    session = Session(state, {})
+    everyone = with_twins(session, 9)
+    async with session.watched() as loop, trio.open_nursery() as watchers:
+        for each in everyone:
+            watchers.start_soon(loop.watchers.wait, each, lambda: True)
+        await trio.testing.wait_all_tasks_blocked()
+        hops.clear()
+        session.total = 1
+        loop.filed(None, filed_for("a"))
+        await trio.sleep(wake_loop.LOOK_S / 2)
+        assert (loop.woken, len(session.charged), len(hops)) == ({"hook": 10}, 10, 2)
+        await trio.sleep(wake_loop.LOOK_S)
+        assert (stored_wakes(session), session.store.statistics().commits) == (10, 1)
+
+
+async def test_a_wake_by_any_other_waker_is_stored_at_once(state, autojump_clock):
+    session = Session(state, {"types": Waker()})
+    session.total = 1
+    async with session.watched() as loop:
+        await trio.testing.wait_all_tasks_blocked()
+        assert (loop.woken, stored_wakes(session)) == ({"types": 1}, 1)
+
+
+async def test_neither_a_hung_mount_nor_a_slow_waker_holds_up_other_sessions(tmp_path):
+    mount, others = threading.Event(), trio.Semaphore(0)
+
+    class SlowForOne(Waker):
+        async def wake(self, recipient, unread):
+            if recipient["pid"] == "2":
+                await trio.sleep_forever()
+            others.release()
+            return WakeOutcome.WOKEN
+
+    class HangsForOne(Session):
+        def record(self, session):
+            if session is self.known:
+                mount.wait()
+
+    (tmp_path / "state").mkdir(mode=0o700)
+    session = HangsForOne(tmp_path / "state", {"waker": SlowForOne()})
+    session.total, everyone = 1, with_twins(session, 9)
+    try:
+        async with session.watched(time.time):
+            for _ in everyone[2:]:
+                await others.acquire()
+            mount.set()
+            await others.acquire()
+    finally:
+        mount.set()
