@@ -144,6 +144,7 @@ class Config:
         0,
         "wakes in a row, without the person, after which a session is paused; 0 for no limit",
     )
+    wake_retry = setting("wake.retry", key.flag, False, "wake an agent again after a usage limit or an outage")
     human_inbox = setting(
         "human.inbox", key.inbox_address, None, "name of the person's inbox, or its address on another node"
     )

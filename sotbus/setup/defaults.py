@@ -1,4 +1,4 @@
-"""The settings that setup turns on for agents that work unattended: text in wakes, the wake budget and the inbox.
+"""The settings that setup turns on for agents that work unattended: text in wakes, the wake budget, retries and the inbox.
 
 They change results that a program may rely on, so each is off in a config that does not name it.
 """
@@ -20,7 +20,7 @@ from sotbus.label import HUMAN
 from sotbus.setup.control import NodeControl
 from sotbus.setup.record import SetupRecord
 
-WAKE = {"wake.text": True, "wake.budget": 30}
+WAKE = {"wake.text": True, "wake.budget": 30, "wake.retry": True}
 INBOX = "human.inbox"
 
 
@@ -39,6 +39,7 @@ def describe(settings: Mapping[str, object]) -> list[str]:
     purposes = {
         "wake.text": "a wake shows short mail from your sessions at once",
         "wake.budget": "pause an agent after this many wakes in a row without you",
+        "wake.retry": "wake an agent again after a usage limit or an outage; this spends your quota",
         INBOX: "your own address" + ("" if settings.get(INBOX) == HUMAN else f"; {HUMAN} is taken"),
     }
     return [f"{key} = {json.dumps(value)}  # {purposes[key]}" for key, value in settings.items()]

@@ -768,6 +768,7 @@ def test_show_marks_the_other_values_as_default_or_machine(world: World) -> None
         "wake.text": False,
         "notify.text": False,
         "wake.budget": 0,
+        "wake.retry": False,
         "node.remember_days": 90,
         "node.autostart": False,
         "message.max_bytes": 262144,

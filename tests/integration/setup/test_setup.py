@@ -65,6 +65,8 @@ def test_setup_is_idempotent_and_remove_restores_the_settings_and_keeps_mail(hom
     shown = home.run("setup", "--yes")
     assert "trust the sotbus hooks" in shown
     assert all(line in shown for line in ("wake.text = true", "wake.budget = 30", 'human.inbox = "human"'))
+    assert "spends your quota" in shown.partition("wake.retry = true")[2].splitlines()[0]
+    assert tomli.loads(home.supplement.read_text())["wake"]["retry"] is True
     assert "No new messages for human@" in home.run("human")
     after, nodes = texts(), home.nodes()
     assert "Bash(sotbus send:*)" in after[0]
@@ -100,6 +102,8 @@ def test_setup_keeps_the_users_wake_settings_and_avoids_a_taken_inbox_name(home)
     assert ("human is taken" in plan, "wake.text" in plan) == (True, False)
     assert "wake.budget" not in home.run("setup", "--yes")
     assert settings() == (False, 30, "person")
+    home.supplement.write_text(home.supplement.read_text().replace("retry = true\n", ""))  # as an earlier setup left it
+    assert "wake.retry = true" in home.run("setup", "--yes")
     home.run("send", "person", "kept")
     home.supplement.write_text(home.supplement.read_text().replace("budget = 30", "budget = 5"))
     home.run("setup", "--remove", "--yes")
