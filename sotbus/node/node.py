@@ -228,6 +228,7 @@ class Node:
                     self.addresses.reconcile,
                     self.addresses.take_up_messages,
                     self.addresses.wakes.run,
+                    self.addresses.retry_failed_turns,
                     self.addresses.send_notices,
                     self.addresses.courier.run,
                     self.addresses.expectations.run,

@@ -45,6 +45,9 @@ PENDING, UNREAD, READ, SENT, UNDELIVERED = "pending", "unread", "read", "sent", 
 GONE = "gone"
 """The state of an undelivered notice whose session takes no mail while it is closed, but may yet be reopened."""
 
+TURN_FAILED = "turn_failed"
+"""The kind of notice that asks an agent to go on. It means nothing to another conversation, or to the person."""
+
 FINAL_CODES = frozenset({BadRequest.code, BadHandle.code, TooLarge.code, Conflict.code, "op_denied"})
 """The error codes after which a notice is not tried again."""
 
@@ -132,6 +135,13 @@ class Notices:
     def discard(self, database: sqlite3.Connection, number: int) -> None:
         """Delete a notice as part of the caller's transaction. If it has not been filed yet, it never will be."""
         database.execute("DELETE FROM notices WHERE id = ?", (number,))
+
+    def withdraw(self, number: int) -> None:
+        """Delete a notice for a session of this node, if it exists, so that the session does not get it any more."""
+        for notice in self.find([number]).values():
+            if notice.state != READ:
+                self._withdraw(notice.message_id)
+            self._store.change(partial(self.discard, number=number))
 
     def look_now(self) -> None:
         """Start sending the notices that were added. Call this in the trio thread."""
@@ -238,8 +248,8 @@ class Notices:
                     self._redirect(self._check_read(notice), current)
 
     def _redirect(self, notice: Notice, target: str) -> None:
-        """Send a notice again, to the conversation ``target``, unless it has been read."""
-        if notice.state == READ:
+        """Send a notice again, to the conversation ``target``, unless it has been read or is not for that one."""
+        if notice.state == READ or json.loads(notice.fields)["kind"] == TURN_FAILED:
             return
         message_id = new_ulid(time.time(), self._node)
         self._update(notice, target=target, message_id=message_id, state=PENDING, why="", replaces=notice.message_id)

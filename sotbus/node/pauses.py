@@ -49,12 +49,20 @@ class Pauses:
         self._reported: dict[str, float] = dict(store.read("SELECT instance, at FROM pauses"))
         self._checked_at: object = None
 
-    def charge(self, session: RegisteredSession) -> None:
-        """Spend one unit of a session's budget for a wake. Best effort."""
+    def charge(self, session: RegisteredSession, credit: int = 0) -> None:
+        """Spend one unit of a session's budget for a wake. Best effort.
+
+        :param credit: the units by which the session may exceed its budget.
+        """
         record = self._reconciler.cached(session)
         if self._size and record is not None and session.harness:
             with suppress(OSError):
-                self._reconciler.edit(session, lambda record: budget.spend(record, self._size, time.time()))
+                self._reconciler.edit(session, lambda record: budget.spend(record, self._size + credit, time.time()))
+
+    def refund(self, session: RegisteredSession, woken_at: float) -> None:
+        """Give back the unit of a session's wake at this time. Best effort."""
+        with suppress(OSError):
+            self._reconciler.edit(session, partial(budget.refund, woken_at=woken_at))
 
     def change(self, action: str, instance: str) -> list[RegisteredSession]:
         """Pause or resume the running session with this ID, or every running agent if the ID is ``""``.

@@ -22,6 +22,7 @@ from sotbus.node.expect.asks import OpenAsks, Waits
 from sotbus.node.expect.expectations import Expectations
 from sotbus.node.expect.recipient import RecipientStates
 from sotbus.node.expect.table import ExpectationTable
+from sotbus.node.failed_turns import FailedTurns
 from sotbus.node.filing.batch import WriteTarget
 from sotbus.node.filing.settling import settle_open
 from sotbus.node.filing.unread_limit import UnreadLimit
@@ -71,6 +72,7 @@ from sotbus.node.sessions.subagents import Children
 from sotbus.node.sessions.successors import Successors
 from sotbus.node.store.database import LOST
 from sotbus.node.store.store import KEPT_S
+from sotbus.node.wake.attempts import Attempts
 from sotbus.node.wake.history import WakeHistory
 from sotbus.node.wake.loop import LOOK_S, WakeLoop
 from sotbus.node.wake.mail import Changes, SessionMail
@@ -140,6 +142,7 @@ class AddressParts:
         self._receipts_s = config.receipts_days * DAY_S
         self._mutes = MuteLists(store, time.time)
         self._wakes = WakeHistory(store)
+        self._attempts = Attempts(config.wake_retry)
         rates, anonymous = (Rates(most, time.monotonic) for most in (config.sender_per_min, config.anonymous_per_min))
         self._admission = Admission(self._mutes, rates, anonymous)
 
@@ -154,6 +157,7 @@ class AddressParts:
         self.children.load()
         self._mutes.load()
         self._wakes.load()
+        self._attempts.load(self._store)
         state = os.path.dirname(self._setup.store)
         self._targets = open_mailboxes(state, self._store, client.settings, self._limit)
         self._hand_over = HandOver(client, self._targets, self.children)
@@ -238,6 +242,7 @@ class AddressParts:
             self._setup.environ,
             config.wake_budget,
             lambda instance: bool(waits.asked_by(instance)),
+            attempts=self._attempts,
         )
         self.wakes = self._wake_loop(router, mail, wakers, log)
         self.notifications = self._notifications(plugin_wakers, log)
@@ -349,8 +354,22 @@ class AddressParts:
         async def agents() -> Mapping[str, Any]:
             return (await router.snapshot(trio.current_time() + LOOK_AT_FOLDER_S)).agents
 
-        changes, charge = Changes(self.instances, mail), self.pauses.charge
+        self._failed_turns = FailedTurns(
+            self._attempts,
+            self._store,
+            self.instances,
+            self.statuses,
+            self._notices,
+            self.pauses,
+            mail.last_record,
+            agents,
+        )
+        changes, charge = Changes(self.instances, mail), self._failed_turns.charge
         return WakeLoop(self.instances, mail, changes, self._wakes, wakers, agents, self.statuses, charge, log)
+
+    async def retry_failed_turns(self) -> None:
+        """Wake agents again after a limit or an outage, until cancelled. Call :meth:`open` first."""
+        await self._failed_turns.run(self.wakes.changed)
 
     async def reconcile(self) -> None:
         """Periodically update the node's session tables from the sessions' record files, until cancelled.

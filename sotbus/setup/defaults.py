@@ -1,4 +1,4 @@
-"""The settings that setup turns on for agents that work unattended: text in wakes, the wake budget, retries and the inbox.
+"""The settings that setup turns on for unattended agents: text in wakes, the wake budget, retries and the inbox.
 
 They change results that a program may rely on, so each is off in a config that does not name it.
 """

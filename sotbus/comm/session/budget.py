@@ -50,6 +50,14 @@ def spend(record: Record, size: int, now_s: float) -> None:
         record.paused, record.paused_at = SPENT, now_s
 
 
+def refund(record: Record, woken_at: float) -> None:
+    """Give back the unit of the wake at this time, which the model never answered, and end a pause that it caused."""
+    if record.spent_at >= woken_at:  # otherwise that wake was not charged
+        record.spent = max(0.0, record.spent - 1)
+        if record.paused == SPENT:
+            record.paused, record.paused_at = "", 0.0
+
+
 def pause(record: Record, now_s: float) -> None:
     """Pause a session at the person's request."""
     if record.paused != MANUAL:

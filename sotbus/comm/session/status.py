@@ -45,6 +45,9 @@ READ_S = 60.0
 SILENT_S = 3600.0
 """Seconds without a hook event after which a turn counts as stuck. A long tool call looks the same."""
 
+CONTINUE_S = 120.0
+"""Seconds after the reset of a limit in which an agent program continues by itself. Claude Code takes up to 104."""
+
 HOLDS = {WORKING: "working", BLOCKED: "waiting for user input"}
 BUSY = "agent reports busy"
 
@@ -193,8 +196,10 @@ class Facts:
         self.own_file = ""
         """The agent program's file that changes when ``is_busy`` does."""
         self.failure: Failure | None = None
+        self.retries = False
+        """The config's ``wake.retry``."""
         self.retry_at = 0.0
-        """When the node tries the failed turn again."""
+        """When the node tries the failed turn again. It is in the past while that attempt runs."""
         self.waker = ""
         """The name of a waker that reaches it now."""
         self.unwakeable = ""
@@ -233,6 +238,10 @@ class Status:
         self.resets_at = 0.0
         self.retry_at = 0.0
         """When a failed turn is tried again, by the node or by the agent program; 0 if it is not."""
+        self.defer_until = 0.0
+        """The time until which only the person's mail wakes it, because a turn would probably fail again."""
+        self.again_at = 0.0
+        """When the mail for which it was woken wakes it again; 0 if the wake loop's own rule applies."""
         self.pause = ""
         """The reason for a pause, even if another obstacle outranks it."""
         self.is_confirmed = True
@@ -279,7 +288,7 @@ class Status:
 
     def remedy(self, name: str) -> str:
         """Return what the person can do about the obstacle, or ``""`` if there is none."""
-        if self.retry_at:
+        if self.retry_at and not self.hint:
             return f"wait, or run 'sotbus pause {name}' to stop the attempts"
         return self.hint or (OBSTACLES[self.obstacle].remedy.replace("{name}", name) if self.obstacle else "")
 
@@ -315,8 +324,20 @@ def judge(facts: Facts, now: float) -> Status:
     elif status.obstacle == UNREAD:
         status.detail = facts.refusal or (f"it was woken at {time_of_day(facts.woken_at)}" if facts.woken_at else "")
     elif status.obstacle in FAILURES and facts.failure is not None:
-        status.resets_at, status.retry_at = facts.failure.resets_at, facts.retry_at
+        _add_next_attempt(status, facts.failure, facts)
+    if facts.failure is not None and facts.retries:
+        status.defer_until = max(status.retry_at, facts.failure.resets_at)
+        status.again_at = facts.retry_at or NEVER
     return status
+
+
+def _add_next_attempt(status: Status, failure: Failure, facts: Facts) -> None:
+    status.resets_at = failure.resets_at
+    if failure.continues:
+        status.retry_at = max(failure.resets_at, failure.at) + CONTINUE_S
+        status.hint = "wait, since it continues by itself; press Esc in its terminal to stop that"
+    elif not status.unwakeable:
+        status.retry_at = facts.retry_at
 
 
 def _doing(facts: Facts) -> str:

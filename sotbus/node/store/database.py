@@ -174,6 +174,9 @@ MIGRATIONS: tuple[tuple[str, ...], ...] = (
         " WITHOUT ROWID",
         # Whether the asker got an early notice, and the deadline has yet to be checked.
         "ALTER TABLE expectations ADD COLUMN warned INTEGER NOT NULL DEFAULT 0",
+        "CREATE TABLE failed_turns ("
+        " session TEXT PRIMARY KEY, since REAL NOT NULL, failed_at REAL NOT NULL, attempts INTEGER NOT NULL,"
+        " attempted_at REAL NOT NULL, notice INTEGER NOT NULL) WITHOUT ROWID",
     ),
 )
 """The SQL statements that upgrade the schema, one tuple per version. Append only; never edit a released one."""

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import trio
 
+from sotbus.comm.session.budget import MANUAL
 from sotbus.comm.session.status import PAUSED, judge
 from sotbus.errors import PluginError, SotbusError
 from sotbus.node.wake.history import NO_WAKER, PID, START, Wake
@@ -78,6 +79,7 @@ The first exceeds the pause of a sender that has reached its rate limit.
 REFUSED_S = 60.0
 """Seconds for which the wakes of a session must keep failing before the reason is logged."""
 
+DEFERRED = "its last turn failed, and the next attempt is not due"
 BACKLOG = "mail that was held is still arriving"
 
 
@@ -101,11 +103,13 @@ class Verdict(NamedTuple):
     :param waiting: its unread mail, or None if none warrants a wake.
     :param hold: the reason for not waking it now, or None.
     :param environ: its environment, for the wakers. It is read only if a wake is due.
+    :param is_attempt: whether the wake follows a failed turn. It is then not repeated after ``AGAIN_S``.
     """
 
     waiting: Waiting | None
     hold: Delay | None = None
     environ: Mapping[str, str] = {}
+    is_attempt: bool = False
 
 
 class Check(NamedTuple):
@@ -287,7 +291,7 @@ class WakeLoop:
         if check is None:
             check = self._check(session, await self._agents())
             self._jobs.start()
-        last, agents, (waiting, hold, environ) = check.last, check.agents, await check.verdict.result()
+        last, agents, (waiting, hold, environ, is_attempt) = check.last, check.agents, await check.verdict.result()
         if waiting is None:
             self._settled(key)
             self._records.forget(key)
@@ -302,7 +306,7 @@ class WakeLoop:
         totals = {**waiting.totals, **_process(session)}
         is_again = last is not None and not waiting.is_new
         owed_to = last.by if last is not None and is_again and self._clock() - last.at < AGAIN_S else ""
-        is_repeat = last is not None and is_again and (last.is_repeat or not owed_to)
+        is_repeat = is_attempt or (last is not None and is_again and (last.is_repeat or not owed_to))
         why, outcome = NO_WAKER, WakeOutcome.REFUSED
         wakers = (pair for pair in self._wakers.allowed(session) if owed_to in ("", pair[0]))  # who began must finish
         for tried, (name, waker) in enumerate(wakers):
@@ -379,24 +383,28 @@ class WakeLoop:
         pause = status.pause
         if (waiting := self._mail.waiting(session, woken, agents, pause) if pause else unread) is None:
             return Verdict(unread, Delay(PAUSED))
-        if last is not None and not self._is_due(last, waiting):
-            return Verdict(waiting, Delay("", math.inf if last.is_repeat else last.at + AGAIN_S))
+        if self._clock() < status.defer_until and not (waiting := self._mail.waiting(session, woken, agents, MANUAL)):
+            return Verdict(unread, Delay(DEFERRED, status.defer_until))
+        if last is not None and self._clock() < (due_at := self._due_at(last, waiting, status.again_at)):
+            return Verdict(waiting, Delay("", due_at))
         for began, until in filter(None, map(self._backlogs.get, self._mail.paths(session) if self._backlogs else ())):
             if began <= self._clock() < until:
                 return Verdict(waiting, Delay(BACKLOG, until))
         if not status.hold:
-            return Verdict(waiting, environ=self._wakers.environ(session))
+            return Verdict(waiting, environ=self._wakers.environ(session), is_attempt=bool(status.again_at))
         if facts.record is not None:
             request_notice(facts.record, waiting)
         return Verdict(
             waiting, Delay(status.hold, status.recheck_at or math.inf, facts.own_file, not status.recheck_at)
         )
 
-    def _is_due(self, last: Wake, waiting: Waiting) -> bool:
-        if waiting.is_new:
-            return True
-        is_old = self._clock() - last.at >= AGAIN_S
-        return not last.is_repeat if is_old else bool(last.by)
+    def _due_at(self, last: Wake, waiting: Waiting, again_at: float) -> float:
+        """Return when a session that has been woken is due for another wake; see ``Status.again_at``."""
+        if waiting.is_new or (last.by and self._clock() - last.at < AGAIN_S):
+            return -math.inf
+        if again_at:
+            return again_at if again_at > last.at else math.inf
+        return math.inf if last.is_repeat else last.at + AGAIN_S
 
     async def _ask(
         self, waker: Waker, session: RegisteredSession, environ: Mapping[str, str], unread: int, *, is_owed: bool

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
 
     from sotbus.node.sessions.instances import Instances
+    from sotbus.node.wake.attempts import Attempts
     from sotbus.node.wake.history import WakeHistory
     from sotbus.node.wake.mail import SessionMail
     from sotbus.node.wake.wakers import Wakers
@@ -67,6 +68,7 @@ class Statuses:
         budget: int,
         is_asking: Callable[[str], bool],
         clock: Callable[[], float] = time.time,
+        attempts: Attempts | None = None,
     ) -> None:
         self._instances = instances
         self._processes = instances.processes
@@ -77,6 +79,7 @@ class Statuses:
         self._environ = environ
         self._budget = budget
         self._is_asking = is_asking
+        self._attempts = attempts
         self._clock = clock
         self._began_at = clock()
         self._answers: dict[str, _Answer] = {}
@@ -117,6 +120,9 @@ class Statuses:
         if session.harness:
             self._add_waker(facts, session)
         self._add_mail(facts, session, agents, checks_mail)
+        if facts.failure is not None and self._attempts is not None:
+            facts.retries = self._attempts.is_on
+            facts.retry_at = self._attempts.retry_at(wake_key(session), facts, self._clock())
         return facts
 
     async def ask_wakers(self, sessions: Iterable[RegisteredSession], *, max_age_s: float = ANSWER_S) -> None:
