@@ -25,6 +25,7 @@ from sotbus.doctor.checks import plugin_faults as plugin_checks
 from sotbus.doctor.checks import pool as pool_checks
 from sotbus.doctor.checks import registry as registry_checks
 from sotbus.doctor.checks import self_files as self_checks
+from sotbus.doctor.checks import stalls as stall_checks
 from sotbus.doctor.checks.access import unreadable
 from sotbus.doctor.place import Place
 from sotbus.errors import SotbusError
@@ -93,6 +94,7 @@ def all_checks() -> Sequence[tuple[str, Callable[[Place], Check]]]:
         ("state-folder", agent_checks.state_folder),
         ("agents", agent_checks.agents),
         ("jobs", job_checks.jobs),
+        ("stalls", stall_checks.stalls),
         ("human-inbox", inbox_checks.person_inbox),
         ("notifications", notification_checks.notifications),
         ("plugin-faults", plugin_checks.plugin_faults),  # last, since the other checks call plugins

@@ -193,7 +193,8 @@ class Node:
             )
             folder = FolderWriter(self._folder, self._workers(limiter))
             on_state = await mount_limiter(os.path.dirname(setup.store))
-            handlers = self.addresses.open(router, folder, lambda: self._workers(on_state), self.log)
+            workers = partial(self._workers, on_state)
+            handlers = self.addresses.open(router, folder, workers, self.heartbeat.trouble, self.log)
             for writer in self.addresses.writers.values():
                 await background.start(writer.run)
             standstill = Standstill(noticed=self._stood_still)
@@ -232,9 +233,8 @@ class Node:
                     self.addresses.send_notices,
                     self.addresses.courier.run,
                     self.addresses.expectations.run,
-                    self.addresses.notice_copies.run,
+                    self.addresses.stalls.run,
                     self.addresses.notifications.run,
-                    self.addresses.watch_dialogs,
                     self.addresses.local_jobs.run,
                     self.addresses.scheduled_jobs.run,
                     self._logins.run,
@@ -289,6 +289,7 @@ class Node:
             "watchers": len(self.addresses.wakes.watchers),
             "woken": dict(self.addresses.wakes.woken),
             "not_woken": self.addresses.wakes.not_woken(),
+            "stalls": self.addresses.stalls.open_stalls(),
             "rows": sorted(self.heartbeat.held),
             "filings": dict(self.addresses.counters.outcomes),
             "filings_per_s": round(self.addresses.counters.rate.per_s(), 3),

@@ -1,4 +1,4 @@
-"""The node's side of pauses: charging wakes, pausing at the person's request, and telling the person of a pause.
+"""The node's side of pauses: charging wakes, and pausing at the person's request.
 
 The rules are in :mod:`sotbus.comm.session.budget`. The state is in each session's record file.
 """
@@ -15,39 +15,24 @@ from sotbus.errors import BadRequest, FolderError
 from sotbus.resolve.errors import Unavailable
 
 if TYPE_CHECKING:
-    import sqlite3
     from collections.abc import Callable
 
     from sotbus.comm.session.record import Record
-    from sotbus.node.notices import Notices
     from sotbus.node.sessions.instances import Instances
     from sotbus.node.sessions.reconciler import Reconciler
-    from sotbus.node.store.store import Store
     from sotbus.resolve.directory import RegisteredSession
 
 
 class Pauses:
     """The pauses of this node's sessions. Its methods block on the disk.
 
-    ``on_paused`` lists the functions to call, in the trio thread, with each name that :meth:`report` returns. They
-    notify the person, so the notice then has the field ``notified``, and causes no second notification.
-
     :param size: the config's ``wake.budget``.
-    :param inbox: the address of the person's inbox, or ``""``.
     """
 
-    def __init__(
-        self, store: Store, instances: Instances, reconciler: Reconciler, notices: Notices, size: int, inbox: str
-    ) -> None:
-        self.on_paused: list[Callable[[str], None]] = []
-        self._store = store
+    def __init__(self, instances: Instances, reconciler: Reconciler, size: int) -> None:
         self._instances = instances
         self._reconciler = reconciler
-        self._notices = notices
         self._size = size
-        self._inbox = inbox
-        self._reported: dict[str, float] = dict(store.read("SELECT instance, at FROM pauses"))
-        self._checked_at: object = None
 
     def charge(self, session: RegisteredSession, credit: int = 0) -> None:
         """Spend one unit of a session's budget for a wake. Best effort.
@@ -92,42 +77,6 @@ class Pauses:
         if instance and not changed:
             raise Unavailable(f"cannot {action} {instance}: it has no record", hint="run 'sotbus join' in it")
         return changed
-
-    def report(self) -> list[str]:
-        """Store a notice for each session whose budget has newly run out, and return the names of those sessions.
-
-        *Errors*: StoreError; the next call tries again.
-        """
-        if (version := self._reconciler.version) == self._checked_at:
-            return []
-        paused = {
-            str(session.instance): (session, record.paused_at)
-            for session in self._instances.running()
-            if (record := self._reconciler.cached(session)) and budget.pause_reason(record, self._size) == budget.SPENT
-        }
-        times = {instance: at for instance, (_, at) in paused.items()}
-        new = [session for instance, (session, at) in paused.items() if self._reported.get(instance) != at]
-
-        def save(database: sqlite3.Connection) -> None:
-            database.execute("DELETE FROM pauses")
-            database.executemany("INSERT INTO pauses (instance, at) VALUES (?, ?)", times.items())
-            for session in new if self._inbox else ():
-                self._notices.add(database, self._inbox, *self._notice(session))
-
-        if times != self._reported:
-            self._store.change(save)
-        self._reported, self._checked_at = times, version
-        return [name_of(session) for session in new]
-
-    def _notice(self, session: RegisteredSession) -> tuple[str, dict[str, object]]:
-        name = name_of(session)
-        text = (
-            f"{name} is paused: mail woke it so often that its budget of {self._size} wakes ran out. It may be in a "
-            f"loop with another agent. Its mail is still filed. To let it go on, "
-            f"{budget.how_to_resume(session.handle or str(session.instance))} on its box."
-        )
-        fields = {"kind": "paused", "session": str(session.instance), "name": name, "reason": budget.SPENT}
-        return text, {**fields, "notified": bool(self.on_paused)}
 
 
 def name_of(session: RegisteredSession) -> str:

@@ -49,9 +49,7 @@ from sotbus.node.messages.index import MessageIndex, Writes
 from sotbus.node.messages.messages import MessageQueries
 from sotbus.node.messages.mutes import MuteLists
 from sotbus.node.messages.receipts import Receipts
-from sotbus.node.notice_copies import NoticeCopies
 from sotbus.node.notices import Notices
-from sotbus.node.notify.dialogs import DialogWatch
 from sotbus.node.notify.notifications import Notifications
 from sotbus.node.pauses import Pauses
 from sotbus.node.pruning.job_logs import JobLogs
@@ -70,6 +68,13 @@ from sotbus.node.sessions.reconciler import Reconciler
 from sotbus.node.sessions.services import ServiceTable
 from sotbus.node.sessions.subagents import Children
 from sotbus.node.sessions.successors import Successors
+from sotbus.node.stalls.copies import NoticeCopies
+from sotbus.node.stalls.disk import DiskStalls
+from sotbus.node.stalls.links import LinkStalls
+from sotbus.node.stalls.schedulers import SchedulerStalls
+from sotbus.node.stalls.sessions import SessionStalls
+from sotbus.node.stalls.table import StallTable
+from sotbus.node.stalls.watch import StallWatch
 from sotbus.node.store.database import LOST
 from sotbus.node.store.store import KEPT_S
 from sotbus.node.wake.attempts import Attempts
@@ -191,8 +196,8 @@ class AddressParts:
         self.person.open(self.services)
         if self._setup.config.human_inbox and self.person.trouble:
             log.warning("no inbox for the person", error=str(self.person.trouble))
-        budget, inbox = self._setup.config.wake_budget, self.person.address
-        self.pauses = Pauses(self._store, self.instances, self._reconciler, self._notices, budget, inbox)
+        self.pauses = Pauses(self.instances, self._reconciler, self._setup.config.wake_budget)
+        self._stalls = StallTable(self._store, self._notices, self.person.address)
 
     def _load_jobs(self, folder: JobFolder, log: EventLog) -> None:
         """Load the tracked jobs, and build the parts that watch them. *Errors*: StoreError, FolderError."""
@@ -218,13 +223,19 @@ class AddressParts:
         node_presence.announce(client)
 
     def open(
-        self, router: Router, folder: FolderWriter, make_workers: Callable[[], Workers], log: EventLog
+        self,
+        router: Router,
+        folder: FolderWriter,
+        make_workers: Callable[[], Workers],
+        folder_trouble: Callable[[], str],
+        log: EventLog,
     ) -> Handlers:
         """Build the objects that send messages, and return the handlers of requests.
 
         This also creates the mailbox writers in ``self.writers``, which the caller must run.
 
         :param folder: the writer of the handles' mailboxes, which are in the comm folder (``~/.sot-comm``).
+        :param folder_trouble: returns why the node cannot use that folder, or ``""``.
         """
         receipts = self._receipts
         self.writers = {kind: FolderWriter(target, make_workers()) for kind, target in self._targets.items()}
@@ -235,6 +246,7 @@ class AddressParts:
         config, waits, wakers = self._setup.config, Waits(), self._wakers(plugin_wakers, log)
         self.statuses = statuses = Statuses(
             self.instances,
+            self.endings,
             mail,
             self._wakes,
             wakers,
@@ -246,14 +258,6 @@ class AddressParts:
         )
         self.wakes = self._wake_loop(router, mail, wakers, log)
         self.notifications = self._notifications(plugin_wakers, log)
-        if self.notifications.is_on:
-            self.pauses.on_paused.append(self.notifications.paused)
-        self.notice_copies = NoticeCopies(
-            self._store,
-            self._notices,
-            router,
-            lambda session: bool(pause_reason(mail.last_record(session), config.wake_budget)),
-        )
         sessions = LocalSessions(self.recipients, mail, statuses, self.jobs, self.successors)
         overview = OverviewService(router, sessions, receipts)
         self._repeats = Repeats(self._store, folder, receipts.is_taken)
@@ -265,6 +269,8 @@ class AddressParts:
         deliveries = Deliveries(self.recipients.node, router.links, self.writers, receipts, self._hand_over)
         self.held = HeldMail(router, deliveries.remote, receipts, config.max_held, config.max_held_bytes)
         self.held.restore(self._held_before)
+        disk = DiskStalls(self._store, folder.target.folder.root, folder_trouble)
+        self.stalls = self._stall_watch(router, mail, disk)
         pipeline = Pipeline(
             self._repeats,
             router,
@@ -278,7 +284,7 @@ class AddressParts:
                 overview.filed,
                 self.notifications.filed,
             ),
-            on_failed=(self.counters.failed, self.waiters.failed, show_failure),
+            on_failed=(self.counters.failed, self.waiters.failed, disk.failed, show_failure),
             held=self.held,
             on_late=(self.wakes.expect_backlog,),
         )
@@ -286,7 +292,9 @@ class AddressParts:
         self.courier = Courier(self.held, pipeline, receipts, self._store, returns)
         auth = Authenticator(self._callers, router, mail)
         self.pipeline = pipeline
-        states = RecipientStates(router, receipts, statuses, self.successors, self._awaited_jobs)
+        states = RecipientStates(
+            router, receipts, statuses, self.successors, self._awaited_jobs, self.stalls.is_reported
+        )
         self.expectations = Expectations(
             self._expected, pipeline, receipts, states, mail, self.successors, self._notices.look_now
         )
@@ -326,11 +334,26 @@ class AddressParts:
         """Send the node's notices until cancelled. Call :meth:`open` first. *Errors*: SotbusError."""
         await self._notices.run(self.pipeline)
 
-    async def watch_dialogs(self) -> None:
-        """Notify the person of sessions that wait at a dialog, until cancelled. Call :meth:`open` first."""
-        if self.notifications.is_on:
-            await DialogWatch(self.instances, self._reconciler.cached, self.statuses).run(self.notifications.blocked)
-        await trio.sleep_forever()
+    def _stall_watch(self, router: Router, mail: SessionMail, disk: DiskStalls) -> StallWatch:
+        """Build the watch that reports stuck work to the person, with a source for each kind of subject."""
+        budget, agents = self._setup.config.wake_budget, partial(_read_agents, router)
+
+        def version() -> object:
+            return self._reconciler.version, self.endings.version
+
+        def is_paused(session: RegisteredSession) -> bool:
+            return bool(pause_reason(mail.last_record(session), budget))
+
+        sessions = self.instances, self.successors, self.endings, self.statuses, mail
+        sources = (
+            disk,
+            SessionStalls(*sessions, self.jobs, self._expected, agents, version, time.time),
+            LinkStalls(router, self.held, self._expected, self._store, time.time),
+            SchedulerStalls(self.jobs, self.scheduled_jobs),
+        )
+        copies = NoticeCopies(self._store, self._notices, router, is_paused)
+        node, on_notice = self.recipients.node, self._notices.look_now
+        return StallWatch(sources, self._stalls, copies, self.notifications, node, on_notice, version, time.time)
 
     def _notifications(self, plugin_wakers: Sequence[tuple[str, GuardedWaker]], log: EventLog) -> Notifications:
         """Build the sender of notifications. It uses the plugins that can notify the person, or else the wake command.
@@ -351,9 +374,7 @@ class AddressParts:
         return Wakers(others, self.instances.processes, uses_hook=config.wake_hook)
 
     def _wake_loop(self, router: Router, mail: SessionMail, wakers: Wakers, log: EventLog) -> WakeLoop:
-        async def agents() -> Mapping[str, Any]:
-            return (await router.snapshot(trio.current_time() + LOOK_AT_FOLDER_S)).agents
-
+        agents = partial(_read_agents, router)
         self._failed_turns = FailedTurns(
             self._attempts,
             self._store,
@@ -372,19 +393,12 @@ class AddressParts:
         await self._failed_turns.run(self.wakes.changed)
 
     async def reconcile(self) -> None:
-        """Periodically update the node's session tables from the sessions' record files, until cancelled.
-
-        Each pass also reports the new pauses that it finds there.
-        """
+        """Periodically update the node's session tables from the sessions' record files, until cancelled."""
         thread = trio.CapacityLimiter(1)  # not shared, since the comm folder may hang
         while True:
             await tick(LOOK_S)
             with suppress(SotbusError):  # a full disk, say: hooks report it, and the next pass retries
                 await run_in_thread(self._read_sessions, thread)
-                for name in await run_in_thread(self.pauses.report, thread):
-                    self._notices.look_now()
-                    for tell in self.pauses.on_paused:
-                        tell(name)
 
     def _read_sessions(self) -> None:
         self._reconciler.run()
@@ -432,6 +446,10 @@ class AddressParts:
         self._expected.expire(time.time() - 2 * KEPT_S)
         self.jobs.expire(time.time() - self._receipts_s)
         self.local_jobs.remove_leftovers()
+
+
+async def _read_agents(router: Router) -> Mapping[str, Any]:
+    return (await router.snapshot(trio.current_time() + LOOK_AT_FOLDER_S)).agents
 
 
 def _command_waker(path: str, log: EventLog) -> CommandWaker:

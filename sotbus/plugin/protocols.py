@@ -196,7 +196,7 @@ class Notification:
 
     :param title: one line that names the node and counts the events. It contains nothing that a sender chose.
     :param body: one line for each event. It contains untrusted text, which must not be interpreted as markup.
-    :param kinds: the kinds of its events, such as ``blocked``, ``paused``, ``mail`` or ``test``.
+    :param kinds: the kinds of its events, such as ``blocked``, ``paused``, ``stalled``, ``mail`` or ``test``.
     """
 
     title: str

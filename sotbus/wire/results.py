@@ -172,6 +172,21 @@ class PluginFault(Result):
     current: bool
 
 
+class Stall(Result):
+    """An obstacle to waiting work that has lasted long enough to be reported to the person.
+
+    ``subject`` is a session's ID, ``link NODE``, ``scheduler NAME`` or ``disk``. ``text`` begins with ``name``.
+    """
+
+    subject: str
+    name: str
+    cause: str
+    since: str
+    text: str
+    waits: str = ""
+    remedy: str
+
+
 class NodeStatus(Result):
     """The fields of ``sotbus node --json`` that sotbus itself reads; docs/operations.md has all of them.
 
@@ -201,6 +216,7 @@ class NodeStatus(Result):
     restarts: dict[str, int]
     reloaded_at: float | None = None
     plugin_faults: list[PluginFault] | None = None
+    stalls: list[Stall] | None = None
 
 
 class Status(Result):

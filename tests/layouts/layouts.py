@@ -35,6 +35,10 @@ class Layout(NamedTuple):
     def has_inbox(self, _sender, recipient):
         return recipient == self.hub or recipient not in self.pool
 
+    def reports_to(self, sender, recipient):
+        """Whether the person's inbox in the sender's config is on the recipient."""
+        return recipient == self.hub and not self.has_inbox(recipient, sender)
+
 
 SETUP = "sotbus setup --yes"
 

@@ -7,10 +7,13 @@ function that they yield is then called once for all of them.
 
 import json
 import re
+import shlex
+import sys
 from collections.abc import Callable
 from typing import NamedTuple
 
 from layouts.layouts import Layout
+from support.world import until
 
 
 def answer(session, asker, text):
@@ -105,6 +108,27 @@ def person(sender, recipient, target, text):
     sender.agent.read(f"re {text}")
 
 
+SPEND_BUDGET = """
+import os, sys, time
+from sotbus.comm.session import budget, record
+for path in record.paths_in(os.path.expanduser(sys.argv[1])):
+    if (found := record.read(path)) and found.instance == sys.argv[2]:
+        found.paused, found.paused_at = budget.SPENT, time.time()
+        record.write(path, found)
+"""
+
+
+def stall(sender, recipient, _target, _text):
+    """A spent budget is the one stall that is reported without minutes of patience."""
+    records = f"~/.sot-comm/state/sessions/{sender.name}/current"
+    sender.shell.run(f"{sys.executable} -c {shlex.quote(f'exec({SPEND_BUDGET!r})')} {records} {sender.agent.id}")
+    yield
+    try:
+        until(lambda: f"{sender.agent.handle} is paused" in recipient.terminal.run("human", "log"), sender.timeout_s)
+    finally:
+        sender.terminal.run("resume", sender.agent.handle)
+
+
 def plain_with_sot_comm(sender, recipient, target, text):
     recipient.wait_for("linked")  # an earlier cell may have restarted the hub
     sender.agent.run("send", target, text, says="filed")
@@ -149,6 +173,8 @@ class Mail(NamedTuple):
     """Whether this mail passes between two boxes. If not, the target must be reported as not found."""
     batch: Callable[[int, int, int], int] = all_at_once
     """Gives the number of a cell's batch, from those of its two boxes and the number of boxes."""
+    applies: Callable[[Layout, str, str], bool] = lambda _layout, _sender, _recipient: True
+    """Whether two boxes have a cell for this mail."""
 
 
 MAIL = (
@@ -167,6 +193,7 @@ MAIL = (
     Mail("wake-address", wake, "{to.agent.handle}@{to.name}", batch=one_for_each_recipient),
     Mail("job", job, "{to.agent.handle}@{to.name}"),
     Mail("person", person, "human@{to.name}", Layout.has_inbox),
+    Mail("stall", stall, "", applies=Layout.reports_to),
     Mail("held", held, "{to.agent.handle}@{to.name}", batch=by_recipient),
 )
 

@@ -24,7 +24,8 @@ class Cell(NamedTuple):
 def cells(layout):
     pairs = list(itertools.permutations(layout.homes, 2))
     others = itertools.product(TO_SOT_COMM, layout.homes, layout.sot_comm)
-    return [Cell(mail, sender, to) for mail in MAIL for to, sender in pairs] + list(itertools.starmap(Cell, others))
+    own = [Cell(mail, sender, to) for mail in MAIL for to, sender in pairs if mail.applies(layout, sender, to)]
+    return own + list(itertools.starmap(Cell, others))
 
 
 class Matrix(ExitStack):

@@ -51,6 +51,7 @@ class RecipientStates:
     """The finder of what the recipients of this node's mailboxes are doing.
 
     :param awaited: describes the unfinished jobs whose results a session will get.
+    :param is_reported: checks whether the person has been told of the stall of the session with an ID.
     """
 
     def __init__(
@@ -60,6 +61,7 @@ class RecipientStates:
         statuses: Statuses,
         successors: Successors,
         awaited: Callable[[RegisteredSession], list[str]],
+        is_reported: Callable[[str], bool],
     ) -> None:
         self._router = router
         self._recipients = router.recipients
@@ -67,6 +69,7 @@ class RecipientStates:
         self._receipts = receipts
         self._statuses = statuses
         self._awaited = awaited
+        self._is_reported = is_reported
         self._successors = successors
         self._threads = trio.CapacityLimiter(THREADS)
 
@@ -82,6 +85,8 @@ class RecipientStates:
         with trio.move_on_after(min(ASK_S, bound_s / 2)):
             await self._statuses.ask_wakers(self._instances.with_id(name.partition("/")[0]))
         found = await in_thread(lambda: self._describe(filed, snapshot), bound_s, self._threads)
+        if self._is_reported(found.id):
+            found["reported"] = True
         if not private:
             for key in (
                 "status",

@@ -59,3 +59,4 @@ class Metrics(Collector):
         links.add_metric(("up",), up)
         links.add_metric(("down",), len(status.links) - up)
         yield links
+        yield GaugeMetricFamily("sotbus_stalls", "Reported stalls that are not over.", len(status.stalls or ()))

@@ -44,6 +44,8 @@ class ScheduledJobs:
         self._on_end = on_end
         self._log = log
         self._lookups = trio.CapacityLimiter(LOOKUPS)
+        self.answered: set[str] = set()
+        """The schedulers that have answered a query since the node started."""
         self._failing: dict[str, tuple[float, str]] = {}
 
     def require(self, name: str) -> Scheduler:
@@ -107,6 +109,7 @@ class ScheduledJobs:
                 self._failing[name] = self._failing.get(name, (time.time(),))[0], str(error)
                 continue
             self._failing.pop(name, None)
+            self.answered.add(name)
             statuses = zip((job.id for job in jobs), found, strict=True)
             await run_in_thread(partial(self._table.update, statuses), thread)
             self._on_end()

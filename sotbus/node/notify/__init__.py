@@ -1,1 +1,1 @@
-"""Notifications for the person: of mail in their inbox, of paused sessions, and of sessions that wait at a dialog."""
+"""Notifications for the person: of mail in their inbox, and of stalls."""

@@ -9,9 +9,9 @@ from sotbus.plugin.protocols import Notification
 from sotbus.text import counted
 from sotbus.wire.message import shown
 
-BLOCKED, PAUSED, MAIL = "blocked", "paused", "mail"
+BLOCKED, PAUSED, STALLED, MAIL = "blocked", "paused", "stalled", "mail"
 
-NOUNS = {BLOCKED: "blocked session", PAUSED: "paused session", MAIL: "message"}
+NOUNS = {BLOCKED: "blocked session", PAUSED: "paused session", STALLED: "stall", MAIL: "message"}
 """The noun of each kind of event, in the order in which a notification lists the kinds."""
 
 MAX_LINES = 5

@@ -13,17 +13,16 @@ import trio
 
 from sotbus.comm.session.budget import PAUSE_REASONS, SPENT
 from sotbus.errors import SotbusError
-from sotbus.node.notify.digest import BLOCKED, MAIL, PAUSED, Alert, Digest
+from sotbus.node.notify.digest import BLOCKED, MAIL, PAUSED, STALLED, Alert, Digest
 from sotbus.plugin.protocols import Notification
 from sotbus.text import ago, bounded
-from sotbus.wire.message import is_from_node
+from sotbus.wire.message import is_from_node, shown
 from sotbus.wire.results import NotifierStatus
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from sotbus.node.log.log import EventLog
-    from sotbus.node.notify.dialogs import Dialog
     from sotbus.node.values import Dispatch, Outgoing
 
 GATHER_S = 2.0
@@ -42,6 +41,12 @@ REMEMBERED = 256
 """The number of message IDs that are kept, so that a sender's retry causes no second notification."""
 
 TEST = "test"
+
+MAX_WHY = 200
+"""Maximum length of the words in which another node describes a stall, in characters."""
+
+EVENTS = {BLOCKED: BLOCKED, SPENT: PAUSED}
+"""The causes of a stall that have their own kind of event."""
 
 
 class NotifyingWaker(Protocol):
@@ -168,23 +173,20 @@ class Notifications:
         notice, text = new.fields.get("notice"), new.text if self._with_text else ""
         if not (is_from_node(new.fields) and isinstance(notice, dict)):
             self._add(Alert(MAIL, sent.name, "sent you a message", text))
-        elif notice.get("kind") != PAUSED:
-            self._add(Alert(MAIL, sent.name, f"sent you a notice ({bounded(str(notice.get('kind')))})", text))
-        elif notice.get("notified") is not True:
-            self.paused(f"{notice.get('name')} on {new.sender.node}")
-
-    def paused(self, name: str) -> None:
-        """Notify the person that a session's wake budget has run out."""
-        self._add(Alert(PAUSED, name, f"is {PAUSE_REASONS[SPENT]}"))
-
-    def blocked(self, dialog: Dialog) -> None:
-        """Notify the person that a session has waited at a dialog for a long time."""
-        length = f"{dialog.length_s // 60:.0f} minutes"
-        if dialog.is_confirmed:
-            why = f"has waited at a dialog for {length}"
+        elif notice.get("notified") is True:
+            return
+        elif notice.get("kind") == PAUSED:
+            self.stalled(SPENT, f"{notice.get('name')} on {new.sender.node}", f"is {PAUSE_REASONS[SPENT]}")
+        elif notice.get("kind") == STALLED:
+            count, why = notice.get("count"), shown(str(notice.get("why"))[:MAX_WHY])
+            others = f" (and {count - 1} more)" if isinstance(count, int) and count > 1 else ""
+            self.stalled(str(notice.get("cause")), f"{notice.get('name')} on {new.sender.node}", why + others)
         else:
-            why = f"opened a dialog {length} ago, and still waits for you or for the call that you approved"
-        self._add(Alert(BLOCKED, dialog.name, why))
+            self._add(Alert(MAIL, sent.name, f"sent you a notice ({bounded(str(notice.get('kind')))})", text))
+
+    def stalled(self, cause: str, name: str, why: str) -> None:
+        """Notify the person of a stall. ``why`` follows the name, and is shown whatever ``notify.text`` says."""
+        self._add(Alert(EVENTS.get(cause, STALLED), name, why))
 
     async def run(self) -> None:
         """Send notifications until cancelled."""

@@ -177,6 +177,12 @@ MIGRATIONS: tuple[tuple[str, ...], ...] = (
         "CREATE TABLE failed_turns ("
         " session TEXT PRIMARY KEY, since REAL NOT NULL, failed_at REAL NOT NULL, attempts INTEGER NOT NULL,"
         " attempted_at REAL NOT NULL, notice INTEGER NOT NULL) WITHOUT ROWID",
+        "CREATE TABLE stalls ("
+        " subject TEXT NOT NULL, family TEXT NOT NULL, mark REAL NOT NULL, grouped TEXT NOT NULL, at REAL NOT NULL,"
+        " PRIMARY KEY (subject, family)) WITHOUT ROWID",
+        "INSERT INTO stalls VALUES ('', 'first look', 0, '', 0)",
+        "INSERT INTO stalls SELECT instance, 'budget', at, '', at FROM pauses",
+        "DROP TABLE pauses",
     ),
 )
 """The SQL statements that upgrade the schema, one tuple per version. Append only; never edit a released one."""

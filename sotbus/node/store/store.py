@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from sotbus.machine.processes import ProcessId
 from sotbus.node.store.database import (
+    APPLICATION_ID,
     MIGRATIONS,
     RemovalGuard,
     StoreError,
@@ -160,6 +161,8 @@ class Store:
         self._under_way: dict[str, int] = {}
         self._commits = self._intents = 0
         self._has_deferred = False
+        self.has_failed = False
+        """Whether the last transaction failed because of the database."""
         make_folder(os.path.dirname(self.path))
         self._lock_fd = lock_store(self.path, is_brief)
         self.is_new = not os.path.exists(self.path) or not os.path.getsize(self.path)
@@ -298,6 +301,10 @@ class Store:
         with self._writing, self._transaction():
             return work(self._writer)
 
+    def try_write(self) -> None:
+        """Write to the database without changing its content. *Errors*: StoreError."""
+        self.change(lambda database: database.execute(f"PRAGMA application_id = {APPLICATION_ID}"))
+
     def commit(self, sql: str, values: Sequence[object]) -> None:
         """Execute one SQL statement and wait for its commit. Concurrent callers share one transaction.
 
@@ -357,9 +364,14 @@ class Store:
     @contextmanager
     def _transaction(self) -> Iterator[None]:
         """Run the block in a transaction. The caller holds ``_writing``. *Errors*: StoreError; nothing was written."""
-        with sqlite_errors(self.path), transaction(self._writer):
-            self._names.check()
-            yield
+        try:
+            with sqlite_errors(self.path), transaction(self._writer):
+                self._names.check()
+                yield
+        except StoreError:
+            self.has_failed = True
+            raise
+        self.has_failed = False
 
     def _commit(self) -> StoreError | None:
         """Commit all queued writes in one transaction. The caller holds ``_writing``.

@@ -21,6 +21,7 @@ from sotbus.runtime.threads import run_in_thread
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
 
+    from sotbus.node.sessions.endings import Endings
     from sotbus.node.sessions.instances import Instances
     from sotbus.node.wake.attempts import Attempts
     from sotbus.node.wake.history import WakeHistory
@@ -60,6 +61,7 @@ class Statuses:
     def __init__(
         self,
         instances: Instances,
+        endings: Endings,
         mail: SessionMail,
         history: WakeHistory,
         wakers: Wakers,
@@ -71,6 +73,7 @@ class Statuses:
         attempts: Attempts | None = None,
     ) -> None:
         self._instances = instances
+        self._endings = endings
         self._processes = instances.processes
         self._mail = mail
         self._history = history
@@ -112,6 +115,7 @@ class Statuses:
         facts.is_shared = session.shared
         facts.is_alive = is_live and (record is None or record.instance == str(session.instance))
         if not facts.is_alive:
+            facts.ending, facts.can_resume = self._endings.get(session), self._endings.can_resume(session)
             return facts
         pid = self._processes.locate(session.process) if session.process else 0
         facts.is_stopped = bool(pid) and is_stopped(pid, self._processes.proc)

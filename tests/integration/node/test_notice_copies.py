@@ -12,11 +12,11 @@ from support.agents import U, V
 from sotbus.comm.mailbox import reader
 from sotbus.config.peers import Peer
 from sotbus.machine.box import Box
-from sotbus.node.notice_copies import OVERDUE_S, SETTLED_S, NoticeCopies
 from sotbus.node.notices import Notices, OwnWords
 from sotbus.node.peers.links import Links
 from sotbus.node.send.routing import Router
 from sotbus.node.sessions.successors import Successors
+from sotbus.node.stalls.copies import OVERDUE_S, SETTLED_S, NoticeCopies
 
 
 @pytest.fixture
@@ -54,7 +54,7 @@ def notify(node, recipient, text):
 def copied(node, after_s):
     """Return the texts that are new in the inbox once this much time has passed."""
     before = len(node.mail("service", "human"))
-    node.copies.copy_due(time.time() + after_s, node.router.full_inbox_address())
+    node.copies.copy_due(time.time() + after_s, after_s, ())
     send(node)
     return [line["msg"] for line in node.mail("service", "human")[before:]]
 
@@ -94,4 +94,4 @@ def test_a_refused_notice_is_copied_soon_and_one_that_is_retried_after_ten_minut
 def test_a_notice_for_an_unreachable_inbox_is_not_copied_to_that_inbox(node):
     for to, copies in (("human@laptop", 0), ("human@u.laptop", 0), ("human@bob.pc", 1)):
         node.store.change(lambda database, to=to: node.notices.add(database, to, "done", {"kind": "job"}))
-        assert node.copies.copy_due(time.time() + OVERDUE_S, node.router.full_inbox_address()) == copies
+        assert node.copies.copy_due(time.time() + OVERDUE_S, OVERDUE_S, ()) == copies

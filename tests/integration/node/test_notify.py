@@ -17,7 +17,6 @@ from support.world import until
 
 from sotbus.comm.session import budget
 from sotbus.comm.session import record as records
-from sotbus.node.notify.dialogs import BLOCKED_S
 
 COMMAND = """\
 #!/bin/sh -u
@@ -41,9 +40,9 @@ def with_command(nodes: NodeWorld, more: str = ""):
     return lambda: log.read_text().splitlines()
 
 
-def diagnosis(nodes: NodeWorld) -> dict[str, str]:
+def diagnosis(nodes: NodeWorld, name: str = "notifications") -> dict[str, str]:
     checks = json.loads(nodes.command("doctor", "--json").stdout)
-    return next(check for check in checks if check["name"] == "notifications")
+    return next(check for check in checks if check["name"] == name)
 
 
 def test_the_wake_command_announces_the_persons_mail_and_its_failure_shows_in_doctor(nodes):
@@ -90,7 +89,7 @@ def spend_budget(nodes: NodeWorld) -> None:
         budget.spend(record, 1, time.time())
 
 
-def test_a_pause_is_pushed_once_despite_its_notice_and_a_long_dialog_is_pushed(nodes, claude):
+def test_a_pause_is_pushed_once_despite_its_notice_and_doctor_lists_it(nodes, claude):
     calls = with_command(nodes, 'budget = 1\n[human]\ninbox = "human"\n')
     node = nodes.serve()
     claude.start()
@@ -99,14 +98,8 @@ def test_a_pause_is_pushed_once_despite_its_notice_and_a_long_dialog_is_pushed(n
     until(lambda: node.events("notified"))
     assert calls() == [f"paused||{name} is paused, because its wake budget ran out"]
     assert f"{name} is paused" in nodes.command("human").stdout
-
-    node.end()
-    claude.show(busy=True, status="waiting")
-    claude.hook("blocked")
-    with edited_record(nodes) as record:
-        record.active_at -= BLOCKED_S
-    nodes.serve()
-    assert until(lambda: calls()[1:]) == [f"blocked||{name} has waited at a dialog for 5 minutes"]
+    found = diagnosis(nodes, "stalls")
+    assert (found["status"], name in found["text"], found["remedy"]) == ("ok", True, "see agents")
 
 
 def test_a_pause_is_pushed_without_an_inbox(nodes, claude):

@@ -101,6 +101,7 @@ def test_a_pause_is_no_obstacle_while_the_recipient_may_be_answering(state, paus
         SimpleNamespace(facts=lambda *_, **__: Facts(record, None, 30, is_agent=True)),
         None,
         lambda _: [],
+        lambda _: False,
     )
     assert states._describe(filed, SimpleNamespace(agents={})).obstacle == obstacle
 

@@ -165,9 +165,19 @@ class Node:
         history.load()
         attempts.load(store)
         self._statuses = statuses = AgentStatuses(
-            self, self, history, wakers, [], {}, self.budget, lambda _: False, clock=self.clock, attempts=attempts
+            self,
+            SimpleNamespace(get=lambda _: None, can_resume=lambda _: True),
+            self,
+            history,
+            wakers,
+            [],
+            {},
+            self.budget,
+            lambda _: False,
+            clock=self.clock,
+            attempts=attempts,
         )
-        charges = pauses.Pauses(store, self, self, self, self.budget, "")
+        charges = pauses.Pauses(self, self, self.budget)
         turns = FailedTurns(attempts, store, self, statuses, self, charges, self.record, registry, self.clock)
         wakes = loop.WakeLoop(
             self, self, self, history, wakers, registry, statuses, turns.charge, self, clock=self.clock

@@ -112,7 +112,8 @@ class Session:
         own = cast("Any", self)
         harness = SimpleNamespace(name="claude", sessions_of=lambda *_: self.shown, has_watcher=True, needs_waker=False)
         wakers = Wakers(list(self._wakers.items()), self.processes, uses_hook=not self._wakers)
-        statuses = Statuses(own, own, records, wakers, [harness], {}, 0, lambda _: False, clock)
+        endings = SimpleNamespace(get=lambda _: None, can_resume=lambda _: True)
+        statuses = Statuses(own, endings, own, records, wakers, [harness], {}, 0, lambda _: False, clock)
         loop = WakeLoop(own, own, own, records, wakers, self.agents, statuses, self.charged.append, own, clock=clock)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(loop.run)

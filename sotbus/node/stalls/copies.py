@@ -3,19 +3,15 @@
 from __future__ import annotations
 
 import json
-import time
 from functools import partial
 from typing import TYPE_CHECKING
 
-import trio
-
-from sotbus.node.notices import GONE, PENDING, UNDELIVERED, UNREAD
-from sotbus.runtime.threads import run_in_thread
-from sotbus.runtime.ticks import tick
+from sotbus.node.notices import GONE, PENDING, TURN_FAILED, UNDELIVERED, UNREAD
+from sotbus.node.stalls.links import link_subject, peer_for
 
 if TYPE_CHECKING:
     import sqlite3
-    from collections.abc import Callable
+    from collections.abc import Callable, Collection
 
     from sotbus.node.notices import Notice, Notices
     from sotbus.node.send.routing import Router
@@ -28,14 +24,12 @@ OVERDUE_S = 600.0
 SETTLED_S = 10.0
 """Seconds after which a refused notice is copied. Until then, the successor of its conversation may still appear."""
 
-CHECK_EVERY_S = 20.0
-
 BATCH = 200
 """Maximum number of notices that are copied in one transaction."""
 
 
 class NoticeCopies:
-    """The task that gives the person one copy of each stuck notice. The original stays with its recipient.
+    """The maker of the person's one copy of each stuck notice. The original stays with its recipient.
 
     :param is_paused: checks whether a live session is paused.
     """
@@ -54,46 +48,47 @@ class NoticeCopies:
         self._instances = router.recipients.instances
         self._is_paused = is_paused
 
-    async def run(self) -> None:
-        """Copy the stuck notices periodically, until cancelled. *Errors*: StoreError."""
-        if not self._person.address:
-            await trio.sleep_forever()
-        thread = trio.CapacityLimiter(1)
-        while True:
-            await tick(CHECK_EVERY_S)
-            if await run_in_thread(partial(self.copy_due, time.time(), self._router.full_inbox_address()), thread):
-                self._notices.look_now()
-
-    def copy_due(self, now_s: float, inbox: str) -> int:
+    def copy_due(self, now_s: float, awake_s: float, covered: Collection[str]) -> int:
         """Store a copy of each notice that is stuck at this time, and return their number. This blocks.
 
-        :param inbox: the full address of the person's inbox. A notice that is for the person already is not copied.
+        A notice that is for the person already is not copied, nor one of a failed turn, which has its own report.
+
+        :param awake_s: for how long the machine has been awake. No notice counts as older.
+        :param covered: the subjects that have a stall. Its report is the alarm, so a copy that it explains is none.
 
         *Durability*: a copy is committed together with the mark on its original, so it is made once.
         *Errors*: StoreError.
         """
         query = (
-            "SELECT id, state, target FROM notices WHERE NOT copied AND recipient NOT IN (?, ?) "
+            "SELECT id, state, target, fields FROM notices WHERE NOT copied AND recipient NOT IN (?, ?) "
             "AND (state IN (?, ?) AND at <= ? OR state IN (?, ?) AND at <= ?) ORDER BY id"
         )
-        ages = (UNDELIVERED, GONE, now_s - SETTLED_S, PENDING, UNREAD, now_s - OVERDUE_S)
-        values = (self._person.address, inbox, *ages)
-        due = [number for number, state, target in self._store.read(query, values) if self._why(state, target)]
+        overdue_at = now_s - OVERDUE_S if awake_s >= OVERDUE_S else 0.0
+        ages = (UNDELIVERED, GONE, now_s - SETTLED_S, PENDING, UNREAD, overdue_at)
+        rows = self._store.read(query, (self._person.address, self._router.full_inbox_address(), *ages))
+        due = [
+            number
+            for number, state, target, fields in rows
+            if self._why(state, target) and json.loads(fields).get("kind") != TURN_FAILED
+        ]
         count = 0
         for start in range(0, len(due), BATCH):
             found = self._notices.find(due[start : start + BATCH])  # this also finds out which have been read
             stuck = [(notice, why) for notice in found.values() if (why := self._why(notice.state, notice.target))]
             if stuck:
-                self._store.change(partial(self._copy, stuck))
+                self._store.change(partial(self._copy, stuck, covered))
             count += len(stuck)
         return count
 
-    def _copy(self, stuck: list[tuple[Notice, str]], database: sqlite3.Connection) -> None:
+    def _copy(self, stuck: list[tuple[Notice, str]], covered: Collection[str], database: sqlite3.Connection) -> None:
         for notice, why in stuck:
             name, address = self._name(notice.target), self._notices.address(notice)
             detail = f" ({notice.why})" if notice.why and notice.state != UNREAD else ""
             text = f"Copy of a notice for {name or address}, {why}{detail}:\n{notice.text}"
             fields = {key: value for key, value in json.loads(notice.fields).items() if key != "own"}
+            peer = peer_for(self._router, address)
+            if (link_subject(peer) if peer else notice.target) in covered:
+                fields["notified"] = True
             copy = self._notices.add(database, self._person.address, text, {**fields, "copy_for": address})
             database.execute("UPDATE notices SET copied = 1 WHERE id IN (?, ?)", (notice.id, copy))
 

@@ -1,0 +1,45 @@
+"""The check that lists the node's open stalls."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from sotbus.comm.session.status import BUDGET, FAILURES, SILENT, UNREAD
+from sotbus.doctor.check import Check, NotChecked, ok, warning
+from sotbus.wire.message import shown
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from sotbus.doctor.place import Place
+    from sotbus.wire.results import Stall
+
+EXPLAINED_BY = {**dict.fromkeys((*FAILURES, BUDGET, UNREAD, SILENT), "agents"), "scheduler-down": "jobs"}
+"""The causes that another check describes, with their remedy."""
+
+LISTED = 10
+
+
+def stalls(place: Place) -> Check:
+    """Warn of the stalls that the node has reported, or would have if the person had an inbox."""
+    if place.node.problem:
+        raise NotChecked("the node gives no valid response (see node)")
+    if place.node.status is None or not place.node.serves(place.folder.root):
+        return ok("no node is watching for stalls")
+    if place.node.status.stalls is None:
+        return ok("the running node is too old to watch for stalls")
+    return summarize(place.node.status.stalls)
+
+
+def summarize(found: Sequence[Stall]) -> Check:
+    if not found:
+        return ok("none")
+    texts, remedies = [], []
+    for stall in found[:LISTED]:
+        other = EXPLAINED_BY.get(stall.cause)
+        waits = f" (waiting: {stall.waits})" if stall.waits else ""
+        texts.append(f"since {stall.since}, {f'{stall.name} is stalled' if other else stall.text}{waits}")
+        remedies.append(f"see {other}" if other else stall.remedy)
+    if len(found) > LISTED:
+        texts.append(f"and {len(found) - LISTED} more, which 'sotbus node --json' lists")
+    return warning(shown("; ".join(texts)), shown("; ".join(dict.fromkeys(remedies))))

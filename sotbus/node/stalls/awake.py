@@ -1,0 +1,49 @@
+"""A clock that stands still while the machine sleeps or the node is frozen, and ignores changes of the date."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import trio
+
+from sotbus.node import standstill
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+FROZEN_S = 60.0
+"""Seconds between two readings from which the node counts as having been frozen."""
+
+JUMP_S = 5.0
+"""Seconds by which the wall clock may deviate between two readings. A sleep shows as a jump, too."""
+
+
+class AwakeClock:
+    """The seconds for which the node has been awake, in ``now``, as of the last :meth:`read`. Trio thread only.
+
+    :param wall: returns the seconds since the epoch.
+    """
+
+    def __init__(self, wall: Callable[[], float]) -> None:
+        self.now = 0.0
+        self.wall = wall()
+        self._read_wall = wall
+        self._read_at = trio.current_time()
+        has_slept = standstill.asleep_s() > JUMP_S  # nothing shows when
+        self._steady_since = self.wall - (0.0 if has_slept else standstill.elapsed_s())
+
+    def read(self) -> bool:
+        """Advance the clock. Return whether time has passed normally since the last call."""
+        at, wall = trio.current_time(), self._read_wall()
+        passed_s = at - self._read_at
+        is_steady = passed_s < FROZEN_S and abs(wall - self.wall - passed_s) < JUMP_S
+        self._read_at, self.wall = at, wall
+        if is_steady:
+            self.now += passed_s
+        else:
+            self._steady_since = wall
+        return is_steady
+
+    def since(self, at: float) -> float:
+        """Return for how many seconds the machine has certainly been awake since a time of the wall clock."""
+        return max(0.0, self.wall - max(at, self._steady_since))

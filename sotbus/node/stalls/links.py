@@ -1,0 +1,113 @@
+"""The stalls of links: one needs a login, or is down, while something waits on it."""
+
+from __future__ import annotations
+
+import time
+from collections import Counter, defaultdict
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+import trio
+
+from sotbus.address import parse
+from sotbus.errors import SotbusError
+from sotbus.machine.network import is_online
+from sotbus.node.notices import PENDING
+from sotbus.node.peers.status import link_statuses
+from sotbus.node.stalls.stall import DOWN_S, Stall
+from sotbus.node.stalls.wording import REPLY, list_counts
+from sotbus.runtime.threads import run_in_thread
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection
+
+    from sotbus.node.expect.table import ExpectationTable
+    from sotbus.node.send.held import HeldMail
+    from sotbus.node.send.routing import Router
+    from sotbus.node.store.store import Store
+    from sotbus.wire.results import LinkStatus
+
+LINK_LOGIN, LINK_DOWN = "link-login", "link-down"
+
+LOGIN_S = 60.0
+"""Seconds after which the person is told of a link that stays down until they act."""
+
+
+def link_subject(peer: str) -> str:
+    return f"link {peer}"
+
+
+def peer_for(router: Router, address: str) -> str:
+    """Return the peer that mail for an address goes to, or ``""`` if it names no other node. No I/O."""
+    with suppress(SotbusError):
+        if (parsed := parse(address)).node and (far := router.nodes.explicit(parsed)) is not None:
+            return far.node
+    return ""
+
+
+class LinkStalls:
+    """The source of the stalls of the links to this node's peers."""
+
+    def __init__(
+        self,
+        router: Router,
+        held: HeldMail,
+        expected: ExpectationTable,
+        store: Store,
+        clock: Callable[[], float] = time.time,
+        is_online: Callable[[], bool] = is_online,
+    ) -> None:
+        self._router = router
+        self._held = held
+        self._expected = expected
+        self._store = store
+        self._clock = clock
+        self._is_online = is_online
+        self._down_since: dict[str, float] = {}
+        self._thread = trio.CapacityLimiter(1)
+
+    async def find(self, _urgent: Collection[str]) -> list[Stall]:
+        links = self._router.links
+        down = [name for name in links.peers if not links.up.get(name) or name in links.names.problems]
+        self._down_since = {name: self._down_since.get(name) or self._clock() for name in down}
+        found = {name: Stall(link_subject(name)) for name in down}
+        if down and (waits := await self._waits()).keys() & found.keys():
+            is_online = await run_in_thread(self._is_online, self._thread)
+            for link in link_statuses(links):
+                if link.node in found and link.node in waits and not link.up:
+                    found[link.node] = self._stall(link, waits[link.node], is_online=is_online)
+        return list(found.values())
+
+    def _stall(self, link: LinkStatus, waits: Counter[str], *, is_online: bool) -> Stall:
+        peer = self._router.links.peers.get(link.node)
+        if link.hint:
+            cause, why, patience_s = LINK_LOGIN, "stays down until you log in or act", LOGIN_S
+        elif is_online and peer is not None and peer.view:
+            cause, why, patience_s = LINK_DOWN, "is down", DOWN_S
+        else:
+            return Stall(link_subject(link.node))
+        return Stall(
+            link_subject(link.node),
+            cause,
+            f"the link to {link.node}",
+            why,
+            link.hint or f"check that {link.node} and its node are running; 'sotbus peers' shows the link",
+            patience_s,
+            detail=link.why,
+            waits=list_counts(waits),
+            since=self._down_since[link.node],
+        )
+
+    async def _waits(self) -> dict[str, Counter[str]]:
+        """Count what waits on each peer. Reports and copies do not count, nor does a notice that was copied."""
+        query = "SELECT target, count(*) FROM notices WHERE state = ? AND NOT copied GROUP BY target"
+        notices = await run_in_thread(lambda: self._store.read(query, [PENDING]), self._thread)
+        awaited = Counter(each.address for each in (self._expected.open | self._expected.warned).values())
+        waits: defaultdict[str, Counter[str]] = defaultdict(Counter)
+        for queue in self._held.queues:
+            if queue.addresses:
+                waits[queue.peer]["held message"] += queue.addresses.total()
+        for noun, counts in (("notice", notices), (REPLY, awaited.items())):
+            for address, count in counts:
+                waits[peer_for(self._router, address)][noun] += count
+        return waits

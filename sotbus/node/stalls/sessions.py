@@ -1,0 +1,221 @@
+"""The stalls of sessions, and the choice of which sessions to look at.
+
+A session's facts cost file reads. So one that is idle or has ended, with nothing waiting for it, is looked at again
+only when its record or its mailboxes change. The mailboxes are checked here, and not by the wake loop, because a fault
+of that loop must be reported too.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import Counter, defaultdict
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import trio
+
+from sotbus.comm.session.record import BLOCKED, WORKING
+from sotbus.comm.session.status import NEVER, PAUSED, judge
+from sotbus.errors import SotbusError
+from sotbus.files import file_version
+from sotbus.node.stalls import rules
+from sotbus.node.stalls.stall import Stall
+from sotbus.node.stalls.unread import Unread, filed_at, read_unread
+from sotbus.runtime.threads import run_in_thread
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
+
+    from sotbus.comm.session.record import Record
+    from sotbus.node.expect.table import ExpectationTable
+    from sotbus.node.jobs.table import JobTable
+    from sotbus.node.sessions.endings import Endings
+    from sotbus.node.sessions.instances import Instances
+    from sotbus.node.sessions.successors import Successors
+    from sotbus.node.wake.mail import SessionMail
+    from sotbus.node.wake.status import Statuses
+    from sotbus.resolve.directory import RegisteredSession
+
+RECHECK_S = 60.0
+"""Seconds between looks at an active or troubled agent. No hook reports an answered dialog, and some open without."""
+
+SWEEP_S = 300.0
+"""Seconds between two checks of the other sessions' mailboxes. Mail is reported only when it is twice as old."""
+
+ASK_S = 3.0
+"""Seconds that a pass spends on asking the wakers why they do not reach a session."""
+
+
+@dataclass(slots=True)
+class _Watched:
+    """What is known of one session. ``check_at`` is on trio's clock, and ``looked_at`` on the wall clock.
+
+    :param run: its process, or how that has ended.
+    :param boxes: the versions of its mailboxes and cursors at the last look. ``unread`` was read from those.
+    :param stalls: at first one without a cause, so that an episode from before a restart is not taken to be over.
+    """
+
+    session: RegisteredSession
+    stalls: tuple[Stall, ...] = ()
+    check_at: float = -NEVER
+    looked_at: float = 0.0
+    run: object = None
+    record: Record | None = None
+    boxes: object = ()
+    unread: Unread | None = None
+
+
+class SessionStalls:
+    """The source of the stalls of this node's sessions.
+
+    :param agents: returns the registry's entries.
+    :param sessions_version: returns a value that changes with any session's record or ending.
+    """
+
+    def __init__(
+        self,
+        instances: Instances,
+        successors: Successors,
+        endings: Endings,
+        statuses: Statuses,
+        mail: SessionMail,
+        jobs: JobTable,
+        expected: ExpectationTable,
+        agents: Callable[[], Awaitable[Mapping[str, Any]]],
+        sessions_version: Callable[[], object],
+        clock: Callable[[], float] = time.time,
+    ) -> None:
+        self._instances = instances
+        self._successors = successors
+        self._statuses = statuses
+        self._mail = mail
+        self._jobs = jobs
+        self._expected = expected
+        self._agents = agents
+        self._endings = endings
+        self._sessions_version = sessions_version
+        self._clock = clock
+        self._watched: dict[str, _Watched] = {}
+        self._version: object = None
+        self._listed: object = None
+        self._check_at = self._sweep_at = -NEVER
+        self._stalls: list[Stall] = []
+        self._unread_by: list[RegisteredSession] = []
+        self._thread = trio.CapacityLimiter(1)
+
+    async def find(self, urgent: Collection[str]) -> list[Stall]:
+        if self._thread.borrowed_tokens:
+            raise SotbusError("the last look at the sessions has not ended")
+        version = self._instances.version, self._sessions_version()
+        now = trio.current_time()
+        if version != self._version or now >= min(self._check_at, self._sweep_at) or self._watched.keys() & urgent:
+            agents = await self._agents()
+            with trio.move_on_after(ASK_S):
+                await self._statuses.ask_wakers(self._unread_by, max_age_s=SWEEP_S)
+            await run_in_thread(partial(self._update, agents, urgent, now), self._thread)
+            self._version = version
+        return self._stalls
+
+    def _update(self, agents: Mapping[str, Any], urgent: Collection[str], now: float) -> None:
+        """Look at the sessions that are due. This blocks on file I/O."""
+        is_sweep = now >= self._sweep_at
+        self._follow_sessions(now)
+        open_work = None
+        for name, watched in self._watched.items():
+            if is_sweep and now < watched.check_at and self._boxes(watched.session, agents) != watched.boxes:
+                watched.check_at = now
+            if now >= watched.check_at or name in urgent:
+                open_work = self._open_work() if open_work is None else open_work
+                watched.check_at = now + RECHECK_S
+                with suppress(SotbusError, OSError):  # the next look tries again
+                    watched.unread = None if name in urgent else watched.unread  # mail may have expired
+                    watched.check_at = now + self._look(watched, agents, open_work[name])
+        troubled = [watched for watched in self._watched.values() if watched.stalls]
+        self._stalls = [stall for watched in troubled for stall in watched.stalls]
+        self._unread_by = [watched.session for watched in troubled if watched.stalls[-1].family == rules.MAIL]
+        self._check_at = min((watched.check_at for watched in self._watched.values()), default=NEVER)
+        if is_sweep:
+            self._sweep_at = now + SWEEP_S
+
+    def _follow_sessions(self, now: float) -> None:
+        """Schedule a look at each session that has come, gone or done something. No I/O."""
+        if self._listed != (version := (self._instances.version, self._endings.version)):
+            by_use = sorted(self._instances, key=lambda session: (bool(session.process), session.seen))
+            sessions = {str(session.instance): session for session in by_use}
+            self._watched = {name: self._follow(name, session, now) for name, session in sessions.items()}
+            self._listed = version
+        for watched in self._watched.values():
+            if watched.session.process and (record := self._mail.last_record(watched.session)) is not watched.record:
+                is_pause = bool(record and record.paused) != bool(watched.record and watched.record.paused)
+                watched.check_at = now if is_pause else min(watched.check_at, now + RECHECK_S)
+                watched.record = record
+
+    def _follow(self, name: str, session: RegisteredSession, now: float) -> _Watched:
+        watched = self._watched.get(name) or _Watched(session, (Stall(name),))
+        ending = self._endings.get(session)
+        if watched.run != (run := (session.process, ending and (ending.how, ending.at))):
+            watched.check_at = now
+        watched.session, watched.run = session, run
+        return watched
+
+    def _look(self, watched: _Watched, agents: Mapping[str, Any], open_work: Counter[str]) -> float:
+        """Update a session's stalls, and return the seconds until the next look. *Errors*: SotbusError, OSError."""
+        session, now = watched.session, self._clock()
+        if (boxes := self._boxes(session, agents)) != watched.boxes:
+            watched.boxes, watched.unread = boxes, None
+        facts = self._statuses.facts(session, agents, checks_mail=True)
+        status, record = judge(facts, now), facts.record
+        stalls: list[Stall] = []
+        if self._is_replaced(session):
+            pass
+        elif not facts.is_alive and session.harness:
+            stalls += rules.ended_stalls(session, facts, now, self._unread(watched, agents), open_work)
+        elif not facts.is_alive or status.obstacle == PAUSED:
+            stalls += rules.unread_reply(session, status, self._unread(watched, agents))
+        elif session.harness:
+            stalls += rules.running_stalls(session, facts, now, *self._waiting(session, agents), watched.looked_at)
+        watched.stalls, watched.looked_at = tuple(stalls), now
+        if not facts.is_alive:
+            return SWEEP_S if stalls else NEVER
+        is_active = status.doing in (WORKING, BLOCKED) or facts.is_stopped or bool(record and record.running)
+        return RECHECK_S if stalls or (session.harness and is_active) else NEVER
+
+    def _is_replaced(self, session: RegisteredSession) -> bool:
+        """Check whether another conversation stands for this one, as after ``/clear``."""
+        current = self._successors.current(name := str(session.instance))
+        return current != name and (current != session.instance.uuid or self._successors.is_live(current))
+
+    def _boxes(self, session: RegisteredSession, agents: Mapping[str, Any]) -> object:
+        """Return a value that changes when one of a session's mailboxes is written or read."""
+        return tuple(
+            (version, file_version(box.client.folder.cursor(box.key)))
+            for box in self._mail.mailboxes(session, agents)
+            if (version := file_version(box.path))
+        )
+
+    def _unread(self, watched: _Watched, agents: Mapping[str, Any]) -> Unread:
+        if watched.unread is None and watched.boxes:
+            boxes = self._mail.mailboxes(watched.session, agents)
+            watched.unread = read_unread(boxes, self._expected.has, self._clock())
+        return watched.unread or Unread()
+
+    def _waiting(self, session: RegisteredSession, agents: Mapping[str, Any]) -> tuple[int, float]:
+        """Return the number of a running agent's unread messages, and the time of the first that would wake it."""
+        try:
+            waiting = self._mail.waiting(session, {}, agents)
+        except SotbusError:  # its status says so, and the mailbox may hold any mail
+            return 0, session.since
+        return (waiting.count, filed_at(waiting.since)) if waiting is not None else (0, 0.0)
+
+    def _open_work(self) -> defaultdict[str, Counter[str]]:
+        """Count the unfinished jobs and the open expectations of each session."""
+        found: defaultdict[str, Counter[str]] = defaultdict(Counter)
+        for (name, noun), count in Counter(self._each_open()).items():
+            found[self._successors.current(name)][noun] += count
+        return found
+
+    def _each_open(self) -> Iterator[tuple[str, str]]:
+        yield from ((job.recipient, "unfinished job") for job in self._jobs.unfinished())
+        yield from ((each.asker.partition("/")[0], "open question") for each in list(self._expected.open.values()))

@@ -1,0 +1,56 @@
+"""The stored episodes that have been reported. An episode and its notice are committed together."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+if TYPE_CHECKING:
+    import sqlite3
+    from collections.abc import Mapping, Sequence
+
+    from sotbus.node.notices import Notices
+    from sotbus.node.store.store import Store
+
+Key = tuple[str, str]
+"""A stall's subject and family."""
+
+FIRST_LOOK: Key = ("", "first look")
+"""A row that the schema's upgrade adds. It stays until the stalls from before that have been dealt with."""
+
+
+class Reported(NamedTuple):
+    """An episode that has been reported. ``at`` is when the person was notified of it, or of its ``group``."""
+
+    mark: float
+    group: str
+    at: float
+
+
+class StallTable:
+    """The table of reported episodes. Its methods block on the disk. *Errors*: StoreError; nothing has changed.
+
+    :param inbox: the address of the person's inbox, or ``""``.
+    """
+
+    def __init__(self, store: Store, notices: Notices, inbox: str) -> None:
+        self.inbox = inbox
+        self._store = store
+        self._notices = notices
+        rows = store.read("SELECT subject, family, mark, grouped, at FROM stalls")
+        self.saved: Mapping[Key, Reported] = {(subject, family): Reported(*rest) for subject, family, *rest in rows}
+
+    def save(self, reported: Mapping[Key, Reported], reports: Sequence[tuple[str, Mapping[str, object]]]) -> None:
+        """Replace the stored episodes, and store a notice for each text with its fields."""
+
+        def write(database: sqlite3.Connection) -> None:
+            gone = self.saved.keys() - reported.keys()
+            new = [(*key, *row) for key, row in reported.items() if self.saved.get(key) != row]
+            database.executemany("DELETE FROM stalls WHERE subject = ? AND family = ?", gone)
+            database.executemany("INSERT OR REPLACE INTO stalls VALUES (?, ?, ?, ?, ?)", new)
+            for text, fields in reports:
+                number = self._notices.add(database, self.inbox, text, fields)
+                # Like a copy, a report is for the person already, and is no work that waits on a link.
+                database.execute("UPDATE notices SET copied = 1 WHERE id = ?", (number,))
+
+        self._store.change(write)
+        self.saved = reported

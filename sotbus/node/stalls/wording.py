@@ -1,0 +1,84 @@
+"""The text and the structured fields of a stall's report (docs/protocol.md)."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from sotbus.comm.session.status import time_of_day
+from sotbus.node.notify.digest import STALLED
+from sotbus.text import counted
+from sotbus.wire import results
+from sotbus.wire.message import shown, stamp
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+    from sotbus.node.stalls.stall import Stall
+
+MAX_LISTED = 30
+"""Maximum number of stalls that one report describes. The others are only counted."""
+
+MAX_DETAIL = 400
+"""Maximum length of a text from outside sotbus, in characters."""
+
+BACKLOG = "backlog"
+"""The ``cause`` of the report about the stalls that are older than the stall watch."""
+
+REPLY = "awaited reply"
+
+
+def list_counts(counts: Mapping[str, int]) -> str:
+    """List what waits, given the number for each noun."""
+    plurals = {REPLY: "awaited replies"}
+    return ", ".join(counted(count, noun, plurals.get(noun, "")) for noun, count in counts.items() if count)
+
+
+def describe(stall: Stall) -> results.Stall:
+    """Build a stall's entry in the node's status."""
+    return results.Stall(
+        subject=stall.subject,
+        name=stall.name,
+        cause=stall.cause,
+        since=stamp(stall.since),
+        text=_sentence(stall),
+        waits=stall.waits,
+        remedy=_line(stall.remedy),
+    )
+
+
+def report(stalls: Sequence[Stall], node: str, *, is_backlog: bool) -> tuple[str, dict[str, object]]:
+    """Return the text and the fields of the notice that reports these stalls."""
+    first = stalls[0]
+    if first.notice is not None:
+        return first.notice[0], dict(first.notice[1])
+    parts = [_paragraph(stall, node) for stall in stalls[:MAX_LISTED]]
+    if is_backlog:
+        parts.insert(0, f"The node {node} now reports stalls, and has found {len(stalls)} from before.")
+    elif len(stalls) > 1:
+        parts.insert(0, f"{counted(len(stalls), 'stall')} on {node} have the same cause.")
+    if len(stalls) > MAX_LISTED:
+        parts.append(f"Run 'sotbus node --json' there for the other {len(stalls) - MAX_LISTED}.")
+    return "\n\n".join(parts), {
+        "kind": STALLED,
+        "cause": BACKLOG if is_backlog else first.cause,
+        "count": len(stalls),
+        "subject": first.subject,
+        "name": first.name,
+        "why": first.why,
+        "since": stamp(first.since),
+    }
+
+
+def _paragraph(stall: Stall, node: str) -> str:
+    waits = [f"Waiting: {stall.waits}."] if stall.waits else []
+    since, remedy = f"Since: {time_of_day(stall.since)}.", f"On {node}: {_line(stall.remedy)}."
+    return "\n".join([f"{_sentence(stall)}.", since, *waits, remedy])
+
+
+def _sentence(stall: Stall) -> str:
+    return f"{stall.name} {stall.why}" + (f": {_line(stall.detail)}" if stall.detail else "")
+
+
+def _line(text: str) -> str:
+    """Shorten a text to one printable line, so that it cannot pose as a part of the report."""
+    return shown(" ".join(text[:MAX_DETAIL].split())) + "..." * (len(text) > MAX_DETAIL)

@@ -1,0 +1,364 @@
+"""The stall watch: which obstacles are reported, when, and how often."""
+
+import errno
+import os
+import signal
+import time
+from types import SimpleNamespace
+
+import pytest
+from support.stall_night import HOUR, MINUTE, Night
+
+from sotbus.comm.session.record import BLOCKED, IDLE, WORKING
+from sotbus.comm.session.status import Failure
+from sotbus.config.peers import Peer
+from sotbus.doctor.checks.stalls import summarize
+from sotbus.errors import FilingFailed
+from sotbus.machine.network import is_online
+from sotbus.node.expect.table import Expectation
+from sotbus.node.stalls.links import LinkStalls
+from sotbus.node.stalls.schedulers import SchedulerStalls
+from sotbus.plugin.protocols import JobOutcome, JobStatus
+
+PERSON = {"kind": "service", "id": "human", "attested": True, "proof": "person"}
+
+
+@pytest.fixture
+def unstarted(nodes, monkeypatch, mock_clock):
+    made = Night(nodes, monkeypatch, mock_clock)
+    for source in (LinkStalls, SchedulerStalls):
+        defaults = (*source.__init__.__defaults__[:-1], lambda: made.is_online)
+        monkeypatch.setattr(source.__init__, "__defaults__", defaults)
+    made.is_online = True
+    yield made
+    made.close()
+
+
+@pytest.fixture
+async def night(unstarted):
+    await unstarted.start()
+    return unstarted
+
+
+def fail(agent, kind, *, is_retried):
+    now = time.time()
+    agent.facts.update(failure=Failure(kind, now, now), retry_at=now + 12 * HOUR if is_retried else 0.0)
+    agent.hook(IDLE)
+
+
+def expect(agent, to="web@u.vm"):
+    agent.night.parts._expected.add(Expectation(agent.name, agent.id, "", "instance", to, "?", time.time(), 9e9, {}))
+
+
+async def end_job(night, job):
+    async with night.sending():
+        night.parts.jobs.update([(job.id, JobStatus(job.status.id, outcome=JobOutcome.SUCCEEDED))])
+
+
+def answered(agent):
+    expect(agent)
+    agent.night.parts._expected.end_answered(agent.name)
+    agent.mail("it is safe", re=agent.name)
+
+
+def pause(agent, reason):
+    agent.hook(paused=reason, paused_at=time.time())
+
+
+def suspend(agent):
+    agent.process.send_signal(signal.SIGSTOP)
+    os.waitpid(agent.process.pid, os.WUNTRACED)
+
+
+ROWS = {
+    "dialog": ("blocked", 5, lambda a: a.hook(BLOCKED)),
+    "login": ("login", 5, lambda a: fail(a, "login", is_retried=False)),
+    "no attempts left": ("outage", 5, lambda a: fail(a, "outage", is_retried=False)),
+    "limit": ("limit", 10, lambda a: fail(a, "limit", is_retried=True)),
+    "killed in a turn": ("died", 1, lambda a: (a.hook(WORKING), a.kill())),
+    "killed with a job": ("died", 1, lambda a: (a.start_job(), a.kill())),
+    "signal with a question": ("ended", 1, lambda a: (expect(a), a.exit(closed=False))),
+    "signal in a woken turn": ("ended", 1, lambda a: (a.hook(WORKING, woken=True), a.exit(closed=False))),
+    "dead with mail": ("died", 10, lambda a: (a.kill(), a.mail())),
+    "suspended": ("suspended", 10, lambda a: (suspend(a), a.mail())),
+    "unwakeable": ("unwakeable", 10, lambda a: a.mail()),
+    "unread": ("unread", 10, lambda a: (a.facts.update(unwakeable=""), a.mail())),
+    "woken again and again": ("unread", 10, lambda a: (a.facts.update(unwakeable="", woken_at=9e9), a.mail())),
+    "silent": ("silent", 60, lambda a: (a.hook(WORKING), a.mail())),
+    "closed with a reply": ("closed", 10, lambda a: (a.exit(closed=True), answered(a))),
+    "closed with the person's mail": ("closed", 10, lambda a: (a.exit(closed=True), a.mail(origin=PERSON))),
+    "paused with a reply": ("paused", 10, lambda a: (pause(a, "manual"), answered(a))),
+    "budget": ("budget", 0, lambda a: pause(a, "budget")),
+}
+
+
+async def test_each_obstacle_is_reported_once_after_its_patience_and_not_after_a_restart(night, mock_clock):
+    agents = {row: night.agent(f"s{number}") for number, row in enumerate(ROWS)}
+    await night.wait(5 * MINUTE)
+    began = time.time()
+    for row, (_, _, cause_it) in ROWS.items():
+        cause_it(agents[row])
+    await night.wait(65 * MINUTE)
+    found = {name: (cause, at - began) for name, cause, _, at in night.alerts}
+    assert len(night.alerts) == len(found)
+    for row, (cause, minutes, _) in ROWS.items():
+        said, after_s = found.get(agents[row].name, ("nothing", 0))
+        assert (said, minutes * MINUTE <= after_s <= (minutes + 2) * MINUTE) == (cause, True), (row, after_s)
+    reports = night.reports()
+    assert sum(fields.get("count", 1) for _, fields in reports) == len(night.parts.stalls.open_stalls()) == len(ROWS)
+    await night.start()
+    assert (await night.wait(65 * MINUTE), night.reports()) == ([], reports)
+    assert len(night.parts.stalls.open_stalls()) == len(ROWS)
+
+
+async def test_a_report_has_the_name_the_cause_the_time_what_waits_and_one_command(night, mock_clock):
+    api = night.agent("api")
+    api.start_job()
+    api.hook(WORKING)
+    await night.wait(MINUTE)
+    api.kill()
+    await night.wait(2 * MINUTE)
+    [(text, fields)] = night.reports()
+    node, since = night.parts.recipients.node, fields["since"][:16].replace("T", " ")
+    assert text.splitlines() == [
+        "api has died.",
+        f"Since: {since} UTC.",
+        "Waiting: the turn that it was in, 1 unfinished job.",
+        f"On {node}: run 'sotbus spawn --resume api'.",
+    ]
+    assert (fields["kind"], fields["subject"], fields["notified"]) == ("stalled", api.id, False)
+    check = summarize(night.parts.stalls.open_stalls())
+    assert (check.status, "api has died" in check.text, "spawn --resume api" in check.remedy) == ("ok", True, True)
+
+
+async def test_twenty_sessions_that_hit_one_limit_give_one_notification(night, mock_clock):
+    agents = [night.agent(f"s{number}") for number in range(20)]
+    for agent in agents:  # the last ones fail after the first have been reported
+        fail(agent, "limit", is_retried=True)
+        await night.wait(MINUTE)
+    await night.wait(15 * MINUTE)
+    assert len({at for *_, at in night.alerts}) == 1
+    assert sum(fields["count"] for _, fields in night.reports()) == 20
+    assert [fields["notified"] for _, fields in night.reports()][:2] == [False, True]
+    assert "the next attempt is at" in night.reports()[0][0]
+    assert "'sotbus pause s0' to stop the attempts" in night.reports()[0][0]
+
+    for agent in agents:
+        agent.facts["retry_at"] = 0.0
+    assert len(await night.wait(10 * MINUTE)) == 20  # no attempts are left
+    for agent in agents:
+        agent.facts.clear()
+    await night.wait(2 * MINUTE)
+    fail(agents[0], "limit", is_retried=True)
+    assert await night.wait(12 * MINUTE) == [("s0", "limit")]
+
+
+async def test_a_healthy_night_gives_no_report(night, mock_clock):
+    worker, trainer, old = night.agent("worker"), night.agent("trainer"), night.agent("old")
+    night.agent("idle").mail(quiet=True)
+    night.agent("expired").mail(exp="2020-01-01T00:00:00Z")
+    night.agent("terminal", "").mail()
+    pause(paused := night.agent("paused"), "manual")
+    paused.mail()
+    job, inherited = trainer.start_job(), old.start_job()
+    old.mail()
+    await night.wait(MINUTE)
+    cleared = night.agent("cleared", process=old.process)
+    cleared.hook(follows=old.id)
+    for hour in range(4):
+        worker.hook(WORKING)
+        worker.mail()
+        guests = [night.agent(f"guest{hour}{number}") for number in range(4)]
+        await night.wait(MINUTE)
+        guests[0].start_job()
+        guests[0].exit(closed=True)
+        guests[0].mail()
+        guests[1].hook(WORKING)
+        guests[1].exit(closed=False)
+        guests[2].kill()
+        guests[3].hook(BLOCKED)
+        await night.wait(4 * MINUTE)
+        guests[3].hook(IDLE)
+        await night.wait(45 * MINUTE, 50)
+        worker.hook(WORKING)
+        await night.wait(45 * MINUTE, 50)
+        worker.hook(IDLE)
+        await night.wait(MINUTE)
+        worker.read()
+    for agent, ended in ((trainer, job), (cleared, inherited)):
+        await end_job(night, ended)
+        await night.wait(MINUTE)
+        agent.read()
+    await night.wait(20 * MINUTE)
+    assert (night.alerts, night.reports(), night.parts.stalls.open_stalls()) == ([], [], [])
+    cleared.start_job()
+    cleared.kill()
+    assert await night.wait(2 * MINUTE) == [("cleared", "died")]
+
+
+async def test_each_dialog_is_reported_and_hedged_unless_the_agent_program_shows_it(night, mock_clock):
+    api = night.agent("api")
+    for activity, facts in [(BLOCKED, {}), (WORKING, {"is_busy": True, "has_dialog": True})]:
+        api.hook(activity)
+        api.facts = facts
+        assert await night.wait(8 * MINUTE) == [("api", "blocked")]
+    assert [why for _, _, why, _ in night.alerts] == [
+        "opened a dialog 5 minutes ago, and still waits for you or for the call that you approved",
+        "has waited at a dialog for 5 minutes",
+    ]
+    api.hook(BLOCKED)
+    await night.wait(4.5 * MINUTE)
+    api.facts["has_dialog"] = False  # answered, which no hook reports
+    assert await night.wait(8 * MINUTE) == []
+
+
+@pytest.mark.parametrize("jump_s", [8 * HOUR, -30 * MINUTE])
+async def test_time_asleep_and_a_clock_that_jumps_do_not_count(night, mock_clock, jump_s):
+    night.agent("api").hook(BLOCKED)
+    await night.wait(2 * MINUTE)
+    night.agent("web").hook(BLOCKED)
+    night.slept_s += jump_s
+    assert await night.wait(2 * MINUTE) == []
+    assert sorted(await night.wait(5 * MINUTE)) == [("api", "blocked"), ("web", "blocked")]
+
+
+async def test_old_mail_is_no_stall_for_a_moment_after_a_pause_has_ended(night, mock_clock):
+    pause(api := night.agent("api"), "manual")
+    api.mail()
+    await night.wait(20 * MINUTE)
+    pause(api, "")
+    await night.wait(40, 10)
+    api.read()
+    assert await night.wait(15 * MINUTE) == []
+
+
+async def test_the_stalls_from_before_an_upgrade_give_one_report(night, mock_clock):
+    for number, row in enumerate(("dialog", "login", "killed with a job", "dead with mail", "unread")):
+        ROWS[row][2](night.agent(f"s{number}"))
+    night.store.commit("INSERT INTO stalls VALUES ('', 'first look', 0, '', 0)", ())
+    night.clock.jump(HOUR)
+    await night.start()
+    await night.wait(3 * MINUTE)
+    await night.start()
+    await night.wait(20 * MINUTE)
+    assert [(fields["cause"], fields["count"]) for _, fields in night.reports()] == [("backlog", 5)]
+
+
+async def test_a_result_for_a_closed_session_gives_a_report_and_a_copy_but_one_alarm(night, mock_clock):
+    api = night.agent("api")
+    job = api.start_job()
+    api.exit(closed=True)
+    assert await night.wait(15 * MINUTE) == []
+    await end_job(night, job)
+    assert await night.wait(15 * MINUTE) == [("api", "closed")]
+    assert sorted((fields["kind"], fields["notified"]) for _, fields in night.reports()) == [
+        ("job", True),
+        ("stalled", False),
+    ]
+
+
+async def test_without_an_inbox_only_a_dialog_notifies_and_all_stalls_are_listed(unstarted, mock_clock):
+    night = unstarted
+    night.text = ""
+    await night.start()
+    night.agent("api").hook(BLOCKED)
+    night.agent("web").mail()
+    assert await night.wait(15 * MINUTE) == [("api", "blocked")]
+    assert (night.store.read("SELECT 1 FROM notices"), len(night.parts.stalls.open_stalls())) == ([], 2)
+
+
+async def test_idle_and_ended_sessions_are_not_looked_at_again(night, mock_clock):
+    night.agent("idle")
+    night.agent("gone").exit(closed=True)
+    await night.wait(3 * MINUTE)
+    before = night.looks
+    await night.wait(20 * MINUTE)
+    assert night.looks == before
+
+
+def break_links(night, hint):
+    peers = [{"name": peer.name, "why": "it is secret", "hint": hint} for peer in night.peers]
+    night.links.deliveries = {"fake": SimpleNamespace(statistics=lambda: {"transport": {"peers": peers}})}
+
+
+async def test_a_link_that_needs_a_login_is_reported_once_something_waits_on_it(night, mock_clock):
+    night.peers = [Peer("u", "gpu", allow=("send",), view=False)]
+    night.text = night.text.replace('"human"', '"human@gpu"')
+    await night.start()
+    break_links(night, "run 'kinit'")
+    pause(api := night.agent("api"), "budget")  # its report waits on the link, and causes no other
+    assert await night.wait(5 * MINUTE) == [("api", "budget")]
+    expect(api, "web@u.gpu")
+    assert await night.wait(2 * MINUTE) == [("the link to u.gpu", "link-login")]
+    assert "secret" not in night.alerts[-1][2]
+    assert all(words in night.reports()[-1][0] for words in ("it is secret", "1 awaited reply", "run 'kinit'"))
+    await night.start()
+    await night.wait(2 * MINUTE)
+    break_links(night, "run 'kinit'")
+    assert await night.wait(5 * MINUTE) == []
+    night.links.up["u.gpu"] = {"fake": 0.0}
+    await night.wait(MINUTE)
+    night.links.up.clear()
+    assert await night.wait(2 * MINUTE) == [("the link to u.gpu", "link-login")]
+
+
+async def test_links_and_schedulers_that_are_down_are_reported_after_an_hour_online(night, mock_clock):
+    night.peers = [Peer("u", "gpu", allow=("send",)), Peer("u", "laptop", allow=("send",), view=False)]
+    night.peers.append(Peer("u", "unused", allow=("send",)))
+
+    async def start():
+        await night.start()
+        night.parts.held.restore([(node, node, f"a@{node}", 2, 9, time.time()) for node in ("u.gpu", "u.laptop")])
+
+    await start()
+    night.agent("api").start_job("slurm")
+    night.is_online = False
+    assert await night.wait(62 * MINUTE, 50) == []
+    night.is_online = True
+    assert await night.wait(58 * MINUTE, 50) == []
+    assert await night.wait(4 * MINUTE) == [("the link to u.gpu", "link-down"), ("slurm", "scheduler-down")]
+    assert "Waiting: 2 held messages." in night.reports()[0][0]
+    await start()
+    assert await night.wait(62 * MINUTE, 50) == []
+
+
+async def test_a_node_that_cannot_write_notifies_at_once_and_files_its_reports_later(night, mock_clock, monkeypatch):
+    api, failed = night.agent("api"), night.parts.pipeline.on_failed
+    new = SimpleNamespace(to="api", has_failed=True, sender=SimpleNamespace(label=""))
+    [disk] = [call for call in failed if "Disk" in call.__qualname__]
+    disk(new, FilingFailed("the inbox is locked"))
+    assert await night.wait(MINUTE) == []
+
+    def full(_):
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "fsync", full)
+        night.store._writer.execute("PRAGMA query_only = 1")
+        api.hook(BLOCKED)
+        disk(new, FilingFailed("the append failed"))
+        assert await night.wait(30) == [("the node", "cannot-write")]
+        assert night.alerts[-1][2] == "cannot write (No space left on device), so mail is refused"
+        assert await night.wait(7 * MINUTE) == [("api", "blocked")]
+    assert (await night.wait(MINUTE), len(night.parts.stalls.open_stalls())) == ([], 2)  # the store still fails
+    night.store._writer.execute("PRAGMA query_only = 0")
+    assert await night.wait(MINUTE) == []
+    assert [stall.cause for stall in night.parts.stalls.open_stalls()] == ["blocked"]
+    assert [fields["cause"] for _, fields in night.reports()] == ["blocked"]
+
+
+@pytest.mark.parametrize(
+    ("routes", "expected"),
+    [
+        ([], False),
+        ([("docker0", "0000FFFF")], False),
+        ([("docker0", "00000000")], True),
+        ([("eth0", "00FFFFFF")], True),
+    ],
+)
+def test_a_box_is_offline_if_only_its_own_bridges_have_routes(tmp_path, routes, expected):
+    (tmp_path / "net").mkdir()
+    (tmp_path / "docker0" / "bridge").mkdir(parents=True)
+    rows = [("Iface", "Mask"), *routes]
+    (tmp_path / "net/route").write_text("".join(f"{name} 0 0 1 0 0 0 {mask} 0 0 0\n" for name, mask in rows))
+    assert is_online(str(tmp_path), str(tmp_path)) is expected
