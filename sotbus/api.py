@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from sotbus.comm.lock.managers import FlockManager as FlockManager
     from sotbus.comm.lock.managers import identity_of as identity_of
     from sotbus.comm.registry.handles import is_handle as is_handle
+    from sotbus.comm.session.failure import TurnEvent as TurnEvent
     from sotbus.config.key_file import KeyPair as KeyPair
     from sotbus.config.key_file import fingerprint as fingerprint
     from sotbus.config.key_file import load_key_pair as load_key_pair
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
     from sotbus.errors import NoThread as NoThread
     from sotbus.errors import SotbusError as SotbusError
     from sotbus.errors import TooLarge as TooLarge
+    from sotbus.files import read_lines_backwards as read_lines_backwards
     from sotbus.files import read_tail as read_tail
     from sotbus.files import read_whole as read_whole
     from sotbus.lean_json import decode_json as decode_json
@@ -99,7 +101,8 @@ __all__, __getattr__, __dir__ = public_names(
     {
         "sotbus.comm.lock.flock": "LockTimeoutError",
         "sotbus.comm.lock.managers": "FlockManager identity_of",
-        "sotbus.files": "read_tail read_whole",
+        "sotbus.files": "read_lines_backwards read_tail read_whole",
+        "sotbus.comm.session.failure": "TurnEvent",
         "sotbus.lean_json": "decode_json encode_json",
         "sotbus.machine.mounts": "Mount FileSystem stale_read_reason",
         "sotbus_filesystem": "LOCAL_FILE_SYSTEMS",

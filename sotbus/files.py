@@ -14,7 +14,7 @@ import time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
 LEASE_S = 2.0
 """How long to retry opening a file on which another process holds a lease, in seconds.
@@ -138,6 +138,26 @@ def read_tail(path: str, size: int = 4 << 20) -> bytes:
             os.close(fd)
     except (OSError, ValueError):
         return b""
+
+
+def read_lines_backwards(path: str, size: int = 4 << 20) -> Iterator[bytes]:
+    """Yield the whole lines in the last ``size`` bytes of a file, last first and without newlines.
+
+    It reads little more than the caller takes. A file that cannot be read has no lines.
+    """
+    try:
+        with open(path, "rb", buffering=0, opener=lambda name, flags: os.open(name, flags | os.O_NONBLOCK)) as file:
+            end, step, rest = os.fstat(file.fileno()).st_size, 16 << 10, b""
+            first = max(0, end - size)
+            while end > first:
+                start = max(first, end - step)
+                rest, *lines = (os.pread(file.fileno(), end - start, start) + rest).split(b"\n")
+                yield from filter(None, reversed(lines))
+                end, step = start, step * 4
+            if rest and not first:
+                yield rest
+    except (OSError, ValueError):
+        return
 
 
 def read_regular(path: str, *, follow: bool = False, opener: Callable[[str, int, int], int] | None = None) -> bytes:

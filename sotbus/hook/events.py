@@ -49,6 +49,9 @@ def handle(event: str, call: HookCall, box: Box, config: Config, log: HookLog) -
     if event == "end":
         session.report_end(call, client)
         return ""
+    if event == "blocked" and call.fields.get("continues") is False:
+        session.report_wait_stopped(call, client)
+        return ""
     if not client.session.harness and _is_orphan():
         return ""
     try:
@@ -101,6 +104,8 @@ def _respond(event: str, call: HookCall, client: Client, note: Callable[[str], N
         # This postpones the next tool hook, and new mail cancels that delay. Do it before the check for mail below, so
         # that mail which arrives after the check still triggers a hook.
         presence.stamp(client)
+    if event == "prompt" and call.fields.get("by_person") is not True and load_own_record(client).failure:
+        presence.make_due()  # the first tool call then shows that the model is back
     if call.text("agent_id") or not (event == "tool" or (event == "prompt" and call.is_wake)):
         return ""
     if event == "tool" and is_in_doubt:  # an announcement would repeat the offered mail

@@ -82,6 +82,8 @@ def report(event: str, call: HookCall, client: Client) -> None:
                 is_start = event == "start" and call.text("source") != "compact"
                 establish(client, record, may_rejoin=is_start or not (was_current and record.handles))
         finally:
+            if not was_current:
+                record.end_failure(0.0, has_work=False)
             if not (is_late or agent_id or event == "wait"):  # a watcher starts together with another hook
                 record.tick, record.interactive = tick, call.is_interactive
                 record.gate = gate_path(client.environ, call.key)
@@ -89,6 +91,7 @@ def report(event: str, call: HookCall, client: Client) -> None:
                 record.folder = (was_current and record.folder) or call.folder or client.project.root
                 if event == "prompt":
                     record.woken = call.is_wake or call.fields.get("by_person") is False
+                _note_turn(event, call, record, float(client.clock()))
                 if event in ACTIVITY and call.text("source") != "compact":
                     record.activity, record.active_at = ACTIVITY[event], float(client.clock())
             if not agent_id and isinstance(by_person := call.fields.get("by_person"), bool):
@@ -102,6 +105,36 @@ def report(event: str, call: HookCall, client: Client) -> None:
             note_replaced(client, record, call.text("replaces"))
     if was_pending or subagents != _copy_subagents(record):
         _sync(event, call, client)
+
+
+def _note_turn(event: str, call: HookCall, record: Record, now: float) -> None:
+    """Update the session's run of failed turns. ``record.activity`` must still be the one before this event."""
+    by_person = call.fields.get("by_person") if event == "prompt" else False
+    if by_person is True or event == "tool" or call.fields.get("answered") is True:
+        record.end_failure(now, has_work=True)
+    elif event == "prompt" and (record.failure or record.activity in (WORKING, BLOCKED)):
+        from sotbus.hook.failure import note_unreported
+
+        note_unreported(call, record, now)
+    elif event == "prompt":
+        record.end_failure(now, has_work=by_person is None and not call.is_wake)
+    ends_turn = event in ("turn-end", "turn-abort") and record.activity == WORKING  # extensions repeat these while idle
+    if event == "turn-abort" and call.fields.get("failure"):
+        from sotbus.hook.failure import note_failure
+
+        note_failure(call, record, now)
+    elif ends_turn or (event == "start" and call.text("source") != "compact"):
+        record.end_failure(now, has_work=False)
+
+
+def report_wait_stopped(call: HookCall, client: Client) -> None:
+    """Record that the agent program will not continue by itself after a failed turn. *Errors*: GateRefused, OSError."""
+    from sotbus.hook.failure import note_wait_stopped
+
+    _check_caller(client)
+    with OwnRecordEditor(client) as record:
+        if is_current(client, record):
+            note_wait_stopped(call, record, float(client.clock()))
 
 
 def report_end(call: HookCall, client: Client) -> None:

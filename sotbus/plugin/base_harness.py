@@ -12,8 +12,9 @@ from sotbus.plugin.wording import READ_MAIL
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Iterable, Mapping, Sequence
 
+    from sotbus.comm.session.failure import TurnEvent
     from sotbus.errors import SotbusError
     from sotbus.plugin.installer import Installer
     from sotbus.plugin.protocols import HarnessSession, Prompt, Screen
@@ -188,6 +189,13 @@ class BaseHarness:
     def was_busy(self, transcript: str, pid: int) -> bool | None:
         """Return whether a turn was running when the process ``pid`` ended; None if the agent's files do not tell."""
         return self.is_busy(transcript)
+
+    def turn_events(self, transcript: str) -> Iterable[TurnEvent]:
+        """Return the events of the main agent's turns in a transcript file, newest first, to show failed turns.
+
+        The caller stops after a few, so yield them while reading the file from its end.
+        """
+        return ()
 
     def sessions(self, environ: Mapping[str, str]) -> Sequence[HarnessSession]:
         return ()

@@ -53,6 +53,7 @@ from sotbus.wire.message import to_valid_unicode
 if TYPE_CHECKING:
     import trio
 
+    from sotbus.comm.session.failure import TurnEvent
     from sotbus.plugin.installer import Installer
     from sotbus.plugin.link_delivery import LinkDelivery
 
@@ -562,6 +563,24 @@ class GuardedHarness(_Guard[Harness], BaseHarness):
     def was_busy(self, transcript: str, pid: int) -> bool | None:
         busy: bool | None = self._call("was_busy", bool, None, transcript, pid)
         return busy
+
+    def turn_events(self, transcript: str) -> Iterator[TurnEvent]:
+        from sotbus.comm.session.failure import TurnEvent
+
+        def events() -> Iterator[object]:
+            yield from self._optional("turn_events")(transcript) or ()
+
+        def take(found: Iterator[object]) -> TurnEvent | None:
+            try:
+                with self._watched("turn_events"):
+                    event = next(found, None)
+            except Exception as error:  # its message may quote the transcript, and so a key
+                raise _Misbehaved(Fault.raised(self.plugin, "turn_events", error, self.inner, quote=False)) from None
+            if event is None or isinstance(event, TurnEvent):
+                return event
+            raise self._wrong("turn_events", event, "a TurnEvent")
+
+        return iter(partial(self._ask, "turn_events", partial(take, events()), None), None)
 
     def runs_in(self, argv: Sequence[str]) -> bool:
         return bool(self._call("runs_in", object, False, argv))

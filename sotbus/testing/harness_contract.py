@@ -1,16 +1,18 @@
 """Contract tests for a plugin's ``Harness``, the adapter for an agent program.
 
-They cover process detection, reading terminal screens, conversation IDs, hooks and listing live sessions.
+They cover process detection, reading terminal screens, conversation IDs, hooks, failed turns and live sessions.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
+from pathlib import Path
 
 import pytest
 
+from sotbus.comm.session.failure import ERRORS, TurnEvent
 from sotbus.plugin.protocols import HOOK_EVENTS, Harness, HarnessSession, Prompt, Screen, member
 from sotbus.testing.io_watch import record_io
 
@@ -28,6 +30,9 @@ ODD_SCREENS = {
 
 ODD_VALUES = (None, "", 5, True, ["x"], {"x": "x"})
 """Invalid values that a hook's input may hold in place of an ID."""
+
+ODD_LINES = b'\n\xff\x00\nnull\n["assistant"]\n{}\n{"type": "assistant", "message": 5, "payload": 5}\n'
+"""Lines that no transcript should hold."""
 
 OTHER_PROGRAMS = ("_posixsubprocess.", "_socket.", "_ssl.", "posix.fork", "posix.posix_spawn", "posix.system")
 """Name prefixes of the I/O functions that start another program or talk to one."""
@@ -57,6 +62,10 @@ class HarnessExamples:
     :param environ: environment variables that lead the harness to sample files in which the agent lists its live
         sessions. Leave it empty if the agent keeps no such files.
     :param live: the sessions that the harness should find with ``environ``.
+    :param transcripts: the paths of sample transcripts with failed turns, each with the kinds of the events that
+        ``turn_events`` should find in it, oldest first. Leave it empty if the harness has no such member.
+    :param failures: inputs of the ``turn-abort`` hook after an error, each with the ``failure`` that ``read_input``
+        should find in it.
     """
 
     commands: Sequence[Sequence[str]]
@@ -66,6 +75,8 @@ class HarnessExamples:
     calls: Sequence[HarnessCall] = ()
     environ: Mapping[str, str] = field(default_factory=dict)
     live: Sequence[HarnessSession] = ()
+    transcripts: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    failures: Sequence[tuple[Mapping[str, object], str]] = ()
 
 
 class HarnessContract:
@@ -149,6 +160,32 @@ class HarnessContract:
     def test_without_its_files_it_shows_no_session(self, harness: Harness) -> None:
         assert list(member(harness, Harness, "sessions")({})) == []
 
+    def test_it_finds_the_events_of_turns_newest_first(self, harness: Harness, examples: HarnessExamples) -> None:
+        for path, kinds in examples.transcripts.items():
+            events = _turn_events(harness, path)
+            assert [event.kind for event in events] == list(kinds), path
+            times = [event.at for event in events]
+            assert times == sorted(times), path
+            assert all(1e9 < at < 1e11 for at in times), "times must be in seconds since the epoch"
+            assert all(event.at < event.resets_at < 1e11 for event in events if event.resets_at), path
+
+    def test_a_damaged_transcript_shows_no_other_events(
+        self, harness: Harness, examples: HarnessExamples, tmp_path: Path
+    ) -> None:
+        """The agent may be writing the last line, and a later version may write rows of any shape."""
+        path = tmp_path / "damaged"
+        assert _turn_events(harness, str(path)) == []
+        for sample in examples.transcripts:
+            data, events = Path(sample).read_bytes(), _turn_events(harness, sample)
+            path.write_bytes(data + ODD_LINES + data[: data.find(b"\n") // 2])
+            assert _turn_events(harness, str(path)) == events, sample
+
+    def test_it_names_the_kind_of_a_failed_turn(self, harness: Harness, examples: HarnessExamples) -> None:
+        for hook_input, kind in examples.failures:
+            assert kind in ERRORS
+            fields = harness.read_input("turn-abort", {}, hook_input) if hasattr(harness, "read_input") else hook_input
+            assert fields.get("failure") == kind, hook_input
+
     def test_a_hook_prints_the_text_that_it_has(self, harness: Harness) -> None:
         if "turn-end" in member(harness, Harness, "events").values():
             assert "there is mail" in member(harness, Harness, "answer")("turn-end", "there is mail")
@@ -163,6 +200,14 @@ class HarnessContract:
         for event in ("start", "turn-end"):
             printed = member(harness, Harness, "answer")(event, "\x1b[31m\r\n\ud800\u2028 \u2014")
             assert len(printed.encode().splitlines()) <= 1
+
+
+def _turn_events(harness: Harness, path: str) -> list[TurnEvent]:
+    """Return the events that a harness finds in a transcript, oldest first."""
+    found: Iterable[TurnEvent] = harness.turn_events(path) if hasattr(harness, "turn_events") else ()
+    events = list(found)[::-1]
+    assert all(isinstance(event, TurnEvent) for event in events)
+    return events
 
 
 def _is_free(harness: Harness, screen: Screen) -> object:

@@ -21,6 +21,9 @@ ERROR = ApiError(400)
 OVERLOADED = ApiError(503)
 """The step that fails a request in a way that agents retry."""
 
+DISCONNECT = ApiError(0)
+"""The step that closes the connection without a response."""
+
 
 def steps(*script):
     """Return a prompt to which the model responds with these steps, and then with ``ok``."""
@@ -109,7 +112,9 @@ class Handler(BaseHTTPRequestHandler):
             return
         call = api(json.loads(body), self.headers)
         step = self.server.step_for(call)
-        if isinstance(step, ApiError):
+        if step == DISCONNECT:
+            self.close_connection = True
+        elif isinstance(step, ApiError):
             headers, error = call.error(step)
             self._send(step.status, "application/json", json.dumps(error), headers)
         elif api is Chat:

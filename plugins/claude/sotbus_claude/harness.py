@@ -6,9 +6,9 @@ from sotbus.api import WAKE, BaseHarness, claude_hook_output
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Iterable, Mapping, Sequence
 
-    from sotbus.api import HarnessSession, Installer, Prompt, Screen, SotbusError
+    from sotbus.api import HarnessSession, Installer, Prompt, Screen, SotbusError, TurnEvent
 
 VARIABLE = "CLAUDE_CODE_SESSION_ID"
 """Names the conversation to all that the process starts; what runs on after a ``/clear`` has the old one."""
@@ -26,6 +26,12 @@ TASK = f"You were started by 'sotbus spawn' with a task. To read it, {BaseHarnes
 
 NOT_TYPED = ("<task-notification", "<cross-session-message", "<teammate-message", "<channel")
 """The beginnings of the prompts that Claude Code submits by itself."""
+
+CONTINUATION = "Continue the task you were working on when the limit was reached"
+"""A part of the prompts with which it continues by itself after a usage limit."""
+
+WAIT_STOPPED = ("quota_auto_resume_stale", "quota_auto_resume_disabled")
+"""The notifications that it will not do so after all."""
 
 CLOSING = ("prompt_input_exit", "logout")
 """The reasons of ``SessionEnd`` that only the person causes. A signal and a closed terminal give ``other``."""
@@ -77,19 +83,28 @@ class Claude(BaseHarness):
     def read_input(
         self, event: str, environ: Mapping[str, str], hook_input: Mapping[str, object]
     ) -> Mapping[str, object] | None:
-        if event == "blocked" and (hook_input.get("notification_type") or "") not in DIALOGS:
+        notification = hook_input.get("notification_type") or ""
+        if event == "blocked" and notification not in (*DIALOGS, *WAIT_STOPPED):
             return None
         tasks = hook_input.get("background_tasks")  # everything that is still running
         running = [task.get("id") for task in tasks if isinstance(task, dict)] if isinstance(tasks, list) else None
         folder = environ.get("CLAUDE_PROJECT_DIR") or hook_input.get("cwd")  # the latter follows the agent's cd
         prompt, has_transcript = str(hook_input.get("prompt", "")), bool(hook_input.get("transcript_path"))
+        failure = ""
+        if event == "turn-abort" and "error" in hook_input:
+            from sotbus_claude.turns import failure_kind
+
+            failure = failure_kind(hook_input["error"])
+        is_own_prompt = WAKE in prompt or CONTINUATION in prompt or prompt.startswith(NOT_TYPED)
         return {
             **hook_input,
             "cwd": folder,
             "running_agents": running,
             "closed": event == "end" and hook_input.get("reason") in CLOSING,
             "is_wake": WAKE in prompt,
-            "by_person": event == "prompt" and WAKE not in prompt and not prompt.startswith(NOT_TYPED),
+            "by_person": event == "prompt" and not is_own_prompt,
+            "failure": failure,
+            "continues": False if notification in WAIT_STOPPED else None,
             "shows_text": has_transcript and event != "wait",
             "text_follows": has_transcript,
         }
@@ -181,6 +196,11 @@ class Claude(BaseHarness):
 
     def present(self, event: str, text: str, summary: str, token: str) -> str:
         return claude_hook_output(event, text, summary)
+
+    def turn_events(self, transcript: str) -> Iterable[TurnEvent]:
+        from sotbus_claude.turns import turn_events
+
+        return turn_events(transcript)
 
     def has_shown(self, transcript: str, token: str) -> bool:
         from sotbus_claude.transcript import has_shown

@@ -8,9 +8,9 @@ from sotbus.api import WAKE, BaseHarness, claude_hook_output
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Iterable, Mapping, Sequence
 
-    from sotbus.api import Installer
+    from sotbus.api import Installer, TurnEvent
 
 VARIABLES = ("CODEX_SESSION_ID", "CODEX_THREAD_ID")
 """Name the conversation to a tool call, the preferred one first. Hooks have neither."""
@@ -140,6 +140,11 @@ class Codex(BaseHarness):
 
     def present(self, event: str, text: str, summary: str, token: str) -> str:
         return claude_hook_output(event, text, summary)
+
+    def turn_events(self, transcript: str) -> Iterable[TurnEvent]:
+        from sotbus_codex.turns import turn_events
+
+        return turn_events(transcript)
 
     def has_shown(self, transcript: str, token: str) -> bool:
         from sotbus_codex.transcript import has_shown

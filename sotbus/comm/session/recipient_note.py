@@ -117,6 +117,10 @@ def judge_holder(client: Client, entry: Entry) -> Status:
         return Status(NOT_RUNNING)
     if facts.is_alive and entry.process and entry.pidns == client.session.pidns:
         facts.is_stopped = is_stopped(entry.process.pid, client.box.proc)
+    if facts.record is not None and facts.record.failure:
+        from sotbus.comm.session.failure import recorded_failure
+
+        facts.failure = recorded_failure(facts.record)
     if entry.harness:
         facts.unwakeable = _why_out_of_reach(client, entry, facts.record)
     return judge(facts, client.clock())

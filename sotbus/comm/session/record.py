@@ -158,6 +158,18 @@ class Record:
         """The reason for the session's pause, or ``""``. Read it with :func:`.budget.pause_reason`."""
         self.paused_at = 0.0
 
+        self.failure = ""
+        """The kind of the last error in a run of failed turns, or ``""``. Read the run with :mod:`.failure`."""
+        self.failed_since = 0.0
+        self.failed_at = 0.0
+        self.resets_at = 0.0
+        self.own_retry = ""
+        """The state of the agent program's own wait to continue after that error, if it has begun one."""
+        self.has_work = False
+        """True if the person began the current turn or the model has answered in it; in a run, its first turn."""
+        self.turns_at = 0.0
+        """The time up to which these fields include the events in the transcript."""
+
     def __repr__(self) -> str:
         return f"<Record {self.instance or 'without ID'}, @{self.handle}, pid {self.pid}>"
 
@@ -166,6 +178,12 @@ class Record:
         copied = Record()
         vars(copied).update(vars(self))
         return copied
+
+    def end_failure(self, at: float, *, has_work: bool) -> None:
+        """End the run of failed turns, if there is one, and ignore the transcript up to this time."""
+        self.failure = self.own_retry = ""
+        self.failed_since = self.failed_at = self.resets_at = 0.0
+        self.has_work, self.turns_at = has_work, at
 
     @property
     def process(self) -> ProcessId:

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import trio
 
 from sotbus.comm.registry.entry import Entry, age_s
-from sotbus.comm.session.status import NO_WATCHER, Facts, Status, judge
+from sotbus.comm.session.failure import find_failure
+from sotbus.comm.session.status import HOLDS, NO_WATCHER, Facts, Status, judge
 from sotbus.errors import SotbusError
 from sotbus.machine import harnesses
 from sotbus.machine.processes import environ_at_start, is_stopped
@@ -121,6 +122,7 @@ class Statuses:
         facts.is_stopped = bool(pid) and is_stopped(pid, self._processes.proc)
         facts.is_asking = self._is_asking(str(session.instance))
         self._add_own_status(facts, session)
+        self._add_failure(facts, session)
         if session.harness:
             self._add_waker(facts, session)
         self._add_mail(facts, session, agents, checks_mail)
@@ -162,6 +164,13 @@ class Statuses:
             facts.is_busy, facts.has_dialog, facts.own_file = shown.busy, shown.waiting, shown.path
         elif facts.record is not None and facts.record.transcript:
             facts.is_busy, facts.own_file = harness.is_busy(facts.record.transcript), facts.record.transcript
+
+    def _add_failure(self, facts: Facts, session: RegisteredSession) -> None:
+        """Add its run of failed turns. After a turn that a hook has seen to end well, this reads no file."""
+        record, harness = facts.record, self._harnesses.get(session.harness)
+        if record is not None and (record.failure or record.activity in HOLDS):
+            events = harness.turn_events(record.transcript) if harness and record.transcript else ()
+            facts.failure = find_failure(record, events, self._clock(), is_busy=facts.is_busy)
 
     def _find_own(self, harness: BaseHarness, session: RegisteredSession) -> HarnessSession | None:
         pid = session.process.pid if session.process else 0

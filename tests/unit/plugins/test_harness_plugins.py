@@ -16,6 +16,7 @@ from hypothesis import strategies as st
 from sotbus_claude.harness import INPUT_KEY, VARIABLE, Claude
 from sotbus_codex.harness import VARIABLES as CODEX_VARIABLES
 from sotbus_codex.harness import Codex
+from support.paths import VECTORS
 from support.plugins.harness_plugins import NEW, OLD, Home, home, state
 
 from sotbus import api
@@ -29,6 +30,11 @@ from sotbus.testing import HarnessCall, HarnessContract, HarnessExamples
 __all__ = ["home"]
 
 RULE = "─" * 80
+
+
+def transcript(name, kinds):
+    """A recorded transcript, without the rows and fields that show no event, and the kinds of its events."""
+    return {str(VECTORS / f"transcripts/{name}.jsonl"): kinds.split()}
 
 
 # ---- Claude Code
@@ -87,6 +93,16 @@ class TestClaude(HarnessContract):
             ],
             environ=home.environ,
             live=[HarnessSession(NEW, os.getpid(), ticks, "project-37", busy=True, pane="%0")],
+            transcripts=transcript("claude-2.1.358-plan", "output limit waiting limit limit cancelled")
+            | transcript(
+                "claude-2.1.358-errors", "limit limit outage outage login other outage output outage output ended"
+            ),
+            failures=[
+                ({"error": "rate_limit"}, "limit"),
+                ({"error": "server_error"}, "outage"),
+                ({"error": "billing_error"}, "login"),
+                ({"error": ["unknown"]}, "other"),
+            ],
         )
 
 
@@ -211,7 +227,30 @@ class TestCodex(HarnessContract):
                 HarnessCall({session: OLD}, {}, OLD),
                 HarnessCall({thread: OLD}, {"session_id": NEW}, NEW),
             ],
+            transcripts=transcript(
+                "codex-0.177.3-errors",
+                "output ended limit limit outage outage login other limit outage output outage ended output ended",
+            ),
         )
+
+
+@pytest.mark.parametrize(
+    ("message", "info", "kind", "resets_at"),
+    [
+        ("You've hit your usage limit.", "usage_limit_exceeded", "limit", 3e9),
+        ("Quota exceeded. Check your plan and billing details.", "usage_limit_exceeded", "login", 0),
+        ("", {"response_stream_connection_failed": {"http_status_code": None}}, "outage", 0),
+        ("", {"http_connection_failed": {"http_status_code": 404}}, "other", 0),
+        ("", "context_window_exceeded", "other", 0),
+    ],
+)
+def test_a_codex_limit_resets_with_the_last_window_that_is_used_up(tmp_path, message, info, kind, resets_at):
+    windows = {"primary": {"used_percent": 100, "resets_at": 3e9}, "secondary": {"used_percent": 9, "resets_at": 4e9}}
+    error = {"message": message, "codex_error_info": info}
+    payloads = {"type": "token_count", "rate_limits": windows}, {"type": "task_complete", "error": error}
+    rows = ({"timestamp": "2001-09-09T01:46:40Z", "type": "event_msg", "payload": payload} for payload in payloads)
+    (path := tmp_path / "transcript").write_text("\n".join(map(json.dumps, rows)))
+    assert list(Codex().turn_events(str(path))) == [api.TurnEvent(kind, 1e9, resets_at)]
 
 
 def test_a_codex_hook_ignores_variables_inherited_from_the_daemon() -> None:
