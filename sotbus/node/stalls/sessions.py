@@ -148,8 +148,8 @@ class SessionStalls:
             self._listed = version
         for watched in self._watched.values():
             if watched.session.process and (record := self._mail.last_record(watched.session)) is not watched.record:
-                is_pause = bool(record and record.paused) != bool(watched.record and watched.record.paused)
-                watched.check_at = now if is_pause else min(watched.check_at, now + RECHECK_S)
+                is_due = watched.record is None or (record is not None and record.paused != watched.record.paused)
+                watched.check_at = now if is_due else min(watched.check_at, now + RECHECK_S)
                 watched.record = record
 
     def _follow(self, name: str, session: RegisteredSession, now: float) -> _Watched:

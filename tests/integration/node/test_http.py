@@ -376,6 +376,7 @@ def test_metrics_have_counts_but_no_addresses(place: Place) -> None:
     place.send(name, "a secret")
     found = place.anybody.get("/metrics").body
     assert re.search(r'^sotbus_requests_total{op="send",outcome="ok"} [1-9]', found, re.MULTILINE)
+    assert "\nsotbus_stalls 0.0\n" in found
     assert name not in found
     assert "secret" not in found
 
