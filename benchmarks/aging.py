@@ -39,20 +39,19 @@ UPKEEP = """\
 import os, sys
 from sotbus.node import config as setup
 from sotbus.node.log.log import EventLog
-from sotbus.node.wiring import AddressParts
 from sotbus.node.send.repeats import Repeats
+from sotbus.node.state import build_sessions, load_state
 from sotbus.node.store.store import Store
+from sotbus.node.upkeep import Upkeep
 
 found = setup.read(os.environ, None)
 store = Store(found.store)
-addresses = AddressParts(found, store)
-addresses.load(found.make_client(), EventLog(None))
-addresses.instances.park_dead()
-addresses.index.update()
+state = load_state(found, store, build_sessions(found, store), found.make_client(), EventLog(None))
+state.sessions.instances.park_dead()
+state.receipts.index.update()
 store.expire()
-addresses._repeats = Repeats(store, None, None)  # only a node that serves makes one
-addresses.expire()
-addresses.index.close()
+Upkeep(state, Repeats(store, None, None)).expire()
+state.receipts.index.close()
 store.close()
 """
 

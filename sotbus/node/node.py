@@ -42,8 +42,9 @@ from sotbus.node.sockets.connection import Clients, SocketServer
 from sotbus.node.sockets.listener import AgentListening, Listening
 from sotbus.node.sockets.node_lock import NodeLock
 from sotbus.node.standstill import Standstill
+from sotbus.node.state import State, build_sessions, load_state
 from sotbus.node.store.store import Store
-from sotbus.node.wiring import AddressParts
+from sotbus.node.wiring import Parts, build_parts
 from sotbus.package import __version__
 from sotbus.plugin import unused_locks
 from sotbus.runtime.threads import Worker, mount_limiter, run_in_thread
@@ -99,6 +100,7 @@ class Node:
         self.reloading = Reloading(setup, self.links, log, notifier, self._links_changed)
         self.record = ""
         self.is_retired = False
+        self.parts: Parts
         self.service: NodeService
         self.wire: SocketServer
         self.inbound: NodeInbound
@@ -151,18 +153,18 @@ class Node:
             self.agent_listening = AgentListening(setup, lock, self.log, self.listening)
             self.store = await steps.run(lambda: Store(setup.store))
             try:
-                self.addresses = AddressParts(setup, self.store)
-                self.rows = Rows(setup.box, self.store, self.addresses.instances.processes)
+                sessions = build_sessions(setup, self.store)
+                self.rows = Rows(setup.box, self.store, sessions.instances.processes)
                 limiter = await mount_limiter(root)
                 await Worker(limiter, START_END_S).run(lambda: self._begin(client))
-                await steps.run(lambda: self.addresses.load(client, self.log))
+                state = await steps.run(lambda: load_state(setup, self.store, sessions, client, self.log))
                 await steps.run(lambda: self.links.daemons.load(self.store, self.log))
                 record = setup_record(setup.environ, host)
                 self._logins = LoginVariables(await steps.run(setup.plugins.variables), record, self.log)
                 await self._logins.check()
                 self.links.deliveries = await steps.run(setup.deliveries)
                 clients = await steps.run(lambda: (setup.make_client(), setup.make_client()))
-                await self._serve(clients, limiter, task_status)
+                await self._serve(state, clients, limiter, task_status)
             finally:
                 await self._close_store()
         finally:
@@ -170,7 +172,11 @@ class Node:
             await _bounded(lock.release)
 
     async def _serve(
-        self, clients: tuple[Client, Client], limiter: trio.CapacityLimiter, task_status: trio.TaskStatus[str]
+        self,
+        state: State,
+        clients: tuple[Client, Client],
+        limiter: trio.CapacityLimiter,
+        task_status: trio.TaskStatus[str],
     ) -> None:
         """Start the mailbox writers, sockets and background tasks, and serve until the node is asked to stop.
 
@@ -187,18 +193,18 @@ class Node:
             router = Router(
                 FolderView(client, limiter),
                 self.links,
-                self.addresses.recipients,
+                state.sessions.recipients,
                 self.heartbeat.sees_alive,
                 FirstPrompts(client),
             )
             folder = FolderWriter(self._folder, self._workers(limiter))
             on_state = await mount_limiter(os.path.dirname(setup.store))
             workers = partial(self._workers, on_state)
-            handlers = self.addresses.open(router, folder, workers, self.heartbeat.trouble, self.log)
-            for writer in self.addresses.writers.values():
+            self.parts = build_parts(state, router, folder, workers, self.heartbeat.trouble, self.log)
+            for writer in self.parts.writers.values():
                 await background.start(writer.run)
             standstill = Standstill(noticed=self._stood_still)
-            self.service = NodeService(self.addresses.pipeline, handlers, self.rows, self.log, self.status)
+            self.service = NodeService(self.parts.pipeline, self.parts.handlers, self.rows, self.log, self.status)
             self.inbound = NodeInbound(
                 self.service,
                 self.log.info,
@@ -213,7 +219,7 @@ class Node:
                 if setup.config.http_socket or setup.config.http_listen is not None:
                     from sotbus.node.http.server import HttpServer  # an optional extra
 
-                    http = HttpServer(setup, self.service, self.addresses, self.log)
+                    http = HttpServer(setup, self.service, self.parts, self.log)
                     await front.start(http.run, self.lock, self.listening)
                 await sockets.start(self.listening, self.agent_listening)  # last, since programs wait for these
                 for task in (
@@ -225,18 +231,7 @@ class Node:
                     sockets.connections.run,
                     self.reloading.run,
                     PoolFollower(setup, self.log, self.reloading.request, self._retire).run,
-                    self.addresses.run,
-                    self.addresses.reconcile,
-                    self.addresses.take_up_messages,
-                    self.addresses.wakes.run,
-                    self.addresses.retry_failed_turns,
-                    self.addresses.send_notices,
-                    self.addresses.courier.run,
-                    self.addresses.expectations.run,
-                    self.addresses.stalls.run,
-                    self.addresses.notifications.run,
-                    self.addresses.local_jobs.run,
-                    self.addresses.scheduled_jobs.run,
+                    *self.parts.tasks(),
                     self._logins.run,
                     release_free_pages,
                 ):
@@ -252,8 +247,8 @@ class Node:
                 finally:
                     self.log.info("draining", count=len(self.wire.connections))
                     self.service.draining = True
-                    self.addresses.wakes.watchers.close()
-                    self.addresses.waiters.close()
+                    self.parts.waking.loop.watchers.close()
+                    self.parts.waiters.close()
                     sockets.stop()
                     with trio.move_on_after(DRAIN_S, shield=True):
                         await self.notifier.tell(self.notifier.stopping, "draining")
@@ -268,7 +263,7 @@ class Node:
         """Collect the status that ``sotbus node`` shows, without I/O. It contains no message text and no key."""
         now = trio.current_time()
         total, each = WriterStatistics(), {}
-        for writer in self.addresses.writers.values():
+        for writer in self.parts.writers.values():
             all_mailboxes, by_key = writer.mailboxes()
             total.add(all_mailboxes)
             each.update(by_key)
@@ -286,17 +281,17 @@ class Node:
             "requests": dict(self.wire.requests),
             "malformed": self.wire.malformed,
             "notices": self.service.alerts,
-            "watchers": len(self.addresses.wakes.watchers),
-            "woken": dict(self.addresses.wakes.woken),
-            "not_woken": self.addresses.wakes.not_woken(),
-            "stalls": self.addresses.stalls.open_stalls(),
+            "watchers": len(self.parts.waking.loop.watchers),
+            "woken": dict(self.parts.waking.loop.woken),
+            "not_woken": self.parts.waking.loop.not_woken(),
+            "stalls": self.parts.stalls.open_stalls(),
             "rows": sorted(self.heartbeat.held),
-            "filings": dict(self.addresses.counters.outcomes),
-            "filings_per_s": round(self.addresses.counters.rate.per_s(), 3),
+            "filings": dict(self.parts.counters.outcomes),
+            "filings_per_s": round(self.parts.counters.rate.per_s(), 3),
             "mailboxes": asdict(total),
             "mailbox": {handle: asdict(counts) for handle, counts in each.items() if counts.depth},
             "store": asdict(self.store.statistics()),
-            "links": [self.addresses.held.add_to(link) for link in link_statuses(self.links)],
+            "links": [self.parts.held.add_to(link) for link in link_statuses(self.links)],
             "inbound": dict(self.inbound.counts),
             "deliveries": {name: link_statistics(delivery) for name, delivery in self.links.deliveries.items()},
             "restarts": dict(self.restarts),
@@ -387,7 +382,7 @@ class Node:
 
     def _links_changed(self) -> None:
         """Exchange role names (hub, guest and so on) again with each connected peer, after the peers file changed."""
-        self.addresses.retry_mail()
+        self.parts.retry_mail()
         for peer in self.links.up:
             self.inbound.greet(peer)
 
@@ -395,7 +390,7 @@ class Node:
         """Ask a connected peer which role it gives this node, and log a warning if the two nodes' roles conflict."""
         with contextlib.suppress(SotbusError):  # the link is down again, or the peer's release has no such request
             await self.links.greet(peer)
-        self.addresses.retry_mail()
+        self.parts.retry_mail()
         clash = self.links.clash(peer)
         if clash:
             self.log.warning("link roles", peer=peer, role=self.links.role(peer), error=clash)
@@ -418,7 +413,7 @@ class Node:
             await trio.sleep(EXPIRE_S)
             try:
                 await run_in_thread(self.store.expire, self._store_limiter)
-                await run_in_thread(self.addresses.expire, self._store_limiter)
+                await run_in_thread(self.parts.upkeep.expire, self._store_limiter)
                 await self.links.daemons.expire()
             except SotbusError as error:
                 self.log.warning("message IDs kept", reason="cannot delete expired message IDs", error=str(error))

@@ -34,7 +34,7 @@ def main() -> None:
     def forget(node: Node, before: float) -> None:
         node.store.kept_s = time.time() - before
         count = node.store.expire()
-        node.addresses.expire()
+        node.parts.upkeep.expire()
         write(Path(os.environ[HORIZON]).with_name("forgotten"), f"{before} {count}")
 
     async def forget_at_each_horizon(node: Node) -> None:

@@ -35,9 +35,9 @@ from sotbus.node.sessions.hand_over import HandOver
 from sotbus.node.sessions.instances import Instances
 from sotbus.node.sessions.services import ServiceTable
 from sotbus.node.sessions.subagents import Children
+from sotbus.node.state import open_mailboxes
 from sotbus.node.store.store import Store
 from sotbus.node.values import Dispatch, Outgoing, Sender, anonymous
-from sotbus.node.wiring import open_mailboxes
 from sotbus.resolve.directory import RegisteredSession
 from sotbus.wire.operations import SendRequest
 

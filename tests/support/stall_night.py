@@ -19,8 +19,9 @@ from sotbus.node.filing.writer import Workers
 from sotbus.node.jobs.job import TrackedJob
 from sotbus.node.peers.links import Links
 from sotbus.node.send.routing import Router
+from sotbus.node.state import build_sessions, load_state
 from sotbus.node.store.store import Store
-from sotbus.node.wiring import AddressParts
+from sotbus.node.wiring import build_parts
 from sotbus.plugin.protocols import JobStatus
 from sotbus.wire import message
 from support.address_node import Folder
@@ -52,14 +53,15 @@ class Night:
         self.client.clock = time.time
         self.client.ensure()
         log = SimpleNamespace(info=lambda *_, **__: None, warning=lambda *_, **__: None)
-        self.parts = parts = AddressParts(setup, self.store)
-        parts.load(self.client, log)
+        state = load_state(setup, self.store, build_sessions(setup, self.store), self.client, log)
         self.links = Links({}, self.peers)
-        router = Router(Folder(), self.links, parts.recipients, lambda _handle: False)
+        router = Router(Folder(), self.links, state.sessions.recipients, lambda _handle: False)
         folder = SimpleNamespace(target=SimpleNamespace(folder=self.client.folder))
-        parts.open(router, folder, lambda: Workers(trio.CapacityLimiter(1)), str, log)
-        parts.notifications.stalled = lambda cause, name, why: self.alerts.append((name, cause, why, time.time()))
-        parts.statuses._clock, gather = time.time, parts.statuses.facts
+        self.parts = parts = build_parts(state, router, folder, lambda: Workers(trio.CapacityLimiter(1)), str, log)
+        parts.waking.notifications.stalled = lambda cause, name, why: self.alerts.append(
+            (name, cause, why, time.time())
+        )
+        parts.waking.statuses._clock, gather = time.time, parts.waking.statuses.facts
 
         def facts(session, *arguments, **options):
             self.looks += 1
@@ -67,12 +69,12 @@ class Night:
             vars(found).update(self.agents[session.label].facts)
             return found
 
-        parts.statuses.facts = facts
+        parts.waking.statuses.facts = facts
         await self.wait(STEP_S)
 
     def stop(self):
         if self.parts is not None:
-            self.parts.index.close()
+            self.parts.state.receipts.index.close()
             self.store.close()
             self.parts = None
 
@@ -86,7 +88,7 @@ class Night:
         before = len(self.alerts)
         for _ in range(int(length_s // step_s)):
             self.clock.jump(step_s)
-            self.parts._read_sessions()
+            self.parts.upkeep.read_sessions()
             await self.parts.stalls.look()
         return [alert[:2] for alert in self.alerts[before:]]
 
@@ -119,7 +121,7 @@ class Agent:
         self.night, self.name, self.facts = night, name, {}
         self.id = conversation(len(night.agents) + 1)
         self.process = process or subprocess.Popen(["cat"], stdin=subprocess.PIPE)
-        pid, instances = self.process.pid, night.parts.instances
+        pid, instances = self.process.pid, night.parts.state.sessions.instances
         named = instances.processes.named(pid, int(start_ticks(pid)))
         instances.register(harness, self.id, named, name)
         self.record = record = records.Record()
@@ -132,7 +134,7 @@ class Agent:
     def hook(self, activity=None, **fields):
         vars(self.record).update(fields, activity=activity or self.record.activity, active_at=time.time())
         records.write(self._path, self.record)
-        self.night.parts._reconciler.sync(self._path.rpartition("/")[2].removesuffix(".json"))
+        self.night.parts.state.reconciler.sync(self._path.rpartition("/")[2].removesuffix(".json"))
 
     def kill(self):
         with self.process:
@@ -144,13 +146,13 @@ class Agent:
 
     def mail(self, text="hello", **fields):
         line = {"from": "web", "to": self.id, "repo": "", "msg": text, "ts": message.stamp(), "sotbus": fields}
-        with open(self.night.parts.index.clients["instance"].folder.inbox(self.id), "a") as file:
+        with open(self.night.parts.state.receipts.index.clients["instance"].folder.inbox(self.id), "a") as file:
             file.write(json.dumps(line) + "\n")
 
     def read(self):
-        client = self.night.parts.index.clients["instance"]
+        client = self.night.parts.state.receipts.index.clients["instance"]
         reader.advance(client, self.id, reader.look_at(client, self.id, print))
 
     def start_job(self, kind="pid"):
         job = TrackedJob(0, kind, "train", self.id, self.name, self.id, None, JobStatus(str(time.time())), time.time())
-        return self.night.parts.jobs.add(job)
+        return self.night.parts.state.jobs.table.add(job)

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from sotbus.node.log.log import EventLog
     from sotbus.node.sockets.listener import Listening, UnixListener, UnixStream
     from sotbus.node.sockets.node_lock import NodeLock
-    from sotbus.node.wiring import AddressParts
+    from sotbus.node.wiring import Parts
 
 SOCKET = "http.sock"
 SOCKET_NAMES = ("localhost", "sotbus")
@@ -65,17 +65,17 @@ class HttpListening(AgentListening):
 class HttpServer:
     """The HTTP server, on the Unix socket and the TCP address that the config enables."""
 
-    def __init__(self, setup: Setup, service: NodeService, addresses: AddressParts, log: EventLog) -> None:
+    def __init__(self, setup: Setup, service: NodeService, parts: Parts, log: EventLog) -> None:
         config = setup.config
         self._setup = setup
-        self._service_of = addresses.services.held_with
+        self._service_of = parts.state.sessions.services.held_with
         self._log = log
         self._open = 0
         self._hypercorn = _hypercorn_config()
         self._context = WorkerContext(None)
         self._token_file = config.http_token_file
         self._listen = config.http_listen
-        self._shared = SharedState(service, addresses.waiters, Metrics(service.status_now, service.outcomes))
+        self._shared = SharedState(service, parts.waiters, Metrics(service.status_now, service.outcomes))
 
     async def run(
         self, lock: NodeLock, beside: Listening, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED

@@ -85,7 +85,7 @@ def test_the_round_trip_leaves_nothing_and_wakes_nobody(box):
 
 @pytest.mark.slow
 def test_the_index_does_not_bring_the_mailboxes_back(box):
-    box.node_program = program(box, "from sotbus.node import wiring\nwiring.SAVED_EVERY_S = 0.01")
+    box.node_program = program(box, "from sotbus.node import upkeep\nupkeep.SAVED_EVERY_S = 0.01")
     box.serve()
     before = traces(box)
     assert probed(box)["status"] == "ok"

@@ -23,7 +23,7 @@ from sotbus.node.sessions.rows import Rows
 from sotbus.node.sessions.services import ServiceTable
 from sotbus.node.sessions.subagents import Children
 from sotbus.node.sessions.successors import Successors
-from sotbus.node.wiring import open_mailboxes
+from sotbus.node.state import open_mailboxes
 
 __all__ = ["node"]
 

@@ -12,7 +12,7 @@ from sotbus.node.sessions.hand_over import HandOver
 from sotbus.node.sessions.reconciler import Reconciler
 from sotbus.node.sessions.subagents import Children
 from sotbus.node.sessions.successors import Successors
-from sotbus.node.wiring import open_mailboxes
+from sotbus.node.state import open_mailboxes
 
 __all__ = ["node"]
 

@@ -47,17 +47,19 @@ def fail(agent, kind, *, is_retried):
 
 
 def expect(agent, to="web@u.vm"):
-    agent.night.parts._expected.add(Expectation(agent.name, agent.id, "", "instance", to, "?", time.time(), 9e9, {}))
+    agent.night.parts.state.expected.add(
+        Expectation(agent.name, agent.id, "", "instance", to, "?", time.time(), 9e9, {})
+    )
 
 
 async def end_job(night, job):
     async with night.sending():
-        night.parts.jobs.update([(job.id, JobStatus(job.status.id, outcome=JobOutcome.SUCCEEDED))])
+        night.parts.state.jobs.table.update([(job.id, JobStatus(job.status.id, outcome=JobOutcome.SUCCEEDED))])
 
 
 def answered(agent):
     expect(agent)
-    agent.night.parts._expected.end_answered(agent.name)
+    agent.night.parts.state.expected.end_answered(agent.name)
     agent.mail("it is safe", re=agent.name)
 
 
@@ -119,7 +121,7 @@ async def test_a_report_has_the_name_the_cause_the_time_what_waits_and_one_comma
     api.kill()
     await night.wait(2 * MINUTE)
     [(text, fields)] = night.reports()
-    node, since = night.parts.recipients.node, fields["since"][:16].replace("T", " ")
+    node, since = night.parts.state.sessions.recipients.node, fields["since"][:16].replace("T", " ")
     assert text.splitlines() == [
         "api has died.",
         f"Since: {since} UTC.",

@@ -1,0 +1,241 @@
+"""The tables and mailboxes that a node loads before it serves, and their recovery after a restart."""
+
+from __future__ import annotations
+
+import os
+import time
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING
+
+from sotbus.comm.mailbox.state_folder import FOLDERS, StateMail, announce_state, find_state_folder
+from sotbus.comm.session import node_presence
+from sotbus.comm.settings import Settings
+from sotbus.errors import SotbusError
+from sotbus.jobs.folder import JobFolder
+from sotbus.machine.harnesses import make_harness_kind, register
+from sotbus.machine.process_watch import Processes
+from sotbus.node.expect.table import ExpectationTable
+from sotbus.node.filing.batch import WriteTarget
+from sotbus.node.filing.settling import settle_open
+from sotbus.node.filing.unread_limit import UnreadLimit
+from sotbus.node.jobs.local import LocalJobs
+from sotbus.node.jobs.scheduled import ScheduledJobs
+from sotbus.node.jobs.table import JobTable
+from sotbus.node.messages.index import MessageIndex, Writes
+from sotbus.node.messages.mutes import MuteLists
+from sotbus.node.messages.receipts import Receipts
+from sotbus.node.notices import Notices
+from sotbus.node.pruning.job_logs import JobLogs
+from sotbus.node.pruning.probes import Probes
+from sotbus.node.pruning.pruner import Pruner
+from sotbus.node.sessions.directory import LocalRecipients
+from sotbus.node.sessions.endings import Endings
+from sotbus.node.sessions.hand_over import HandOver
+from sotbus.node.sessions.instances import Instances
+from sotbus.node.sessions.reconciler import Reconciler
+from sotbus.node.sessions.services import ServiceTable
+from sotbus.node.sessions.subagents import Children
+from sotbus.node.sessions.successors import Successors
+from sotbus.node.stalls.table import StallTable
+from sotbus.node.store.database import LOST
+from sotbus.node.wake.attempts import Attempts
+from sotbus.node.wake.history import WakeHistory
+from sotbus.plugin.harnesses import sessions_in_all_profiles
+from sotbus.resolve.local import HANDLE, INSTANCE
+from sotbus.times import DAY_S
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+    from sotbus.comm.session.client import Client
+    from sotbus.comm.settings import Settings
+    from sotbus.node.config import Setup
+    from sotbus.node.log.log import EventLog
+    from sotbus.node.store.store import Store
+    from sotbus.plugin.guards import GuardedHarness
+
+LOOK_WAIT_S = 0.25
+"""Seconds that a message search waits for a locked mailbox before skipping it. The next search tries it again."""
+
+
+@dataclass(frozen=True)
+class Sessions:
+    """The tables of this node's sessions, subagents and services."""
+
+    instances: Instances
+    successors: Successors
+    services: ServiceTable
+    children: Children
+    recipients: LocalRecipients
+    harnesses: Sequence[GuardedHarness]
+
+
+@dataclass(frozen=True)
+class Jobs:
+    """The tracked jobs, and the parts that watch them."""
+
+    table: JobTable
+    local: LocalJobs
+    scheduled: ScheduledJobs
+
+
+@dataclass(frozen=True)
+class State:
+    """All that a node has loaded from its store and its folders.
+
+    :param targets: the mailboxes in the state folder, by kind.
+    :param held_before: the totals of the mail that an earlier run held.
+    """
+
+    setup: Setup
+    store: Store
+    sessions: Sessions
+    mutes: MuteLists
+    wakes: WakeHistory
+    attempts: Attempts
+    targets: Mapping[str, WriteTarget]
+    hand_over: HandOver
+    receipts: Receipts
+    held_before: list[tuple[str, str, str, int, int, float]]
+    probes: Probes
+    reconciler: Reconciler
+    endings: Endings
+    notices: Notices
+    expected: ExpectationTable
+    jobs: Jobs
+    pruner: Pruner
+    stalls: StallTable
+
+
+def build_sessions(setup: Setup, store: Store) -> Sessions:
+    """Build the empty tables of sessions, which :func:`load_state` fills."""
+    processes = Processes(setup.box)
+    instances = Instances(processes, store, time.time, setup.config.remember_days * DAY_S)
+    services = ServiceTable(processes, store, time.time, os.path.dirname(setup.store))
+    children = Children(instances, store, time.time)
+    harnesses = [harness for _, harness in setup.plugins.harnesses()]
+    register(map(make_harness_kind, harnesses))
+    recipients = LocalRecipients(
+        setup.own.user,
+        setup.own.host,
+        instances,
+        services,
+        children,
+        lambda: [session for harness in harnesses for session in sessions_in_all_profiles(harness, setup.environ)],
+        setup.config.human_inbox,
+    )
+    return Sessions(instances, Successors(instances, store), services, children, recipients, harnesses)
+
+
+def load_state(setup: Setup, store: Store, sessions: Sessions, client: Client, log: EventLog) -> State:
+    """Load the previous run's state, and the sessions that joined while no node ran. Call this in a thread.
+
+    *Errors*: StoreError, FolderError, FilingFailed.
+    """
+    config, folder = setup.config, os.path.dirname(setup.store)
+    instances, successors, children = sessions.instances, sessions.successors, sessions.children
+    mutes, wakes, attempts = MuteLists(store, time.time), WakeHistory(store), Attempts(config.wake_retry)
+    for table in (instances, successors, sessions.services, children, mutes, wakes):
+        table.load()
+    attempts.load(store)
+    targets = open_mailboxes(folder, store, client.settings, UnreadLimit(config.max_unread, config.max_unread_bytes))
+    hand_over = HandOver(client, targets, children)
+    hand_over.find()
+    index = _open_index(setup, store, instances, client, targets)
+    receipts = Receipts(index, store, mutes, time.time, sessions.recipients.node)
+    reconciler = Reconciler(client, instances, children, hand_over, successors)
+    endings = Endings(instances, reconciler, successors, store, time.time)
+    endings.load()
+    notices = Notices(store, receipts, successors, client.settings.max_text_bytes)
+    expected = ExpectationTable(store, notices)
+    expected.load()
+    jobs = _load_jobs(setup, store, instances, notices, log)
+    logs = JobLogs(jobs.local.folder, jobs.table, notices)
+    pruner = Pruner(setup.make_client(), store, instances, children, mutes, wakes, index, jobs.table, logs)
+    try:
+        before, has_run = find_state_folder(client)
+        reconciler.recover(targets[INSTANCE].folder.root, time.time() - config.remember_days * DAY_S)
+        with suppress(SotbusError):  # the next pass tries again
+            endings.update()
+        sessions.services.recover(is_new_store=store.is_new)
+        if has_run:
+            _warn_of_lost_state(before, folder, store, instances, log)
+        announce_state(client, folder)
+        node_presence.announce(client)
+    except OSError as error:  # a node can still deliver on a full or read-only comm folder
+        log.warning("sessions not recovered", error=str(error))
+    person = sessions.recipients.person
+    person.open(sessions.services)
+    if config.human_inbox and person.trouble:
+        log.warning("no inbox for the person", error=str(person.trouble))
+    return State(
+        setup=setup,
+        store=store,
+        sessions=sessions,
+        mutes=mutes,
+        wakes=wakes,
+        attempts=attempts,
+        targets=targets,
+        hand_over=hand_over,
+        receipts=receipts,
+        held_before=receipts.held.totals(),
+        probes=Probes(store, instances, index),
+        reconciler=reconciler,
+        endings=endings,
+        notices=notices,
+        expected=expected,
+        jobs=jobs,
+        pruner=pruner,
+        stalls=StallTable(store, notices, person.address),
+    )
+
+
+def _open_index(
+    setup: Setup, store: Store, instances: Instances, client: Client, targets: Mapping[str, WriteTarget]
+) -> MessageIndex:
+    folders = {**{kind: target.folder for kind, target in targets.items()}, HANDLE: client.folder}
+    clients = {kind: client.with_folder(folder) for kind, folder in folders.items()}
+    for reader in clients.values():
+        reader.settings = Settings(inbox_read_wait_s=LOOK_WAIT_S)  # these clients only read mailboxes
+    writes = {kind: manager for kind, target in targets.items() if isinstance(manager := target.manager(), Writes)}
+    active = None if store.is_new else lambda: [str(session.instance) for session in instances]
+    kept_s = setup.config.receipts_days * DAY_S
+    return MessageIndex(os.path.dirname(setup.store), clients, kept_s, time.time, writes, active)
+
+
+def _load_jobs(setup: Setup, store: Store, instances: Instances, notices: Notices, log: EventLog) -> Jobs:
+    folder = JobFolder(os.path.dirname(setup.store))
+    table = JobTable(store, notices, folder)
+    table.load()
+    schedulers = [scheduler for _, scheduler in setup.plugins.schedulers()]
+    local = LocalJobs(table, instances.processes, folder, notices.look_now)
+    return Jobs(table, local, ScheduledJobs(table, schedulers, notices.look_now, log))
+
+
+def _warn_of_lost_state(before: str, folder: str, store: Store, instances: Instances, log: EventLog) -> None:
+    """Warn if an earlier run's state is not in use. ``before`` is that run's state folder."""
+    if os.path.realpath(before) != os.path.realpath(folder) and os.path.isdir(before):
+        reason = "mail in the previous folder is no longer read; set node.state to that folder to restore it"
+        log.warning("state folder changed", path=before, folder=folder, reason=reason)
+    elif store.is_new:
+        log.warning("store rebuilt", count=len(instances.sessions), reason=LOST)
+
+
+def open_mailboxes(state: str, store: Store, settings: Settings, limit: UnreadLimit) -> dict[str, WriteTarget]:
+    """Create the mail folders in the node's state folder, and return a write target for each kind of mailbox.
+
+    This also finds out which of the previous run's interrupted writes reached their mailboxes.
+
+    *Errors*: FolderError, FilingFailed, StoreError.
+    """
+    targets = {}
+    for kind in FOLDERS:
+        folder = StateMail(state, kind)
+        folder.ensure()
+        folder.manager = Writes(folder.manager)
+        manager = partial(getattr, folder, "manager")
+        settle_open(store, folder, manager, settings.inbox_lock_wait_s)
+        targets[kind] = WriteTarget(folder, manager, store, settings, unread_limit=limit)
+    return targets
