@@ -165,7 +165,7 @@ class FailedTurns:
         due_at = self._attempts.due_at(key, facts, now)
         if known is not None and 0 < due_at <= now:
             status = judge(facts, now)
-            if status.hold or not status.retry_at:
+            if status.delay or not status.retry_at:
                 due_at = 0.0  # until the next sweep
             elif not run.notice and (failure.had_output or not facts.mail_since):
                 self._save(key, run, partial(self._add_notice, session, failure))  # the next pass finds it filed

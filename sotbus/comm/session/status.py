@@ -248,10 +248,10 @@ class Status:
         """False if only a hook has reported the turn or dialog, whose end can go unreported."""
         self.unwakeable = ""
         """The reason why nothing can wake it. That is an obstacle only between turns."""
-        self.hold = ""
+        self.delay = ""
         """The reason for not waking it now, apart from a pause; ``""`` if it may be woken."""
         self.recheck_at = NEVER
-        """When ``hold`` may end without a change of its record, its entry or the agent program's file; 0: any time."""
+        """When ``delay`` may end without a change of its record, its entry or the agent program's file; 0: any time."""
 
     def __repr__(self) -> str:
         return f"<Status {self.doing}, {self.obstacle or 'no obstacle'}>"
@@ -309,7 +309,7 @@ def judge(facts: Facts, now: float) -> Status:
     if facts.is_alive is False or (record is not None and record.ended):
         ending = facts.ending or Ending(ENDED, 0.0)
         status = Status(PARKED, ending.how, ending.at)
-        status.hold = "conversation ended"
+        status.delay = "conversation ended"
         status.hint = RESUME_BY_HAND if facts.can_resume is False else ""
         return status
     status = Status(SUSPENDED if facts.is_stopped else _doing(facts))
@@ -317,7 +317,7 @@ def judge(facts: Facts, now: float) -> Status:
     if not (facts.starts_watcher and (_is_in_turn(facts) or now < facts.watcher_by)):
         status.unwakeable = facts.unwakeable
     status.is_confirmed = (facts.has_dialog if status.doing == BLOCKED else facts.is_busy) is not None
-    status.hold, status.recheck_at = _hold(facts, now)
+    status.delay, status.recheck_at = _delay(facts, now)
     status.obstacle, status.since = _obstacle(facts, status, now)
     if status.obstacle == UNWAKEABLE:
         status.detail, status.hint = facts.unwakeable, facts.wake_hint
@@ -364,7 +364,7 @@ def _is_in_turn(facts: Facts) -> bool:
     return facts.record is not None and facts.record.activity in HOLDS
 
 
-def _hold(facts: Facts, now: float) -> tuple[str, float]:
+def _delay(facts: Facts, now: float) -> tuple[str, float]:
     """Return the reason for not waking a running session now, and when that may end by itself."""
     record, entry = facts.record, facts.entry
     if record is not None and not record.interactive:

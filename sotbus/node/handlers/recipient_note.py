@@ -114,7 +114,7 @@ class RecipientNotes:
             return None
         status, pid = judge(facts, time.time()), self._instances.processes.locate(session.process)
         row = WakeCheck(
-            id=str(session.instance), handle=session.handle, harness=session.harness, pid=pid, busy=status.hold
+            id=str(session.instance), handle=session.handle, harness=session.harness, pid=pid, busy=status.delay
         )
         if facts.wake_error:
             row.update(problem=facts.unwakeable, hint=facts.wake_hint)

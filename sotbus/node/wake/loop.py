@@ -23,7 +23,7 @@ from sotbus.comm.session.budget import MANUAL
 from sotbus.comm.session.status import PAUSED, judge
 from sotbus.errors import PluginError, SotbusError
 from sotbus.node.wake.history import NO_WAKER, PID, START, Wake
-from sotbus.node.wake.mail import holds, request_notice
+from sotbus.node.wake.mail import holds, request_announcement
 from sotbus.node.wake.retries import SELDOM_S, SOON_S, Retries, Retry
 from sotbus.node.wake.wakers import describe, wake_key
 from sotbus.plugin.protocols import WakeOutcome
@@ -101,13 +101,13 @@ class Verdict(NamedTuple):
     """The result of checking whether a session needs a wake.
 
     :param waiting: its unread mail, or None if none warrants a wake.
-    :param hold: the reason for not waking it now, or None.
+    :param delay: the reason for not waking it now, or None.
     :param environ: its environment, for the wakers. It is read only if a wake is due.
     :param is_attempt: whether the wake follows a failed turn. It is then not repeated after ``AGAIN_S``.
     """
 
     waiting: Waiting | None
-    hold: Delay | None = None
+    delay: Delay | None = None
     environ: Mapping[str, str] = {}
     is_attempt: bool = False
 
@@ -291,18 +291,18 @@ class WakeLoop:
         if check is None:
             check = self._check(session, await self._agents())
             self._jobs.start()
-        last, agents, (waiting, hold, environ, is_attempt) = check.last, check.agents, await check.verdict.result()
+        last, agents, (waiting, delay, environ, is_attempt) = check.last, check.agents, await check.verdict.result()
         if waiting is None:
             self._settled(key)
             self._records.forget(key)
             may_get_handle = session.handle and not holds(session, session.handle, agents)
             return self._retry(session, None, SELDOM_S) if may_get_handle else None
-        if hold is not None and not hold.why:  # it was woken for this mail
+        if delay is not None and not delay.why:  # it was woken for this mail
             self._settled(key)
-            return Retry(self._clock(), SELDOM_S, hold.until)
-        if hold is not None:
-            self._refused(key, hold.why)
-            return self._retry(session, waiting, SOON_S if hold.is_polled else SELDOM_S, hold.until, hold.file)
+            return Retry(self._clock(), SELDOM_S, delay.until)
+        if delay is not None:
+            self._refused(key, delay.why)
+            return self._retry(session, waiting, SOON_S if delay.is_polled else SELDOM_S, delay.until, delay.file)
         totals = {**waiting.totals, **_process(session)}
         is_again = last is not None and not waiting.is_new
         owed_to = last.by if last is not None and is_again and self._clock() - last.at < AGAIN_S else ""
@@ -390,12 +390,12 @@ class WakeLoop:
         for began, until in filter(None, map(self._backlogs.get, self._mail.paths(session) if self._backlogs else ())):
             if began <= self._clock() < until:
                 return Verdict(waiting, Delay(BACKLOG, until))
-        if not status.hold:
+        if not status.delay:
             return Verdict(waiting, environ=self._wakers.environ(session), is_attempt=bool(status.again_at))
         if facts.record is not None:
-            request_notice(facts.record, waiting)
+            request_announcement(facts.record, waiting)
         return Verdict(
-            waiting, Delay(status.hold, status.recheck_at or math.inf, facts.own_file, not status.recheck_at)
+            waiting, Delay(status.delay, status.recheck_at or math.inf, facts.own_file, not status.recheck_at)
         )
 
     def _due_at(self, last: Wake, waiting: Waiting, again_at: float) -> float:

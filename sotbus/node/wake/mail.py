@@ -284,7 +284,7 @@ def holds(session: RegisteredSession, handle: str, agents: Mapping[str, Any]) ->
     return entry is not None and owns_entry(_describe(session), entry)
 
 
-def request_notice(record: Record, waiting: Waiting) -> None:
+def request_announcement(record: Record, waiting: Waiting) -> None:
     """Make a busy session check for mail after its next tool call, unless it was already notified of this mail.
 
     The hook that runs after each tool call checks for mail only once the modification time of the file ``record.gate``
