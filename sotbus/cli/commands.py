@@ -961,19 +961,41 @@ def _status(parser: Parser) -> None:
     parser.read = _read_note
 
 
-@command(SESSIONS, "spawn", "start a session with a name and a task")
+@command(SESSIONS, "spawn", "start a session with a name and a task, or resume one")
 def _spawn(parser: Parser) -> None:
+    parser.usage = (
+        "%(prog)s [--name NAME] [--task TEXT] folder -- command ...\n"
+        "       %(prog)s --resume NAME [--name NAME] [--task TEXT] [-- ARGUMENT ...]"
+    )
     parser.describe(
         "Start a session in a project folder, in a new tmux window, in the configured terminal program, or else in a "
-        "detached tmux session. Its handle is reserved first, so it can receive mail before it has joined.",
+        "detached tmux session. Its handle is reserved first, so it can receive mail before it has joined.\n\n"
+        "--resume brings back a closed or killed agent with its folder, conversation and handle, and tells it to go "
+        "on. Its old command line is not repeated; arguments after -- are passed to the agent.",
         "  sotbus spawn ~/src/api -- claude\n"
-        "  sotbus spawn ~/src/api --name reviewer --task 'review the last commit' -- claude\n\n"
-        "exit status: 0 started, 1 not started, 2 usage error, 3 another session holds the handle",
+        "  sotbus spawn ~/src/api --name reviewer --task 'review the last commit' -- claude\n"
+        "  sotbus spawn --resume reviewer\n"
+        "  sotbus spawn --resume reviewer -- --allowedTools 'Bash(make *)'\n\n"
+        "exit status: 0 started, 1 not started, 2 usage error, 3 the handle is held, or the conversation is running",
     )
     parser.add("folder", "the session's working directory", "directory")
     parser.add("--name", "the session's handle (default: derived from the project)")
     parser.add("--task", "send this text as its first message", metavar="TEXT")
+    parser.add("--resume", "resume the agent with this handle, label or ID", "handle", metavar="NAME")
     parser.add("command", "the program and its arguments, after --", nargs="+")
+    parser.read = _read_spawn
+
+
+def _read_spawn(parser: Parser, words: list[str]) -> Namespace:
+    """Parse the words of ``spawn``, which has no folder and no program after ``--resume``."""
+    options, rest = parser.split_options(words)
+    if "--resume" in map(parser.option, options) and rest[:1] in ([], ["--"]):
+        given = parser.parse([*options, "--", "folder", "command"])
+        given.folder, given.command = None, rest[1:]
+        return given
+    if "--resume" in map(parser.option, options) or (given := parser.parse_intermixed(words)).resume is not None:
+        parser.error("--resume takes no folder and no program; put the agent's arguments after --")
+    return given
 
 
 @command(SESSIONS, "spawn", "stop a spawned session")

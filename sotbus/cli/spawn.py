@@ -13,6 +13,7 @@ from sotbus.comm.session import register
 from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.client import Client
 from sotbus.comm.session.job_identity import without_identity
+from sotbus.comm.session.resume import Resumable
 from sotbus.comm.session.session import find_project
 from sotbus.comm.session.spawn import Spawn, Spawned
 from sotbus.errors import SotbusError, UsageError
@@ -34,28 +35,53 @@ OUTPUT_LINES = 40
 
 
 def run_spawn(given: Namespace) -> int:
+    if given.resume is not None:
+        return _resume(given)
     folder = os.path.abspath(given.folder)
     if not os.path.isdir(folder):
         raise UsageError(f"sotbus spawn: no such folder: {given.folder}")
+    handle = _spawn(open_client(), folder, given.command, given.name, given.task)
+    output.answer(f"Started @{handle} in {output.shown(folder)}.")
+    return 0
+
+
+def _resume(given: Namespace) -> int:
     client = open_client()
+    found = Resumable(client, given.resume, given.command)
+    texts = ([] if found.prompt in found.command else [found.prompt]) + ([] if given.task is None else [given.task])
+    name = given.name if given.name is not None else found.handle or None
+    handle = _spawn(client, found.folder, found.command, name, "\n\n".join(texts) if texts else None, found.id)
+    if (kind := harnesses.named(found.harness)) and kind.harness.resume_note and not given.command:
+        client.notify(f"note: {kind.harness.resume_note}")
+    output.answer(f"Resumed @{handle} ({output.shown(found.id)}) in {output.shown(found.folder)}.")
+    return 0
+
+
+def _spawn(
+    client: Client, folder: str, command: list[str], name: str | None, task: str | None, resumed: str = ""
+) -> str:
+    """Reserve a handle, file the task and start the program. Return the handle.
+
+    :param resumed: the ID of the conversation that the program resumes.
+    """
     has_tmux = client.environ.get("TMUX") or shutil.which("tmux", path=client.environ.get("PATH"))
     if not has_tmux and client.settings.terminal is None:
         raise SotbusError(
             "FAILED: no terminal is available for the new session, and tmux is not on PATH; nothing was started",
             hint="install tmux, or set [spawn] terminal in the config",
         )
-    program = terminals.find_program(given.command[0], folder, client.environ)
+    # The caller has not chosen a resumed session's folder, so a relative item of PATH must not point into it.
+    program = terminals.find_program(command[0], os.getcwd() if resumed else folder, client.environ)
     spawn = Spawn(client, find_project(folder))
     try:
-        spawn.announce(given.name)
-        if given.task is not None:
-            spawn.give_task(given.task, sending_child(client, None) or "")
-        _start(client, spawn, program, given.command, folder, has_task=given.task is not None)
+        spawn.announce(name, resumed)
+        if task is not None:
+            spawn.give_task(task, sending_child(client, None) or "")
+        _start(client, spawn, program, command, folder, has_task=task is not None or bool(resumed))
     except BaseException:
         spawn.undo()
         raise
-    output.answer(f"Started @{spawn.handle} in {output.shown(folder)}.")
-    return 0
+    return spawn.handle
 
 
 def _start(client: Client, spawn: Spawn, program: str, command: list[str], folder: str, *, has_task: bool) -> None:
@@ -126,9 +152,11 @@ def _has_node(client: Client) -> bool:
 
 def run_despawn(given: Namespace) -> int:
     spawned = Spawned(open_client(), given.name.removeprefix("@"))
+    spawned.note_closed()
     watchdog.pause()  # the program may take its time
     terminals.end(spawned.pid, spawned.start)
     watchdog.progress()
+    spawned.note_closed()  # it may have registered meanwhile
     spawned.forget()
     output.answer(f"Stopped @{spawned.handle}.")
     return 0

@@ -121,6 +121,10 @@ class HookCall:
         self._given, self._data = given, data
         fields = harness.read_input(event, environ, given)
         self.is_ignored, self.fields = fields is None, fields or {}
+        if event == "prompt" and self.fields.get("by_person") is True:
+            from sotbus.comm.session.resume_prompt import RESUMED
+
+            self.fields = {**self.fields, "by_person": not self.text("prompt").startswith(RESUMED)}
         named, kind = harness.conversation(environ, given), harnesses.named(harness.name)
         self.environ = {**environ, kind.variable: named} if named and kind is not None else environ
         self._conversation = named or (kind.conversation(environ) if kind is not None else "")

@@ -147,9 +147,6 @@ def report_end(call: HookCall, client: Client) -> None:
         with OwnRecordEditor(client) as record:
             record.ended, record.since, record.tick = True, float(client.clock()), _start_tick(client)
             record.closed |= call.fields.get("closed") is True or call.text("reason") in CONTINUING_REASONS
-            is_in_turn = record.activity in (WORKING, BLOCKED) and record.transcript
-            if is_in_turn and call.harness.was_busy(record.transcript, record.pid) is False:  # its files may go with it
-                record.activity = IDLE
     finally:
         leave(client)
     if record.shared:  # its process lives on, so the node cannot see the end

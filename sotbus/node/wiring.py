@@ -148,7 +148,7 @@ def build_parts(
     writers = {**{kind: FolderWriter(target, make_workers()) for kind, target in state.targets.items()}, HANDLE: folder}
     counters, waiters, waking = Counters(log.warning), Waiters(), _build_waking(state, router, log)
     mail, statuses, wakes, notifications = waking.mail, waking.statuses, waking.loop, waking.notifications
-    listed = LocalSessions(recipients, mail, statuses, jobs.table, successors)
+    listed = LocalSessions(recipients, mail, statuses, jobs.table, successors, state.endings, state.expected)
     overview = OverviewService(router, listed, receipts)
 
     def show_failure(new: Outgoing, error: SotbusError) -> None:

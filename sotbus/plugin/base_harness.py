@@ -115,6 +115,9 @@ class BaseHarness:
     usage = ""
     """Custom instructions for reading and sending mail, which replace the default ones shown to a new session."""
 
+    resume_note = ""
+    """A sentence about what a conversation loses when it is resumed, which ``sotbus spawn --resume`` prints."""
+
     identity_variables: Sequence[str] = ()
     """Other environment variables that identify a session, besides those in ``variables``.
 
@@ -222,17 +225,13 @@ class BaseHarness:
     def resume_arguments(self, conversation: str, given: Sequence[str], prompt: str, transcript: str) -> Sequence[str]:
         """Return the arguments with which the first of ``programs`` resumes a conversation, and submits a prompt.
 
-        They then pass through :meth:`spawn_command`. The result is empty if the agent cannot do that.
+        They then pass through :meth:`spawn_command`. The result is empty if the agent cannot resume it. If the result
+        lacks the prompt, that is sent as the session's task.
 
         :param given: further arguments from the user.
         :param transcript: the path that the conversation's hooks have named, or ``""``.
         """
         return ()
-
-    @property
-    def can_resume(self) -> bool:
-        """Whether :meth:`resume_arguments` is implemented."""
-        return bool(self.programs and self.resume_arguments("ID", (), "PROMPT", ""))
 
     def unprompted_folder(self, argv: Sequence[str]) -> str | None:
         """Return the working folder of an agent that joins the bus only at its first prompt, given its command line.

@@ -527,6 +527,7 @@ class GuardedHarness(_Guard[Harness], BaseHarness):
     name, words, wake_words, usage, daemon_argument, server_argument, subagent_variable = map(_attribute, [str] * 7)
     parkable, one_process_each, ends_every_turn, has_watcher, needs_waker, meta_argument = map(_attribute, [bool] * 6)
     programs, packages, variables, identity_variables, settings_variables = map(_attribute, [_texts] * 5)
+    resume_note = _attribute(str)
     events, foreground_s, reports_exit = _attribute(dict), _attribute(float), _attribute(bool)
 
     def _optional(self, name: str) -> Any:

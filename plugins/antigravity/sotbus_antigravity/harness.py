@@ -91,6 +91,10 @@ class Antigravity(BaseHarness):
             return ["--prompt-interactive", TASK_PROMPT, *given]
         return given
 
+    def resume_arguments(self, conversation: str, given: Sequence[str], prompt: str, transcript: str) -> Sequence[str]:
+        """Only the CLI names a transcript. A conversation of the SDK needs the program that ran it."""
+        return [f"--conversation={conversation}", "--prompt-interactive", prompt, *given] if transcript else ()
+
     def installer(self, environ: Mapping[str, str]) -> Installer:
         from sotbus_antigravity.installer import AntigravityInstaller
 

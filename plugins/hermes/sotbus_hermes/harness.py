@@ -6,7 +6,7 @@ from sotbus.api import BaseHarness
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Mapping, Sequence
 
     from sotbus.api import Installer
 
@@ -31,6 +31,10 @@ class Hermes(BaseHarness):
         "Read mail with sotbus_inbox; answer with sotbus_reply. sotbus_list shows names. Without these tools, run "
         "sotbus send, poll, reply and recipients."
     )
+
+    def resume_arguments(self, conversation: str, given: Sequence[str], prompt: str, transcript: str) -> Sequence[str]:
+        """Its terminal takes no prompt from the command line."""
+        return ["--resume", conversation, *given]
 
     def installer(self, environ: Mapping[str, str]) -> Installer:
         from sotbus_hermes.installer import HermesInstaller

@@ -35,6 +35,9 @@ class Opencode(BaseHarness):
 
         return spawn.command_line(command, has_task=has_task)
 
+    def resume_arguments(self, conversation: str, given: Sequence[str], prompt: str, transcript: str) -> Sequence[str]:
+        return ["--session", conversation, *given]
+
     def unprompted_folder(self, argv: Sequence[str]) -> str | None:
         """Recognise the plain terminal only. An argument may be a subcommand, or open an earlier conversation."""
         return None if argv[1:] else "."

@@ -35,6 +35,10 @@ class Pi(BaseHarness):
             return given
         return [*given, TASK] if "--" in given else [*given, "--", TASK]
 
+    def resume_arguments(self, conversation: str, given: Sequence[str], prompt: str, transcript: str) -> Sequence[str]:
+        """The prompt goes as mail, since one in the command line would count as typed."""
+        return ["--session-id", conversation, *given]
+
     def installer(self, environ: Mapping[str, str]) -> Installer:
         from sotbus_pi.installer import PiInstaller
 

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from sotbus.comm.session.record import BLOCKED, WORKING
+from sotbus.comm.session.resume_prompt import resume_prompt
 from sotbus.comm.session.status import CLOSED, DIED, ENDED, Ending
 from sotbus.machine import harnesses
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from sotbus.comm.session.record import Record
 
 
@@ -28,7 +31,17 @@ def find_ending(record: Record, found_at: float, *, is_local: bool) -> Ending:
     return Ending(DIED if has_died else ENDED, at, was_in_turn=is_in_turn, was_woken=is_in_turn and record.woken)
 
 
-def can_resume(harness: str) -> bool:
-    """Check whether ``sotbus spawn --resume`` supports an agent program."""
-    kind = harnesses.named(harness)
-    return kind is not None and kind.harness.can_resume
+def resume_command(record: Record, given: Sequence[str] = (), *, is_local: bool) -> tuple[list[str], str]:
+    """Return the command line that resumes a record's conversation, and the prompt that tells it to go on.
+
+    The command line is empty if there is none. It lacks the prompt if the agent program cannot take one.
+
+    :param given: further arguments from the user.
+    """
+    kind, conversation = harnesses.named(record.harness), record.native or record.conversation
+    is_safe = conversation[:1].isalnum() and conversation.isprintable()  # it must not read as an option
+    if not (is_local and is_safe and kind is not None and kind.programs):
+        return [], ""
+    prompt = resume_prompt(kind.harness.words)
+    arguments = kind.harness.resume_arguments(conversation, given, prompt, record.transcript)
+    return [kind.programs[0], *arguments] if arguments else [], prompt

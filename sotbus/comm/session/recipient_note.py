@@ -115,6 +115,10 @@ def judge_holder(client: Client, entry: Entry) -> Status:
     facts.is_alive = entry.is_alive(client.session)
     if facts.is_alive is False and not entry.harness:
         return Status(NOT_RUNNING)
+    if facts.is_alive is False and facts.record is not None:
+        from sotbus.comm.session.ending import find_ending
+
+        facts.ending = find_ending(facts.record, 0.0, is_local=False)  # only a node knows when
     if facts.is_alive and entry.process and entry.pidns == client.session.pidns:
         facts.is_stopped = is_stopped(entry.process.pid, client.box.proc)
     if facts.record is not None and facts.record.failure:
@@ -163,4 +167,7 @@ def _record(client: Client, entry: Entry) -> records.Record | None:
         record = records.read(stored.path(key)) if key and "/" not in f"{key}{entry.host}" else None
         if record is not None and record.instance == entry.instance:
             return record
-    return None
+    if process is None or not entry.instance or "/" in f"{entry.instance}{entry.host}":
+        return None
+    record = records.read(stored.path_of_id(entry.instance))  # another session's start removes a dead one's file
+    return record if record and record.process.matches(process) and entry.is_alive(client.session) is False else None

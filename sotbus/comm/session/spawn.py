@@ -15,6 +15,7 @@ from sotbus.comm.mailbox import cursor, reader
 from sotbus.comm.mailbox.inbox import Inbox
 from sotbus.comm.registry import handles
 from sotbus.comm.registry.entry import SPAWNING, Entry
+from sotbus.comm.session import record as records
 from sotbus.comm.session import self_file
 from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.join import check_spelling, other_spelling, remove_expired_spawns
@@ -46,18 +47,21 @@ class Spawn:
         self._client = client
         self._project = project
         self._task = ""
+        self._replaced: Entry | None = None
+        self._earlier: dict[str, Any] = {}
         self._nonce = f"{os.getpid()}-{os.urandom(4).hex()}-{os.urandom(4).hex()}"
         self.self_file = f"{client.folder.selves}/spawn-{self._nonce}.txt"
 
     def __repr__(self) -> str:
         return f"<Spawn of @{self.handle or '?'} in {self._project.root}>"
 
-    def announce(self, name: str | None) -> str:
+    def announce(self, name: str | None, resumed: str = "") -> str:
         """Reserve an unused handle with a provisional registry entry, and return the handle.
 
         The handle can receive mail at once.
 
-        :param name: the exact handle; by default it is derived from the project.
+        :param name: the exact handle; by default it is derived from the project. It may be a dead agent's.
+        :param resumed: the ID of the conversation that the session continues. It keeps an unread task.
 
         *Durability*: the registry entry is synced, as for a join.
         *Errors*: SlotTaken, BadHandle, FolderError, OSError and registry errors.
@@ -78,10 +82,11 @@ class Spawn:
                 raise SlotTaken(
                     f"@{name} is held by {describe_row(held)}; nothing was started", hint="choose another name"
                 )
-            if name is not None and name in agents:
+            if name is not None and name in agents and not _is_vacant(client, held, is_resume=bool(resumed)):
+                instead = f"run 'sotbus spawn --resume {resumed} --name NEW'" if resumed else "choose another name"
                 raise SlotTaken(
                     f"@{name} is held by another session; nothing was started",
-                    hint=f"choose another name, or run 'sotbus leave --name {name}' to release this one",
+                    hint=f"{instead}, or run 'sotbus leave --name {name}' to release this one",
                 )
             self.handle = name or handles.beside(
                 handles.derive(project.root, client.box.raw_host, agents),
@@ -90,6 +95,7 @@ class Spawn:
                 ),
             )
             check_spelling(agents, self.handle)
+            self._replaced = Entry.find(agents, self.handle)
             agents[self.handle] = {
                 "host": client.box.declared_host,
                 "workspace_id": "",
@@ -105,7 +111,10 @@ class Spawn:
             return True
 
         client.registry.update(put, client.settings.lock_wait_s)
-        _drop_record(client, self.handle)  # an earlier spawn's task must not reach this session
+        if resumed:
+            self._earlier = _read_record(client, self.handle)
+        else:
+            _drop_record(client, self.handle)  # an earlier spawn's task must not reach this session
         self_file.write(self.self_file, SelfFile(self.handle, project.repo, project.root))
         return self.handle
 
@@ -168,11 +177,15 @@ class Spawn:
     def undo(self) -> None:
         """Revert a failed spawn: release the reserved handle and withdraw the first message.
 
+        A dead agent whose handle it took gets that back, since its mail waits there.
+
         Call this once the program no longer runs. A failure is only a warning.
         """
         if self.handle:
             try:
-                _release(self._client, self.handle, self._slot, self.self_file)
+                _release(self._client, self.handle, self._slot, self.self_file, self._replaced)
+                if self._earlier:
+                    replace_file(_record_path(self._client, self.handle), json.dumps(self._earlier).encode())
             except (SotbusError, OSError) as error:
                 self._client.notify(f"note: @{self.handle} may stay in the registry for ten minutes: {error}")
 
@@ -207,6 +220,17 @@ class Spawned:
         self._slot = str(found["slot"])
         self._self_file = str(found["self_file"])
 
+    def note_closed(self) -> None:
+        """Note in the session's record, if it has one, that it is stopped on purpose. Best effort."""
+        stored = records.Records(self._client.folder, self._client.box)
+        if not os.path.exists(path := stored.path(self._slot)):
+            return
+        with suppress(OSError), records.lock(path, self._client.settings.lock_wait_s):
+            if record := records.read(path):
+                record.closed = True
+                records.write(path, record)
+                stored.keep(record)
+
     def forget(self) -> None:
         """Release the spawned session's handle, and withdraw its first message if that is unread.
 
@@ -215,10 +239,18 @@ class Spawned:
         _release(self._client, self.handle, self._slot, self._self_file)
 
 
-def _release(client: Client, handle: str, slot: str, own_file: str) -> None:
+def _is_vacant(client: Client, entry: Entry, *, is_resume: bool) -> bool:
+    """Check whether a spawn may replace a registry entry: a dead agent's, or for a resume, any that is not live."""
+    is_alive = entry.is_alive(client.session)
+    return (bool(entry.harness) and is_alive is False) or (is_resume and not is_alive and not entry.is_live())
+
+
+def _release(client: Client, handle: str, slot: str, own_file: str, replaced: Entry | None = None) -> None:
     """Remove a spawned session's registry entry, its spawn record and the file that stores its handle.
 
     If another session has taken the handle since, that session's entry and record are kept.
+
+    :param replaced: the entry to put back.
     """
 
     def drop(document: dict[str, Any]) -> bool:
@@ -226,6 +258,8 @@ def _release(client: Client, handle: str, slot: str, own_file: str) -> None:
         if Entry.find_or_empty(agents, handle).slot != slot:
             return False
         del agents[handle]
+        if replaced is not None:
+            agents[handle] = replaced.fields
         return True
 
     if _read_record(client, handle).get("slot") == slot:

@@ -190,6 +190,8 @@ class Facts:
         self.ending: Ending | None = None
         self.can_resume: bool | None = None
         """Whether ``sotbus spawn --resume`` can bring it back."""
+        self.resume_by = ""
+        """The name to give that command, if the session's usual name now means another one."""
         self.is_busy: bool | None = None
         """Whether the agent program's own files show a turn, and ``has_dialog`` whether they show a dialog."""
         self.has_dialog: bool | None = None
@@ -310,7 +312,10 @@ def judge(facts: Facts, now: float) -> Status:
         ending = facts.ending or Ending(ENDED, 0.0)
         status = Status(PARKED, ending.how, ending.at)
         status.delay = "conversation ended"
-        status.hint = RESUME_BY_HAND if facts.can_resume is False else ""
+        if facts.can_resume is False:
+            status.hint = RESUME_BY_HAND
+        elif facts.resume_by:
+            status.hint = _RESUME.format(name=facts.resume_by)
         return status
     status = Status(SUSPENDED if facts.is_stopped else _doing(facts))
     status.pause = pause_reason(record, facts.budget)

@@ -15,7 +15,7 @@ from sotbus.comm.registry.handles import is_handle
 from sotbus.comm.session.budget import PAUSE_REASONS, how_to_resume
 from sotbus.comm.session.mail import Mailbox
 from sotbus.comm.session.record import BLOCKED, IDLE, WORKING
-from sotbus.comm.session.status import BUSY, HOLDS, SUSPENDED, UNWAKEABLE, Facts, Status, declared_state, judge
+from sotbus.comm.session.status import BUSY, CLOSED, HOLDS, SUSPENDED, UNWAKEABLE, Facts, Status, declared_state, judge
 from sotbus.errors import SotbusError
 from sotbus.label import clean
 from sotbus.node.handlers.overview_jobs import JobsBySession
@@ -33,8 +33,10 @@ from sotbus.wire.results import Session
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
+    from sotbus.node.expect.table import ExpectationTable
     from sotbus.node.jobs.table import JobTable
     from sotbus.node.sessions.directory import LocalRecipients
+    from sotbus.node.sessions.endings import Endings
     from sotbus.node.sessions.successors import Successors
     from sotbus.node.wake.mail import SessionMail
     from sotbus.node.wake.status import Statuses
@@ -130,8 +132,17 @@ class LocalSessions:
     """
 
     def __init__(
-        self, recipients: LocalRecipients, mail: SessionMail, statuses: Statuses, jobs: JobTable, successors: Successors
+        self,
+        recipients: LocalRecipients,
+        mail: SessionMail,
+        statuses: Statuses,
+        jobs: JobTable,
+        successors: Successors,
+        endings: Endings,
+        expected: ExpectationTable,
     ) -> None:
+        self._endings = endings
+        self._expected = expected
         self._jobs = jobs
         self._successors = successors
         self.unread = UnreadCounts()
@@ -152,7 +163,7 @@ class LocalSessions:
             await self._statuses.ask_wakers(self._instances.running())
 
     def rows(self, agents: Mapping[str, Any], host: str, is_live: Callable[[str, Entry], bool]) -> list[Local]:
-        """Build rows for live sessions, closed sessions with unread mail or jobs, services, and other live handles."""
+        """Build rows for live sessions, parked ones for which work waits, services, and other live handles."""
         recipients = self._recipients
         directory = recipients.directory(agents, is_live)
         self.unread.begin()
@@ -164,7 +175,9 @@ class LocalSessions:
                 dead.append(one)
         found += self._parked_with_mail(dead, agents, directory, {one.row.id for one in found})
         jobs = JobsBySession(self._jobs.unfinished(), self._successors.current)
-        found += self._parked_with_jobs(jobs.names - {one.row.id for one in found}, agents, directory)
+        found += self._parked_with_work(
+            (jobs.names | self._cut_short()) - {one.row.id for one in found}, agents, directory
+        )
         for service in recipients.services.listed():
             row = self._row(SERVICE, f"{service.name}@{recipients.node}", UP if service.up else DOWN)
             row.update(label=service.name, why="a service reads its own mail" if service.up else "the service is down")
@@ -218,27 +231,42 @@ class LocalSessions:
     def _parked_with_mail(
         self, dead: list[RegisteredSession], agents: Mapping[str, Any], directory: Directory, live: set[str]
     ) -> list[Local]:
-        version = self._instances.version, time.monotonic() // PARKED_S
+        version = self._instances.version, self._endings.version, time.monotonic() // PARKED_S
         candidates = [*self._parked, *dead] if version == self._parked_at else self._instances
         self._parked_at = version
         found: dict[str, tuple[RegisteredSession, Local]] = {}
         for session in candidates:
             if not session.ended and str(session.instance) not in live:
                 local = self._session(session, agents)
-                if local.row.unread and try_resolve(session.instance, directory) is not None:
-                    why = "the conversation was closed; it gets its mail once it is resumed"
+                if local.row.unread and self._keeps_row(session, directory):
+                    ended = "is not running" if self._has_died(session) else "was closed"
+                    why = f"the conversation {ended}; it gets its mail once it is resumed"
                     hint = local.row.status.remedy if local.row.status else ""
                     local.row.update(why=why, label=session.label or session.handle, hint=hint)
                     found[local.row.id] = session, local
         self._parked = [session for session, _ in found.values()]
         return [local for _, local in found.values()]
 
-    def _parked_with_jobs(self, names: set[str], agents: Mapping[str, Any], directory: Directory) -> list[Local]:
-        """Build a row for each of these session IDs that belongs to a closed conversation which can be resumed."""
+    def _cut_short(self) -> set[str]:
+        """Return the IDs of the sessions that died in a turn, or while they expected an answer."""
+        askers = {self._successors.current(each.asker.partition("/")[0]) for each in list(self._expected.open.values())}
+        return self._endings.cut_short() | {
+            name for name in askers if any(map(self._has_died, self._instances.with_id(name)))
+        }
+
+    def _has_died(self, session: RegisteredSession) -> bool:
+        return (ending := self._endings.get(session)) is not None and ending.how != CLOSED
+
+    def _keeps_row(self, session: RegisteredSession, directory: Directory) -> bool:
+        """Check whether a session that is not running is shown while work waits: it has died, or mail queues for it."""
+        return not session.ended and (self._has_died(session) or try_resolve(session.instance, directory) is not None)
+
+    def _parked_with_work(self, names: set[str], agents: Mapping[str, Any], directory: Directory) -> list[Local]:
+        """Build a row for each of these session IDs that belongs to a conversation which may be resumed."""
         found = {}
         for name in sorted(names):
             for session in self._instances.with_id(name):
-                if not session.ended and try_resolve(session.instance, directory):
+                if self._keeps_row(session, directory):
                     found[name] = self._session(session, agents)
                     found[name].row["label"] = session.label or session.handle
         return list(found.values())

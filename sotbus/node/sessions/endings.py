@@ -9,20 +9,22 @@ from __future__ import annotations
 import threading
 from typing import TYPE_CHECKING, NamedTuple
 
-from sotbus.comm.session.ending import can_resume, find_ending
-from sotbus.comm.session.status import CLOSED, ENDED, Ending
+from sotbus.comm.session.ending import find_ending, resume_command
+from sotbus.comm.session.record import Record
+from sotbus.comm.session.status import CLOSED, DIED, ENDED, NEVER, Ending
 from sotbus.machine.processes import ProcessId
 
 if TYPE_CHECKING:
     import sqlite3
     from collections.abc import Callable, Iterator
 
-    from sotbus.comm.session.record import Record
     from sotbus.node.sessions.instances import Instances
     from sotbus.node.sessions.reconciler import Reconciler
     from sotbus.node.sessions.successors import Successors
     from sotbus.node.store.store import Store
     from sotbus.resolve.directory import RegisteredSession
+
+_COLUMNS = "instance, pid, start, pidns, boot, how, at, in_turn, woken, resumable"
 
 
 class Run(NamedTuple):
@@ -33,6 +35,7 @@ class Run(NamedTuple):
     at: float = 0.0
     was_in_turn: bool = False
     was_woken: bool = False
+    can_resume: bool = False
 
 
 class Endings:
@@ -55,14 +58,15 @@ class Endings:
         self._clock = clock
         self._mutex = threading.Lock()
         self._runs: dict[str, Run] = {}  # replaced whole, never changed
+        self._last_holders: dict[str, str] = {}  # the ID of the last session of each handle
         self._updated_at: object = None
 
     def load(self) -> None:
         """Load the runs from the store. *Errors*: StoreError."""
-        rows = self._store.read("SELECT instance, pid, start, pidns, boot, how, at, in_turn, woken FROM endings")
+        rows = self._store.read(f"SELECT {_COLUMNS} FROM endings")
         self._runs = {
-            name: Run(ProcessId(*process), how, at, bool(in_turn), bool(woken))
-            for name, *process, how, at, in_turn, woken in rows
+            name: Run(ProcessId(*process), how, at, bool(in_turn), bool(woken), bool(resumable))
+            for name, *process, how, at, in_turn, woken, resumable in rows
         }
         for run in self._runs.values():
             if not run.how:
@@ -78,8 +82,20 @@ class Endings:
     def can_resume(self, session: RegisteredSession) -> bool:
         """Check whether ``sotbus spawn --resume`` can bring a session back."""
         run = self._runs.get(str(session.instance))
-        is_contained = self._processes.is_contained(run.process if run else session.process)
-        return not is_contained and can_resume(session.harness)
+        if run is not None and run.how:
+            return run.can_resume
+        record = Record()
+        record.harness, record.conversation = session.harness, session.instance.uuid
+        return bool(resume_command(record, is_local=not self._processes.is_contained(session.process))[0])
+
+    def has_lost_name(self, session: RegisteredSession) -> bool:
+        """Check whether a later agent has had a session's handle, so that only its ID still means this session."""
+        name = str(session.instance)
+        return self._last_holders.get(session.handle, name) != name
+
+    def cut_short(self) -> set[str]:
+        """Return the IDs of the sessions that died in a turn, or were ended in one that mail had begun."""
+        return {name for name, run in self._runs.items() if run.was_woken or (run.was_in_turn and run.how == DIED)}
 
     def update(self) -> None:
         """Note the sessions that have started, and find out how those ended that no longer run.
@@ -101,6 +117,9 @@ class Endings:
                 if name not in running:
                     runs[name] = self._end(name, run, record)
             self._save(runs)
+            by_age = sorted(runs, key=lambda name: runs[name].at or NEVER)
+            sessions = (session for name in by_age for session in self._instances.with_id(name))
+            self._last_holders = {session.handle: str(session.instance) for session in sessions if session.handle}
             self._updated_at = version
 
     def _stopped(self, runs: dict[str, Run]) -> Iterator[tuple[str, Run, Record | None]]:
@@ -118,25 +137,26 @@ class Endings:
                 yield record.instance, Run(record.process), record  # an older release's hooks write no folder
 
     def _end(self, name: str, run: Run, record: Record | None) -> Run:
-        now = run.at or self._clock()
+        now, is_local = run.at or self._clock(), not self._processes.is_contained(run.process)
         record = record or self._reconciler.records.last(name, run.process, self._reconciler.path_of(name, run.process))
         if self._processes.runs(run.process) and not (record and record.ended):
             ending = Ending(CLOSED, now)  # its process has gone on to another conversation
         elif record is None:
             ending = Ending(ENDED, now)
         else:
-            ending = find_ending(record, now, is_local=not self._processes.is_contained(run.process))
+            ending = find_ending(record, now, is_local=is_local)
         is_replaced = self._successors.current(name) not in (name, name.partition("~")[0])
         if is_replaced and not ending.was_in_turn:  # a shared process keeps a conversation open after /clear
             ending.how = CLOSED
-        return Run(run.process, ending.how, run.at or ending.at, ending.was_in_turn, ending.was_woken)
+        can_resume = record is not None and bool(resume_command(record, is_local=is_local)[0])
+        return Run(run.process, ending.how, run.at or ending.at, ending.was_in_turn, ending.was_woken, can_resume)
 
     def _save(self, runs: dict[str, Run]) -> None:
         changed = [(name, *run.process, *run[1:]) for name, run in runs.items() if run != self._runs.get(name)]
         gone = [(name,) for name in self._runs.keys() - runs.keys()]
 
         def write(database: sqlite3.Connection) -> None:
-            database.executemany("INSERT OR REPLACE INTO endings VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)", changed)
+            database.executemany(f"INSERT OR REPLACE INTO endings ({_COLUMNS}) VALUES (?{', ?' * 9})", changed)
             database.executemany("DELETE FROM endings WHERE instance = ?", gone)
 
         if changed or gone:

@@ -170,8 +170,8 @@ MIGRATIONS: tuple[tuple[str, ...], ...] = (
     (
         "CREATE TABLE endings ("
         " instance TEXT PRIMARY KEY, pid INTEGER NOT NULL, start INTEGER NOT NULL, pidns TEXT NOT NULL,"
-        " boot TEXT NOT NULL, how TEXT NOT NULL, at REAL NOT NULL, in_turn INTEGER NOT NULL, woken INTEGER NOT NULL)"
-        " WITHOUT ROWID",
+        " boot TEXT NOT NULL, how TEXT NOT NULL, at REAL NOT NULL, in_turn INTEGER NOT NULL, woken INTEGER NOT NULL,"
+        " resumable INTEGER NOT NULL) WITHOUT ROWID",
         # Whether the asker got an early notice, and the deadline has yet to be checked.
         "ALTER TABLE expectations ADD COLUMN warned INTEGER NOT NULL DEFAULT 0",
         "CREATE TABLE failed_turns ("

@@ -117,6 +117,7 @@ class Statuses:
         facts.is_alive = is_live and (record is None or record.instance == str(session.instance))
         if not facts.is_alive:
             facts.ending, facts.can_resume = self._endings.get(session), self._endings.can_resume(session)
+            facts.resume_by = str(session.instance) if self._endings.has_lost_name(session) else ""
             return facts
         pid = self._processes.locate(session.process) if session.process else 0
         facts.is_stopped = bool(pid) and is_stopped(pid, self._processes.proc)

@@ -2,6 +2,7 @@
 
 from harness.agents import Claude, unique
 from harness.scenario import scenario
+from harness.scenarios.spawning import resume
 from harness.terminal import wait_until
 
 
@@ -30,7 +31,16 @@ def background_session(box):
     agent.check_reply()
     box.run("claude", "stop", agent.id[:8])
     wait_until(lambda: not box.live_handles(), "it leaves")
-    box.send(agent.id, "queued")
+    text = box.send(agent.id, "queued")
+    box.run("claude", "respawn", agent.id[:8])
+    agent.next_request("the wake after a respawn")
+    assert text in agent.read_mail()
+    agent.end_turn()
+    box.run("claude", "stop", agent.id[:8])
+    wait_until(lambda: not box.live_handles(), "it leaves again")
+    text = box.send(agent.id, "queued")
+    resume(box, agent, agent.handle)
+    assert text in agent.read_mail()
 
 
 @scenario()

@@ -1,11 +1,19 @@
 """sotbus spawn, typed into a tmux pane that has not joined."""
 
+import json
+import os
 import re
 import shlex
+import signal
 
 from harness.agents import Claude, Codex, unique
+from harness.drivers.hermes import Hermes
+from harness.drivers.opencode import Opencode1, Opencode2
+from harness.drivers.pi import Pi
 from harness.scenario import scenario
 from harness.terminal import wait_until
+
+from sotbus.comm.session.resume_prompt import RESUMED
 
 
 def spawn(box, *arguments):
@@ -76,3 +84,80 @@ def spawn_verbatim(box):
     agent.adopt(prompt)
     assert str(folder) in agent.run("pwd")
     assert not list(box.home.path.rglob("ran"))
+
+
+def kill(box, agent):
+    """Kill the process that runs a conversation, which is not the one that its terminal started for Codex."""
+    entry = json.loads((box.home.path / ".sot-comm/registry.json").read_text())["agents"][agent.handle]
+    os.kill(entry.get("pid") or entry["shared_pid"], signal.SIGKILL)
+
+
+def resume(box, agent, *arguments):
+    """Resume an agent, and check that it is told to go on under its ID and handle."""
+    status, output = spawn(box, "--resume", *arguments)
+    assert status == 0
+    assert f"Resumed @{agent.handle} ({agent.id}) in " in output
+    agent.terminal = box.terminals[-1]
+    agent.terminal.next_window()
+    agent.next_request("the turn after the resume")
+    wait_until(lambda: box.handle_of(agent.id) == agent.handle, "it has its handle again")
+
+
+@scenario(Claude, Codex, background=True)
+def killed_and_resumed(box, kind):
+    agent = box.start(kind, *(["--no-daemon"] if kind is Codex else []))
+    assert spawn(box, "--resume", agent.handle)[0] == 3
+    agent.begin_turn()
+    step = unique("step")
+    agent.run(f"echo {step}")
+    kill(box, agent)
+    wait_until(lambda: '"obstacle":"died"' in box.sotbus("top", "--json").replace(" ", ""), "top shows the death")
+    assert box.overview(agent)["state"] == "parked"
+    waiting = [box.send(agent.id, "queued"), box.send(f"@{agent.handle}")]
+    reported = wait_until(
+        lambda: re.search("has died.*?'sotbus spawn --resume (.+?)'", box.sotbus("human"), re.DOTALL),
+        "a report",
+        150,
+        5,
+    )
+    resume(box, agent, *shlex.split(reported[1]))
+    assert RESUMED in agent.request.text("user")
+    assert step in agent.request.everything
+    mail = agent.read_mail()
+    assert all(text in mail for text in waiting)
+    agent.end_turn()
+    agent.check_wake()
+    box.sotbus("despawn", agent.handle)
+    wait_until(lambda: agent.id not in box.sotbus("top", "--json"), "its row leaves top")
+    box.sotbus("node", "stop")
+    text = unique("task")
+    status, _ = spawn(box, "--resume", agent.id[:8], "--task", text)
+    assert status == 0
+    assert RESUMED in agent.next_request().text("user")
+    assert text in agent.read_mail()
+
+
+@scenario()
+def resumed_before_any_prompt(box):
+    """Claude Code has no transcript to resume then."""
+    agent = box.start(Claude)
+    agent.quit()
+    resume(box, agent, agent.handle, "--", "--allowedTools", "Bash(touch *)")
+    agent.run("touch allowed")
+    assert (box.home.project / "allowed").exists()
+
+
+@scenario(Pi, Hermes, Opencode1, Opencode2)
+def extension_resumed(box, kind):
+    agent = box.start(kind)
+    agent.begin_turn()
+    step = unique("step")
+    agent.run(f"echo {step}")
+    agent.end_turn()
+    agent.quit()
+    wait_until(lambda: not box.live_handles(), "it leaves")
+    resume(box, agent, agent.handle)
+    assert step in agent.request.everything
+    assert RESUMED in agent.request.text() + agent.read_mail()
+    agent.end_turn()
+    agent.check_wake()

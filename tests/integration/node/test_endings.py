@@ -8,6 +8,7 @@ from support.instances import U, node
 from sotbus.comm.folder import Folder
 from sotbus.comm.session import record as records
 from sotbus.comm.session.client import Client
+from sotbus.comm.session.spawn import Spawned
 from sotbus.comm.session.status import CLOSED, DIED, ENDED
 from sotbus.comm.settings import Settings
 from sotbus.machine.box import Box
@@ -127,14 +128,6 @@ def test_a_death_that_no_node_watched_counts_unless_it_preceded_the_upgrade(watc
     assert watch.look() == expected
 
 
-def test_a_late_report_corrects_a_death(watch):
-    watch.start_agent()
-    watch.kill()
-    assert watch.look()[0] == DIED
-    watch.write(closed=True)
-    assert watch.look()[0] == CLOSED
-
-
 def test_a_conversation_that_its_process_has_left_was_closed(watch):
     watch.start_agent(activity="working")
     watch.look()
@@ -172,3 +165,26 @@ def test_the_agents_own_files_show_whether_esc_ended_the_turn(watch, tmp_path, h
         )
     watch.kill()
     assert watch.look() == (DIED, was_in_turn, False)
+
+
+def test_a_later_holder_of_its_handle_leaves_a_session_only_its_id(watch):
+    watch.start_agent(handle="api")
+    watch.look()
+    watch.kill()
+    watch.look()
+    (dead,) = watch.node.instances.with_id(U)
+    assert (watch.endings.can_resume(dead), watch.endings.has_lost_name(dead)) == (True, False)
+    watch.node.join(OTHER, handle="api")
+    watch.look()
+    assert watch.endings.has_lost_name(dead)
+
+
+def test_despawn_turns_a_death_into_a_closing(watch):
+    watch.start_agent(activity="working")
+    watch.kill()
+    watch.look()
+    assert watch.endings.cut_short() == {U}
+    spawned = {"host": watch.client.box.declared_host, "pid": 0, "start": "", "slot": watch.key, "self_file": ""}
+    (watch.folder / "state/spawned-api").write_text(json.dumps(spawned))
+    Spawned(watch.client, "api").note_closed()
+    assert (watch.look()[0], watch.endings.cut_short()) == (CLOSED, set())

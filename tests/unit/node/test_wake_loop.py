@@ -112,7 +112,7 @@ class Session:
         own = cast("Any", self)
         harness = SimpleNamespace(name="claude", sessions_of=lambda *_: self.shown, has_watcher=True, needs_waker=False)
         wakers = Wakers(list(self._wakers.items()), self.processes, uses_hook=not self._wakers)
-        endings = SimpleNamespace(get=lambda _: None, can_resume=lambda _: True)
+        endings = SimpleNamespace(get=lambda _: None, can_resume=lambda _: True, has_lost_name=lambda _: False)
         statuses = Statuses(own, endings, own, records, wakers, [harness], {}, 0, lambda _: False, clock)
         loop = WakeLoop(own, own, own, records, wakers, self.agents, statuses, self.charged.append, own, clock=clock)
         async with trio.open_nursery() as nursery:

@@ -1,0 +1,144 @@
+"""The choice of the conversation that ``sotbus spawn --resume`` brings back, from the session records of this box.
+
+It needs no node. A record supplies only the folder, the conversation's ID and the handle; the program and its arguments
+come from the harness plugin.
+"""
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING
+
+from sotbus.comm.registry.entry import Entry
+from sotbus.comm.session.ending import find_ending, resume_command
+from sotbus.comm.session.record import Record, Records, paths_in, read
+from sotbus.comm.session.status import DIED, RESUME_BY_HAND, time_of_day
+from sotbus.errors import NotHere, SlotTaken, SotbusError
+from sotbus.machine import harnesses
+from sotbus.text import quoted
+from sotbus.wire.message import shown
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from sotbus.comm.session.client import Client
+
+MIN_PREFIX = 8
+"""The number of characters to which an ID may be shortened."""
+
+RECENT_S = 3 * 86_400.0
+"""Seconds for which a conversation that was cut short may still be meant by a name that a later one has used."""
+
+
+class Resumable:
+    """A conversation of this box that is not running, and can be resumed.
+
+    :param name: its handle, label or ID. A handle or label means the conversation that had it last.
+    :param given: further arguments for the agent.
+
+    *Errors* of the constructor: NotHere; SlotTaken if it is running; SotbusError if it cannot be resumed.
+    """
+
+    def __init__(self, client: Client, name: str, given: Sequence[str]) -> None:
+        self._client = client
+        self._records = Records(client.folder, client.box)
+        self._all = self._newest_runs()
+        name = name.rpartition(" · ")[2].removeprefix("@")
+        name = name.partition("@")[0]
+        record = self._choose(name)
+        self.id, self.harness = record.instance.partition("~")[0], record.harness
+        self.handle = name if name in record.handles.values() else record.handle
+        self.folder = record.folder or record.root_for("")
+        if self._is_contained(record):
+            raise SotbusError(
+                f"{quoted(name)} ran in another container, so its paths are not trusted here; nothing was started",
+                hint=RESUME_BY_HAND,
+            )
+        self.command, self.prompt = resume_command(record, given, is_local=True)
+        if not self.command:
+            raise SotbusError(
+                f"sotbus cannot resume this conversation of {shown(record.harness)}; nothing was started",
+                hint=RESUME_BY_HAND,
+            )
+        if not (os.path.isabs(self.folder) and os.path.isdir(self.folder)):
+            raise SotbusError(
+                f"the folder of {quoted(name)} is missing ({shown(self.folder) or 'unknown'}); nothing was started",
+                hint=f"create it again, or resume the conversation {self.id} in the agent itself",
+            )
+
+    def _newest_runs(self) -> list[Record]:
+        """Return the last record of each agent session, the most recently active first."""
+        found = map(read, paths_in(self._records.by_id) + paths_in(self._records.current))
+        agents = [record for record in found if record is not None and record.harness and record.instance]
+        newest = {record.instance: record for record in sorted(agents, key=lambda record: record.since)}
+        return sorted(newest.values(), key=_last_active, reverse=True)
+
+    def _choose(self, name: str) -> Record:
+        """Return the record of the conversation that a name means, and check that this is not running."""
+        named = [
+            record for record in self._all if name and name in (record.label, record.handle, *record.handles.values())
+        ]
+        by_id = [record for record in self._all if len(name) >= MIN_PREFIX and record.instance.startswith(name.lower())]
+        if named:
+            record, *earlier = [record for record in named if record.interactive] or named
+        elif by_id:
+            record, earlier = by_id[0], []
+            if len({other.instance.partition("~")[0] for other in by_id}) > 1:
+                raise SotbusError(f"several IDs begin with {name}; nothing was started", hint="give the whole ID")
+        else:
+            raise NotHere(
+                f"no agent called {quoted(name)} has run on this box; nothing was started",
+                hint="run this on the box where it ran; 'sotbus recipients --status parked' lists the conversations",
+            )
+        lost = next(filter(self._was_lost, earlier), None)
+        if where := self._find_running(record):
+            hint = "send it a message, or stop it first"
+            if lost is not None:
+                hint = f"to resume {_describe(lost)}, run 'sotbus spawn --resume {shown(lost.instance)} --name NEW'"
+            raise SlotTaken(f"{quoted(name)} is running ({where}); nothing was started", hint=hint)
+        if lost is not None and record.closed:
+            raise SotbusError(
+                f"two conversations were called {quoted(name)}; nothing was started",
+                hint=f"to resume {_describe(lost)}, run 'sotbus spawn --resume {shown(lost.instance)}'; the later one, "
+                f"which was closed, is {shown(record.instance)}",
+            )
+        if lost is not None:
+            self._client.notify(f"note: {quoted(name)} was also the name of {shown(lost.instance)}, {_describe(lost)}")
+        return record
+
+    def _was_lost(self, record: Record) -> bool:
+        """Check whether a conversation has recently died, or was ended in a turn that mail began."""
+        now = self._client.clock()
+        if _last_active(record) < now - RECENT_S or self._runs(record):
+            return False
+        ending = find_ending(record, now, is_local=not self._is_contained(record))
+        return ending.how == DIED or ending.was_woken
+
+    def _find_running(self, record: Record) -> str:
+        """Say where a conversation runs, under any of its IDs; return ``""`` if it does not."""
+        client, conversation = self._client, record.instance.partition("~")[0]
+        for other in self._all:
+            if other.instance.startswith(conversation) and self._runs(other):
+                return f"pid {other.pid}"
+        client.ensure()
+        for _, entry in Entry.items(client.registry.agents()):
+            if entry.instance.startswith(conversation) and not entry.is_on(client.session.host) and entry.is_live():
+                return f"on {shown(entry.host)}"
+        kind = harnesses.named(record.harness)
+        listed = kind.harness.sessions(client.environ) if kind is not None else ()  # also without our hooks
+        return next((f"pid {session.pid}" for session in listed if session.conversation.lower() == conversation), "")
+
+    def _runs(self, record: Record) -> bool:
+        is_open = not (record.ended or record.closed) and record.boot == (self._client.box.boot_id or "")
+        return is_open and bool(self._records.runs(record))
+
+    def _is_contained(self, record: Record) -> bool:
+        return record.pidns != self._client.session.pidns
+
+
+def _last_active(record: Record) -> float:
+    return max(record.since, record.active_at)
+
+
+def _describe(record: Record) -> str:
+    return f"the earlier conversation that stopped after {time_of_day(_last_active(record))}"

@@ -1,0 +1,161 @@
+"""``sotbus spawn --resume``: which conversation a name means, what is refused, and what is started."""
+
+import json
+import os
+import subprocess
+import time
+
+import pytest
+from support.agent_world import conversation, desk, kill
+from support.tmux import end_server
+from support.tools import require_tool
+from support.world import entries, until
+
+from sotbus.api import harness_named
+from sotbus.cli import commands
+from sotbus.comm.session import record as records
+from sotbus.comm.session.recipient_note import judge_holder
+from sotbus.comm.session.resume import Resumable
+from sotbus.comm.session.resume_prompt import RESUMED
+from sotbus.comm.session.spawn import Spawn
+from sotbus.errors import SlotTaken, SotbusError, UsageError
+from sotbus.hook.call import HookCall
+from sotbus.machine.processes import start_ticks
+
+__all__ = ["desk"]
+
+ONE, TWO = conversation(1), conversation(2)
+RUNNING = {"pid": os.getpid(), "start": int(start_ticks(os.getpid()))}
+
+
+@pytest.fixture
+def client(world):
+    return world.client("api")
+
+
+def ran(client, instance=ONE, **fields):
+    """Leave the lasting record of an agent that was killed."""
+    record, process = records.Record(), client.session.identify(os.getpid(), "1")
+    record.pid, record.start, record.pidns, record.boot = process
+    record.harness, record.instance, record.conversation, record.activity = "claude", instance, instance, "idle"
+    record.handle, record.label, record.folder, record.since = "api", "tests", client.project.root, time.time()
+    vars(record).update(fields)
+    records.write(records.Records(client.folder, client.box).path_of_id(instance), record)
+    return record
+
+
+def hold_handle(client, **fields):
+    """Give the handle's registry entry to an agent, by default the one of :func:`ran`."""
+    entry = {
+        "host": client.session.host,
+        "harness": "claude",
+        "instance": ONE,
+        "slot": "x",
+        "pidns": client.session.pidns,
+    }
+    entry |= {"pid": os.getpid(), "start": 1, "last_seen": "2999-01-01T00:00:00Z", **fields}
+    client.ensure()
+    client.registry.update(lambda document: document["agents"].update(api=entry) or True, 1)
+    return entry
+
+
+@pytest.mark.parametrize("name", ["api", "@api", "tests", ONE, ONE[:8], f"tests · {ONE}@ann.vm"])
+def test_a_conversation_is_found_by_any_of_its_names(client, name):
+    ran(client)
+    found = Resumable(client, name, ["--model", "m"])
+    assert (found.id, found.handle, found.folder) == (ONE, "api", client.project.root)
+    assert found.command == ["claude", "--resume", ONE, "--model", "m", "--", found.prompt]
+
+
+@pytest.mark.parametrize(
+    ("fields", "error"),
+    [
+        (RUNNING, "is running"),
+        ({"pidns": "12345"}, "another container"),
+        ({"harness": "antigravity"}, "cannot resume"),
+        ({"harness": "uninstalled"}, "cannot resume"),
+        ({"conversation": "--dangerously-skip-permissions"}, "cannot resume"),
+        ({"folder": "/no/such/folder"}, "is missing"),
+        ({"handle": "other"}, "no agent called"),
+    ],
+)
+def test_what_cannot_be_resumed_is_refused_with_a_remedy(client, fields, error):
+    ran(client, **fields)
+    with pytest.raises(SotbusError, match=error) as raised:
+        Resumable(client, "api", [])
+    assert raised.value.hint
+
+
+def test_a_process_of_an_earlier_boot_is_not_running(client):
+    ran(client, boot="earlier", **RUNNING)
+    assert Resumable(client, "api", []).id == ONE
+
+
+@pytest.mark.parametrize("later", [RUNNING, {"ended": True, "closed": True}])
+def test_a_handle_that_was_used_again_leads_to_the_dead_conversations_id(client, later):
+    ran(client)
+    ran(client, TWO, **later)
+    with pytest.raises(SotbusError) as raised:
+        Resumable(client, "api", [])
+    assert f"'sotbus spawn --resume {ONE}" in raised.value.hint
+    assert Resumable(client, ONE, []).id == ONE
+
+
+def test_a_spawn_takes_a_dead_agents_handle_and_a_failed_one_gives_it_back(world, client):
+    hold_handle(client, **RUNNING)
+    with pytest.raises(SlotTaken) as raised:
+        Spawn(client, client.project).announce("api", TWO)
+    assert f"--resume {TWO} --name NEW" in raised.value.hint
+    dead, spawn = hold_handle(client), Spawn(client, client.project)
+    assert spawn.announce("api") == "api"
+    assert entries(world)["api"]["status"] == "spawning"
+    spawn.undo()
+    assert entries(world)["api"] == dead
+
+
+def test_a_sender_without_a_node_learns_of_a_death_from_the_lasting_record(client):
+    hold_handle(client)
+    assert judge_holder(client, client.registry.find("api")).obstacle == "ended"
+    ran(client)
+    assert judge_holder(client, client.registry.find("api")).obstacle == "died"
+
+
+@pytest.mark.parametrize("harness", ["claude", "codex"])
+def test_the_prompt_to_go_on_is_not_the_persons(client, harness):
+    ran(client, harness=harness)
+    for prompt, by_person in ((Resumable(client, "api", []).command[-1], False), ("go on", True)):
+        assert HookCall(harness_named(harness), "prompt", {"prompt": prompt}, {}).fields["by_person"] is by_person
+
+
+def test_resume_takes_only_the_agents_arguments():
+    given = commands.parse(["spawn", "--resume", "api", "--name", "new", "--", "--model", "m"])
+    assert (given.resume, given.name, given.command) == ("api", "new", ["--model", "m"])
+    assert commands.parse(["spawn", ".", "--", "claude", "--resume", ONE]).command == ["claude", "--resume", ONE]
+    for words in (["--resume", "api", "."], [".", "--resume", "api", "--", "claude"], ["--resume"]):
+        with pytest.raises(UsageError):
+            commands.parse(["spawn", *words])
+
+
+def test_a_death_in_a_turn_keeps_its_row_and_names_the_command_that_resumes_it(desk):
+    require_tool("tmux", "tmux")
+    nodes, agent = desk.nodes, desk.claude(ONE, "api", lost=["wait"])
+    agent.begin_turn()
+    kill(agent.agent)
+
+    def rows():
+        return [row for row in json.loads(nodes.command("top", "--json").stdout)["sessions"] if row.get("id") == ONE]
+
+    (row,) = until(lambda: [row for row in rows() if row.get("status", {}).get("obstacle") == "died"])
+    assert row["status"]["remedy"] == "run 'sotbus spawn --resume api-vm'"
+    (desk.programs / "claude").write_text('#!/bin/sh\necho "$PWD $*"\nexit 7\n')
+    (desk.programs / "claude").chmod(0o755)
+    socket = nodes.runtime / "tmux"
+    environ = {"PATH": f"{desk.programs}:{os.environ['PATH']}", "TMUX": f"{socket},1,0"}
+    try:
+        subprocess.run(["tmux", "-S", socket, "-f", "/dev/null", "new-session", "-d", "sleep 600"], check=True)
+        done = nodes.run("spawn", "--resume", "api-vm", cwd=nodes.base, env=environ)
+    finally:
+        end_server(str(socket))
+    assert done.returncode == 1
+    assert f"{agent.home} --resume {ONE} -- {RESUMED}" in done.stderr
+    assert rows()[0]["handle"] == "api-vm", "a failed resume leaves the handle with the dead agent"
