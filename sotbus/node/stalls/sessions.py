@@ -16,8 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from sotbus.comm.session.record import BLOCKED, WORKING
-from sotbus.comm.session.status import NEVER, PAUSED, judge
+from sotbus.comm.session.status import HOLDS, NEVER, PAUSED, judge
 from sotbus.errors import SotbusError
 from sotbus.files import file_version
 from sotbus.node.stalls import rules
@@ -179,7 +178,9 @@ class SessionStalls:
         watched.stalls, watched.looked_at = tuple(stalls), now
         if not facts.is_alive:
             return SWEEP_S if stalls else NEVER
-        is_active = status.doing in (WORKING, BLOCKED) or facts.is_stopped or bool(record and record.running)
+        # A turn can fail without a hook, so one that the record still shows is followed even if it seems to be over.
+        is_in_turn = record is not None and (record.activity in HOLDS or bool(record.running))
+        is_active = is_in_turn or status.doing in HOLDS or facts.is_stopped
         return RECHECK_S if stalls or (session.harness and is_active) else NEVER
 
     def _is_replaced(self, session: RegisteredSession) -> bool:

@@ -4,13 +4,14 @@ import errno
 import os
 import signal
 import time
+from contextlib import closing
 from types import SimpleNamespace
 
 import pytest
 from support.stall_night import HOUR, MINUTE, Night
 
 from sotbus.comm.session.record import BLOCKED, IDLE, WORKING
-from sotbus.comm.session.status import Failure
+from sotbus.comm.session.status import BUDGET
 from sotbus.config.peers import Peer
 from sotbus.doctor.checks.stalls import summarize
 from sotbus.errors import FilingFailed
@@ -18,6 +19,8 @@ from sotbus.machine.network import is_online
 from sotbus.node.expect.table import Expectation
 from sotbus.node.stalls.links import LinkStalls
 from sotbus.node.stalls.schedulers import SchedulerStalls
+from sotbus.node.stalls.table import StallTable
+from sotbus.node.store.store import MIGRATIONS, Store
 from sotbus.plugin.protocols import JobOutcome, JobStatus
 
 PERSON = {"kind": "service", "id": "human", "attested": True, "proof": "person"}
@@ -40,10 +43,8 @@ async def night(unstarted):
     return unstarted
 
 
-def fail(agent, kind, *, is_retried):
-    now = time.time()
-    agent.facts.update(failure=Failure(kind, now, now), retry_at=now + 12 * HOUR if is_retried else 0.0)
-    agent.hook(IDLE)
+def fail(agent, kind, *, ago_s=0):
+    agent.hook(IDLE, failure=kind, failed_since=time.time() - ago_s, failed_at=time.time())
 
 
 def expect(agent, to="web@u.vm"):
@@ -74,9 +75,9 @@ def suspend(agent):
 
 ROWS = {
     "dialog": ("blocked", 5, lambda a: a.hook(BLOCKED)),
-    "login": ("login", 5, lambda a: fail(a, "login", is_retried=False)),
-    "no attempts left": ("outage", 5, lambda a: fail(a, "outage", is_retried=False)),
-    "limit": ("limit", 10, lambda a: fail(a, "limit", is_retried=True)),
+    "login": ("login", 5, lambda a: fail(a, "login")),
+    "no attempts left": ("outage", 5, lambda a: fail(a, "outage", ago_s=12 * HOUR)),
+    "limit": ("limit", 10, lambda a: fail(a, "limit")),
     "killed in a turn": ("died", 1, lambda a: (a.hook(WORKING), a.kill())),
     "killed with a job": ("died", 1, lambda a: (a.start_job(), a.kill())),
     "signal with a question": ("ended", 1, lambda a: (expect(a), a.exit(closed=False))),
@@ -136,7 +137,7 @@ async def test_a_report_has_the_name_the_cause_the_time_what_waits_and_one_comma
 async def test_twenty_sessions_that_hit_one_limit_give_one_notification(night, mock_clock):
     agents = [night.agent(f"s{number}") for number in range(20)]
     for agent in agents:  # the last ones fail after the first have been reported
-        fail(agent, "limit", is_retried=True)
+        fail(agent, "limit")
         await night.wait(MINUTE)
     await night.wait(15 * MINUTE)
     assert len({at for *_, at in night.alerts}) == 1
@@ -146,12 +147,12 @@ async def test_twenty_sessions_that_hit_one_limit_give_one_notification(night, m
     assert "'sotbus pause s0' to stop the attempts" in night.reports()[0][0]
 
     for agent in agents:
-        agent.facts["retry_at"] = 0.0
-    assert len(await night.wait(10 * MINUTE)) == 20  # no attempts are left
+        agent.hook(failure="login")
+    assert len(await night.wait(10 * MINUTE)) == 20  # they are no longer retried
     for agent in agents:
-        agent.facts.clear()
+        agent.hook(failure="")
     await night.wait(2 * MINUTE)
-    fail(agents[0], "limit", is_retried=True)
+    fail(agents[0], "limit")
     assert await night.wait(12 * MINUTE) == [("s0", "limit")]
 
 
@@ -244,6 +245,13 @@ async def test_the_stalls_from_before_an_upgrade_give_one_report(night, mock_clo
     await night.start()
     await night.wait(20 * MINUTE)
     assert [(fields["cause"], fields["count"]) for _, fields in night.reports()] == [("backlog", 5)]
+
+
+def test_a_pause_that_the_last_release_reported_stays_reported(tmp_path):
+    with closing(Store(path := str(tmp_path / "state/node.db"), migrations=MIGRATIONS[:15])) as store:
+        store.commit("INSERT INTO pauses VALUES ('id', 5)", ())
+    with closing(Store(path)) as store:
+        assert StallTable(store, None, "").saved["id", BUDGET].mark == 5
 
 
 async def test_a_result_for_a_closed_session_gives_a_report_and_a_copy_but_one_alarm(night, mock_clock):
