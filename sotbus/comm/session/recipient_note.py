@@ -11,7 +11,7 @@ from sotbus.comm.session.status import (
     DONE,
     ENDINGS,
     FAILURES,
-    HOLDS,
+    IN_TURN,
     NO_WATCHER,
     PARKED,
     SUSPENDED,
@@ -63,7 +63,7 @@ def describe(name: str, status: Status, *, by_person: bool = False, is_woken: bo
     if obstacle in ENDINGS and obstacle != CLOSED:
         return f"{name} {status.sentence()}, and reads no mail until it is resumed"
     if status.unwakeable and obstacle != SUSPENDED:
-        when = "once its turn has ended, " if status.doing in HOLDS else ""
+        when = "once its turn has ended, " if status.doing in IN_TURN else ""
         return (
             f"{name} is {doing}, and {when}nothing can wake it: {status.unwakeable}. Your message is stored, and is "
             f"read when the session is next active; {once}"
@@ -87,7 +87,7 @@ def handle_note(client: Client, handle: str, entry: Entry, *, only_unwakeable: b
         return ""
     if (
         entry.harness
-        and status.doing in HOLDS
+        and status.doing in IN_TURN
         and not (status.pause or status.unwakeable or status.obstacle in FAILURES)
     ):
         return f"@{handle} was {MEANINGS.get(status.doing, status.doing)} when it last reported"

@@ -48,7 +48,7 @@ SILENT_S = 3600.0
 CONTINUE_S = 120.0
 """Seconds after the reset of a limit in which an agent program continues by itself. Claude Code takes up to 104."""
 
-HOLDS = {WORKING: "working", BLOCKED: "waiting for user input"}
+IN_TURN = {WORKING: "working", BLOCKED: "waiting for user input"}
 BUSY = "agent reports busy"
 
 NO_WATCHER = "no hook of it waits for mail"
@@ -356,9 +356,9 @@ def _doing(facts: Facts) -> str:
         return BLOCKED
     if facts.is_busy and facts.has_dialog is False and reported == BLOCKED:  # no hook reports an answered dialog
         return WORKING
-    if facts.is_busy is False and reported in HOLDS:  # nor an interrupted turn
+    if facts.is_busy is False and reported in IN_TURN:  # nor an interrupted turn
         return IDLE
-    if facts.is_busy or reported in HOLDS:
+    if facts.is_busy or reported in IN_TURN:
         return BLOCKED if BLOCKED in (reported, declared) else WORKING
     return IDLE if declared == WORKING else declared
 
@@ -366,7 +366,7 @@ def _doing(facts: Facts) -> str:
 def _is_in_turn(facts: Facts) -> bool:
     if facts.is_busy is not None:
         return facts.is_busy
-    return facts.record is not None and facts.record.activity in HOLDS
+    return facts.record is not None and facts.record.activity in IN_TURN
 
 
 def _delay(facts: Facts, now: float) -> tuple[str, float]:
@@ -382,11 +382,11 @@ def _delay(facts: Facts, now: float) -> tuple[str, float]:
         if facts.is_busy and not only_subagents:
             return BUSY, NEVER if facts.own_file else 0.0
     elif record is not None and record.activity:
-        if record.activity in HOLDS and now < record.active_at + TURN_S:
-            return HOLDS[record.activity], record.active_at + TURN_S
+        if record.activity in IN_TURN and now < record.active_at + TURN_S:
+            return IN_TURN[record.activity], record.active_at + TURN_S
     elif entry is not None:
-        if entry.state in HOLDS and not (facts.is_shared and entry.status_at < stamp(now - TURN_S)):
-            return HOLDS[entry.state], 0.0 if facts.is_shared else NEVER
+        if entry.state in IN_TURN and not (facts.is_shared and entry.status_at < stamp(now - TURN_S)):
+            return IN_TURN[entry.state], 0.0 if facts.is_shared else NEVER
         if stamp(now - STOP_S) <= entry.stop_at <= stamp(now + 1):
             return "finishing its turn", 0.0
     return "", NEVER

@@ -15,7 +15,17 @@ from sotbus.comm.registry.handles import is_handle
 from sotbus.comm.session.budget import PAUSE_REASONS, how_to_resume
 from sotbus.comm.session.mail import Mailbox
 from sotbus.comm.session.record import BLOCKED, IDLE, WORKING
-from sotbus.comm.session.status import BUSY, CLOSED, HOLDS, SUSPENDED, UNWAKEABLE, Facts, Status, declared_state, judge
+from sotbus.comm.session.status import (
+    BUSY,
+    CLOSED,
+    IN_TURN,
+    SUSPENDED,
+    UNWAKEABLE,
+    Facts,
+    Status,
+    declared_state,
+    judge,
+)
 from sotbus.errors import SotbusError
 from sotbus.label import clean
 from sotbus.node.handlers.overview_jobs import JobsBySession
@@ -334,8 +344,8 @@ def _why_unread(facts: Facts, status: Status, name: str) -> tuple[str, str]:
     if not facts.refusal:
         age_s = int(time.time() - facts.woken_at)
         return f"woken {ago(age_s)}, but has not read its mail" if facts.woken_at else "about to be woken", ""
-    if facts.refusal in (BUSY, *HOLDS.values()) and status.doing in HOLDS:
-        return f"not woken: {HOLDS[status.doing]}", BUSY_HINTS[status.doing] if facts.is_agent else ""
+    if facts.refusal in (BUSY, *IN_TURN.values()) and status.doing in IN_TURN:
+        return f"not woken: {IN_TURN[status.doing]}", BUSY_HINTS[status.doing] if facts.is_agent else ""
     if facts.refusal == NO_WAKER and not facts.is_agent:
         return "not woken: not an agent", "it reads its mail with 'sotbus poll'"
     return f"not woken: {facts.refusal}", ""

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from sotbus.comm.session.status import HOLDS, NEVER, PAUSED, judge
+from sotbus.comm.session.status import IN_TURN, NEVER, PAUSED, judge
 from sotbus.errors import SotbusError
 from sotbus.files import file_version
 from sotbus.node.stalls import rules
@@ -179,8 +179,8 @@ class SessionStalls:
         if not facts.is_alive:
             return SWEEP_S if stalls else NEVER
         # A turn can fail without a hook, so one that the record still shows is followed even if it seems to be over.
-        is_in_turn = record is not None and (record.activity in HOLDS or bool(record.running))
-        is_active = is_in_turn or status.doing in HOLDS or facts.is_stopped
+        is_in_turn = record is not None and (record.activity in IN_TURN or bool(record.running))
+        is_active = is_in_turn or status.doing in IN_TURN or facts.is_stopped
         return RECHECK_S if stalls or (session.harness and is_active) else NEVER
 
     def _is_replaced(self, session: RegisteredSession) -> bool:

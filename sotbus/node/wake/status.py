@@ -10,7 +10,7 @@ import trio
 
 from sotbus.comm.registry.entry import Entry, age_s
 from sotbus.comm.session.failure import find_failure
-from sotbus.comm.session.status import HOLDS, NO_WATCHER, Facts, Status, judge
+from sotbus.comm.session.status import IN_TURN, NO_WATCHER, Facts, Status, judge
 from sotbus.errors import SotbusError
 from sotbus.machine import harnesses
 from sotbus.machine.processes import environ_at_start, is_stopped
@@ -169,7 +169,7 @@ class Statuses:
     def _add_failure(self, facts: Facts, session: RegisteredSession) -> None:
         """Add its run of failed turns. After a turn that a hook has seen to end well, this reads no file."""
         record, harness = facts.record, self._harnesses.get(session.harness)
-        if record is not None and (record.failure or record.activity in HOLDS):
+        if record is not None and (record.failure or record.activity in IN_TURN):
             events = harness.turn_events(record.transcript) if harness and record.transcript else ()
             facts.failure = find_failure(record, events, self._clock(), is_busy=facts.is_busy)
 
