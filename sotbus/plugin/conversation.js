@@ -97,6 +97,9 @@ class Conversation {
   #requested = [];
   #shown = [];
   #typed = false;
+  /** Whether the model has answered in this turn, and whether it has not since a turn failed. */
+  #hasAnswered = false;
+  #hasFailed = false;
   #watcher = null;
   #turns = 0;
   #checking = false;
@@ -131,6 +134,7 @@ class Conversation {
 
   beginTurn() {
     this.busy = true;
+    this.#hasAnswered = false;
     this.#turns++;
     this.#stopWatching();
     return this.report("prompt");
@@ -139,6 +143,7 @@ class Conversation {
   /** Note that the person has submitted a prompt, before or during a turn. That restores the wake budget. */
   typed() {
     this.#typed = true;
+    this.#hasFailed = false;
     if (this.busy) this.report("prompt");
   }
 
@@ -153,6 +158,8 @@ class Conversation {
     const requested = this.#requested.splice(0);
     this.#offered = this.#offered.filter((output) => !requested.includes(output));
     this.#shown.push(...requested.map(({ offer }) => offer));
+    if (this.#hasFailed && this.busy) this.report("prompt", { answered: true });
+    [this.#hasAnswered, this.#hasFailed] = [true, false];
   }
 
   /** After a tool call. A notice of new mail goes to `takeText`. */
@@ -172,12 +179,23 @@ class Conversation {
     this.#keep(await this.#run(this.busy ? "tool" : "turn-abort"));
   }
 
-  /** Unless the turn was `aborted`, unread mail starts another one. */
-  async endTurn({ aborted = false } = {}) {
+  /**
+   * Unless the turn was `aborted` or ended at an `error`, unread mail starts another one.
+   *
+   * `error` has what is known of the `kind` of failure, the HTTP `status`, the `text` and `retryAfterS`. The text only
+   * helps to find the kind, and is never passed on.
+   */
+  async endTurn({ aborted = false, error } = {}) {
     this.busy = false;
     const turns = this.#turns;
     [this.#offered, this.#requested] = [[], []]; // mail without proof stays unread
-    const reason = await this.#run(aborted ? "turn-abort" : "turn-end");
+    const fields = error && {
+      failure: error.kind ?? Conversation.#failureKind(error),
+      resets_at: error.retryAfterS > 0 ? Date.now() / 1000 + Number(error.retryAfterS) : undefined,
+      answered: this.#hasAnswered,
+    };
+    if (error) this.#hasFailed = true;
+    const reason = await this.#run(aborted || error ? "turn-abort" : "turn-end", fields);
     if (turns !== this.#turns) this.#keep(reason);
     else if (reason.text) this.#wake(reason);
     else this.#watch();
@@ -213,6 +231,16 @@ class Conversation {
   /** Report any event; resolves to the hook's text for the agent, or "". */
   report(event, fields) {
     return this.#run(event, fields).then(({ text }) => text);
+  }
+
+  static #failureKind({ text = "", status = Number(/^\D{0,40}\b([45]\d\d)\b/.exec(text)?.[1]) }) {
+    if ([401, 402, 403].includes(status) || /insufficient_quota|credit balance/i.test(text)) return "login";
+    if (status === 429) return "limit";
+    if (status >= 400) return status >= 500 || status === 408 ? "outage" : "other";
+    if (/(rate|usage).?limit/i.test(text)) return "limit";
+    if (/api.?key|unauthori[sz]ed|authentication/i.test(text)) return "login";
+    const outage = /overloaded|unavailable|server.?error|connect|network|socket|fetch failed|timed?.?out|terminated/i;
+    return outage.test(text) ? "outage" : "other";
   }
 
   #run(event, fields) {

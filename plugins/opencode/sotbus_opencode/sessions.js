@@ -50,8 +50,8 @@ class Root {
     this.#beginTurn();
   }
 
-  stopped(aborted) {
-    if (this.#running) this.#endTurn(aborted);
+  stopped(aborted, error) {
+    if (this.#running) this.#endTurn(aborted, error);
   }
 
   beginRequest(messages) {
@@ -137,12 +137,12 @@ class Root {
     if (!conversation.busy) conversation.beginTurn();
   }
 
-  #endTurn(aborted) {
+  #endTurn(aborted, error) {
     this.#running = false;
     const conversation = this.#conversation;
     if (!conversation) return;
     conversation.takeText(); // the end of the turn checks for mail again
-    if (this.#wasShown || this.#subagents.size) conversation.endTurn({ aborted });
+    if (this.#wasShown || this.#subagents.size) conversation.endTurn({ aborted, error });
     else conversation.busy = false;
     this.#review();
   }

@@ -5,6 +5,14 @@ function isFinalAnswer({ role, finish, error, summary }) {
   return role === "assistant" && finish === "stop" && !error && !summary;
 }
 
+/** Translate the error of `session.error` for `endTurn`. Esc is reported as an error too. */
+function turnError1({ name, data = {} } = {}) {
+  if (name === "MessageAbortedError") return undefined;
+  if (name === "ProviderAuthError") return { kind: "login" };
+  const text = `${data.message} ${data.responseBody ?? ""}`;
+  return { status: data.statusCode, text, retryAfterS: data.responseHeaders?.["retry-after"] };
+}
+
 async function server1({ client, directory }) {
   if (IS_OFF) return {};
   const lookUp = async (id) => (await client.session.get({ path: { id }, throwOnError: true })).data;
@@ -46,7 +54,8 @@ async function server1({ client, directory }) {
   channel.unref?.();
   channel.postMessage(null);
 
-  const failed = new Set();
+  /** The error of each session whose current turn has had one. */
+  const failed = new Map();
 
   async function onEvent({ type, properties }) {
     const id = properties.sessionID ?? properties.info?.id;
@@ -54,9 +63,13 @@ async function server1({ client, directory }) {
     const session = await (status === "busy" ? sessions.open(id) : sessions.find(id));
     if (!session) return;
     if (status === "busy") session.started();
-    else if (status === "idle") session.stopped(failed.delete(id));
-    else if (type === "message.updated" && isFinalAnswer(properties.info)) session.answered();
-    else if (type === "session.error") failed.add(id);
+    else if (status === "idle") {
+      session.stopped(failed.has(id), failed.get(id));
+      failed.delete(id);
+    } else if (type === "message.updated" && isFinalAnswer(properties.info)) {
+      if (failed.get(id)) failed.delete(id); // it has recovered, as by compacting a full context
+      session.answered();
+    } else if (type === "session.error") failed.set(id, turnError1(properties.error));
     else if (type === "session.deleted") session.leave();
     else if (/^(permission|question)\.asked$/.test(type)) session.root.blocked();
     else if (/^(permission|question)\.(replied|rejected)$/.test(type)) session.root.unblocked();

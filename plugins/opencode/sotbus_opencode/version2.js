@@ -10,6 +10,25 @@ const TURN_ENDS = {
   "session.execution.interrupted": { aborted: true },
 };
 
+/** The kind of failure for each type of error that tells more than its HTTP status. */
+const FAILURES = {
+  "provider.rate-limit": "limit",
+  "provider.chatgpt-limit": "limit",
+  "provider.free-limit": "limit",
+  "provider.go-limit": "limit",
+  "provider.internal": "outage",
+  "provider.timeout": "outage",
+  "provider.transport": "outage",
+  "provider.auth": "login",
+  "provider.quota": "login",
+  "provider.budget-limit": "login",
+  "provider.model-budget-limit": "login",
+};
+
+function turnError2({ type, status, retryAfterMs }) {
+  return { kind: FAILURES[type], status, retryAfterS: retryAfterMs / 1000 };
+}
+
 function dropIdentity(env) {
   if (IS_SERVICE) for (const name of IDENTITY) delete env[name];
   return env;
@@ -51,7 +70,7 @@ async function server2(ctx) {
     if (type in TURN_ENDS) scripts.delete(data.sessionID);
     if (type === "session.execution.succeeded") session.answered();
     if (type === "session.execution.started") session.started();
-    else if (type in TURN_ENDS) session.stopped(TURN_ENDS[type].aborted);
+    else if (type in TURN_ENDS) session.stopped(TURN_ENDS[type].aborted, data.error && turnError2(data.error));
     else if (type === "session.deleted") session.leave();
     else if (type === "session.moved") sessions.forget(data.sessionID);
     else if (type === "permission.asked" || type === "form.created") session.root.blocked();

@@ -15,7 +15,7 @@ class MainSession {
   #pi;
   #ctx;
   #started;
-  #failed = false;
+  #error;
   #hasDialog = false;
 
   constructor(pi, ctx) {
@@ -79,11 +79,12 @@ class MainSession {
   }
 
   agent_end({ messages }) {
-    this.#failed = messages.findLast(({ role }) => role === "assistant")?.stopReason === "error";
+    const last = messages.findLast(({ role }) => role === "assistant");
+    this.#error = last?.stopReason === "error" ? { text: last.errorMessage } : undefined;
   }
 
   agent_settled({ aborted }) {
-    this.conversation.endTurn({ aborted: aborted || this.#failed });
+    this.conversation.endTurn({ aborted, error: aborted ? undefined : this.#error });
   }
 
   ui_prompt_start() {

@@ -73,17 +73,17 @@ def question_and_reply(box, kind):
 
 @scenario(*KINDS)
 def unanswered_wakes(box, kind):
-    """Mail stays unread after an API error or an interrupt. Wakes spend the budget, and only the person restores it."""
+    """Mail stays unread after an interrupt. Wakes spend the budget, and only the person restores it."""
     box.reconfigure("[wake]\ntext = true\nbudget = 2")
     agent, texts = box.start(kind), []
     agent.take_turn()
-    for stop in (agent.fail_turn, agent.interrupt):
+    for _ in range(2):
         expect_watcher(box)
         texts.append(box.send(agent.address))
         wake = agent.next_request("a wake").text()
-        assert texts[-1] in wake or (kind is Hermes and len(texts) > 1)  # it drops the text after a failed turn
+        assert texts[-1] in wake or (kind is Hermes and len(texts) > 1)  # it drops the text of an unfinished turn
         wait_until(lambda: not agent.is_idle(), "the screen shows the turn")
-        stop()
+        agent.interrupt()
     expect_watcher(box)
     texts.append(box.send(agent.address))
     expect_no_turn(box)

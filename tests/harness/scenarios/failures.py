@@ -5,6 +5,9 @@ import time
 
 from harness.agents import Claude, Codex
 from harness.apis import SECRET, ApiError
+from harness.drivers.hermes import Hermes
+from harness.drivers.opencode import Opencode1, Opencode2
+from harness.drivers.pi import Pi
 from harness.model import DISCONNECT
 from harness.scenario import scenario
 from harness.terminal import wait_until
@@ -18,6 +21,12 @@ def expect_obstacle(box, agent, obstacle):
         return [status] if status.get("obstacle") == obstacle else None
 
     return wait_until(shown, f"the obstacle {obstacle}")[0]
+
+
+def start(box, kind, **options):
+    """Start an agent that mail wakes at once after a failed turn, because the node makes no attempts of its own."""
+    box.reconfigure("[wake]\ntext = true")
+    return box.start(kind, **options)
 
 
 def wake(box, agent):
@@ -40,7 +49,7 @@ def expect_no_secret(box):
 
 @scenario(Claude, Codex)
 def failed_turns(box, kind):
-    agent = box.start(kind, environ=box.home.retry_once())
+    agent = start(box, kind, environ=box.home.retry_once())
     errors = {ApiError(401): "login", ApiError(400): "failed", DISCONNECT: "outage", ApiError(429): "limit"}
     for error, obstacle in errors.items():
         agent.begin_turn()
@@ -67,6 +76,29 @@ def failed_turns(box, kind):
     expect_no_secret(box)
 
 
+@scenario(Pi, Opencode1, Opencode2, Hermes)
+def failed_turn(box, kind):
+    agent = start(box, kind)
+    agent.begin_turn()
+    agent.fail_turn(ApiError(401))
+    since = expect_obstacle(box, agent, "login")["since"]
+    if kind is not Opencode2:  # which tries again by itself for over a minute
+        wake(box, agent)
+        agent.fail_turn(ApiError(429, time.time() + 1))
+        assert expect_obstacle(box, agent, "limit")["since"] == since
+        assert box.overview(agent)["unread"] == 1
+    wake(box, agent)
+    agent.read_mail()
+    expect_obstacle(box, agent, None)
+    agent.fail_turn()
+    assert expect_obstacle(box, agent, "failed")["since"] > since
+    assert stored(box, agent, "has_work")
+    wake(box, agent)
+    agent.interrupt()
+    expect_obstacle(box, agent, None)
+    expect_no_secret(box)
+
+
 @scenario()
 def usage_limit_codex(box):
     agent, resets_at = box.start(Codex), int(time.time()) + 3600
@@ -78,7 +110,7 @@ def usage_limit_codex(box):
 @scenario(background=True)
 def usage_limit_claude(box):
     """Claude Code continues by itself about a minute after the reset, which does not lift a pause."""
-    agent = box.start(Claude, environ=box.home.subscribe())
+    agent = start(box, Claude, environ=box.home.subscribe())
     agent.begin_turn()
     resets_at = int(time.time()) + 10
     agent.fail_turn(ApiError(429, resets_at, is_plan=True))

@@ -235,6 +235,25 @@ def test_a_newer_offer_replaces_an_older_one_and_its_proof_waits_for_a_hook_that
     assert hooks.reported("shown") == [("tool", ["new"]), ("blocked", ["new"])]
 
 
+def test_a_failed_turn_is_reported_by_its_kind_alone_and_so_is_the_next_answer(launch, tmp_path):
+    agent, hooks = scripted(launch, tmp_path, BATCH="1")
+    errors = [
+        ({"status": 429, "retryAfterS": "60"}, "limit"),
+        ({"text": "429: insufficient_quota for sk-key"}, "login"),
+        ({"text": "API error (503): sk-key"}, "outage"),
+        ({"text": "Connection error."}, "outage"),
+        ({"text": "400 the connection parameter is limited to 500"}, "other"),
+    ]
+    for error, _ in errors:
+        agent.call("settle", "endTurn", {"error": error})
+    for method in ("beginTurn", "answered", "answered", "endTurn"):
+        agent.call("settle", method)
+    assert hooks.reported("failure") == [("turn-abort", kind) for _, kind in errors]
+    assert [at > time.time() for _, at in hooks.reported("resets_at")] == [True]
+    assert hooks.reported("answered")[len(errors) :] == [("prompt", True)]
+    assert not hooks.reported("text") + hooks.reported("error")
+
+
 @pytest.mark.parametrize(("is_able", "expected"), [("1", [True, False, True]), ("", [])])
 def test_only_a_typed_prompt_is_the_persons(launch, tmp_path, is_able, expected):
     agent, hooks = scripted(launch, tmp_path, TEXT=is_able, BATCH="1")

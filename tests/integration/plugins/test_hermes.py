@@ -181,6 +181,8 @@ def test_mail_is_context_and_not_the_prompt_and_is_proved_only_by_a_response(sta
         call("pre_api_request", request_messages=[{"content": text}])
         if token == "answered":
             call("post_api_request")
+        else:
+            call("api_request_error", reason="overloaded")
         call("on_session_end", completed=True, interrupted=token == "interrupted")
     assert set(hermes.call("queued")) == {WAKE_PROMPT}
     hooks.expect("turn-abort")
@@ -197,6 +199,12 @@ def test_mail_is_context_and_not_the_prompt_and_is_proved_only_by_a_response(sta
     hooks.expect("turn-end", 2)
     assert hooks.reported("shown") == [("turn-end", ["answered"]), ("turn-end", ["in a result"])]
     assert [value for _, value in hooks.reported("by_person")] == [False, False, False, True]
+
+    call("pre_llm_call", user_message="go on")
+    call("api_request_error", reason="rate_limit", error={"message": "sk-key"})
+    call("on_session_end")
+    hooks.expect("turn-abort", 2)
+    assert hooks.reported("failure") == [("turn-abort", "limit")]
 
 
 @pytest.mark.slow

@@ -33,6 +33,10 @@ class Conversation:
     def __init__(self, hooks: HookRunner, conversation_id: str, cwd: str, wake: Callable[[str], None] | None) -> None:
         self.id, self.cwd = conversation_id, cwd
         self.is_busy = self.has_ended = False
+        self.failure = ""
+        """The kind of error with which the latest model request has failed, or ``""``."""
+        # Whether the model has answered in this turn, and whether it has not since a turn failed.
+        self._has_answered = self._has_failed = False
         self._hooks, self._wake = hooks, wake
         self._fields = {"session_id": conversation_id, "cwd": cwd, "interactive": wake is not None, "shows_text": True}
         self._lock = RLock()
@@ -54,12 +58,15 @@ class Conversation:
         with self._lock:
             self.is_busy = True
             self._turns += 1
+            self.failure, self._has_answered = "", False
+            self._has_failed &= not by_person
             self._stop_watching()
             self.report("prompt", by_person=by_person)
 
     def begin_request(self, messages: object) -> None:
         """Note which mail a model request holds, as plain text or inside a tool's JSON result."""
         with self._lock:
+            self.failure = ""
             request = json.dumps(messages, ensure_ascii=False, default=str) if self._offered else ""
             self._requested = [
                 output
@@ -73,6 +80,9 @@ class Conversation:
             self._shown += [output.offer for output in self._requested]
             self._offered = [output for output in self._offered if output not in self._requested]
             self._requested = []
+            if self._has_failed and self.is_busy:
+                self.report("prompt", by_person=False, answered=True)
+            self.failure, self._has_answered, self._has_failed = "", True, False
 
     def after_tool(self) -> Event:
         """Check for mail. A notice goes to :meth:`take` before the result is set."""
@@ -85,12 +95,16 @@ class Conversation:
         """A dialog has closed."""
         self.report("tool", self._keep)
 
-    def end_turn(self, *, aborted: bool = False) -> None:
-        """Unless the turn was ``aborted``, unread mail starts another one."""
+    def end_turn(self, *, aborted: bool = False, interrupted: bool = False) -> None:
+        """Unless the turn was ``aborted``, ``interrupted`` or has failed, unread mail starts another one."""
         with self._lock:
             self.is_busy = False
             self._offered, self._requested = [], []  # mail without proof stays unread
-            self.report("turn-abort" if aborted else "turn-end", partial(self._turn_ended, self._turns))
+            failure, self.failure = "" if interrupted else self.failure, ""
+            fields = {"failure": failure, "answered": self._has_answered} if failure else {}
+            self._has_failed |= bool(failure)
+            event = "turn-abort" if aborted or interrupted or failure else "turn-end"
+            self.report(event, partial(self._turn_ended, self._turns), **fields)
 
     def end(self, **fields: object) -> Event:
         """Leave. With ``reason="clear"`` the process goes on with another conversation, and keeps its handle."""

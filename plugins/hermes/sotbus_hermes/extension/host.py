@@ -58,6 +58,10 @@ class HermesTerminal:
     def is_idle(self) -> bool:
         return self._cli._pending_input.empty() and not self._cli._agent_running
 
+    @property
+    def was_interrupted(self) -> bool:
+        return getattr(self._cli, "_last_turn_interrupted", False) is True
+
     def submit(self, text: str) -> None:
         """Queue a prompt. Unlike ``ctx.inject_message``, this cannot interrupt a turn that has just started."""
         self._cli._pending_input.put(text)

@@ -25,8 +25,15 @@ from .hook_runner import HookRunner
 HOOKS = (
     *("pre_llm_call", "post_tool_call", "transform_tool_result", "on_session_end", "on_session_finalize"),
     *("pre_approval_request", "post_approval_response", "subagent_start", "subagent_stop"),
-    *("pre_api_request", "post_api_request"),
+    *("pre_api_request", "post_api_request", "api_request_error"),
 )
+
+FAILURES = {
+    **dict.fromkeys(("rate_limit", "upstream_rate_limit"), "limit"),
+    **dict.fromkeys(("overloaded", "server_error", "timeout"), "outage"),
+    **dict.fromkeys(("auth", "auth_permanent", "billing"), "login"),
+}
+"""The kind of failure for hermes's classes of API errors."""
 
 POLL_S = 0.2
 """How often the terminal is checked for what no hook reports. hermes polls its own input twice as often."""
@@ -108,6 +115,10 @@ class HermesSession:
         if conversation := self._main(task_id):
             conversation.answered()
 
+    def api_request_error(self, task_id: str = "", reason: object = None, **_: object) -> None:
+        if conversation := self._main(task_id):
+            conversation.failure = FAILURES.get(str(reason), "other")
+
     def pre_tool_call(
         self, tool_name: str = "", args: Mapping[str, object] | None = None, task_id: str = "", **_: object
     ) -> dict[str, str] | None:
@@ -153,7 +164,7 @@ class HermesSession:
         with self._lock:
             conversation = self._main(task_id) if turn_id == self._turn_id else None
             if conversation and host.HermesTerminal.of(self._ctx):
-                conversation.end_turn(aborted=interrupted or not completed)
+                conversation.end_turn(aborted=not completed, interrupted=interrupted)
                 return
         if conversation and host.is_one_shot(sys.argv):  # it exits without another hook
             self._close()
@@ -215,7 +226,7 @@ class HermesSession:
                 if not self._is_closed and (terminal := host.HermesTerminal.of(self._ctx)):
                     conversation = self._follow(terminal.session_id, terminal)
                     if conversation.is_busy and terminal.is_idle:
-                        conversation.end_turn(aborted=True)
+                        conversation.end_turn(aborted=True, interrupted=terminal.was_interrupted)
             time.sleep(POLL_S)
 
     def _follow(self, session_id: str, terminal: host.HermesTerminal | None) -> Conversation:
