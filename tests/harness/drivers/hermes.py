@@ -2,6 +2,7 @@
 
 import json
 import re
+from contextlib import suppress
 
 from harness.agents import Conversation, unique
 from harness.drivers.extended import Extended
@@ -54,8 +55,14 @@ class Hermes(Extended):
         self.terminal.expect(BUSY)
 
     def interrupt(self):
-        self.terminal.press("C-c")
-        self.expect_idle()
+        """Repeat the key if necessary: hermes loses it while it prints above its input area."""
+
+        def stopped():
+            self.terminal.press("C-c")
+            with suppress(TimeoutError):
+                return wait_until(self.is_idle, "the turn ends", 15)
+
+        wait_until(stopped, f"{self.id} is interrupted")
 
     def switch(self, command):
         """Change the conversation with a command that keeps the process."""
