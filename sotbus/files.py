@@ -28,7 +28,8 @@ LEASE_PAUSE_S = 0.01
 MAX_FILE_BYTES = 64 << 20
 """Maximum size of a file that is read into memory whole. It is far above any real settings file, registry or record."""
 
-READ_BYTES = 1 << 20
+READ_BYTES = 1 << 16
+"""Size of a file's first read; later ones double. A buffer of 128 KiB or more costs an mmap(2) and a munmap(2)."""
 
 _KINDS = (
     (stat.S_ISDIR, "a folder"),
@@ -181,7 +182,7 @@ def read_to_end(fd: int, path: str | os.PathLike[str], limit: int = MAX_FILE_BYT
     size = 0
     try:
         while size <= limit:  # fstat(2) gives no size for a pipe, a device or a file in /proc
-            if not (part := os.read(fd, READ_BYTES)):
+            if not (part := os.read(fd, max(READ_BYTES, size))):
                 return b"".join(parts)
             parts.append(part)
             size += len(part)

@@ -38,9 +38,6 @@ UNINITIALIZED = "uninitialized"
 STAT_BYTES = 4096
 """A read size that fits any stat line, which has 52 numbers and a name of up to 64 bytes (proc_pid_stat(5))."""
 
-ENVIRON_BYTES = 1 << 21
-"""Maximum number of bytes to read of a process's environment; see the default limit in execve(2)."""
-
 WAITING_STATES = (b"D", b"S")
 """The states of a thread that sleeps in a system call: uninterruptible or killable, and interruptible."""
 
@@ -164,8 +161,7 @@ def arguments(pid: int, proc: str, max_bytes: int) -> list[str]:
 
 
 def environ(pid: int, proc: str) -> dict[str, str]:
-    with open(f"{proc}/{pid}/environ", "rb") as file:
-        data = file.read(ENVIRON_BYTES)
+    data = _read(f"{proc}/{pid}/environ")  # execve(2) limits its size
     pairs = [entry.partition("=") for entry in data.decode("utf-8", "surrogateescape").split("\0")]
     return {name: value for name, _, value in pairs if name}
 

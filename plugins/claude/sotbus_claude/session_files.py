@@ -88,8 +88,8 @@ def _pid_domain() -> str:
     if system.NAME != "linux":
         return system.NAME
     try:
-        with open(system.MACHINE_ID_SOURCE, encoding="ascii", errors="replace") as file:
-            machine = file.read(256).strip()
+        with open(system.MACHINE_ID_SOURCE, "rb", buffering=0) as file:
+            machine = file.read(256).decode("ascii", "replace").strip()
     except OSError:
         machine = ""
     namespace = pid_namespace("self")

@@ -152,7 +152,8 @@ class RecipientNotes:
 
     def _session(self, instance: str) -> RegisteredSession | None:
         """Return the session with this ID, preferably one that runs."""
-        return max(reversed(self._instances.with_id(instance)), key=self._instances.is_live, default=None)
+        known = self._instances.with_id(instance)
+        return known[0] if len(known) == 1 else max(reversed(known), key=self._instances.is_live, default=None)
 
     async def _describe(self, name: str, session: RegisteredSession, agents: Mapping[str, Any]) -> _Recipient:
         with trio.move_on_after(LOOK_S / 2):  # the rest is worth telling without their answer

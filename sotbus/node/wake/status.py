@@ -141,9 +141,9 @@ class Statuses:
             self._answers = {key: self._answers[key] for key in map(wake_key, running) if key in self._answers}
         for session in sessions:
             key, now = wake_key(session), trio.current_time()
-            if not session.harness or self._has_watcher(session) or not self._instances.is_live(session):
-                continue
             if (before := self._answers.get(key)) is not None and now - before.at < max_age_s:
+                continue
+            if not session.harness or self._has_watcher(session) or not self._instances.is_live(session):
                 continue
             record = self._mail.last_record(session)
             environ = await run_in_thread(partial(self._wakers.environ, session), self._threads)
