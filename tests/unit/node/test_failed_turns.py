@@ -48,9 +48,11 @@ class Agent:
         self.failure = Failure(self.error, before.since if before else now, now, self.resets_at)
         self.failure.had_output = before.had_output if before else had_output
         self.record = self.record.copy()
+        self.record.failure = self.error
 
     def take_over(self):
         self.failure, self.is_busy, self.record = None, False, self.record.copy()
+        self.record.failure = ""
 
     async def turn(self):
         self.wakes.append(self.box.clock())
@@ -73,7 +75,10 @@ class Agent:
 class AgentStatuses(Statuses):
     def _add_own_status(self, facts, session):
         agent = self._mail.find(session)
-        facts.is_busy, facts.has_dialog, facts.failure = agent.is_busy, agent.has_dialog, agent.failure
+        facts.is_busy, facts.has_dialog = agent.is_busy, agent.has_dialog
+
+    def _add_failure(self, facts, session):
+        facts.failure = self._mail.find(session).failure
 
 
 class Node:
@@ -334,10 +339,10 @@ async def test_sessions_that_are_all_due_after_a_sleep_are_woken_one_by_one(node
     assert min(after - before for before, after in pairwise(times)) >= STAGGER_S
 
 
-async def test_an_idle_session_is_checked_once(node, autojump_clock):
+async def test_an_idle_session_is_not_checked(node, autojump_clock):
     node.start()
     async with node.run():
         facts, checks = node._statuses.facts, []
         node._statuses.facts = lambda *given, **named: checks.append(named) or facts(*given, **named)
         await trio.sleep(10 * MINUTE)
-    assert [check["checks_mail"] for check in checks if "is_fresh" in check] == [False]
+    assert [check for check in checks if "is_fresh" in check] == []
