@@ -40,6 +40,9 @@ if TYPE_CHECKING:
 RECHECK_S = 60.0
 """Seconds between looks at an active or troubled agent. No hook reports an answered dialog, and some open without."""
 
+RECHECKS = 100
+"""Number of sessions with waiting work above which that interval grows in proportion, up to ``SWEEP_S``."""
+
 SWEEP_S = 300.0
 """Seconds between two checks of the other sessions' mailboxes. Mail is reported only when it is twice as old."""
 
@@ -181,7 +184,8 @@ class SessionStalls:
         # A turn can fail without a hook, so one that the record still shows is followed even if it seems to be over.
         is_in_turn = record is not None and (record.activity in IN_TURN or bool(record.running))
         is_active = is_in_turn or status.doing in IN_TURN or facts.is_stopped
-        return RECHECK_S if stalls or (session.harness and is_active) else NEVER
+        recheck_s = min(RECHECK_S * max(1, len(self._stalls) / RECHECKS), SWEEP_S)
+        return recheck_s if stalls or (session.harness and is_active) else NEVER
 
     def _is_replaced(self, session: RegisteredSession) -> bool:
         """Check whether another conversation stands for this one, as after ``/clear``."""
