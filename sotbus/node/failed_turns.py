@@ -68,7 +68,8 @@ class FailedTurns:
         self._agents = agents
         self._clock = clock
         self._checked: dict[str, Record | None] = {}  # each session's record at its last check
-        self._failed: dict[str, tuple[RegisteredSession, float]] = {}  # with the time of its next attempt, or 0
+        self._failed: dict[str, tuple[RegisteredSession, float]] = {}  # with the time of the next check, or 0
+        self._ending: set[str] = set()  # the runs that seemed to be over at their last check
         self._attempted_at = 0.0
 
     def charge(self, session: RegisteredSession) -> None:
@@ -140,20 +141,15 @@ class FailedTurns:
         facts = self._statuses.facts(session, agents, is_fresh=bool(known), checks_mail=bool(known))
         failure, now = facts.failure, self._clock()
         if self._notices.target_for(str(session.instance)) != str(session.instance):
-            self._end(key)  # Codex keeps a conversation open for a while after /new
+            self._end(key)  # a process with several conversations may keep a replaced one open
             return
         if failure is None:
-            # In the turn that an attempt began, the agent may be about to poll for the notice.
-            if (
-                known is not None
-                and facts.record
-                and facts.record.woken
-                and judge(facts, now).doing in (WORKING, BLOCKED)
-            ):
-                self._failed[key] = session, 0.0
+            if known is not None and facts.record is not None and facts.record.woken:
+                self._end_after_wake(key, session, judge(facts, now).doing)
             else:
                 self._end(key)
             return
+        self._ending.discard(key)
         run = self._attempts.find(key, failure)
         if run is not known:
             self._end(key)
@@ -193,6 +189,20 @@ class FailedTurns:
         fields = {"kind": TURN_FAILED, "reason": failure.kind, "failed_at": stamp(failure.since)}
         return self._notices.add(database, str(session.instance), OwnWords(text), fields)
 
+    def _end_after_wake(self, key: str, session: RegisteredSession, doing: str) -> None:
+        """End a run that a wake has ended, once the agent has had its turn, in which it may poll for the notice.
+
+        Two checks must agree. An attempt that is just beginning or failing can look like one that was interrupted.
+        """
+        if doing in (WORKING, BLOCKED):
+            self._ending.discard(key)
+            self._failed[key] = session, 0.0
+        elif key in self._ending:
+            self._end(key)
+        else:
+            self._ending.add(key)
+            self._failed[key] = session, self._clock()
+
     def _end(self, key: str) -> None:
         """Forget a session's run, if it has one. An unread notice is withdrawn: the person may have other plans."""
         if (run := self._attempts.runs.get(key)) is not None:
@@ -200,3 +210,4 @@ class FailedTurns:
             self._store.commit("DELETE FROM failed_turns WHERE session = ?", (key,))
             del self._attempts.runs[key]
         self._failed.pop(key, None)
+        self._ending.discard(key)

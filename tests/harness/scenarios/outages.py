@@ -10,6 +10,8 @@ from harness.scenario import scenario
 from harness.scenarios.jobs import start_job
 from harness.terminal import BOUND_S, wait_until
 
+from sotbus.node.wake.attempts import DELAYS_S
+
 
 @scenario(Claude, Codex)
 def node_restart(box, kind):
@@ -247,19 +249,25 @@ def escape_ends_the_attempts(box, kind):
 
 @scenario(Claude, Codex, environ=SHORT)
 def typing_ends_the_attempts(box, kind):
-    """The notice is unread by then, and must reach neither the person's turn nor the conversation after /clear."""
+    """The notice is unread by then, and must not extend the person's turn."""
     agent = cut_short(box, kind)
     expect_failed_wakes(agent, 1)
     box.model.failing = None
     agent.begin_turn()
     wait_until(lambda: not box.overview(agent).get("unread"), "the notice is withdrawn")
-    box.model.failing = error = ApiError(529)
-    agent.respond(error)
-    agent.expect_idle()
-    expect_failed_wakes(agent, 1)
-    box.model.failing = None
-    agent.new_conversation()
+    agent.end_turn()
     expect_no_attempt(box)
+
+
+@scenario(environ=SHORT)
+def clear_ends_the_attempts(box):
+    """The unread notice does not pass to the new conversation."""
+    agent = cut_short(box, Claude)
+    expect_failed_wakes(agent, 1)
+    agent.new_conversation()
+    box.model.failing = None
+    expect_no_attempt(box)
+    assert not box.overview(agent).get("unread")
 
 
 @scenario(background=True, environ=SHORT)
@@ -272,6 +280,30 @@ def claude_continues_by_itself(box):
     box.model.failing, wakes = None, box.wakes()
     expect_work_finishes(agent, job, 300)
     assert box.wakes() == wakes
+
+
+@scenario(background=True, environ=SHORT)
+def cancelled_wait_is_not_retried(box):
+    agent = box.start(Claude, environ=box.home.subscribe())
+    resets_at = time.time() + 60
+    end_job_during(agent, ApiError(429, resets_at, is_plan=True))
+    wait_until(lambda: "continues by itself" in str(box.overview(agent)), "Claude Code waits for the reset")
+    agent.terminal.press("Escape")
+    wait_until(lambda: "continues by itself" not in str(box.overview(agent)), "the wait is cancelled")
+    box.model.failing = None
+    wait_until(lambda: time.time() > resets_at, "the limit resets")
+    expect_no_attempt(box)
+
+
+@scenario(background=True)
+def new_ends_the_attempts(box):
+    """With the default delays, since Codex's daemon closes the old conversation only a minute after /new."""
+    agent = cut_short(box, Codex)
+    due_at = time.time() + DELAYS_S[0]
+    agent.terminal.enter("/new")
+    box.model.failing = None
+    wait_until(lambda: time.time() > due_at, "the first attempt would be due", 2 * DELAYS_S[0])
+    expect_no_attempt(box)
 
 
 @scenario(Claude, Codex, background=True)

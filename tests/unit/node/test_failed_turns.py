@@ -56,7 +56,7 @@ class Agent:
 
     async def turn(self):
         self.wakes.append(self.box.clock())
-        self.is_busy = True
+        self.is_busy = self.record.woken = True
         await trio.sleep(1)
         if self.hangs:
             return
@@ -213,6 +213,7 @@ def node(tmp_path, monkeypatch):
     return made
 
 
+@pytest.mark.slow
 async def test_attempts_back_off_for_twelve_hours_across_a_restart_and_spend_no_budget(node, autojump_clock):
     node.budget = 2
     agent = node.start("job")
@@ -283,6 +284,18 @@ async def test_nothing_continues_after_the_person_interrupts_an_attempt(node, au
         agent.take_over()
         await trio.sleep(30 * MINUTE)
     assert (len(agent.wakes), agent.mail) == (1, ["job", ""])
+
+
+async def test_a_run_survives_a_failure_that_is_missing_for_a_moment(node, autojump_clock):
+    agent = node.start()
+    agent.fail(had_output=True)
+    async with node.run():
+        await trio.sleep(3 * MINUTE + 10)
+        failure, agent.failure = agent.failure, None
+        await trio.sleep(failed_turns.CHECK_S)
+        agent.failure = failure
+        await trio.sleep(5 * MINUTE)
+    assert (agent.gaps(), agent.mail) == ([4], ["node"])
 
 
 OBSTACLES = {
