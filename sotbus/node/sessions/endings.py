@@ -9,6 +9,7 @@ from __future__ import annotations
 import threading
 from typing import TYPE_CHECKING, NamedTuple
 
+from sotbus.comm.session import record as records
 from sotbus.comm.session.ending import find_ending, resume_command
 from sotbus.comm.session.record import Record
 from sotbus.comm.session.status import CLOSED, DIED, ENDED, NEVER, Ending
@@ -23,6 +24,9 @@ if TYPE_CHECKING:
     from sotbus.node.sessions.successors import Successors
     from sotbus.node.store.store import Store
     from sotbus.resolve.directory import RegisteredSession
+
+RECENT_S = 86_400.0
+"""Seconds for which the ending of a session that the node never saw running is looked for."""
 
 _COLUMNS = "instance, pid, start, pidns, boot, how, at, in_turn, woken, resumable"
 
@@ -135,6 +139,12 @@ class Endings:
                     yield record.instance, run, record
             elif (run is None or run.at < record.since) and record.folder and self._instances.with_id(record.instance):
                 yield record.instance, Run(record.process), record  # an older release's hooks write no folder
+        recent = self._clock() - RECENT_S
+        for session in self._instances:  # another session's start may have removed the record before it was read
+            if session.harness and session.seen > recent and (name := str(session.instance)) not in runs:
+                kept = records.read(self._reconciler.records.path_of_id(name))
+                if kept is not None and kept.folder and kept.instance == name:
+                    yield name, Run(kept.process), kept
 
     def _end(self, name: str, run: Run, record: Record | None) -> Run:
         now, is_local = run.at or self._clock(), not self._processes.is_contained(run.process)
