@@ -11,6 +11,7 @@ from sotbus.comm.mailbox.state_folder import find_state_folder
 from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.mail import SERVICE_VARIABLE, read_claim
 from sotbus.comm.session.record import OwnRecordEditor
+from sotbus.comm.session.status import CLOSED, ENDED
 from sotbus.config.key import NAME_CHARACTERS
 from sotbus.errors import EX_FAILED, SotbusError, UsageError
 from sotbus.lean_json import dumps
@@ -169,9 +170,8 @@ def _remarks(item: Listed, held: list[Listed]) -> str:
     remarks = ["a person"] if item.state == INBOX else [item.kind] if item.kind in ("service", "subagent") else []
     remarks += [item.label] if item.label not in ("", typed, *handles) else []
     remarks += (f"@{handle}" for handle in handles if handle != typed)
-    remarks += (
-        [item.status.text] if item.status is not None and item.status.obstacle not in (item.state, "closed") else []
-    )
+    if item.status is not None and item.status.obstacle not in (item.state, CLOSED, ENDED):  # the state says as much
+        remarks.append(output.shown(item.status.text))
     if waiting := [box for box in (item, *held) if box.unread]:
         remarks.append(f"{sum(box.unread for box in waiting)} unread since {min(box.unread_since for box in waiting)}")
     return f"({', '.join(remarks)})" if remarks else ""

@@ -74,7 +74,9 @@ def newcomer() -> Iterator[Newcomer]:
 def test_from_a_clone_to_two_sessions_that_wake_each_other(newcomer: Newcomer) -> None:
     began = time.monotonic()
     newcomer.run("git", "clone", "--quiet", str(ROOT), str(newcomer.clone))
-    assert "filed -> @api-vm" in newcomer.run("make", f"PYTHON={sys.executable}", "demo", cwd=newcomer.clone)
+    demo = newcomer.run("make", f"PYTHON={sys.executable}", "demo", cwd=newcomer.clone)
+    assert "filed -> @api-vm" in demo
+    assert demo.count("nothing can wake it") == demo.count("nothing can wake it: no node runs") == 1
     print(f"the README's first command has ended after {time.monotonic() - began:.0f} s")
     (newcomer.home / "claude").symlink_to(newcomer.clone / ".venv/bin/python")
     config = newcomer.home / ".config/sotbus/config.toml"

@@ -91,7 +91,8 @@ def agents(place: Place) -> Check:
     problems += [problem for row in rows.values() for problem in _other_obstacles(row)]
     problems += _old_servers(place)
     if problems:
-        texts = [*(text for text, _ in problems), *waiting]
+        stopped = [_summary(row) for row in rows.values() if row.status and row.status.obstacle in (BLOCKED, SUSPENDED)]
+        texts = [*(text for text, _ in problems), *stopped, *waiting]
         return report("; ".join(texts), "; ".join(dict.fromkeys(remedy for _, remedy in problems)))
     running = [some(list(map(_summary, rows.values()))), *waiting] if rows else waiting
     limits = filter(None, (_limits(place, installer) for installer in installed))
@@ -106,8 +107,10 @@ def after_upgrade(place: Place) -> list[Problem]:
     deadline = time.monotonic() + RETURN_S + ASK_AGAIN_S
     while True:
         rows = _ask_node(place).values()
-        if all(row.waker or row.busy or row.unwakeable for row in rows) or time.monotonic() >= deadline:
-            return [problem for row in rows for problem in _wake_problems(place, row)] + _old_servers(place)
+        problems = [problem for row in rows for problem in _wake_problems(place, row)]
+        is_settled = not problems and all(row.waker or row.busy or row.unwakeable for row in rows)
+        if is_settled or time.monotonic() >= deadline:
+            return problems + _old_servers(place)
         time.sleep(ASK_AGAIN_S)
 
 

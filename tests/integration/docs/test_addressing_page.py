@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import getpass
 import shlex
+import shutil
 
 from support.agents import Bench
 from support.doc_examples import API, DESIGN, REVIEW, examples
@@ -17,6 +18,8 @@ PAGE = ROOT / "docs" / "addressing.md"
 
 
 def test_each_example_prints_what_the_page_says(nodes: NodeWorld) -> None:
+    (nodes.config / "sotbus").mkdir(parents=True, exist_ok=True)
+    (nodes.config / "sotbus/vm.toml").write_text(f'[wake]\ncommand = "{shutil.which("true")}"\n')  # they have no hooks
     bench = Bench(nodes)
     try:
         api = bench.agent(folder="api")

@@ -22,7 +22,7 @@ def test_each_example_prints_what_the_page_says(nodes: NodeWorld) -> None:
     try:
         api, design = bench.agent(folder="api"), bench.agent(folder="design")
         api.join("api-vm", CLAUDE_CODE_SESSION_ID=API)
-        api.run("status", "working")
+        api.hook("prompt", "claude", {"session_id": API}, CLAUDE_CODE_SESSION_ID=API)
         design.run("register", "--conversation", DESIGN, "--label", "design")
         sent = api.run("send", "--json", DESIGN, "may I drop the old table?")[1]
         asked = json.loads(sent)["id"]

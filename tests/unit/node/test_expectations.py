@@ -15,7 +15,7 @@ from sotbus.node.expect.table import Expectation
 from sotbus.node.expect.wording import describe
 from sotbus.node.notices import OwnWords
 from sotbus.wire.message import encode, stamp
-from sotbus.wire.results import Fact, Receipt, RecipientState
+from sotbus.wire.results import Fact, Receipt, RecipientState, SessionStatus
 
 ID = "3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90"
 
@@ -150,3 +150,25 @@ def test_a_command_is_unwatched_once_its_agent_would_have_moved_it_to_the_backgr
     clock = iter([now := time.time(), now + waited_s]).__next__
     client = SimpleNamespace(clock=clock, session=SimpleNamespace(harness=harness), edited=Record())
     assert Foreground(client).is_watched() == is_watched
+
+
+@pytest.mark.parametrize(
+    ("obstacle", "retry_at", "due"),
+    [
+        ("outage", 2e9, 1600),
+        ("outage", 0.0, 1300),
+        ("limit", 2e9, 1600),
+        ("login", 0.0, 1060),
+        ("unwakeable", 0.0, 1060),
+    ],
+)
+def test_a_short_outage_gives_no_early_notice(obstacle, retry_at, due):
+    expected, found = question(), RecipientState(state="idle", obstacle=obstacle)
+    expected.due, found["status"] = 9000, SessionStatus(obstacle=obstacle, retry_at=retry_at)
+    assert [notice_reason(expected, found, now) for now in (1000, due - 1, due)] == ["", "", obstacle]
+
+
+def test_an_old_failure_gives_no_early_notice_before_the_message_could_wake_its_recipient():
+    expected = question()
+    found = RecipientState(obstacle="login", obstacle_s=5000, status=SessionStatus(obstacle="login"))
+    assert [notice_reason(expected, found, now) for now in (1001, 1060)] == ["", "login"]

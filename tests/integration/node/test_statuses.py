@@ -1,0 +1,277 @@
+"""Every obstacle against everything that reports it: they all name the same one."""
+
+import json
+import os
+import re
+import signal
+import time
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+import pytest
+from support.agent_world import Claude, Desk, conversation, desk, kill, kill_watchers
+from support.federation import Federation
+from support.jobs import read_mail
+from support.mcp_client import use
+from support.world import until
+
+from sotbus.comm.session import record as records
+from sotbus.comm.session.status import OBSTACLES
+from sotbus.wire import message
+
+__all__ = ["desk"]
+
+pytestmark = pytest.mark.slow
+
+WORDS = {
+    "blocked": "blocked",
+    "budget": "paused",
+    "paused": "paused",
+    "limit": "usage limit",
+    "outage": "cannot reach its model",
+    "login": "refused by its model's service",
+    "failed": "stopped at an error",
+    "died": "has died",
+    "ended": "no longer running",
+    "closed": "closed|no longer running",
+    "suspended": "suspended",
+    "unwakeable": "nothing can wake it|cannot be woken|nothing wakes",
+    "unread": "not read its mail",
+    "silent": "no sign of progress",
+}
+"""The words by which a reader recognises each obstacle."""
+
+GONE = ("died", "ended", "closed")
+
+ERRORS = {"limit": "rate_limit", "outage": "server_error", "login": "authentication_failed", "failed": "unknown"}
+
+
+class Lab(Desk):
+    """A box with one session for each obstacle and a healthy one, named after it, and two peers."""
+
+    def __init__(self, federation):
+        site, self.own, self.other = map(federation.site, ("ann.vm", "ann.gpu", "eve.lab"))
+        site.more_config = "[wake]\nbudget = 30\n"
+        federation.link(site, self.own, same_user=True)
+        federation.link(site, self.other)
+        self.own.start()
+        self.other.start()
+        super().__init__(site)
+        site.until_links(up=True)
+        self.sessions = {}
+        for number, name in enumerate(("healthy", "interrupted", *OBSTACLES), 1):
+            self.sessions[name] = self.arrange(name, conversation(number))
+        with suppress(AssertionError):  # the next line says what differs
+            until(lambda: self.obstacles() == {f"{name}-vm": name for name in OBSTACLES})
+        assert self.obstacles() == {f"{name}-vm": name for name in OBSTACLES}
+
+    def serve(self):
+        site = self.nodes
+        site.configure()
+        config = site.settings / "vm.toml"
+        config.write_text(config.read_text().replace('"zmq"]', '"zmq", "claude", "codex"]'))
+        (self.programs / "codex").write_text("#!/bin/sh\nexit 1\n")
+        self.node = site.process = site.serve(env={"PATH": str(self.programs)})
+
+    def arrange(self, name, named):
+        if name == "unread":  # its waker applies, and fails
+            session = self.codex(named, self.agent("codex", name))
+        else:
+            session = self.claude(named, name, lost=["wait"] * (name in GONE))
+        if name in ("blocked", "silent", "interrupted", "died", *ERRORS):
+            session.begin_turn()
+        if name == "blocked":
+            session.show(busy=True, status="waiting")
+            session.hook("blocked")
+        elif name in ("budget", "paused"):
+            self.edit(named, paused={"paused": "manual"}.get(name, name), paused_at=time.time())
+        elif name in ERRORS:
+            session.hook("turn-abort", hook_event_name="StopFailure", error=ERRORS[name])
+            session.show(busy=False)
+        elif name in GONE:
+            if name != "died":
+                session.hook("end", reason="prompt_input_exit" if name == "closed" else "other")
+            kill(session.agent)
+            self.send(named, "waits")
+        elif name == "interrupted":
+            session.show(busy=False)
+        elif name in ("suspended", "unwakeable"):
+            until(lambda: self.record(named)[1].watcher)
+            if name == "suspended":
+                os.kill(session.agent.process.pid, signal.SIGSTOP)
+            else:
+                kill_watchers(session.agent)
+        elif name in ("unread", "silent"):
+            self.edit(named, active_at=time.time() - 4000)
+            line = {"ts": message.stamp(time.time() - 4000), "from": "old", "to": f"{name}-vm", "repo": "", "msg": "x"}
+            with open(self.nodes.folder.inbox(f"{name}-vm"), "a") as inbox:
+                inbox.write(json.dumps(line) + "\n")
+        return session
+
+    def record(self, named):
+        paths = map(str, Path(self.nodes.folder.records("vm")).glob("current/*.json"))
+        return next((path, found) for path in paths if (found := records.read(path)).instance == named)
+
+    def edit(self, named, **fields):
+        with records.lock(path := self.record(named)[0], 5):
+            vars(record := records.read(path)).update(fields)
+            records.write(path, record)
+
+    def obstacles(self):
+        rows = json.loads(self.nodes.command("top", "--json").stdout)["sessions"]
+        names = {session.conversation: f"{name}-vm" for name, session in self.sessions.items()}
+        return {names[row["id"]]: row["status"]["obstacle"] for row in rows if "status" in row and row["id"] in names}
+
+
+@pytest.fixture(scope="module")
+def lab(tmp_path_factory):
+    with ExitStack() as stack:
+        made = Lab(Federation(tmp_path_factory.mktemp("lab"), stack))
+        try:
+            yield made
+        finally:
+            os.kill(made.sessions["suspended"].agent.process.pid, signal.SIGCONT)
+            for agent in made.agents:
+                kill(agent)
+
+
+def named_in(text):
+    """Return the obstacles whose words are in a text."""
+    return {name for name, words in WORDS.items() if any(part in text for part in words.split("|"))}
+
+
+def assert_says(text, name):
+    """Check that a text names this obstacle, and none with other words."""
+    text = text.replace(f"{name}-vm", "NAME")
+    alike = {"budget": {"paused"}, "paused": {"budget"}, "closed": {"ended"}, "ended": {"closed"}}.get(name, set())
+    assert named_in(text) - alike == {name} & set(OBSTACLES), text
+
+
+def recipients(agent, *words):
+    out = agent.run("recipients", "--json", "--status", "all", *words)[1]
+    return [row for row in map(json.loads, out.splitlines()) if "address" in row]
+
+
+def by_name(lab, rows):
+    found = {row["address"].partition("@")[0]: row.get("status", {}).get("obstacle") for row in rows}
+    return {name: found[session.conversation] for name, session in lab.sessions.items()}
+
+
+def expected(lab):
+    return {name: name if name in OBSTACLES else None for name in lab.sessions}
+
+
+def test_the_table_has_no_obstacle_that_is_untested():
+    assert WORDS.keys() == OBSTACLES.keys()
+
+
+def test_listings_name_each_obstacle(lab):
+    assert by_name(lab, recipients(lab.sender)) == expected(lab)
+    table = lab.sender.run("recipients", "--status", "all")[1].splitlines()
+    top = lab.nodes.command("top", "--once").stdout.replace("\n    ", " ").splitlines()
+    for name, session in lab.sessions.items():
+        for lines in (table, top):
+            line = next(line for line in lines if re.search(rf"\b{name}-vm|{session.conversation}", line))
+            if not (name in ("closed", "ended") and lines is table):  # it is listed as parked
+                assert_says(line.split(None, 2)[2] if lines is table else line, name)
+
+
+def test_only_the_own_peer_sees_the_obstacles(lab):
+    for site, wanted in ((lab.own, expected(lab)), (lab.other, dict.fromkeys(lab.sessions))):
+        agent = site.agent("far")
+        assert by_name(lab, recipients(agent, "--node", "ann.vm")) == wanted
+        errors = agent.run("send", "--quiet", "limit-vm@ann.vm", "x")[2]
+        assert_says(errors, "limit" if site is lab.own else "healthy")
+
+
+def test_doctor_names_each_obstacle_of_a_running_agent(lab):
+    checks = json.loads(lab.nodes.command("doctor", "--json").stdout)
+    text = next(check["text"] for check in checks if check["name"] == "agents")
+    for name in lab.sessions.keys() - set(GONE):
+        assert_says(" ".join(part for part in text.split("; ") if f"@{name}-vm" in part), name)
+
+
+def test_mcp_names_each_obstacle(lab):
+    session = lab.sessions["healthy"]
+    session.agent.conversation = session.conversation
+    others = {name: other for name, other in lab.sessions.items() if name != "healthy"}
+    sends = [("send", {"to": other.conversation, "text": "x", "quiet": True}) for other in others.values()]
+    listed, *sent = use(session.agent, ("list", {}), *sends)
+    assert by_name(lab, listed["recipients"]) == expected(lab)
+    for name, result in zip(others, sent, strict=True):
+        assert result["recipient"].get("status", {}).get("obstacle") == expected(lab)[name]
+        assert_says(result["recipient"]["note"], name)
+
+
+def test_both_forms_of_send_and_the_notice_of_expect_name_each_obstacle(lab):
+    asked = {}
+    for name, session in lab.sessions.items():
+        if name not in ("ended", "closed"):  # their handles are released
+            assert_says(lab.sender.run("send", f"@{name}-vm", "x")[2], name)
+        errors = lab.sender.run("send", "--expect", "2s", session.conversation, name.upper())[2]
+        assert_says(errors.partition("\n")[0], name)
+        asked[f'"{name.upper()}"'] = name
+    notices = []
+    until(lambda: notices.extend(read_mail(lab.sender)) or len(notices) >= len(asked))
+    for notice in notices:
+        first, reason, _ = notice["msg"].split("\n")
+        assert_says(reason.partition(". ")[2], asked.pop(first.rpartition(" ")[2]))
+
+
+def test_without_the_node_send_says_less_but_nothing_else(lab):
+    lab.node.end(signal.SIGKILL)  # its presence stays fresh for a while
+    for name in lab.sessions.keys() - {"ended", "closed"}:
+        note = lab.sender.run("send", f"@{name}-vm", "x")[2].replace(f"{name}-vm", "NAME")
+        assert "is working" not in note
+        if name not in ("unwakeable", "unread", "silent") or named_in(note):
+            assert_says(note, name)
+
+
+@pytest.mark.parametrize("is_on", [True, False])
+def test_a_wake_is_promised_only_if_something_can_wake_the_agent(nodes, is_on):
+    (nodes.config / "sotbus").mkdir(parents=True, exist_ok=True)
+    (nodes.config / "sotbus/vm.toml").write_text(f"[wake]\nhook = {str(is_on).lower()}\n")
+    desk = Desk(nodes)
+    try:
+        session = Claude(desk, desk.agent("claude"), conversation(1))
+        greeting = session.start()
+        session.begin_turn()
+        promises = session.run("run", "--", "true")[1], session.run("send", "--expect", "1h", "sender", "x")[2]
+        assert ["mail wakes you" in greeting, *("will wake you" in text for text in promises)] == [is_on] * 3
+        assert ("wake.hook is off" in desk.sender.run("send", "@project-vm", "x")[2]) is not is_on
+    finally:
+        for agent in desk.agents:
+            kill(agent)
+
+
+def test_the_notice_names_the_job_that_the_recipient_waits_for(desk):
+    session = desk.claude(conversation(1))
+    desk.sender.run("send", "--expect", "5s", session.conversation, "question")
+    session.run("track", "--name", "train", f"pid:{desk.sender.process.pid}")
+    session.poll()
+    notices = []
+    until(lambda: notices.extend(read_mail(desk.sender)) or notices)
+    assert "It is waiting for its job #1 train." in notices[0]["msg"]
+    assert "forgotten" not in notices[0]["msg"]
+
+
+def test_the_person_hears_of_a_question_that_outlives_its_early_notice(nodes):
+    (nodes.config / "sotbus").mkdir(parents=True, exist_ok=True)
+    (nodes.config / "sotbus/vm.toml").write_text('[human]\ninbox = "human"\n')
+    desk = Desk(nodes)
+    try:
+        answering, silent = (desk.claude(conversation(n), f"project{n}", lost=["wait"]) for n in (1, 2))
+        assert nodes.command("pause", "--all").returncode == 0
+        for session in (answering, silent):
+            desk.sender.run("send", "--expect", "15s", session.conversation, f"to {session.conversation}")
+        notices = []
+        until(lambda: notices.extend(read_mail(desk.sender)) or len(notices) == 2)
+        assert [notice["sotbus"]["notice"]["reason"] for notice in notices] == ["paused"] * 2
+        desk.node.end()
+        answering.run("send", "@sender", "the answer")
+        desk.serve()
+        told = until(lambda: nodes.command("human", "--json").stdout)
+        assert [silent.conversation in line and "overdue" in line for line in told.splitlines()] == [True]
+    finally:
+        for agent in desk.agents:
+            kill(agent)
