@@ -24,6 +24,7 @@ def web(federation: Federation) -> Member:
     gpu.agents.append(trainer := Member(gpu, "claude", "trainer"))
     trainer.join("trainer", CLAUDE_CODE_SESSION_ID=TRAINER)
     trainer.ok("status", "working", "epoch 3 of 10")
+    trainer.hook("prompt", "claude", {"session_id": TRAINER}, CLAUDE_CODE_SESSION_ID=TRAINER)
     gpu.service("scheduler")
     return vm.agent("web")
 
