@@ -12,6 +12,7 @@ from support.address_node import AddressNode
 from support.agents import U, V
 from support.world import WAIT_S
 
+from sotbus.comm.mailbox import shown_replies
 from sotbus.comm.session.budget import MANUAL, SPENT, passes_pause
 from sotbus.errors import BadRequest
 from sotbus.jobs.folder import JobFolder
@@ -154,6 +155,21 @@ def test_notice_follows_a_clear_that_the_node_learns_of_while_sending_it(node):
 
     node.run(work)
     assert [line["sotbus"]["notice"]["job"] for line in node.mail("instance", V)] == [job.id]
+
+
+def test_notice_of_a_failed_turn_stays_with_its_conversation_and_can_be_withdrawn(node):
+    fields = {"kind": notices_module.TURN_FAILED}
+    number = node.store.change(lambda database: node.notices.add(database, U, "go on", fields))
+    send_notices(node, [])
+    node.instances.park(node.instances.sessions[U][0])
+    node.register(V)
+    node.successors.note([U, V], time.time())
+    send_notices(node, ended(node, JobStatus("7")))
+    assert [line["sotbus"]["notice"]["kind"] for line in node.mail("instance", V)] == ["job"]
+    folder = node.receipts.index.clients["instance"].folder
+    assert not shown_replies.read(folder, U)
+    node.notices.withdraw(number)
+    assert (len(shown_replies.read(folder, U)), node.notices.find([number])) == (1, {})
 
 
 def test_notice_is_given_up_after_a_week(node, monkeypatch):
