@@ -100,6 +100,7 @@ class Parts:
     courier: Courier
     expectations: Expectations
     stalls: StallWatch
+    notes: RecipientNotes
     upkeep: Upkeep
     handlers: Handlers
 
@@ -115,6 +116,7 @@ class Parts:
             self.courier.run,
             self.expectations.run,
             self.stalls.run,
+            self.notes.run,
             self.waking.notifications.run,
             self.state.jobs.local.run,
             self.state.jobs.scheduled.run,
@@ -199,7 +201,19 @@ def build_parts(
     )
     upkeep = Upkeep(state, repeats)
     return Parts(
-        state, waking, writers, counters, waiters, held, pipeline, courier, expectations, stalls, upkeep, handlers
+        state,
+        waking,
+        writers,
+        counters,
+        waiters,
+        held,
+        pipeline,
+        courier,
+        expectations,
+        stalls,
+        notes,
+        upkeep,
+        handlers,
     )
 
 

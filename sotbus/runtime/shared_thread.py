@@ -67,10 +67,18 @@ class SharedThread:
         self._wanted.set()
 
     async def run(self, work: Callable[[], T]) -> T:
-        """Run a job after those that are queued, and return its result."""
+        """Run a job after those that are queued, and return its result.
+
+        *Cancellation*: a job that has not begun never runs.
+        """
         job = self.add(work)
         self.start()
-        return await job.result()
+        try:
+            return await job.result()
+        except trio.Cancelled:
+            with suppress(ValueError):  # it has begun
+                self._waiting.remove(job)
+            raise
 
     async def serve(self) -> None:
         """Run the jobs until cancelled. *Errors*: NoThread."""

@@ -19,9 +19,10 @@ from sotbus.node.handlers.overview_rows import UP
 from sotbus.node.pauses import name_of
 from sotbus.node.sessions.directory import session_label
 from sotbus.node.status_fields import add_status, read_status
-from sotbus.node.values import in_thread
+from sotbus.node.values import hung, in_thread
 from sotbus.resolve.errors import NotFound
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
+from sotbus.runtime.shared_thread import SharedThread
 from sotbus.text import bounded
 from sotbus.wire.listing import INBOX
 from sotbus.wire.message import PERSON
@@ -66,6 +67,11 @@ class RecipientNotes:
         self._client = client
         self._statuses = statuses
         self._threads = trio.CapacityLimiter(THREADS)
+        self._jobs = SharedThread(self._threads)
+
+    async def run(self) -> None:
+        """Gather the facts for notes until cancelled. Simultaneous sends share a thread hop. *Errors*: NoThread."""
+        await self._jobs.serve()
 
     async def add_to(self, result: SendResult, new: Outgoing, sent: Dispatch, *, private: bool = True) -> None:
         """Add ``recipient`` to the result of a send, if the state is known and it is not the sender.
@@ -158,9 +164,10 @@ class RecipientNotes:
     async def _describe(self, name: str, session: RegisteredSession, agents: Mapping[str, Any]) -> _Recipient:
         with trio.move_on_after(LOOK_S / 2):  # the rest is worth telling without their answer
             await self._statuses.ask_wakers([session])
-        facts = await in_thread(partial(self._statuses.facts, session, agents), LOOK_S, self._threads)
-        status = judge(facts, time.time())
-        return _Recipient(name, status, bool(facts.waker))
+        with trio.move_on_after(LOOK_S):
+            facts = await self._jobs.run(partial(self._statuses.facts, session, agents))
+            return _Recipient(name, judge(facts, time.time()), bool(facts.waker))
+        raise hung(LOOK_S)
 
 
 def _from_peer(found: RecipientNote) -> _Recipient:

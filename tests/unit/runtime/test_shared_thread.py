@@ -48,3 +48,12 @@ async def test_a_job_that_hangs_delays_neither_those_before_it_nor_those_after_i
     finally:
         mount.set()
     assert await (await hung.result()).result() == "late"
+
+
+async def test_a_job_that_is_cancelled_before_it_begins_never_runs(nursery):
+    jobs, ran = SharedThread(trio.CapacityLimiter(1)), []
+    with trio.move_on_after(0):
+        await jobs.run(lambda: ran.append("cancelled"))
+    nursery.start_soon(jobs.serve)
+    await jobs.run(lambda: ran.append("awaited"))
+    assert ran == ["awaited"]
