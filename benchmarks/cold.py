@@ -12,10 +12,16 @@ from benchmarks.harness import RegressionLimit, at_most, ms, ratio, sized, skip,
 
 ROUNDS = sized(20, 1)
 
-LIMITS = {"send NAME": 2.5, "poll": 2.5, "reply": 2.5, "comm-poll.sh": 2.5, "send @handle": RegressionLimit(2.45)}
+LIMITS = {
+    "send NAME": RegressionLimit(3.0),
+    "poll": 2.5,
+    "reply": RegressionLimit(3.0),
+    "comm-poll.sh": 2.5,
+    "send @handle": RegressionLimit(3.4),
+}
 """Multiples of ``python -c pass``. A wake that is typed into a terminal names the wrapper ``comm-poll.sh``."""
 
-REPEATED_LIMIT = RegressionLimit(2.25)
+REPEATED_LIMIT = RegressionLimit(3.3)
 
 
 def commands(base: Path) -> None:

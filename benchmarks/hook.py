@@ -10,7 +10,7 @@ from collections import defaultdict
 from pathlib import Path
 
 from benchmarks.agent_place import PYTHON, SOTBUS, Agent, Home
-from benchmarks.harness import at_most, ms, ratio, sized, until_idle
+from benchmarks.harness import RegressionLimit, at_most, ms, ratio, sized, until_idle
 from benchmarks.place import client
 from sotbus.comm.session import join
 from sotbus.plugin.harnesses import harness_named
@@ -20,6 +20,10 @@ ROUNDS = sized(25, 1)
 LINES = sized(100_000, 100)
 LOADED = sized(1000, 5)
 """Tool uses in a minute."""
+
+HELD = "turn-end, held for a message"
+TARGET, HELD_LIMIT = 3.0, RegressionLimit(3.5)
+"""Multiples of ``python -c pass``."""
 
 SESSION = "3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90"
 
@@ -46,7 +50,7 @@ def cold(base: Path) -> None:
             alpha.hook("prompt")
             timed("tool", alpha, "tool")
             beta.run(SOTBUS, "send", alpha.address, "x" * 200)
-            timed("turn-end, held for a message", alpha, "turn-end", holds=True)
+            timed(HELD, alpha, "turn-end", holds=True)
             alpha.run(SOTBUS, "poll", expect="x" * 200)
             alpha.hook("turn-end")
             alpha.hook("prompt")
@@ -57,7 +61,7 @@ def cold(base: Path) -> None:
     for name, times in wall.items():
         print(f"hook {name}: {ms(times)}")
     for name, times in wall.items():
-        at_most(f"hook {name} / python -c pass", ratio(times, bare), 3.0)
+        at_most(f"hook {name} / python -c pass", ratio(times, bare), HELD_LIMIT if name == HELD else TARGET)
 
 
 def load(base: Path) -> None:

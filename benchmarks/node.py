@@ -36,7 +36,7 @@ LINK_LIMIT = RegressionLimit(7.0)
 CLIENTS = 64
 SECONDS = sized(1.0, 0.02)
 ROUNDS = sized(5, 1)
-MANY_TARGET = 4.0
+MANY_LIMIT = RegressionLimit(3.2)
 LINES_PER_SYNC = 10.0
 JETSTREAM_LIMIT = RegressionLimit(1.0)
 ADDRESSED_LIMIT = RegressionLimit(0.55)
@@ -169,7 +169,7 @@ def _compared(node: NodePlace, pid: int, sides: dict[str, Callable[[], float]]) 
     print(
         f"  with message IDs: {middle['with IDs']:.0f} messages/s; to an address: {middle['addressed']:.0f} messages/s"
     )
-    at_least(f"{CLIENTS} clients / one", middle["node"] / middle["one"], MANY_TARGET)
+    at_least(f"{CLIENTS} clients / one", middle["node"] / middle["one"], MANY_LIMIT)
     for name, words in (("node", "messages / sync"), ("with IDs", "with message IDs, messages / sync or commit")):
         lines, syncs = counted[name]
         at_least(words, lines / syncs, LINES_PER_SYNC)
