@@ -46,11 +46,14 @@ ASK_S = 1.0
 """Seconds for which a command waits for the node's word on a session."""
 
 
-def describe(name: str, status: Status, *, by_person: bool = False, is_woken: bool = False) -> str:
+def describe(
+    name: str, status: Status, *, by_person: bool = False, is_woken: bool = False, is_quiet: bool = False
+) -> str:
     """Describe a recipient to the sender of a message.
 
     :param by_person: whether the message was sent from the person's inbox, and so passes a pause.
-    :param is_woken: whether a waker reaches the recipient, and the message is one that wakes.
+    :param is_woken: whether a waker reaches the recipient.
+    :param is_quiet: whether the message is one that wakes nobody.
     """
     doing, obstacle, once = MEANINGS.get(status.doing, status.doing), status.obstacle, "do not send it again"
     if (pause := PAUSE_REASONS.get(status.pause)) and by_person:
@@ -70,9 +73,10 @@ def describe(name: str, status: Status, *, by_person: bool = False, is_woken: bo
         )
     if obstacle not in ("", records.BLOCKED, SUSPENDED, CLOSED, UNWAKEABLE):
         return f"{name} {status.sentence()}. Your message is stored; {once}"
-    return f"{name} is {doing}" + ", and is being woken to read it" * (
-        is_woken and status.doing in (records.IDLE, DONE)
-    )
+    if status.doing in (records.IDLE, DONE) and (is_quiet or is_woken):
+        wake = "a quiet message does not wake it" if is_quiet else "is being woken to read it"
+        return f"{name} is {doing}, and {wake}"
+    return f"{name} is {doing}"
 
 
 def handle_note(client: Client, handle: str, entry: Entry, *, only_unwakeable: bool = False) -> str:

@@ -86,7 +86,7 @@ def describe(
     status = read_status(state, found.status)
     doing, advice = STATES[state], _advice(state, is_read, address if state == CLEARED else name)
     if status.obstacle == DIED:
-        doing = f"It {status.sentence()}."
+        doing = f"It {status.sentence()}, and only its user can resume it."
     elif status.obstacle and found.obstacle not in SHARED:
         doing, advice = f"It {status.sentence()}.", _advice_for(status)
     elif found.jobs and state == IDLE:

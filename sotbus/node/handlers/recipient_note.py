@@ -93,10 +93,10 @@ class RecipientNotes:
             return
         if not private:
             found.status.obstacle = ""
-        is_woken = found.is_woken and not new.fields.get("quiet")
-        found = found._replace(is_woken=is_woken, awaits=found.awaits or new.is_awaited)
+        is_quiet = bool(new.fields.get("quiet"))
+        found = found._replace(is_woken=found.is_woken and not is_quiet, awaits=found.awaits or new.is_awaited)
         name = found.name + where if found.name else UNNAMED
-        result["recipient"] = _build_note(found, name, by_person=new.sender.proof == PERSON)
+        result["recipient"] = _build_note(found, name, by_person=new.sender.proof == PERSON, is_quiet=is_quiet)
 
     async def look_up(self, instance: str, name: str, bound_s: float) -> RecipientNote:
         """Describe the agent with this ID under the given name. *Errors*: NotFound, SotbusError."""
@@ -104,7 +104,7 @@ class RecipientNotes:
             raise NotFound(f"this node does not know {bounded(instance)}")
         agents = (await self._router.snapshot(trio.current_time() + bound_s)).agents
         found = await self._describe(session_label(session, agents), session, agents)
-        return _build_note(found, bounded(name) or found.name or UNNAMED, by_person=False)
+        return _build_note(found, bounded(name) or found.name or UNNAMED)
 
     async def check_all(self, bound_s: float) -> list[WakeCheck]:
         """Report for each live interactive agent whether it could be woken. *Errors*: SotbusError."""
@@ -179,9 +179,11 @@ def _from_peer(found: RecipientNote) -> _Recipient:
     return _Recipient(name, status, found.wakes, found.awaits)
 
 
-def _build_note(found: _Recipient, shown_name: str, *, by_person: bool) -> RecipientNote:
+def _build_note(
+    found: _Recipient, shown_name: str, *, by_person: bool = False, is_quiet: bool = False
+) -> RecipientNote:
     status = found.status
-    text = describe(shown_name, status, by_person=by_person, is_woken=found.is_woken)
+    text = describe(shown_name, status, by_person=by_person, is_woken=found.is_woken, is_quiet=is_quiet)
     if found.awaits and status.obstacle in ("", UNWAKEABLE):  # its wait has just ended, and it needs no wake
         text, status.obstacle, status.unwakeable = f"{shown_name} was waiting for this reply, and has it now", "", ""
     note = RecipientNote(

@@ -188,14 +188,16 @@ class Statuses:
         kind, record = harnesses.named(session.harness), facts.record  # hooks work without the node's plugin
         has_hook = kind is not None and kind.harness.has_watcher and not kind.harness.needs_waker
         if self._wakers.uses_hook and record is not None and (record.watcher or (has_hook and record.activity)):
-            facts.starts_watcher, facts.watcher_by = True, max(record.active_at, self._began_at) + RETURN_S
+            facts.starts_watcher = True
+            if not self._wakers.watchers.has_died(watcher_key(session)):
+                facts.watcher_by = max(record.active_at, self._began_at) + RETURN_S
         if (answer := self._answers.get(wake_key(session))) is None:
             return
         if answer.waker:
             facts.waker = answer.waker
         elif answer.problem is not None:
             facts.unwakeable, facts.wake_hint, facts.wake_error = str(answer.problem), answer.problem.hint, True
-        elif session.harness not in self._harnesses:
+        elif session.harness not in self._harnesses and not has_hook:
             facts.unwakeable = f"the plugin {session.harness} is not in the config"
             facts.wake_hint = "run 'sotbus setup'"
         elif has_hook and not self._wakers.uses_hook:

@@ -123,6 +123,11 @@ class Watchers:
         watcher = self._waiting.get(key)
         return watcher is not None and watcher.runs()
 
+    def has_died(self, key: str) -> bool:
+        """Check whether the watcher that last waited under this key has just been killed. Any thread may call this."""
+        watcher = self._waiting.get(key)
+        return watcher is not None and not watcher.runs()
+
     def end_without(self, is_live: Callable[[RegisteredSession], bool]) -> None:
         """End each pending :meth:`wait` whose ``sotbus hook wait`` process has exited, or whose session is not live."""
         self._woken_at = {key: at for key, at in self._woken_at.items() if time.monotonic() - at < RETURN_S}

@@ -56,7 +56,7 @@ def traces(nodes):
     for path in state.glob("*.db"):
         with closing(sqlite3.connect(f"file:{path}?mode=ro", uri=True)) as database:
             tables = [name for (name,) in database.execute("SELECT name FROM sqlite_master WHERE type = 'table'")]
-            for table in sorted(set(tables) - {"scanned"}):
+            for table in sorted(set(tables) - {"scanned", "stalls"}):
                 rows += [(table, row[0]) for row in database.execute(f"SELECT * FROM {table}")]
     listed = nodes.command("recipients", "--status", "all", "--json").stdout
     with nodes.wire() as wire:

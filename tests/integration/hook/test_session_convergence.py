@@ -192,7 +192,7 @@ def test_doctor_names_a_missing_watcher_and_a_missing_node(desk):
     desk.nodes.command("resume", "project-vm")
     kill_watchers(session.agent)
     status, text = diagnosis(desk, "agents")
-    assert (status, "no watcher" in text) == ("fault", True)
+    assert (status, "no hook of it waits" in text) == ("fault", True)
     desk.node.end()
     assert diagnosis(desk, "agents") == ("fault", "no node is running, so nothing wakes @project-vm")
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import shlex
+import shutil
 import sys
 
 import pytest
@@ -20,6 +21,8 @@ DIFF = "--- a\r\n+++ b\n\t\x1b[1m größe \u202e\n\n    no newline at the end "
 def test_every_listed_address_resolves_and_senders_learn_the_state(federation: Federation) -> None:
     here, there = federation.site("ann.vm"), federation.site("ann.gpu")
     federation.star(here, there)
+    for site in (here, there):  # the agents have no hooks
+        site.more_config += f'[wake]\ncommand = "{shutil.which("true")}"\n'
     federation.start()
     api, web, twin = here.agent("api"), here.agent("web"), there.agent("web")
     design, shadowed = there.agent(label="design doc"), here.agent(label="api")

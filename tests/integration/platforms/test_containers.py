@@ -153,7 +153,7 @@ def test_with_a_recipe_an_agent_has_an_address_is_woken_and_replies(host, make):
     is_woken = worker.watch()
     until(lambda: host.record(f"api-{HOST}")[1].watcher)
 
-    assert asker.sotbus("send", U, "which port?") == f"delivered -> {U}@{NODE}\nnote: api-{HOST} is idle\n"
+    assert asker.sotbus("send", U, "which port?").startswith(f"delivered -> {U}@{NODE}\nnote: api-{HOST} is idle")
     until(is_woken)
     (mail,) = map(json.loads, worker.sotbus("poll", "--json").splitlines())
     assert "delivered" in worker.sotbus("reply", mail["sotbus"]["id"], "8080")

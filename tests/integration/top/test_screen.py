@@ -99,7 +99,10 @@ async def test_everything_fits_one_screen_and_is_said_in_words(boxes):
     assert lines[2].endswith(" ms")
     assert lines[5].split()[:6] == [">", "@web", "vm", "claude", "blocked", "1"]
     assert "may I deploy?" in lines[5]
-    assert lines[8].split()[:5] == ["@train", "gpu", "pi", "idle", "?"]
+    assert [line.split()[:5] for line in lines[9:11]] == [
+        ["@train", "gpu", "pi", "idle", "?"],
+        ["└", "it", "cannot", "be", "woken"],
+    ]
     assert lines[-1] == KEYS[SESSIONS]
     assert "top-vm" not in here.registry()["agents"], "watching joins nothing"
 

@@ -529,7 +529,9 @@ async def test_a_waiter_does_not_miss_a_reply_that_is_filed_while_it_looks(autoj
     waiters, results = Waiters(), [["reply"], []]
 
     async def look():
-        waiters.filed(SimpleNamespace(fields={"re": "M1"}), SimpleNamespace(kind="service", mailbox="guard"))
+        reply = SimpleNamespace(fields={"re": "M1"}, is_awaited=False)
+        waiters.filed(reply, SimpleNamespace(kind="service", mailbox="guard"))
+        assert reply.is_awaited
         return results.pop()
 
     assert await waiters.long_poll((REPLY, "m1"), look, bool, 60, trio.sleep_forever) == ["reply"]
