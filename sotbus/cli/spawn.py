@@ -50,7 +50,10 @@ def _resume(given: Namespace) -> int:
     found = Resumable(client, given.resume, given.command)
     texts = ([] if found.prompt in found.command else [found.prompt]) + ([] if given.task is None else [given.task])
     name = given.name if given.name is not None else found.handle or None
-    handle = _spawn(client, found.folder, found.command, name, "\n\n".join(texts) if texts else None, found.id)
+    task, is_exact = "\n\n".join(texts) if texts else None, given.name is not None
+    handle = _spawn(client, found.folder, found.command, name, task, found.id, is_exact=is_exact)
+    if name not in (None, handle):
+        client.notify(f"note: another session now holds @{name}, and gets the mail for that handle")
     if (kind := harnesses.named(found.harness)) and kind.harness.resume_note and not given.command:
         client.notify(f"note: {kind.harness.resume_note}")
     output.answer(f"Resumed @{handle} ({output.shown(found.id)}) in {output.shown(found.folder)}.")
@@ -58,11 +61,19 @@ def _resume(given: Namespace) -> int:
 
 
 def _spawn(
-    client: Client, folder: str, command: list[str], name: str | None, task: str | None, resumed: str = ""
+    client: Client,
+    folder: str,
+    command: list[str],
+    name: str | None,
+    task: str | None,
+    resumed: str = "",
+    *,
+    is_exact: bool = True,
 ) -> str:
     """Reserve a handle, file the task and start the program. Return the handle.
 
     :param resumed: the ID of the conversation that the program resumes.
+    :param is_exact: see :meth:`Spawn.announce`.
     """
     has_tmux = client.environ.get("TMUX") or shutil.which("tmux", path=client.environ.get("PATH"))
     if not has_tmux and client.settings.terminal is None:
@@ -74,7 +85,7 @@ def _spawn(
     program = terminals.find_program(command[0], os.getcwd() if resumed else folder, client.environ)
     spawn = Spawn(client, find_project(folder))
     try:
-        spawn.announce(name, resumed)
+        spawn.announce(name, resumed, is_exact=is_exact)
         if task is not None:
             spawn.give_task(task, sending_child(client, None) or "")
         _start(client, spawn, program, command, folder, has_task=task is not None or bool(resumed))

@@ -45,6 +45,9 @@ PENDING, UNREAD, READ, SENT, UNDELIVERED = "pending", "unread", "read", "sent", 
 GONE = "gone"
 """The state of an undelivered notice whose session takes no mail while it is closed, but may yet be reopened."""
 
+OVERDUE = "overdue"
+"""The kind of the notice that tells the person of an agent's unanswered question."""
+
 TURN_FAILED = "turn_failed"
 """The kind of notice that asks an agent to go on. It means nothing to another conversation, or to the person."""
 

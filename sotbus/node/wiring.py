@@ -49,7 +49,7 @@ from sotbus.node.upkeep import Upkeep
 from sotbus.node.wake.loop import WakeLoop
 from sotbus.node.wake.mail import Changes, SessionMail
 from sotbus.node.wake.status import Statuses
-from sotbus.node.wake.wakers import CommandWaker, Wakers
+from sotbus.node.wake.wakers import COMMAND, CommandWaker, Wakers
 from sotbus.resolve.local import HANDLE, SERVICE
 from sotbus.wire.operations import PROBE
 
@@ -224,7 +224,7 @@ def _build_waking(state: State, router: Router, log: EventLog) -> Waking:
     plugin_wakers = setup.plugins.wakers(setup.facts())
     others: list[tuple[str, Waker]] = [*plugin_wakers]
     if config.wake_command is not None:
-        others.append(("command", _command_waker(config.wake_command, log)))
+        others.append((COMMAND, _command_waker(config.wake_command, log)))
     wakers = Wakers(others, instances.processes, uses_hook=config.wake_hook)
     statuses = Statuses(
         instances,
@@ -257,7 +257,7 @@ def _build_notifications(
     config, recipients = state.setup.config, state.sessions.recipients
     wakers: list[tuple[str, NotifyingWaker]] = [(name, waker) for name, waker in plugin_wakers if waker.notifies]
     if not wakers and config.wake_command is not None and (config.human_inbox or config.wake_budget):
-        wakers.append(("command", _command_waker(config.wake_command, log)))
+        wakers.append((COMMAND, _command_waker(config.wake_command, log)))
     return Notifications(wakers, recipients.node, recipients.person.has_received, log, with_text=config.notify_text)
 
 

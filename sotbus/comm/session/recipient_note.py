@@ -60,6 +60,8 @@ def describe(
         return f"{name} is {pause}. Your mail still wakes it; other mail waits for 'sotbus resume'"
     if pause:
         return f"{name} is {pause}. Your message is stored, but will not wake it until its user resumes it; {once}"
+    if obstacle in FAILURES and by_person:
+        return f"{name} {status.sentence()}. Your mail makes it try again"
     if obstacle in FAILURES:
         when = "when it goes on" if status.retry_at else "once a turn succeeds, which may need its user"
         return f"{name} {status.sentence()}. Your message is stored, and is read {when}; {once}"

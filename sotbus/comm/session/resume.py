@@ -94,7 +94,7 @@ class Resumable:
         if where := self._find_running(record):
             hint = "send it a message, or stop it first"
             if lost is not None:
-                hint = f"to resume {_describe(lost)}, run 'sotbus spawn --resume {shown(lost.instance)} --name NEW'"
+                hint = f"to resume {_describe(lost)}, run 'sotbus spawn --resume {shown(lost.instance)}'"
             raise SlotTaken(f"{quoted(name)} is running ({where}); nothing was started", hint=hint)
         if lost is not None and record.closed:
             raise SotbusError(

@@ -55,13 +55,14 @@ class Spawn:
     def __repr__(self) -> str:
         return f"<Spawn of @{self.handle or '?'} in {self._project.root}>"
 
-    def announce(self, name: str | None, resumed: str = "") -> str:
+    def announce(self, name: str | None, resumed: str = "", *, is_exact: bool = True) -> str:
         """Reserve an unused handle with a provisional registry entry, and return the handle.
 
         The handle can receive mail at once.
 
         :param name: the exact handle; by default it is derived from the project. It may be a dead agent's.
         :param resumed: the ID of the conversation that the session continues. It keeps an unread task.
+        :param is_exact: false to take ``NAME-2`` or the like if another session holds ``name``.
 
         *Durability*: the registry entry is synced, as for a join.
         *Errors*: SlotTaken, BadHandle, FolderError, OSError and registry errors.
@@ -78,18 +79,17 @@ class Spawn:
             remove_expired_spawns(agents, now)
             for handle in [key for key, entry in Entry.items(agents) if _exited_before_joining(client, key, entry)]:
                 del agents[handle]
-            if name is not None and client.session.is_kept_from(held := Entry.find_or_empty(agents, name)):
+            held = Entry.find_or_empty(agents, name or "")
+            is_rows = name is not None and client.session.is_kept_from(held)
+            is_taken = is_rows or (name in agents and not _is_vacant(client, held, is_resume=bool(resumed)))
+            if is_taken and is_exact:
+                holder = describe_row(held) if is_rows else "another session"
+                release = "" if is_rows else f", or run 'sotbus leave --name {name}' to release this one"
                 raise SlotTaken(
-                    f"@{name} is held by {describe_row(held)}; nothing was started", hint="choose another name"
+                    f"@{name} is held by {holder}; nothing was started", hint=f"choose another name{release}"
                 )
-            if name is not None and name in agents and not _is_vacant(client, held, is_resume=bool(resumed)):
-                instead = f"run 'sotbus spawn --resume {resumed} --name NEW'" if resumed else "choose another name"
-                raise SlotTaken(
-                    f"@{name} is held by another session; nothing was started",
-                    hint=f"{instead}, or run 'sotbus leave --name {name}' to release this one",
-                )
-            self.handle = name or handles.beside(
-                handles.derive(project.root, client.box.raw_host, agents),
+            self.handle = (name if not is_taken else "") or handles.beside(
+                name or handles.derive(project.root, client.box.raw_host, agents),
                 lambda handle: (
                     not (handle in agents or handle in client.session.barred or other_spelling(agents, handle))
                 ),

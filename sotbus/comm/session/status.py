@@ -285,7 +285,7 @@ class Status:
         if self.resets_at:
             text += f", which resets at {time_of_day(self.resets_at)}"
         if self.retry_at:
-            text += f"; the next attempt is at {time_of_day(self.retry_at)}"
+            text += f", and the next attempt is at {time_of_day(self.retry_at)}"
         return f"{text}: {self.detail}" if self.detail else text
 
     def remedy(self, name: str) -> str:

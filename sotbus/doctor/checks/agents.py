@@ -178,7 +178,7 @@ def _describe_pause(row: WakeCheck) -> Problem:
 
 def _other_obstacles(row: WakeCheck) -> Iterator[Problem]:
     if row.status is not None and row.status.obstacle in (*FAILURES, UNREAD, SILENT):
-        yield f"{_name(row.handle, row.id)} {row.status.text}", row.status.remedy
+        yield f"{_name(row.handle, row.id)} {row.status.text}", f"{_name(row.handle, row.id)}: {row.status.remedy}"
 
 
 def _wake_problems(place: Place, row: WakeCheck) -> Iterator[Problem]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shlex
 
@@ -12,13 +13,15 @@ from sotbus.doctor.check import Check, fault, ok, some
 from sotbus.doctor.place import Place
 from sotbus.errors import FolderError
 from sotbus.machine.harnesses import is_shared
-from sotbus.machine.processes import is_alive
+from sotbus.machine.processes import is_alive, pid_namespace
 from sotbus.text import counted
 
-PROCESS_FILE = re.compile(r"__sotbus-(?!sid-|ns-)(?:tmux-(\d+)-(\d+)-\d+|[a-z][a-z_-]*-(\d+)-(\d+))-[0-9a-f]{8}\.txt$")
+PROCESS_FILE = re.compile(
+    r"__sotbus-(?!sid-|ns-)(?:tmux-(\d+)-(\d+)-\d+|[a-z][a-z_-]*-(\d+)-(\d+))(?:-ns(\d+))?-[0-9a-f]{8}\.txt$"
+)
 """Pattern for the names of self files (which store a session's handle) that belong to one process.
 
-The name has the pid and start time of that process, or of its tmux server.
+The name has the pid and start time of that process, or of its tmux server, and in a container its PID namespace.
 """
 
 CONVERSATION_FILE = re.compile(r"__sotbus-.+-thread-.+-[0-9a-f]{8}\.txt$")
@@ -134,10 +137,10 @@ def _is_of_this_box(place: Place, name: str) -> bool:
 def _has_ended(place: Place, name: str) -> bool:
     """Return whether the process that the session file ``self/<name>`` is named after has ended.
 
-    Return False if the name does not identify a process.
+    Return False if the name does not identify a process of this PID namespace.
     """
     match = PROCESS_FILE.search(name)
-    if match is None:
+    if match is None or match[5] not in (None, pid_namespace(os.getpid(), place.box.proc)):
         return False
-    pid, start = (word for word in match.groups() if word is not None)
+    pid, start = (word for word in match.groups()[:4] if word is not None)
     return not is_alive(int(pid), start, place.box.proc)

@@ -51,6 +51,9 @@ TICK_S, IDLE_TICK_S = 1.0, 2.0
 SLOWEST_S = 10.0
 """Seconds between the checks of an old expectation. A young one is checked after a quarter of its age."""
 
+WARNED_S = 20.0
+"""Seconds between two looks for a report after an early notice. A stall that is over no longer shows one."""
+
 SPACING_S = 0.1
 """Minimum average seconds between any two routine checks. This bounds the cost of many open expectations."""
 
@@ -147,12 +150,14 @@ class Expectations:
     async def check(self, expected: Expectation) -> None:
         """End an expectation if it is answered or its notice is due, and otherwise schedule its next check."""
         now = time.time()
-        wait_s = max(min((now - expected.at) / 4, SLOWEST_S), len(self._table.open) * SPACING_S)
+        wait_s = max(
+            min((now - expected.at) / 4, SLOWEST_S), (len(self._table.open) + len(self._table.warned)) * SPACING_S
+        )
         expected.check_at = min(now + wait_s, expected.due if now < expected.due else now + SETTLE_S)
         with suppress(SotbusError):  # a full disk or a hung mount: the next check tries again
             if expected.message_id in self._table.warned and now < expected.due:
-                expected.check_at = expected.due
-            elif expected.message_id in self._table.open or expected.message_id in self._table.warned:
+                expected.check_at = min(now + max(wait_s, WARNED_S), expected.due)
+            if expected.message_id in self._table.open or expected.message_id in self._table.warned:
                 await self._check(expected)
 
     async def _check(self, expected: Expectation) -> None:
@@ -166,7 +171,10 @@ class Expectations:
             found = receipt.recipient or found
         is_warned = expected.message_id in self._table.warned
         expected.aliases |= {found.id, found.handle, found.successor if is_warned else ""} - {""}
-        reason = wording.TIMEOUT if is_warned else notice_reason(expected, found, time.time())
+        if is_warned and (found.reported or not self._person.address):
+            self._table.end_answered(expected.message_id)
+            return
+        reason = notice_reason(expected, RecipientState() if is_warned else found, time.time())
         if receipt is not None and receipt.state == UNKNOWN and time.time() < self._linked_at:
             reason = ""
 
@@ -198,11 +206,8 @@ class Expectations:
         self._table.end_unanswered(expected.message_id, to, *notice, is_early=is_early)
 
     def _tell_person(self, expected: Expectation, receipt: Receipt | None) -> None:
-        """Report a question that is still unanswered at its deadline, unless its recipient's stall was reported."""
+        """Report a question that has had neither an answer nor a report by its deadline."""
         found = (receipt.recipient if receipt is not None else None) or RecipientState()
-        if found.reported or not self._person.address:
-            self._table.end_answered(expected.message_id)
-            return
         sessions = self._instances.with_id(expected.asker.partition("/")[0])
         notice = wording.report(expected, found, name_of(sessions[-1]) if sessions else expected.asker)
         self._table.end_unanswered(expected.message_id, self._person.address, *notice)

@@ -123,7 +123,7 @@ class ExpectationTable:
         self._store.change(write)
         self.warned.pop(message_id, None)
         if (ended := self.open.pop(message_id, None)) is not None and is_early:
-            ended.check_at, self.warned[message_id] = ended.due, ended
+            self.warned[message_id] = ended
 
     def expire(self, before_s: float) -> None:
         """Delete the expectations that ended before ``before_s``, in seconds since the epoch."""

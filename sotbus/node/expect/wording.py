@@ -9,7 +9,7 @@ from sotbus.comm.session.record import BLOCKED, IDLE, WORKING
 from sotbus.comm.session.status import DIED, ENDED, PAUSED, SUSPENDED, Status, time_of_day
 from sotbus.node.expect.recipient import CLEARED, PERSON, RUNNING, SHARED
 from sotbus.node.messages.receipts import ACKED, EXPIRED, SHOWN, UNKNOWN
-from sotbus.node.notices import OwnWords
+from sotbus.node.notices import OVERDUE, OwnWords
 from sotbus.node.send.held import NEEDS_PERSON
 from sotbus.node.sessions.directory import parse_instance
 from sotbus.node.status_fields import read_status
@@ -110,13 +110,13 @@ def describe(
 def report(expected: Expectation, found: RecipientState, asker: str) -> tuple[str, dict[str, object]]:
     """Return the text and the fields of the notice that tells the person of an agent's unanswered question."""
     name, status = _name(expected, found), read_status(found.state, found.status)
-    doing = f"It {status.sentence()}." if status.obstacle else STATES.get(found.state, STATES[UNKNOWN])
+    doing = f"{name} {status.sentence()}. " if status.obstacle else ""
     text = (
-        f"{asker} has had no answer from {name} since {time_of_day(expected.at)}, and its deadline has passed: "
-        f'"{expected.excerpt}"\n{doing} {asker} was told early not to wait. Check whether its work still needs the '
-        f"answer: sotbus human send {asker} TEXT"
+        f"{asker} has had no answer from {name} by its deadline. It asked at {time_of_day(expected.at)}: "
+        f'"{expected.excerpt}"\n{doing}{asker} knows that no answer may come, and may have stopped there. '
+        f"To tell it how to go on, run 'sotbus human send {asker} TEXT' on its box."
     )
-    return text, {"kind": "overdue", "message": expected.message_id, "to": expected.address, "name": asker}
+    return text, {"kind": OVERDUE, "message": expected.message_id, "to": expected.address, "name": asker}
 
 
 def _name(expected: Expectation, found: RecipientState) -> str:

@@ -20,6 +20,7 @@ from sotbus.node.pauses import name_of
 from sotbus.node.sessions.directory import session_label
 from sotbus.node.status_fields import add_status, read_status
 from sotbus.node.values import hung, in_thread
+from sotbus.node.wake.wakers import COMMAND
 from sotbus.resolve.errors import NotFound
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
 from sotbus.runtime.shared_thread import SharedThread
@@ -166,7 +167,7 @@ class RecipientNotes:
             await self._statuses.ask_wakers([session])
         with trio.move_on_after(LOOK_S):
             facts = await self._jobs.run(partial(self._statuses.facts, session, agents))
-            return _Recipient(name, judge(facts, time.time()), bool(facts.waker))
+            return _Recipient(name, judge(facts, time.time()), facts.waker not in ("", COMMAND))
         raise hung(LOOK_S)
 
 

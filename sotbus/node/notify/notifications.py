@@ -13,6 +13,7 @@ import trio
 
 from sotbus.comm.session.budget import PAUSE_REASONS, SPENT
 from sotbus.errors import SotbusError
+from sotbus.node.notices import OVERDUE
 from sotbus.node.notify.digest import BLOCKED, MAIL, PAUSED, STALLED, Alert, Digest
 from sotbus.plugin.protocols import Notification
 from sotbus.text import ago, bounded
@@ -181,6 +182,8 @@ class Notifications:
             count, why = notice.get("count"), shown(str(notice.get("why"))[:MAX_WHY])
             others = f" (and {count - 1} more)" if isinstance(count, int) and count > 1 else ""
             self.stalled(str(notice.get("cause")), f"{notice.get('name')} on {new.sender.node}", why + others)
+        elif notice.get("kind") == OVERDUE:
+            self.stalled(OVERDUE, f"{notice.get('name')} on {new.sender.node}", "has had no answer by its deadline")
         else:
             self._add(Alert(MAIL, sent.name, f"sent you a notice ({bounded(str(notice.get('kind')))})", text))
 

@@ -48,13 +48,14 @@ class NoticeCopies:
         self._instances = router.recipients.instances
         self._is_paused = is_paused
 
-    def copy_due(self, now_s: float, awake_s: float, covered: Collection[str]) -> int:
+    def copy_due(self, now_s: float, awake_s: float, covered: Collection[str], stuck_ids: Collection[str] = ()) -> int:
         """Store a copy of each notice that is stuck at this time, and return their number. This blocks.
 
         A notice that is for the person already is not copied, nor one of a failed turn, which has its own report.
 
         :param awake_s: for how long the machine has been awake. No notice counts as older.
         :param covered: the subjects that have a stall. Its report is the alarm, so a copy that it explains is none.
+        :param stuck_ids: the running sessions that have been reported for not reading their mail.
 
         *Durability*: a copy is committed together with the mark on its original, so it is made once.
         *Errors*: StoreError.
@@ -69,12 +70,12 @@ class NoticeCopies:
         due = [
             number
             for number, state, target, fields in rows
-            if self._why(state, target) and json.loads(fields).get("kind") != TURN_FAILED
+            if self._why(state, target, stuck_ids) and json.loads(fields).get("kind") != TURN_FAILED
         ]
         count = 0
         for start in range(0, len(due), BATCH):
             found = self._notices.find(due[start : start + BATCH])  # this also finds out which have been read
-            stuck = [(notice, why) for notice in found.values() if (why := self._why(notice.state, notice.target))]
+            stuck = [(each, why) for each in found.values() if (why := self._why(each.state, each.target, stuck_ids))]
             if stuck:
                 self._store.change(partial(self._copy, stuck, covered))
             count += len(stuck)
@@ -92,7 +93,7 @@ class NoticeCopies:
             copy = self._notices.add(database, self._person.address, text, {**fields, "copy_for": address})
             database.execute("UPDATE notices SET copied = 1 WHERE id IN (?, ?)", (notice.id, copy))
 
-    def _why(self, state: str, target: str) -> str:
+    def _why(self, state: str, target: str, stuck_ids: Collection[str]) -> str:
         """Say why a notice in this state does not reach its target, or return ``""`` if it does."""
         if state in (UNDELIVERED, GONE, PENDING):
             return "which could not be delivered" + " yet" * (state == PENDING)
@@ -101,6 +102,8 @@ class NoticeCopies:
         live = list(filter(self._instances.is_live, sessions))
         if not live:
             return "which is not running"
+        if target in stuck_ids:
+            return "which has not read it"
         return "which is paused" if all(map(self._is_paused, live)) else ""
 
     def _name(self, target: str) -> str:

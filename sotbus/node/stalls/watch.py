@@ -19,6 +19,7 @@ from sotbus.comm.session.status import BUDGET, NEVER
 from sotbus.errors import SotbusError
 from sotbus.node.stalls import wording
 from sotbus.node.stalls.awake import AwakeClock
+from sotbus.node.stalls.rules import MAIL
 from sotbus.node.stalls.table import FIRST_LOOK, Reported
 from sotbus.runtime.threads import run_in_thread
 from sotbus.runtime.ticks import tick
@@ -242,7 +243,8 @@ class StallWatch:
             self._copy_at = self._clock.now + COPY_EVERY_S
             # A pause has its own notification, which says nothing of the notices that wait.
             covered = {key[0] for key, episode in self._episodes.items() if episode.stall.notice is None}
-            copy = partial(self._copies.copy_due, self._clock.wall, self._clock.since(0.0), covered)
+            deaf = {key[0] for key, episode in self._episodes.items() if key[1] == MAIL and self._was_reported(episode)}
+            copy = partial(self._copies.copy_due, self._clock.wall, self._clock.since(0.0), covered, deaf)
             if await run_in_thread(copy, self._thread):
                 self._on_notice()
 

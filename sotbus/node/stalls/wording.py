@@ -55,7 +55,7 @@ def report(stalls: Sequence[Stall], node: str, *, is_backlog: bool) -> tuple[str
     if is_backlog:
         parts.insert(0, f"The node {node} now reports stalls, and has found {len(stalls)} from before.")
     elif len(stalls) > 1:
-        parts.insert(0, f"{counted(len(stalls), 'stall')} on {node} have the same cause.")
+        parts.insert(0, f"{counted(len(stalls), 'stall')} on {node} are of one kind.")
     if len(stalls) > MAX_LISTED:
         parts.append(f"Run 'sotbus node --json' there for the other {len(stalls) - MAX_LISTED}.")
     return "\n\n".join(parts), {

@@ -15,6 +15,7 @@ from sotbus.errors import SotbusError
 from sotbus.machine import harnesses
 from sotbus.machine.processes import environ_at_start, is_stopped
 from sotbus.node.sessions.directory import own_entry
+from sotbus.node.wake.history import NO_WAKER
 from sotbus.node.wake.mail import holds
 from sotbus.node.wake.wakers import HOOK, RETURN_S, wake_key, watcher_key
 from sotbus.runtime.threads import run_in_thread
@@ -124,6 +125,7 @@ class Statuses:
         facts.is_asking = self._is_asking(str(session.instance))
         self._add_own_status(facts, session)
         self._add_failure(facts, session)
+        facts.refusal = self._history.refusals.get(wake_key(session), (0.0, ""))[1]
         if session.harness:
             self._add_waker(facts, session)
         self._add_mail(facts, session, agents, checks_mail)
@@ -193,8 +195,10 @@ class Statuses:
                 facts.watcher_by = max(record.active_at, self._began_at) + RETURN_S
         if (answer := self._answers.get(wake_key(session))) is None:
             return
-        if answer.waker:
+        if answer.waker and facts.refusal != NO_WAKER:
             facts.waker = answer.waker
+        elif answer.waker and not (has_hook and self._wakers.uses_hook):  # it applies, but its last attempt failed
+            facts.unwakeable, facts.wake_hint = f"the waker {answer.waker} has failed", "type any prompt into it"
         elif answer.problem is not None:
             facts.unwakeable, facts.wake_hint, facts.wake_error = str(answer.problem), answer.problem.hint, True
         elif session.harness not in self._harnesses and not has_hook:
@@ -212,8 +216,7 @@ class Statuses:
     def _add_mail(
         self, facts: Facts, session: RegisteredSession, agents: Mapping[str, Any], checks_mail: bool | None
     ) -> None:
-        key = wake_key(session)
-        last, facts.refusal = self._history.of(key), self._history.refusals.get(key, (0.0, ""))[1]
+        last = self._history.of(wake_key(session))
         facts.woken_at = last.at if last is not None else 0.0
         if not (bool(last or facts.refusal) if checks_mail is None else checks_mail):
             return

@@ -35,8 +35,8 @@ if TYPE_CHECKING:
 WOKEN, REPLACED, ENDED = "woken", "replaced", "ended"
 """Reasons for ending a watcher's wait: mail arrived, a newer watcher replaced it, or the session or node ended."""
 
-HOOK = "hook"
-"""The name of the waker that uses watchers."""
+HOOK, COMMAND = "hook", "command"
+"""The names of the built-in wakers. Whether the command reaches a session shows only when it is run."""
 
 RETURN_S = 10.0
 """Seconds that a watcher may need to reach the node, after a wake, the end of a turn or the start of the node."""

@@ -103,9 +103,9 @@ def test_a_handle_that_was_used_again_leads_to_the_dead_conversations_id(client,
 
 def test_a_spawn_takes_a_dead_agents_handle_and_a_failed_one_gives_it_back(world, client):
     hold_handle(client, **RUNNING)
-    with pytest.raises(SlotTaken) as raised:
+    with pytest.raises(SlotTaken):
         Spawn(client, client.project).announce("api", TWO)
-    assert f"--resume {TWO} --name NEW" in raised.value.hint
+    assert Spawn(client, client.project).announce("api", TWO, is_exact=False) == "api-2"
     dead, spawn = hold_handle(client), Spawn(client, client.project)
     assert spawn.announce("api") == "api"
     assert entries(world)["api"]["status"] == "spawning"

@@ -399,8 +399,10 @@ def test_self_files_of_ended_or_resumable_sessions_pass(seeded: World) -> None:
     write(seeded.home / "self" / "vm__sotbus-codex-thread-t-1-0011aabb.txt", "nobody\nrepo=a\nroot=/a\n")
     write(seeded.home / "self" / "vm__nopane.txt", "nobody\nrepo=a\nroot=/a\n")
     write(seeded.home / "self" / "far__row.txt", "nobody\nrepo=a\nroot=/a\n")
+    contained = f"vm__sotbus-claude-{os.getpid()}-1-ns{os.stat('/proc/self/ns/pid').st_ino}-0123abcd.txt"
+    write(seeded.home / "self" / contained, "nobody\nrepo=a\nroot=/a\n")
     check = checks_of(place_of(seeded))["self-handles"]
-    assert (check.status, check.text) == (OK, "every handle is listed; 2 files left by exited sessions")
+    assert (check.status, check.text) == (OK, "every handle is listed; 3 files left by exited sessions")
 
 
 def test_leftover_temp_files_and_markers_are_named_and_no_fault(seeded: World) -> None:

@@ -372,3 +372,9 @@ def test_a_box_is_offline_if_only_its_own_bridges_have_routes(tmp_path, routes, 
     rows = [("Iface", "Mask"), *routes]
     (tmp_path / "net/route").write_text("".join(f"{name} 0 0 1 0 0 0 {mask} 0 0 0\n" for name, mask in rows))
     assert is_online(str(tmp_path), str(tmp_path)) is expected
+
+
+async def test_a_job_result_that_an_unwakeable_agent_does_not_read_is_copied_without_a_second_alarm(night, mock_clock):
+    await end_job(night, night.agent("api").start_job())
+    assert len(await night.wait(20 * MINUTE)) == 1
+    assert ["copy_for" in fields for _, fields in night.reports()] == [False, True]

@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import shutil
 import signal
 import time
 from contextlib import ExitStack, suppress
@@ -70,12 +71,13 @@ class Lab(Desk):
         site.configure()
         config = site.settings / "vm.toml"
         config.write_text(config.read_text().replace('"zmq"]', '"zmq", "claude", "codex"]'))
-        (self.programs / "codex").write_text("#!/bin/sh\nexit 1\n")
         self.node = site.process = site.serve(env={"PATH": str(self.programs)})
 
     def arrange(self, name, named):
-        if name == "unread":  # its waker applies, and fails
+        if name == "unread":  # a waker reaches it, but it has no hooks, and has declared that it works
             session = self.codex(named, self.agent("codex", name))
+            self.edit(named, activity="", transcript="")
+            session.run("status", "working")
         else:
             session = self.claude(named, name, lost=["wait"] * (name in GONE))
         if name in ("blocked", "silent", "interrupted", "died", *ERRORS):
@@ -272,6 +274,19 @@ def test_the_person_hears_of_a_question_that_outlives_its_early_notice(nodes):
         desk.serve()
         told = until(lambda: nodes.command("human", "--json").stdout)
         assert [silent.conversation in line and "overdue" in line for line in told.splitlines()] == [True]
+    finally:
+        for agent in desk.agents:
+            kill(agent)
+
+
+def test_a_wake_command_that_refuses_is_no_way_to_wake_an_agent(nodes):
+    (nodes.config / "sotbus").mkdir(parents=True, exist_ok=True)
+    (nodes.config / "sotbus/vm.toml").write_text(f'[wake]\ncommand = "{shutil.which("false")}"\n')
+    desk = Desk(nodes)
+    try:
+        desk.agent("claude").join("deaf")
+        assert "being woken" not in desk.sender.run("send", "deaf", "x")[2]
+        until(lambda: "nothing can wake it" in desk.sender.run("send", "@deaf", "x")[2])
     finally:
         for agent in desk.agents:
             kill(agent)
