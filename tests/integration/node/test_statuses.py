@@ -50,13 +50,15 @@ ERRORS = {"limit": "rate_limit", "outage": "server_error", "login": "authenticat
 class Lab(Desk):
     """A box with one session for each obstacle and a healthy one, named after it, and two peers."""
 
-    def __init__(self, federation):
+    def __init__(self, federation, stack):
         site, self.own, self.other = map(federation.site, ("ann.vm", "ann.gpu", "eve.lab"))
         site.more_config = "[wake]\nbudget = 30\n"
         federation.link(site, self.own, same_user=True)
         federation.link(site, self.other)
         self.own.start()
         self.other.start()
+        self.agents, self.stack = [], stack
+        stack.callback(lambda: list(map(kill, self.agents)))
         super().__init__(site)
         site.until_links(up=True)
         self.sessions = {}
@@ -101,6 +103,7 @@ class Lab(Desk):
             until(lambda: self.record(named)[1].watcher)
             if name == "suspended":
                 os.kill(session.agent.process.pid, signal.SIGSTOP)
+                self.stack.callback(os.kill, session.agent.process.pid, signal.SIGCONT)
             else:
                 kill_watchers(session.agent)
         elif name in ("unread", "silent"):
@@ -128,13 +131,7 @@ class Lab(Desk):
 @pytest.fixture(scope="module")
 def lab(tmp_path_factory):
     with ExitStack() as stack:
-        made = Lab(Federation(tmp_path_factory.mktemp("lab"), stack))
-        try:
-            yield made
-        finally:
-            os.kill(made.sessions["suspended"].agent.process.pid, signal.SIGCONT)
-            for agent in made.agents:
-                kill(agent)
+        yield Lab(Federation(tmp_path_factory.mktemp("lab"), stack), stack)
 
 
 def named_in(text):
