@@ -38,6 +38,9 @@ UNINITIALIZED = "uninitialized"
 STAT_BYTES = 4096
 """A read size that fits any stat line, which has 52 numbers and a name of up to 64 bytes (proc_pid_stat(5))."""
 
+ENVIRON_BYTES = 1 << 21
+"""Maximum number of bytes to parse of a process's environment; see the default limit in execve(2)."""
+
 WAITING_STATES = (b"D", b"S")
 """The states of a thread that sleeps in a system call: uninterruptible or killable, and interruptible."""
 
@@ -161,7 +164,7 @@ def arguments(pid: int, proc: str, max_bytes: int) -> list[str]:
 
 
 def environ(pid: int, proc: str) -> dict[str, str]:
-    data = _read(f"{proc}/{pid}/environ")  # execve(2) limits its size
+    data = _read(f"{proc}/{pid}/environ")[:ENVIRON_BYTES]
     pairs = [entry.partition("=") for entry in data.decode("utf-8", "surrogateescape").split("\0")]
     return {name: value for name, _, value in pairs if name}
 

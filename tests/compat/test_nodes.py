@@ -72,6 +72,8 @@ def test_the_migrated_store_keeps_every_row_and_tracks_jobs(release, machine):
     Store(str(copy)).close()
     new_version, new = read_store(copy)
     assert (old_version, new_version, bool(old["filings"])) == (STORE_VERSIONS[release.commit], len(MIGRATIONS), True)
+    paused = (row for row in new["stalls"] if row["family"] == "budget")
+    new["pauses"] = [{"instance": row["subject"], "at": row["at"]} for row in paused]
     for table, rows in old.items():
         for row, migrated in zip(rows, new[table], strict=True):
             assert row.items() <= migrated.items(), table
