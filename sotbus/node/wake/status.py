@@ -191,7 +191,7 @@ class Statuses:
         has_hook = kind is not None and kind.harness.has_watcher and not kind.harness.needs_waker
         if self._wakers.uses_hook and record is not None and (record.watcher or (has_hook and record.activity)):
             facts.starts_watcher = True
-            if not self._wakers.watchers.has_died(watcher_key(session)):
+            if self._wakers.watchers.died_at(watcher_key(session)) <= record.active_at:
                 facts.watcher_by = max(record.active_at, self._began_at) + RETURN_S
         if (answer := self._answers.get(wake_key(session))) is None:
             return

@@ -69,6 +69,7 @@ class Watchers:
     def __init__(self) -> None:
         self._waiting: dict[str, _Watcher] = {}
         self._woken_at: dict[str, float] = {}
+        self._died_at: dict[str, float] = {}
 
     def __repr__(self) -> str:
         return f"<Watchers, {len(self._waiting)}>"
@@ -123,16 +124,22 @@ class Watchers:
         watcher = self._waiting.get(key)
         return watcher is not None and watcher.runs()
 
-    def has_died(self, key: str) -> bool:
-        """Check whether the watcher that last waited under this key has just been killed. Any thread may call this."""
-        watcher = self._waiting.get(key)
-        return watcher is not None and not watcher.runs()
+    def died_at(self, key: str) -> float:
+        """Return when the last watcher under this key was found killed, or 0. Any thread may call this.
+
+        The time is in seconds since the epoch, and is kept for ``RETURN_S``.
+        """
+        if (watcher := self._waiting.get(key)) is not None:
+            return 0.0 if watcher.runs() else time.time()
+        return self._died_at.get(key, 0.0)
 
     def end_without(self, is_live: Callable[[RegisteredSession], bool]) -> None:
         """End each pending :meth:`wait` whose ``sotbus hook wait`` process has exited, or whose session is not live."""
         self._woken_at = {key: at for key, at in self._woken_at.items() if time.monotonic() - at < RETURN_S}
+        self._died_at = {key: at for key, at in self._died_at.items() if time.time() - at < RETURN_S}
         for key, watcher in tuple(self._waiting.items()):
             if not (watcher.runs() and is_live(watcher.session)):
+                self._died_at[key] = time.time()
                 self._end(key, ENDED)
 
     def close(self) -> None:

@@ -111,7 +111,8 @@ def killed_and_resumed(box, kind):
     step = unique("step")
     agent.run(f"echo {step}")
     transcripts = (box.home.path / f".{kind.__name__.lower()}").rglob
-    wait_until(lambda: any(step in path.read_text() for path in transcripts("*.jsonl")), "the step is saved")
+    saved = rf"(tool_result|call_output).*{step}"  # a resume drops a call that has no result
+    wait_until(lambda: any(re.search(saved, path.read_text()) for path in transcripts("*.jsonl")), "the step is saved")
     kill(box, agent)
     wait_until(lambda: '"obstacle":"died"' in box.sotbus("top", "--json").replace(" ", ""), "top shows the death")
     assert box.overview(agent)["state"] == "parked"
