@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 NEVER = float("inf")
 
 DONE, SUSPENDED, PARKED, PAUSED = "done", "suspended", "parked", "paused"
-"""What a session may be doing besides ``IDLE``, ``WORKING`` and ``BLOCKED``. ``PAUSED`` is only a ``state``."""
+"""The activities of a session besides ``IDLE``, ``WORKING`` and ``BLOCKED``. ``PAUSED`` is only a ``state``."""
 
 LIMIT, OUTAGE, LOGIN, FAILED = FAILURES = ("limit", "outage", "login", "failed")
 """The obstacles after a failed turn. The first two may pass by themselves."""
@@ -171,7 +171,7 @@ class Ending:
 
 
 class Facts:
-    """All that a caller knows about a session. Each default means unknown. Times are in seconds since the epoch.
+    """A caller's knowledge of a session. Each default means unknown. Times are in seconds since the epoch.
 
     :param record: the session's record, unless that now describes another conversation.
     :param entry: the registry entry of the handle that it holds.
@@ -223,7 +223,7 @@ class Facts:
 
 
 class Status:
-    """What a session is doing, and what keeps it from reading its mail.
+    """A session's activity, and the obstacle that keeps it from reading its mail.
 
     :param obstacle: a key of ``OBSTACLES``, or ``""``.
     :param since: when the obstacle began, in seconds since the epoch; 0 if that is unknown.

@@ -52,7 +52,7 @@ ASK_S = 3.0
 
 @dataclass(slots=True)
 class _Watched:
-    """What is known of one session. ``check_at`` is on trio's clock, and ``looked_at`` on the wall clock.
+    """The watch's state for one session. ``check_at`` is on trio's clock, and ``looked_at`` on the wall clock.
 
     :param run: its process, or how that has ended.
     :param boxes: the versions of its mailboxes and cursors at the last look. ``unread`` was read from those.
