@@ -201,7 +201,15 @@ def _alternate(places: Sequence[NodePlace], wake: str) -> dict[str, Traffic]:
         for place in [*places] * BLOCKS:
             sent[place] += _send_and_read(place, recipients[place], BLOCK_S)
         time.sleep(SETTLE_S)
-        until(lambda: all(totals(place)[0] > before[place][0] for place in places), "a wake")
+
+        def has_woken(place: NodePlace) -> bool:
+            """Check for a wake, or else send more: a tiny block may be read before the node retries a refused wake."""
+            if totals(place)[0] > before[place][0]:
+                return True
+            sent[place] += _send_and_read(place, recipients[place], BLOCK_S)
+            return False
+
+        until(lambda: all(map(has_woken, places)), "a wake")
         return {place.host: Traffic(sent[place], *map(sub, totals(place), before[place])) for place in places}
 
 

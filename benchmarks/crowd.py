@@ -15,6 +15,7 @@ from sotbus.comm.session import join
 from sotbus.comm.session import record as records
 from sotbus.machine.process_watch import Processes
 from sotbus.machine.processes import start_ticks
+from sotbus.node.sessions.registry_view import RECENT_S
 from sotbus.wire.frame_lines import PROTOCOLS
 
 if TYPE_CHECKING:
@@ -91,6 +92,7 @@ def crowd(
             for path in (client.folder.inbox(handle), client.folder.cursor(handle)):
                 Path(path).touch()
         client.registry.update(lambda document: document.update(agents=entries) or True, 5.0)
+        time.sleep(2 * RECENT_S)  # a real session joins before it registers, which renews the node's snapshot
         yield [one["instance"] for one in entries.values()]
 
 

@@ -23,6 +23,7 @@ from benchmarks.harness import (
     running,
     sized,
     timed,
+    until,
     until_idle,
 )
 from benchmarks.node_place import SOTBUS as MODULE
@@ -161,6 +162,7 @@ def prune(base: Path) -> None:
         for more in ((), ("--unread",)):
             took_s = timed(lambda more=more: place.sotbus("prune", "--ended", "--yes", *more))  # type: ignore[misc]
             print(f"{' '.join(('prune --ended', *more))}: {took_s:.1f} s")
+            until(lambda: (now := census(place))["node.db endings"] <= now["node.db instances"], "the node's next pass")
             stages.append(census(place))
     print(f"  {'':<24}{'before':>9}{'--ended':>9}{'--unread':>9}")
     for kind in sorted(stages[0]):

@@ -188,3 +188,12 @@ def test_despawn_turns_a_death_into_a_closing(watch):
     (watch.folder / "state/spawned-api").write_text(json.dumps(spawned))
     Spawned(watch.client, "api").note_closed()
     assert (watch.look()[0], watch.endings.cut_short()) == (CLOSED, set())
+
+
+def test_the_ending_of_a_pruned_session_is_removed(watch):
+    watch.start_agent()
+    watch.kill()
+    assert watch.look()[0] == DIED
+    watch.node.instances.drop(watch.node.instances.with_id(U))
+    watch.endings.update()
+    assert watch.node.store.read("SELECT * FROM endings") == []
