@@ -5,10 +5,11 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING
 
-from sotbus.cli import advice, context, layout, output, sandbox
+from sotbus.cli import context, layout, output, sandbox
 from sotbus.cli.context import open_client
 from sotbus.cli.watchdog import watchdog
 from sotbus.comm.registry.entry import age_s
+from sotbus.comm.session import advice
 from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.job_identity import job_environment
 from sotbus.errors import SotbusError, UsageError

@@ -88,7 +88,7 @@ def run_send(given: Namespace) -> int:
         for note in notes:
             output.err(output.shown(f"note: {note}"))
         if given.expect and results.filed and not given.json:
-            from sotbus.cli import advice
+            from sotbus.comm.session import advice
 
             output.err(f"note: {advice.for_answer(client, is_subagent=bool(given.child))}")
         if outbox and given.sender is None:

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from sotbus.bus.workers import pass_over
+from sotbus.comm.session import advice
 from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.outbox import Outbox, touch
 from sotbus.comm.session.record import load_own_record
@@ -100,6 +101,18 @@ def _list(call: Call) -> dict[str, Any]:
     return {**listing, "recipients": [{"to": row.to or row.address, **row} for row in listing.recipients]}
 
 
+def _send(call: Call) -> dict[str, Any]:
+    sent = call.send()
+    if not call.given.get("expect_s"):
+        return sent
+    return {**sent, "note": advice.for_answer(call.client, is_subagent=bool(call.child))}
+
+
+def _track(call: Call) -> dict[str, Any]:
+    job = call.node.call(TrackRequest(**call.given, needs_session=True))
+    return job if call.given.get("to") else {**job, "note": advice.for_job(call.client)}
+
+
 def _ask(call: Call) -> SendResult:
     call.wait_s = call.given.pop("wait", ASK_S)
     return call.send()
@@ -136,12 +149,12 @@ def _ack(call: Call) -> dict[str, Any]:
 TOOLS = (
     Tool(OPERATIONS["list"], _list),
     Tool(OPERATIONS["inbox"], _inbox, has_mail=True),
-    Tool(OPERATIONS["send"], Call.send),
+    Tool(OPERATIONS["send"], _send),
     Tool(OPERATIONS["ask"], _ask, has_mail=True),
-    Tool(OPERATIONS["reply"], Call.send),
+    Tool(OPERATIONS["reply"], _send),
     Tool(OPERATIONS["ack"], _ack),
     Tool(OPERATIONS["message"], lambda call: call.node.call(MessageRequest(**call.given))),
-    Tool(OPERATIONS["track"], lambda call: call.node.call(TrackRequest(**call.given, needs_session=True))),
+    Tool(OPERATIONS["track"], _track),
     Tool(OPERATIONS["resolve"], lambda call: call.node.call(ResolveRequest(**call.given))),
     Tool(OPERATIONS["node"], lambda call: call.node.call(NodeRequest())),
 )

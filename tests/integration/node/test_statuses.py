@@ -47,20 +47,35 @@ GONE = ("died", "ended", "closed")
 ERRORS = {"limit": "rate_limit", "outage": "server_error", "login": "authentication_failed", "failed": "unknown"}
 
 
+def find_record(desk, named):
+    paths = map(str, Path(desk.nodes.folder.records("vm")).glob("current/*.json"))
+    return next((path, found) for path in paths if (found := records.read(path)).instance == named)
+
+
+def edit_record(desk, named, **fields):
+    with records.lock(path := find_record(desk, named)[0], 5):
+        vars(record := records.read(path)).update(fields)
+        records.write(path, record)
+
+
 class Lab(Desk):
-    """A box with one session for each obstacle and a healthy one, named after it, and two peers."""
+    """A spoke with one session for each obstacle and a healthy one, named after it.
+
+    The other boxes are its hub, another spoke, and another user's peer.
+    """
 
     def __init__(self, federation, stack):
-        site, self.own, self.other = map(federation.site, ("ann.vm", "ann.gpu", "eve.lab"))
+        site, self.hub, self.spoke, self.other = map(federation.site, ("ann.vm", "ann.gpu", "ann.desk", "eve.lab"))
         site.more_config = "[wake]\nbudget = 30\n"
-        federation.link(site, self.own, same_user=True)
+        federation.star(self.hub, site, self.spoke)
         federation.link(site, self.other)
-        self.own.start()
-        self.other.start()
+        for other in (self.hub, self.spoke, self.other):
+            other.start()
         self.agents, self.stack = [], stack
         stack.callback(lambda: list(map(kill, self.agents)))
         super().__init__(site)
         site.until_links(up=True)
+        self.spoke.until_linked()
         self.sessions = {}
         for number, name in enumerate(("healthy", "interrupted", *OBSTACLES), 1):
             self.sessions[name] = self.arrange(name, conversation(number))
@@ -78,8 +93,9 @@ class Lab(Desk):
     def arrange(self, name, named):
         if name == "unread":  # a waker reaches it, but it has no hooks, and has declared that it works
             session = self.codex(named, self.agent("codex", name))
-            self.edit(named, activity="", transcript="")
+            edit_record(self, named, activity="", transcript="")
             session.run("status", "working")
+            until(lambda: any(row["id"] == named and row["state"] == "working" for row in self.rows()))
         else:
             session = self.claude(named, name, lost=["wait"] * (name in GONE))
         if name in ("blocked", "silent", "interrupted", "died", *ERRORS):
@@ -88,7 +104,7 @@ class Lab(Desk):
             session.show(busy=True, status="waiting")
             session.hook("blocked")
         elif name in ("budget", "paused"):
-            self.edit(named, paused={"paused": "manual"}.get(name, name), paused_at=time.time())
+            edit_record(self, named, paused={"paused": "manual"}.get(name, name), paused_at=time.time())
         elif name in ERRORS:
             session.hook("turn-abort", hook_event_name="StopFailure", error=ERRORS[name])
             session.show(busy=False)
@@ -100,30 +116,24 @@ class Lab(Desk):
         elif name == "interrupted":
             session.show(busy=False)
         elif name in ("suspended", "unwakeable"):
-            until(lambda: self.record(named)[1].watcher)
+            until(lambda: find_record(self, named)[1].watcher)
             if name == "suspended":
                 os.kill(session.agent.process.pid, signal.SIGSTOP)
                 self.stack.callback(os.kill, session.agent.process.pid, signal.SIGCONT)
             else:
                 kill_watchers(session.agent)
         elif name in ("unread", "silent"):
-            self.edit(named, active_at=time.time() - 4000)
+            edit_record(self, named, active_at=time.time() - 4000)
             line = {"ts": message.stamp(time.time() - 4000), "from": "old", "to": f"{name}-vm", "repo": "", "msg": "x"}
             with open(self.nodes.folder.inbox(f"{name}-vm"), "a") as inbox:
                 inbox.write(json.dumps(line) + "\n")
         return session
 
-    def record(self, named):
-        paths = map(str, Path(self.nodes.folder.records("vm")).glob("current/*.json"))
-        return next((path, found) for path in paths if (found := records.read(path)).instance == named)
-
-    def edit(self, named, **fields):
-        with records.lock(path := self.record(named)[0], 5):
-            vars(record := records.read(path)).update(fields)
-            records.write(path, record)
+    def rows(self):
+        return json.loads(self.nodes.command("top", "--json").stdout)["sessions"]
 
     def obstacles(self):
-        rows = json.loads(self.nodes.command("top", "--json").stdout)["sessions"]
+        rows = self.rows()
         names = {session.conversation: f"{name}-vm" for name, session in self.sessions.items()}
         return {names[row["id"]]: row["status"]["obstacle"] for row in rows if "status" in row and row["id"] in names}
 
@@ -175,12 +185,13 @@ def test_listings_name_each_obstacle(lab):
                 assert_says(line.split(None, 2)[2] if lines is table else line, name)
 
 
-def test_only_the_own_peer_sees_the_obstacles(lab):
-    for site, wanted in ((lab.own, expected(lab)), (lab.other, dict.fromkeys(lab.sessions))):
+def test_only_the_users_own_boxes_see_the_obstacles(lab):
+    for site in (lab.hub, lab.spoke, lab.other):
+        wanted = dict.fromkeys(lab.sessions) if site is lab.other else expected(lab)
         agent = site.agent("far")
         assert by_name(lab, recipients(agent, "--node", "ann.vm")) == wanted
         errors = agent.run("send", "--quiet", "limit-vm@ann.vm", "x")[2]
-        assert_says(errors, "limit" if site is lab.own else "healthy")
+        assert_says(errors, "healthy" if site is lab.other else "limit")
 
 
 def test_doctor_names_each_obstacle_of_a_running_agent(lab):
@@ -236,8 +247,27 @@ def test_a_wake_is_promised_only_if_something_can_wake_the_agent(nodes, is_on):
         greeting = session.start()
         session.begin_turn()
         promises = session.run("run", "--", "true")[1], session.run("send", "--expect", "1h", "sender", "x")[2]
-        assert ["mail wakes you" in greeting, *("will wake you" in text for text in promises)] == [is_on] * 3
+        session.agent.conversation = session.conversation
+        track, ask = {"job": f"pid:{os.getpid()}"}, {"to": "sender", "text": "x", "expect": "1h"}
+        promises += tuple(result["note"] for result in use(session.agent, ("track", track), ("send", ask)))
+        assert ["mail wakes you" in greeting, *("will wake you" in text for text in promises)] == [is_on] * 5
         assert ("wake.hook is off" in desk.sender.run("send", "@project-vm", "x")[2]) is not is_on
+    finally:
+        for agent in desk.agents:
+            kill(agent)
+
+
+@pytest.mark.parametrize("reason", ["manual", "budget"])
+def test_a_paused_agent_is_promised_no_wake(nodes, reason):
+    (nodes.config / "sotbus").mkdir(parents=True, exist_ok=True)
+    (nodes.config / "sotbus/vm.toml").write_text("[wake]\nbudget = 30\n")
+    desk = Desk(nodes)
+    try:
+        session = desk.claude(conversation(1))
+        session.begin_turn()
+        edit_record(desk, session.conversation, paused=reason, paused_at=time.time())
+        for text in session.run("run", "--", "true")[1], session.run("send", "--expect", "1h", "sender", "x")[2]:
+            assert ("once your user has resumed" in text, "will wake you" in text) == (True, False), text
     finally:
         for agent in desk.agents:
             kill(agent)
