@@ -24,6 +24,7 @@ from sotbus.plugin.protocols import NotSentError, OutcomeUnknownError
 from sotbus.resolve.nodes import may_select
 from sotbus.runtime.threads import run_in_thread
 from sotbus.text import counted
+from sotbus.wire.message import HELD_FOR
 from sotbus.wire.operations import EXPIRED
 from sotbus.wire.results import RETURNED, HeldSummary, LinkStatus, PeerStatus
 
@@ -38,6 +39,9 @@ Status = TypeVar("Status", LinkStatus, PeerStatus)
 
 THREADS = 32
 """Maximum number of threads that store held messages. Concurrent threads share one commit."""
+
+STILL_HELD_S = 150.0
+"""Seconds after another node's last attempt for which its mail counts as held. Nodes try at least once a minute."""
 
 NO_VERDICT = frozenset({OutcomeUnknownError.code, FilingFailed.code, SotbusError.code})
 """The error codes with which a node reports its own or a link's failure, and does not judge the message."""
@@ -131,6 +135,7 @@ class HeldMail:
         self._max_count = max_count
         self._max_bytes = max_bytes
         self._threads = trio.CapacityLimiter(THREADS)
+        self._not_forwarded: dict[tuple[str, str], float] = {}  # by the next peer and the sender's node
 
     def restore(self, totals: list[tuple[str, str, str, int, int, float]]) -> None:
         """Take up the mail that an earlier run held, given the result of :meth:`HeldTable.totals`."""
@@ -157,6 +162,12 @@ class HeldMail:
             status["held"] = held
         return status
 
+    def held_elsewhere(self) -> list[tuple[str, str]]:
+        """Return each peer to which this node cannot forward another node's held mail, together with that node."""
+        since = trio.current_time() - STILL_HELD_S
+        self._not_forwarded = {key: at for key, at in self._not_forwarded.items() if at > since}
+        return sorted(self._not_forwarded)
+
     def hold_s(self, peer: str) -> float:
         """Return for how many seconds mail that cannot reach a peer is held; 0 if it is not."""
         entry = self._router.links.federated.get(peer)
@@ -178,6 +189,8 @@ class HeldMail:
         *Durability*: a held message is synced when this returns.
         *Errors*: those of :meth:`Remote.send`; :class:`HoldFull`; StoreError; Refused for a returned message.
         """
+        if new.hop.peer and HELD_FOR in new.fields and "notice" not in new.fields:
+            return await self._forward_held(new, sent)
         attempt, earlier = None, None
         if is_repeat and not new.hop.peer:
             link_id = id_on_links(sent.message_id, new.sender.node)
@@ -211,6 +224,18 @@ class HeldMail:
             if failure.outcome_unknown:
                 raise failure from error
             raise
+
+    async def _forward_held(self, new: Outgoing, sent: Dispatch) -> Dispatch:
+        """Forward a message that its sender's node holds. Only this node can tell why it still waits."""
+        key = sent.node, new.sender.node
+        try:
+            forwarded = await self._remote.send(new, sent)
+        except SotbusError as error:
+            if is_unreachable(error, sent.node, sent.node):
+                self._not_forwarded[key] = trio.current_time()
+            raise
+        self._not_forwarded.pop(key, None)
+        return forwarded
 
     def _look_up(self, link_id: str) -> tuple[HeldRecord | ReturnRecord | None, Crossing | None]:
         return self._table.state(link_id), self._crossings.on_link(link_id)

@@ -78,7 +78,7 @@ class LinkStalls:
                     found[link.node] = self._stall(link, waits[link.node], is_online=is_online)
         return list(found.values())
 
-    def _stall(self, link: LinkStatus, waits: Counter[str], *, is_online: bool) -> Stall:
+    def _stall(self, link: LinkStatus, waits: str, *, is_online: bool) -> Stall:
         peer = self._router.links.peers.get(link.node)
         if link.hint:
             cause, why, patience_s = LINK_LOGIN, "stays down until you log in or act", LOGIN_S
@@ -94,12 +94,12 @@ class LinkStalls:
             link.hint or f"check that {link.node} and its node are running; 'sotbus peers' shows the link",
             patience_s,
             detail=link.why,
-            waits=list_counts(waits),
+            waits=waits,
             since=self._down_since[link.node],
         )
 
-    async def _waits(self) -> dict[str, Counter[str]]:
-        """Count what waits on each peer. Reports and copies do not count, nor does a notice that was copied."""
+    async def _waits(self) -> dict[str, str]:
+        """Describe what waits on each peer. Reports and copies do not count, nor does a notice that was copied."""
         query = "SELECT target, count(*) FROM notices WHERE state = ? AND NOT copied GROUP BY target"
         notices = await run_in_thread(lambda: self._store.read(query, [PENDING]), self._thread)
         awaited = Counter(each.address for each in (self._expected.open | self._expected.warned).values())
@@ -110,4 +110,7 @@ class LinkStalls:
         for noun, counts in (("notice", notices), (REPLY, awaited.items())):
             for address, count in counts:
                 waits[peer_for(self._router, address)][noun] += count
-        return waits
+        found = {peer: list_counts(counts) for peer, counts in waits.items()}
+        for peer, node in self._held.held_elsewhere():
+            found[peer] = ", ".join(filter(None, (found.get(peer), f"mail that {node} holds")))
+        return found

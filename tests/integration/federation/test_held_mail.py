@@ -150,6 +150,32 @@ def test_a_hub_holds_only_its_own_mail_and_a_spoke_retries_through_it(federation
     assert [(line["msg"], "held_s" in line["sotbus"]) for line in reader.mail()] == [("one", True), ("two", True)]
 
 
+IMPATIENT = """
+from sotbus.machine import network
+network.is_online = lambda: True
+from sotbus.node.stalls import links, watch
+links.DOWN_S, watch.TICK_S, watch.PASS_S = 1.0, 0.2, 0.2
+"""
+
+
+@pytest.mark.slow
+def test_a_hub_reports_the_link_for_which_a_spoke_holds_mail(federation, tmp_path):
+    (tmp_path / "sitecustomize.py").write_text(IMPATIENT)
+    desk, hub, laptop = behind_a_hub(federation)
+    stop(laptop, hub)
+    hub.process.end()
+    hub.more_environ["PYTHONPATH"] = str(tmp_path)
+    start(hub)
+    for site, peer in ((hub, desk), (desk, hub)):
+        site.until_links(peer.name, up=True)
+    assert desk.agent("writer").send("reader@laptop")["outcome"] == "held"
+    [stall] = until(lambda: hub.state()["stalls"])
+    assert (stall["name"], stall["waits"]) == ("the link to ann.laptop", "mail that ann.desk holds")
+    assert desk.state()["stalls"] == []
+    start(laptop)
+    until(lambda: hub.state()["stalls"] == [])
+
+
 @pytest.mark.slow
 def test_each_message_that_cannot_be_delivered_gets_one_notice_with_the_reason(federation):
     desk, laptop = linked(federation)
