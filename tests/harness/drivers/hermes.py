@@ -2,6 +2,7 @@
 
 import json
 import re
+import time
 from contextlib import suppress
 
 from harness.agents import Conversation, unique
@@ -11,11 +12,15 @@ from harness.terminal import wait_until
 BUSY = "Ctrl+C cancel"
 """In the placeholder of the prompt during a turn."""
 
+EXIT_KEY_S = 2.5
+"""hermes exits at a second Ctrl+C within 2 s."""
+
 
 class Hermes(Extended):
     NAME = PROGRAM = "hermes"
     TOOLS = "sotbus_"
     JOINS_AT_START = True
+    _interrupted_at = 0.0
 
     @classmethod
     def prepare(cls, home, folder=".hermes"):
@@ -58,7 +63,9 @@ class Hermes(Extended):
         """Repeat the key if necessary: hermes loses it while it prints above its input area."""
 
         def stopped():
+            time.sleep(max(0, self._interrupted_at + EXIT_KEY_S - time.monotonic()))
             self.terminal.press("C-c")
+            self._interrupted_at = time.monotonic()
             with suppress(TimeoutError):
                 return wait_until(self.is_idle, "the turn ends", 15)
 
