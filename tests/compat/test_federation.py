@@ -13,6 +13,7 @@ from support.world import until
 from support.zmq_ends import reserved
 
 from sotbus.node.messages import index
+from sotbus.node.messages.held_table import Attempt
 
 pytestmark = pytest.mark.since("3c96f41")
 
@@ -110,7 +111,7 @@ def test_an_old_node_receives_held_mail_once(link):
     kill(new.machine.node)
     [path] = new.machine.base.glob(".local/state/**/node.db")
     with closing(sqlite3.connect(path)) as database, database:  # as if no attempt had been answered
-        database.execute("UPDATE held SET number = number + 1000, tried_at = at")
+        database.execute("UPDATE held SET number = number + 1000, (tried_at, tried_elapsed) = (?, ?)", Attempt.now())
         columns = "peer, node, address, got, size, at, until, tried_at, tried_elapsed"
         database.execute(f"INSERT INTO held SELECT 1, ?, {columns} FROM held LIMIT 1", (live["id"],))
         database.execute("UPDATE crossings SET filed = 0")
