@@ -5,6 +5,7 @@ The file's text is the way: ``raise``, ``hang``, ``thread`` (hang in a worker th
 """
 
 import os
+import threading
 import time
 from pathlib import Path
 
@@ -30,8 +31,18 @@ def way(method):
 
 
 def block(method):
-    while way(method) in ("block", "thread"):
-        time.sleep(0.05)  # blocks here
+    """Block on one line while the way says so. Another thread polls, so that each look at the stack finds that line."""
+
+    def is_blocked():
+        return way(method) in ("block", "thread")
+
+    def poll():
+        while is_blocked():
+            time.sleep(0.05)
+
+    if is_blocked():
+        (poller := threading.Thread(target=poll, daemon=True)).start()
+        poller.join()  # blocks here
 
 
 def misbehave(method):
