@@ -8,6 +8,7 @@ import shlex
 import pytest
 from support.doc_examples import examples, page_section
 from support.federation import TALK, Federation, Member
+from support.world import until
 
 TRAINER = "5d1e8f40-2b6c-4a97-8c35-9e7f0a1b2c3d"
 
@@ -25,6 +26,7 @@ def web(federation: Federation) -> Member:
     trainer.join("trainer", CLAUDE_CODE_SESSION_ID=TRAINER)
     trainer.ok("status", "working", "epoch 3 of 10")
     trainer.hook("prompt", "claude", {"session_id": TRAINER}, CLAUDE_CODE_SESSION_ID=TRAINER)
+    until(lambda: "cannot be woken" not in trainer.ok("recipients"))  # the node may not have seen the hook yet
     gpu.service("scheduler")
     return vm.agent("web")
 
