@@ -59,6 +59,7 @@ def test_the_node_files_under_the_declared_locks_and_stops_after_a_remount(lustr
     lustre.serve()
     assert lustre.sotbus("b", "send", "--id", "one", "@a", "by the node").returncode == 0
     lustre.mountinfo.write_text(mountinfo(lustre.home, LUSTRE_LOCAL))
+    assert lustre.sotbus("b", "recipients").returncode == 0  # renews the node's snapshot, which a send may reuse
     for words in (["send", "@a", "lost"], ["init"]):
         refused = lustre.sotbus("b", *words)
         assert refused.returncode == 1
