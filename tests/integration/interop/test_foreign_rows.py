@@ -316,6 +316,7 @@ def test_an_agent_whose_handle_a_row_took_is_told_and_leaves_that_mail(desk):
     nodes = desk.nodes
     row, ours = Row(nodes), desk.claude(U, FOLDER)
     row.comm("join")
+    assert desk.sender.run("recipients")[0] == 0  # renews the node's snapshot, which a wake may reuse
     desk.send(f"@{H}", "theirs")
     until(lambda: H not in nodes.state()["rows"])
     assert ROW in ours.run("poll")[2]
