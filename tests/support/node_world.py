@@ -69,7 +69,7 @@ class NodeProcess:
         return self.log.read_text(encoding="utf-8")
 
     def events(self, name: str) -> list[dict[str, Any]]:
-        """Its events of one name, so far."""
+        """Its events of one name, so far. A thread writes the log, so wait for an event unless the node has ended."""
         lines = self.text().splitlines(keepends=True)  # the last one may be in the middle of being written
         found = [json.loads(line) for line in lines if line.startswith("{") and line.endswith("\n")]
         return [one for one in found if one["event"] == name]

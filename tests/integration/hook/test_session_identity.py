@@ -6,6 +6,7 @@ import shutil
 import pytest
 from support.agent_world import Claude, conversation, desk, kill
 from support.agents import NODE, OWN
+from support.world import until
 
 __all__ = ["desk"]
 
@@ -220,7 +221,7 @@ def test_a_lost_store_is_rebuilt(desk):
     assert fork.run("send", "design", "by label")[1] == f"delivered -> {U}@{NODE}\n"
     assert (desk.send(V, "later"), desk.send("guard", "work")) == ("queued", "delivered")
     assert plain.poll() == ["by label", "work"]
-    assert "mutes" in desk.node.events("store rebuilt")[0]["reason"]
+    assert "mutes" in until(lambda: desk.node.events("store rebuilt"))[0]["reason"]
 
 
 @pytest.mark.slow_variants

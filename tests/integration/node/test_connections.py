@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 from support.node_world import NodeWorld, Wire
+from support.world import until
 
 from sotbus.node.sockets import connection
 
@@ -20,5 +21,5 @@ def test_a_thousand_idle_connections_shut_nobody_out(nodes: NodeWorld, monkeypat
     finally:
         for one in idle:
             one.close()
-    ended = node.events("client ended")
+    ended = until(lambda: node.events("client ended"))
     assert "idle longest" in ended[0]["reason"]

@@ -346,7 +346,7 @@ def test_a_listener_with_a_token_accepts_any_client_that_presents_it(nodes: Node
     assert "requires a token" in nodes.command("serve").stderr
     token.chmod(0o600)
     place = Place(nodes, config)
-    assert place.node.events("serves other machines")
+    until(lambda: place.node.events("serves other machines"))
     where = {"host": f"127.0.0.1:{port}"}
     proxied = {"host": "proxy.example:8443", "origin": "https://proxy.example:8443"}
     assert HttpClient(port, "0123456789abcdef").exchange("GET", "/v1/recipients", None, **proxied).status == 200

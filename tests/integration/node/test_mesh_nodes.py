@@ -5,6 +5,7 @@ from __future__ import annotations
 import signal
 from collections.abc import Iterator
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -45,7 +46,7 @@ def test_three_fully_linked_nodes(mesh: tuple[list[Box], list[NodeProcess]]) -> 
     assert sum(box.asked() for box in boxes) - before == 2 * 2
 
     for node in nodes:
-        assert {event["level"] for event in node.events("link roles")} == {"warning"}
+        assert {event["level"] for event in until(partial(node.events, "link roles"))} == {"warning"}
     checked = boxes[1].command("serve", "--check")
     assert checked.returncode == 0
     assert checked.stdout.count("WARNING: ") == 2
