@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import signal
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -68,8 +67,7 @@ class Site(NodeWorld):
         keys = {"allow": TALK, "address": other.address if other.name > self.name else None} | keys
         peers_edit.put(self.peers_file, Peer(other.user, other.host, other.key.public, **keys))
         if self.process is not None:
-            self.process.tell(signal.SIGHUP)
-            self.process.until_said("READY=1")
+            self.process.reload()
 
     def agent(self, handle: str = "", *, label: str = "", conversation: str = "", harness: str = "claude") -> Member:
         """A live session, with a handle or without."""

@@ -1,7 +1,5 @@
 """A site of ``support.federation`` whose node is named by a certificate and linked through NATS."""
 
-import signal
-
 from sotbus.config import peers_edit
 from sotbus.config.peers import Peer
 from support.federation import TALK, Site
@@ -33,6 +31,5 @@ class NatsSite(Site):
         keys["states_view"] = "view" in keys
         peers_edit.put(self.peers_file, Peer(*other.name.split("."), **keys))
         if self.process is not None:
-            self.process.tell(signal.SIGHUP)
-            self.process.until_said("READY=1")
+            self.process.reload()
         return None

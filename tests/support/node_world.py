@@ -52,9 +52,7 @@ class NodeProcess:
         """The first datagram, of those not asked for yet, that has this line."""
 
         def heard() -> str:
-            with contextlib.suppress(BlockingIOError):
-                while True:
-                    self.said.append(self._notify.recv(4096).decode())
+            self._listen()
             for at, datagram in enumerate(self.said):
                 if word in datagram.split("\n"):
                     del self.said[: at + 1]
@@ -63,6 +61,19 @@ class NodeProcess:
             return ""
 
         return str(until(heard, wait_s))
+
+    def _listen(self) -> None:
+        with contextlib.suppress(BlockingIOError):
+            while True:
+                self.said.append(self._notify.recv(4096).decode())
+
+    def reload(self) -> None:
+        """Have it read its peers file, and wait until it has. The end of an earlier reload does not count."""
+        self._listen()
+        self.said.clear()
+        self.tell(signal.SIGHUP)
+        self.until_said("RELOADING=1")
+        self.until_said("READY=1")
 
     def text(self) -> str:
         """What it wrote to standard error so far."""

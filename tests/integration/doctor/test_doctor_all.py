@@ -38,7 +38,7 @@ def follow(remedy, sites):
     site = next(site for site in sites if site.name == node)
     done = site.command(*shlex.split(command))
     assert f"kill -HUP {site.process.pid} " in done.stdout, done
-    site.process.tell(signal.SIGHUP)
+    site.process.reload()
 
 
 def test_every_box_shows_the_same_lab_and_names_one_that_is_down(federation, lab):

@@ -61,8 +61,7 @@ def test_entries_without_same_user_are_named_with_commands_that_complete_the_lis
         assert set(rows) == {"me"}
         for site, command in zip(sites, re.findall(r"'sotbus (keys trust [^']*)'", errors), strict=True):
             assert site.command(*command.split()).returncode == 0
-            site.process.tell(signal.SIGHUP)
-            site.process.until_said("READY=1")
+            site.process.reload()
     rows, errors = listing(me)
     assert (set(rows), errors) == ({"me", "worker@right"}, "")
 

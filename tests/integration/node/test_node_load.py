@@ -6,6 +6,7 @@ import random
 import select
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -30,6 +31,15 @@ def resident_bytes(pid: int) -> int:
     return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * 4096
 
 
+def open_files(pid: int) -> int:
+    """Count a node's descriptors, except those of ``messages.db``, which it opens after its first minute."""
+    count = 0
+    for path in Path(f"/proc/{pid}/fd").iterdir():
+        with suppress(FileNotFoundError):
+            count += not path.readlink().name.startswith("messages.db")
+    return count
+
+
 def fuzz(nodes: NodeWorld, node: NodeProcess, connections: int, seed: int) -> None:
     """Send garbage on connections that come and go, while a good client is served."""
     chance = random.Random(seed)
@@ -52,9 +62,9 @@ def test_garbage_on_the_wire_ends_its_own_connections_and_costs_nothing(
     nodes: NodeWorld, node: NodeProcess, connections: int
 ) -> None:
     fuzz(nodes, node, 200, 0)
-    before, files = resident_bytes(node.pid), len(list(Path(f"/proc/{node.pid}/fd").iterdir()))
+    before, files = resident_bytes(node.pid), open_files(node.pid)
     fuzz(nodes, node, connections, 1)
-    until(lambda: len(list(Path(f"/proc/{node.pid}/fd").iterdir())) <= files)
+    until(lambda: open_files(node.pid) <= files)
     assert resident_bytes(node.pid) < before + MORE_MEMORY
     assert node.process.poll() is None
     assert node.events("client failed") == []
