@@ -81,6 +81,7 @@ if TYPE_CHECKING:
     from sotbus.plugin.protocols import Receipt as Receipt
     from sotbus.plugin.protocols import Scheduler as Scheduler
     from sotbus.plugin.protocols import Screen as Screen
+    from sotbus.plugin.protocols import Submitter as Submitter
     from sotbus.plugin.protocols import Transport as Transport
     from sotbus.plugin.protocols import WakeOutcome as WakeOutcome
     from sotbus.plugin.protocols import Waker as Waker
@@ -118,7 +119,7 @@ __all__, __getattr__, __dir__ = public_names(
         "sotbus.plugin.marketplace": "MarketplaceInstaller",
         "sotbus.plugin.protocols": "Addresses BoxFacts Delivery Destination Filing Harness HarnessSession Identity "
         "Inbound JobOutcome JobStatus LockManager Notification NotSentError OutcomeUnknownError Prompt Receipt "
-        "Scheduler Screen Transport WakeOutcome Waker DialError LinkMethod",
+        "Scheduler Screen Submitter Transport WakeOutcome Waker DialError LinkMethod",
         "sotbus.plugin.stream_settings": "StreamSettings",
         "sotbus.plugin.stream_transport": "StreamTransport",
         "sotbus.machine.ssh_command": "explain_remote_exit sotbus_over_ssh",

@@ -676,6 +676,8 @@ def _doctor(parser: Parser) -> None:
 def _add_job_options(parser: Parser) -> None:
     parser.add("--name", "the job's name in its notice and in 'sotbus jobs'", default="")
     parser.add("--to", "send the notice to this recipient instead of to you", "handle", metavar="TARGET", default="")
+    about = "also send one notice if the job has not ended within this time from now, such as 2h"
+    parser.add("--expect", about, type=whole_seconds, metavar="DURATION")
     parser.flag("--json", "print the job as one JSON object")
 
 
@@ -692,6 +694,7 @@ def _run(parser: Parser) -> None:
     )
     parser.usage, parser.read = "%(prog)s [OPTION ...] -- COMMAND [ARGUMENT ...]", _read_run
     _add_job_options(parser)
+    parser.flag("--stdin", "pass this command's standard input to the job")
     parser.add("command", "the program and its arguments; no shell is used", nargs="*", metavar="COMMAND")
 
 

@@ -13,7 +13,7 @@ from sotbus.comm.session import advice
 from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.job_identity import job_environment
 from sotbus.errors import SotbusError, UsageError
-from sotbus.jobs import control
+from sotbus.jobs import cancellation, control, submission
 from sotbus.lean_json import dumps
 from sotbus.machine.installation import without_launcher
 from sotbus.machine.pinned_code import pin_code
@@ -40,8 +40,10 @@ def run_run(given: Namespace) -> int:
             hint="ask your user to approve this one command outside the sandbox",
         )
     client = open_client()
-    command = control.JobCommand(given.command, _job_environ(client), context.umask, given.name, given.to)
-    schedulers = control.load_schedulers(client)
+    command = control.JobCommand(
+        given.command, _job_environ(client), context.umask, given.name, given.to, given.expect or 0, given.stdin
+    )
+    schedulers = submission.load_schedulers(client)
     scheduler = next((scheduler for scheduler in schedulers if scheduler.is_submission(given.command)), None)
     watchdog.stop()  # each step below has its own timeout, or waits for the user's program
     if scheduler is None:
@@ -49,7 +51,7 @@ def run_run(given: Namespace) -> int:
     else:
         pin_code()  # a command such as "sbatch --wait" returns only when its job has ended
         show = output.err if given.json else output.answer
-        job = control.submit(client, command, scheduler, lambda line: show(output.shown(line)))
+        job = submission.submit(client, command, scheduler, lambda line: show(output.shown(line)))
         _announce(client, "tracking", job, given)
     return 0
 
@@ -66,7 +68,7 @@ def _job_environ(client: Client) -> dict[str, str]:
 
 def run_track(given: Namespace) -> int:
     client = open_client()
-    request = control.track_request(client, given.job, given.name, given.to)
+    request = submission.track_request(client, given.job, given.name, given.to)
     _announce(client, "tracking", make_node_client(client).call(request), given)
     return 0
 
@@ -116,7 +118,7 @@ def run_jobs(given: Namespace) -> int:
 
 
 def _cancel(client: Client, job_id: int) -> tuple[Job, str]:
-    job = control.cancel(client, job_id)
+    job = cancellation.cancel(client, job_id)
     return job, f"cancelling job {job.id}: {job.name}"
 
 

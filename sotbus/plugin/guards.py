@@ -42,6 +42,7 @@ from sotbus.plugin.protocols import (
     Receipt,
     Scheduler,
     Screen,
+    Submitter,
     Transport,
     WakeOutcome,
     Waker,
@@ -464,16 +465,51 @@ class GuardedScheduler(_Guard[Scheduler]):
             found = self.inner.find(job_id)
             return None if found is None else _checked_status(found)
 
+    def assume(self, job_id: str, began: float = 0.0, ended: float = 0.0) -> JobStatus:
+        with self._naming("assume"):
+            assume = getattr(self.inner, "assume", None)
+            return _checked_status(assume(job_id, began, ended)) if assume else JobStatus(job_id)
+
+    def may_have_submitted(self, status: int, errors: str) -> bool:
+        ask = getattr(self.inner, "may_have_submitted", lambda *_: False)
+        return self._ask("may_have_submitted", lambda: bool(ask(status, errors)), True)
+
     def query(self, jobs: Sequence[JobStatus]) -> Sequence[JobStatus]:
         with self._naming("query"), self._watched("query", QUERY_S):
-            found = [_checked_status(status) for status in self.inner.query(jobs)]
-            if [status.id for status in found] != [job.id for job in jobs]:
-                raise ValueError("the result must have one status for each job, in the same order")
-            return found
+            return _checked_statuses(self.inner.query(jobs), jobs)
+
+    @property
+    def can_survey(self) -> bool:
+        return self._ask("survey", lambda: hasattr(self.inner, "survey"), False)
+
+    def survey(
+        self, jobs: Sequence[JobStatus], submitters: Sequence[Submitter]
+    ) -> tuple[Sequence[JobStatus], Sequence[Sequence[JobStatus]]]:
+        if not (submitters and self.can_survey):
+            return self.query(jobs) if jobs else [], [[] for _ in submitters]
+        with self._naming("survey"), self._watched("survey", QUERY_S):
+            statuses, found = cast("Any", self.inner).survey(jobs, submitters)
+            if len(found) != len(submitters):
+                raise ValueError("the result must have one list of jobs for each submitter")
+            return _checked_statuses(statuses, jobs), [list(map(_checked_status, each)) for each in found]
+
+    def with_clusters(self) -> dict[str, GuardedScheduler]:
+        """Return this scheduler under its name, and that of each of its clusters under ``NAME@CLUSTER``."""
+        clusters: dict[str, Scheduler]
+        clusters = self._ask("clusters", lambda: dict(getattr(self.inner, "clusters", {})), {})
+        found = {name: GuardedScheduler(self.plugin, inner, self.faults) for name, inner in clusters.items()}
+        return {self.name: self, **{f"{self.name}@{name}": scheduler for name, scheduler in found.items()}}
 
     def cancel(self, job: JobStatus) -> None:
         with self._naming("cancel"):
             self.inner.cancel(job)
+
+
+def _checked_statuses(found: Iterable[JobStatus], jobs: Sequence[JobStatus]) -> list[JobStatus]:
+    statuses = list(map(_checked_status, found))
+    if [status.id for status in statuses] != [job.id for job in jobs]:
+        raise ValueError("the result must have one status for each job, in the same order")
+    return statuses
 
 
 def _checked_status(status: JobStatus) -> JobStatus:
@@ -491,6 +527,7 @@ def _checked_status(status: JobStatus) -> JobStatus:
         signal=None if status.signal is None else int(status.signal),
         duration_s=None if status.duration_s is None else max(0.0, float(status.duration_s)),
         memo=to_valid_unicode(str(status.memo)),
+        stuck=to_valid_unicode(str(getattr(status, "stuck", ""))),
     )
 
 

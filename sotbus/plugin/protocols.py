@@ -273,6 +273,7 @@ class JobStatus:
     :param signal: the number of the signal that ended the job's command.
     :param duration_s: how long the job ran, once it has ended.
     :param memo: private data of the scheduler plugin, which the node stores and passes to the next query.
+    :param stuck: the reason that the job will never start unless somebody acts, or ``""``.
     """
 
     id: str
@@ -285,6 +286,22 @@ class JobStatus:
     signal: int | None = None
     duration_s: float | None = None
     memo: str = ""
+    stuck: str = ""
+
+
+@dataclass(frozen=True)
+class Submitter:
+    """A command that has run on this machine, and may have submitted jobs.
+
+    :param began: its start, in seconds since the epoch by this machine's clock. ``ended`` is its end.
+    :param session: the ID of its Unix session, which no other command shared, or 0 if that is unknown.
+    :param ids: the job IDs that its output suggests. They may be anybody's.
+    """
+
+    began: float
+    ended: float
+    session: int = 0
+    ids: tuple[str, ...] = ()
 
 
 class NotSentError(SotbusError):
@@ -460,6 +477,21 @@ class Scheduler(Protocol):
 
     Two optional attributes keep a login pool from starting a node inside a job. ``job_variables`` lists environment
     variables that are set only there, and ``job_cgroups`` lists texts that occur in the path of a job's control group.
+
+    These members are optional too:
+
+    ``clusters``
+        A mapping from the name of each cluster that is reached over ssh to its own scheduler, whose jobs are named
+        ``NAME:ID@CLUSTER``. Its methods raise :class:`DialError` if they cannot log in, and keep to its ``retry_s``.
+    ``assume(job_id, began=0.0, ended=0.0)``
+        Return the status, with the canonical ID, of a job that nothing is known of yet, or raise BadRequest. No I/O.
+        If times are given, this user has submitted the job between them, and :meth:`query` accepts no other job.
+    ``may_have_submitted(status, errors)``
+        Return whether a submission that printed no ID may have created a job, given its exit status and the end of
+        its standard error. No I/O.
+    ``survey(jobs, submitters)``
+        Return the result of :meth:`query`, and for each :class:`Submitter` the list of this user's jobs that it
+        submitted. Leave out those that it waited for and that succeeded.
     """
 
     @property

@@ -525,12 +525,14 @@ class SuperviseRequest(Request[results.Supervised], op="supervise"):
     :param to: the recipient of the job's notice; by default the caller's session.
     :param handle: the handle whose mail the caller reads. It stands in for a session that the node cannot verify, such
         as one that is only identified by ``$SOT_COMM_SELF_FILE``.
+    :param expect_s: the seconds after which the recipient is told that the job has not ended; 0 for never.
     """
 
     pid: int
     name: str
     to: str = ""
     handle: str = ""
+    expect_s: int = 0
 
     def may_cross(self) -> bool:
         return bool(self.to)

@@ -14,12 +14,14 @@ class SlurmSettings:
     :param interval_s: the minimum time between two queries, in seconds.
     :param programs: the folder of ``squeue``, ``sacct`` and ``scancel``. If it is empty, ``PATH`` is searched.
     :param conf, conf_server: the values of ``SLURM_CONF`` and ``SLURM_CONF_SERVER`` for those programs.
+    :param clusters: the ssh destinations of the clusters that are reached over ssh.
     """
 
     interval_s: float = 30.0
     programs: str = ""
     conf: str = ""
     conf_server: str = ""
+    clusters: tuple[str, ...] = ()
 
     def __post_init__(self) -> None:
         if not 0 < self.interval_s < math.inf:
