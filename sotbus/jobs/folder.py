@@ -3,9 +3,16 @@
 from __future__ import annotations
 
 import os
+import signal
 
 from sotbus.errors import FolderError
 from sotbus.files import error_reason
+
+SNAPSHOT = signal.SIGURG
+"""The signal that makes a supervisor write its command's output so far to the status file, and ring the bell.
+
+A process ignores it by default, so it does not harm the supervisor of an older release.
+"""
 
 
 class JobFolder:

@@ -35,11 +35,20 @@ if TYPE_CHECKING:
 
 CANCEL = signal.SIGUSR1
 
+SNAPSHOT = signal.SIGURG
+"""The signal that asks for the output so far. It equals ``sotbus.jobs.folder.SNAPSHOT``."""
+
 GRACE_S = 10
 """Seconds between the SIGTERM and the SIGKILL that cancel a command."""
 
 OUTPUT_BYTES = 16_384
 """The amount of the log's end that is passed to the node, which selects the last lines."""
+
+SCANNED_BYTES = 1 << 18
+"""The amount of the log's start, and of its end, that is searched for lines about submitted batch jobs."""
+
+SUBMITTED_LINES, SUBMITTED_BYTES = 1000, 200
+"""The most of these lines to report, and the length at which each is cut."""
 
 RETRY_S = 5.0
 """Seconds between attempts to write the result. The command may have filled the disk."""
@@ -52,9 +61,11 @@ class Supervisor:
     """The supervisor of one command.
 
     :param order: the second line of the exchange.
+    :param signals: a pipe that yields the number of each signal that this process receives.
     """
 
-    def __init__(self, order: dict[str, object]) -> None:
+    def __init__(self, order: dict[str, object], signals: int) -> None:
+        self._signals = signals
         self._order = {name: _as_bytes(value) for name, value in order.items()}
         self._system = _load(os.fsdecode(self._order["system"]))
         self._is_cancelled = self._has_rung = False
@@ -67,7 +78,7 @@ class Supervisor:
         self._log = os.open(order["log"], os.O_RDWR | os.O_APPEND | os.O_CREAT | os.O_EXCL, 0o600)
         try:
             fcntl.flock(self._log, fcntl.LOCK_SH)
-            self._began = self._system.elapsed_s()
+            self._began, self._began_s = time.time(), self._system.elapsed_s()
             self._command = self._spawn(order["command"])
         except OSError:
             os.unlink(order["log"])
@@ -91,7 +102,7 @@ class Supervisor:
                 raise
         return self._spawn([b"/bin/sh", *command])  # a script without "#!", as in execvp(3)
 
-    def cancel(self, *_: object) -> None:
+    def cancel(self) -> None:
         """Ask the command's process group to end, and kill it after ``GRACE_S``."""
         if not self._is_cancelled:
             self._is_cancelled = True
@@ -114,20 +125,32 @@ class Supervisor:
 
     def finish(self) -> None:
         """Wait for the command, and then write its result."""
+        running: dict[str, object] = {"pid": self._command.pid}
         with suppress(OSError, IndexError):  # needed only if this process is killed
-            start = (self._system.stat_fields(self._command.pid, self._system.PROC) or [])[19]
-            self._write({"pid": self._command.pid, "start": start})
-        returncode = self._command.wait()
-        signal.signal(CANCEL, signal.SIG_IGN)
-        result: dict[str, object]
-        result = {
+            running["start"] = (self._system.stat_fields(self._command.pid, self._system.PROC) or [])[19]
+            self._write(running)
+        while (returncode := self._command.poll()) is None:
+            received = os.read(self._signals, 512)
+            if CANCEL in received:
+                self.cancel()
+            if SNAPSHOT in received:
+                with suppress(OSError):
+                    self._write(running | {"output": self._last_output().decode("latin-1"), "output_at": time.time()})
+                    self._ring()
+        result: dict[str, object] = {
+            "pid": self._command.pid,
             "returncode": returncode,
             "cancelled": self._is_cancelled,
-            "duration_s": self._system.elapsed_s() - self._began,
+            "duration_s": self._system.elapsed_s() - self._began_s,
+            "began": self._began,
+            "ended": time.time(),
+            "left": [],
+            "left_count": 0,
         }
         while self._is_cancelled and self._signal(0):
             time.sleep(0.05)
         result["output"] = self._last_output().decode("latin-1")
+        result["submitted"] = [line.decode("latin-1") for line in self._submitted_lines()]
         while not self._report(result):
             time.sleep(RETRY_S)
         if not self._has_rung and (start_node := self._order.get("start_node")):
@@ -143,6 +166,22 @@ class Supervisor:
             return b""
         return (data.rstrip().partition(b"\n")[2] or data) if start else data
 
+    def _submitted_lines(self) -> list[bytes]:
+        """Find the lines near the log's start and end that contain "submit" in any case."""
+        lines: list[bytes] = []
+        with suppress(OSError):
+            size = os.fstat(self._log).st_size
+            for start in (0, size - SCANNED_BYTES) if size > 2 * SCANNED_BYTES else (0,):
+                data = os.pread(self._log, SCANNED_BYTES if size > 2 * SCANNED_BYTES else size, start)
+                # A line that is cut could name the wrong job.
+                end = len(data) if start + len(data) == size else data.rfind(b"\n") + 1
+                at, lower = (data.find(b"\n") + 1 or end) if start else 0, data.lower()
+                while len(lines) < SUBMITTED_LINES and (found := lower.find(b"submit", at, end)) >= 0:
+                    first = max(data.rfind(b"\n", at, found), data.rfind(b"\r", at, found), at - 1) + 1
+                    at = data.find(b"\n", found) + 1 or end
+                    lines.append(data[first:at].rstrip()[:SUBMITTED_BYTES])
+        return lines
+
     def _report(self, result: dict[str, object]) -> bool:
         """Write the result and tell the node. Return False if that must be tried again."""
         path = self._order["status"]
@@ -150,7 +189,7 @@ class Supervisor:
             with suppress(FileExistsError):
                 os.mkdir(os.path.dirname(path), 0o700)
             self._write(result)
-            self._ring()  # before the sync, since a running node stores the result itself
+            self._has_rung |= self._ring()  # before the sync, since a running node stores the result itself
             for synced in (path, os.path.dirname(path)):
                 self._system.sync_file(os.open(synced, os.O_RDONLY))
         except OSError as error:
@@ -164,10 +203,13 @@ class Supervisor:
             file.write(json.dumps(status).encode())
         os.rename(temporary, self._order["status"])
 
-    def _ring(self) -> None:
-        with suppress(OSError):  # no node is running; the next one reads the status file
-            os.write(os.open(self._order["bell"], os.O_WRONLY | os.O_NONBLOCK), b"%d\n" % self._order["id"])
-            self._has_rung = True
+    def _ring(self) -> bool:
+        """Tell the node to read the status file. Return False if none is running; the next one reads it unasked."""
+        try:
+            with open(os.open(self._order["bell"], os.O_WRONLY | os.O_NONBLOCK), "wb", buffering=0) as bell:
+                return bool(bell.write(b"%d\n" % self._order["id"]))
+        except OSError:
+            return False
 
 
 def _as_bytes(value: object) -> Any:
@@ -184,22 +226,30 @@ def _load(path: str) -> ModuleType:
     return module
 
 
+def _catch_signals() -> int:
+    """Return a pipe that yields the numbers of the signals that matter, so that none interrupts other work."""
+    reader, writer = os.pipe()
+    os.set_blocking(writer, False)
+    signal.set_wakeup_fd(writer, warn_on_full_buffer=False)
+    for number in (CANCEL, SNAPSHOT, signal.SIGCHLD):
+        signal.signal(number, lambda *_: None)
+    signal.pthread_sigmask(signal.SIG_SETMASK, ())
+    return reader
+
+
 def main() -> None:
     """Detach from the caller, and supervise the command that it sends."""
     if os.fork():
         os._exit(0)  # the orphan is no descendant of the agent, which may kill those when a shell command ends
     os.setsid()
     os.umask(0o077)
-    signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # if it is ignored, the command's exit status is lost
-    signal.pthread_sigmask(signal.SIG_SETMASK, ())
-    early: list[object] = []
-    signal.signal(CANCEL, lambda *_: early.append(CANCEL))
+    signals = _catch_signals()
     with socket.socket(fileno=os.dup(0)) as caller, caller.makefile("rb") as lines:
         os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
         caller.sendall(b"%d\n" % os.getpid())
         if not (line := lines.readline()).endswith(b"\n"):
             return
-        supervisor, problem = Supervisor(json.loads(line)), None
+        supervisor, problem = Supervisor(json.loads(line), signals), None
         try:
             supervisor.start()
         except OSError as error:
@@ -207,9 +257,6 @@ def main() -> None:
         with suppress(OSError):  # the command runs on if the caller has been killed
             caller.sendall(json.dumps(problem).encode() + b"\n")
     if problem is None:
-        signal.signal(CANCEL, supervisor.cancel)
-        if early:
-            supervisor.cancel()
         supervisor.finish()
 
 

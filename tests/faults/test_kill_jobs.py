@@ -72,7 +72,8 @@ def supervise(node: JobNode) -> Supervisor:
     paths = {"log": folder.log(job.id), "status": folder.status(job.id), "bell": folder.bell}
     command = ["/bin/sh", "-c", "echo loss is nan; exit 3"]
     supervisor = Supervisor(
-        {**paths, "system": system.SOURCE, "id": job.id, "command": command, "environ": [], "umask": 0o022}
+        {**paths, "system": system.SOURCE, "id": job.id, "command": command, "environ": [], "umask": 0o022},
+        signals=os.pipe()[0],
     )
     supervisor.start()
     os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOWAIT)
