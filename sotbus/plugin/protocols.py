@@ -491,7 +491,7 @@ class Scheduler(Protocol):
         its standard error. No I/O.
     ``survey(jobs, submitters)``
         Return the result of :meth:`query`, and for each :class:`Submitter` the list of this user's jobs that it
-        submitted. Leave out those that it waited for and that succeeded.
+        submitted, whether or not they have ended.
     """
 
     @property
