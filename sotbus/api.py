@@ -50,6 +50,7 @@ if TYPE_CHECKING:
     from sotbus.machine.processes import start_ticks as start_ticks
     from sotbus.machine.processes import working_folder_of as working_folder_of
     from sotbus.machine.ssh_command import explain_remote_exit as explain_remote_exit
+    from sotbus.machine.ssh_command import shell_over_ssh as shell_over_ssh
     from sotbus.machine.ssh_command import sotbus_over_ssh as sotbus_over_ssh
     from sotbus.plugin.base_harness import BaseHarness as BaseHarness
     from sotbus.plugin.base_harness import claude_hook_output as claude_hook_output
@@ -122,7 +123,7 @@ __all__, __getattr__, __dir__ = public_names(
         "Scheduler Screen Submitter Transport WakeOutcome Waker DialError LinkMethod",
         "sotbus.plugin.stream_settings": "StreamSettings",
         "sotbus.plugin.stream_transport": "StreamTransport",
-        "sotbus.machine.ssh_command": "explain_remote_exit sotbus_over_ssh",
+        "sotbus.machine.ssh_command": "explain_remote_exit shell_over_ssh sotbus_over_ssh",
         "sotbus.comm.folder": "Folder",
         "sotbus.comm.registry.handles": "is_handle",
         "sotbus.errors": "BadHandle BadRequest FilingFailed NoLiveSession NoThread NotHere SotbusError TooLarge",

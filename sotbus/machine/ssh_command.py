@@ -41,19 +41,28 @@ HOP_OPTIONS = ("-oBatchMode=yes", "-oConnectTimeout=20")
 SSH_FAILED, NOT_FOUND = 255, (126, 127)
 """Exit statuses of ssh(1) and of a shell."""
 
+_TAKE_LOGIN_ENVIRONMENT = (
+    """eval "$(echo 'exec /bin/sh -c "echo; echo sotbus_begin=; export -p; echo sotbus_end="' | "${SHELL:-sh}" -l | """
+    """sed -n '/^sotbus_begin=$/,$p; /^sotbus_end=$/q')\""""
+)
+"""A command that exports the variables of a login shell.
+
+The login shell gets its command on standard input, because tcsh accepts no ``-c`` beside ``-l``, and a profile may
+replace the shell with another. The two markers separate the environment from whatever the profile prints.
+"""
+
 _FIND = (
     f'for p in "$HOME/{LAUNCHERS}/sotbus" sotbus "$HOME/.local/bin/sotbus"; do '
     '"$p" --version </dev/null >/dev/null 2>&1 && exec "$p" "$@"; done; '
-    """eval "$(echo 'exec /bin/sh -c "echo; echo sotbus_begin=; export -p; echo sotbus_end="' | "${SHELL:-sh}" -l | """
-    """sed -n '/^sotbus_begin=$/,$p; /^sotbus_end=$/q')"; """
-    'PATH=$PATH:$HOME/.local/bin; exec sotbus "$@"'
+    f'{_TAKE_LOGIN_ENVIRONMENT}; PATH=$PATH:$HOME/.local/bin; exec sotbus "$@"'
 )
 """A script that runs sotbus by its launcher, from the PATH, from ``~/.local/bin``, or in a login shell's environment.
 
 Each is tried first, because its Python may need a variable that only a login shell sets.
-The login shell gets its command on standard input, because tcsh accepts no ``-c`` beside ``-l``, and a profile may
-replace the shell with another. The two markers separate the environment from whatever the profile prints.
 """
+
+_SHELL = f'"$1" --version </dev/null >/dev/null 2>&1 || {_TAKE_LOGIN_ENVIRONMENT}; exec /bin/sh'
+"""A script that starts a shell, in a login shell's environment if a program does not work without it."""
 
 OTHER_HOST = 68
 """The exit status of sotbus if ``--host`` names another box (EX_NOHOST in sysexits.h)."""
@@ -118,6 +127,15 @@ def sotbus_over_ssh(
     words = sotbus_words([*arguments, "--host", host], program)
     hop = build(host, words, [*hop_options, *HOP_OPTIONS])
     return build(destination, ["sh", "-c", _HOP, "sh", join(words), *hop], options)
+
+
+def shell_over_ssh(destination: str, needs: str, options: Sequence[str] = ()) -> list[str]:
+    """Return the local command whose standard input is read by ``sh`` on ``destination``. *Errors*: ValueError.
+
+    :param needs: a program. If ``PROGRAM --version`` fails there, ``sh`` gets the environment of a login shell.
+    :param options: more options for ssh.
+    """
+    return build(destination, ["sh", "-c", _SHELL, "sh", needs], options)
 
 
 def explain_remote_exit(destination: str, host: str, status: int, errors: str) -> tuple[str, str] | None:

@@ -58,18 +58,11 @@ def explain(destination: str, host: str, status: int | None, errors: str) -> Fai
     :param host: the box that was linked.
     :param errors: the standard error of ssh, with its debug log, banners and the output of shell profiles.
     """
-    ssh = f"ssh {shlex.quote(destination)}"
-    where, login = f"ssh to {destination}", f"run '{ssh}'"
+    where, login = f"ssh to {destination}", ""
     if other := _OTHER_HOST.search(errors):
         errors, where = errors[other.end() :], f"{destination} led to {other[1]}, and ssh from there to {host}"
         login = f"on {other[1]}, run 'ssh {host}'"
-    phase = progress.phase(errors)
-    lines = [line.rstrip(".:")[:MAX_LINE] for line in progress.messages(errors)]
-    last = next((line for line in reversed(lines) if not _CONSEQUENCE.search(line)), "the connection was closed")
-
-    def first(pattern: re.Pattern[str]) -> str:
-        return next((line for line in lines if pattern.search(line)), "")
-
+    phase, lines = progress.phase(errors), _lines(errors)
     has_session = status != SSH_FAILED or phase is Phase.LOGGED_IN
     if status and has_session and (known := explain_remote_exit(destination, host, status, "\n".join(lines))):
         return Failure(*known)
@@ -78,8 +71,49 @@ def explain(destination: str, host: str, status: int | None, errors: str) -> Fai
     if status is None or status <= 0:  # the node closed the stream, or ssh was killed
         return Failure(f"{where} ended before the node there answered")
     if status != SSH_FAILED:  # some sites ask for a second factor after the login, and count each refusal
-        said = f"sotbus did not start on {host} (exit status {status})" + (f": {last}" if lines else "")
+        said = f"sotbus did not start on {host} (exit status {status})" + (f": {_last(lines)}" if lines else "")
         return Failure(said, "run 'sotbus doctor' there", is_login=True)
+    return _explain_login(destination, where, login, phase, lines)
+
+
+def explain_shell(destination: str, status: int | None, errors: str) -> Failure:
+    """Explain why a remote ``sh`` has not answered. See :func:`explain`."""
+    where, phase, lines = f"ssh to {destination}", progress.phase(errors), _lines(errors)
+    if status is None or status < 0:
+        if phase is Phase.LOGGED_IN:
+            return Failure(f"{where} logged in, but the shell there did not answer in time")
+        if not any(map(_REFUSED.search, lines)):
+            return Failure(f"{where} timed out")
+        status = SSH_FAILED
+    has_session = status != SSH_FAILED or phase is Phase.LOGGED_IN
+    # With that status, only causes that do not concern sotbus are recognised.
+    if has_session and (known := explain_remote_exit(destination, destination, SSH_FAILED, "\n".join(lines))):
+        return Failure(*known)
+    if status != SSH_FAILED:
+        said = f"sh did not start on {destination} (exit status {status})" + (f": {_last(lines)}" if lines else "")
+        return Failure(said, f"make 'ssh {shlex.quote(destination)} sh -c date' work without a prompt", is_login=True)
+    return _explain_login(destination, where, "", phase, lines)
+
+
+def _lines(errors: str) -> list[str]:
+    return [line.rstrip(".:")[:MAX_LINE] for line in progress.messages(errors)]
+
+
+def _last(lines: list[str]) -> str:
+    return next((line for line in reversed(lines) if not _CONSEQUENCE.search(line)), "the connection was closed")
+
+
+def _explain_login(destination: str, where: str, hop: str, phase: Phase, lines: list[str]) -> Failure:
+    """Explain a failure of ssh itself.
+
+    :param hop: the advice to repeat a login within a pool by hand, if it is that login which failed.
+    """
+    ssh, last = f"ssh {shlex.quote(destination)}", _last(lines)
+    login = hop or f"run '{ssh}'"
+
+    def first(pattern: re.Pattern[str]) -> str:
+        return next((line for line in lines if pattern.search(line)), "")
+
     if line := first(_HOST_KEY):
         return Failure(f"{where} failed: {line}", f"{login} and check the host key", is_login=True)
     if not (refusal := first(_REFUSED)):
@@ -87,7 +121,7 @@ def explain(destination: str, host: str, status: int | None, errors: str) -> Fai
             return Failure(f"{where} failed: {last}", f"{login} and correct what it reports" if first(_LASTING) else "")
         if line := first(_INTERRUPTED):
             return Failure(f"{where} failed: {line}")
-    if other:
+    if hop:
         hint = f"{login} and make it work without a prompt"
     else:
         hint = (

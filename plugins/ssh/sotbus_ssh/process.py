@@ -13,39 +13,10 @@ from typing import IO
 
 import trio
 
-from sotbus.api import DialError
 from sotbus_ssh import progress
-
-FOLDER = os.path.dirname(os.path.abspath(__file__))
-
-ASKPASS, PROXY_SHELL = os.path.join(FOLDER, "askpass.sh"), os.path.join(FOLDER, "proxy", "shell")
-
-ERROR_BYTES = 1 << 20
-"""How much of ssh's error output is kept to explain a failure. Each login logs about 15 KB."""
-
-EXIT_S = 0.5
-"""Seconds that ssh gets to pass on its last input and exit, before it is killed."""
-
-STATUS_S = 3.0
-"""Seconds to wait for the exit status after ssh has closed its output."""
+from sotbus_ssh.client import ERROR_BYTES, EXIT_S, STATUS_S, environment, not_installed, read_log
 
 Explain = Callable[[int | None, str], Exception]
-
-
-def environment(*, use_masters: bool = True) -> dict[str, str]:
-    """Return the environment in which no ssh can prompt, and in which that of a jump host logs its progress.
-
-    :param use_masters: whether the ssh of a jump host may use a control master.
-    """
-    return {
-        "DISPLAY": "none",  # before OpenSSH 8.4, SSH_ASKPASS is used only if it is set
-        **os.environ,
-        "SSH_ASKPASS": ASKPASS,
-        "SSH_ASKPASS_REQUIRE": "force",
-        "SHELL": PROXY_SHELL,
-        "SOTBUS_SSH_SHELL": os.environ.get("SHELL", ""),
-        "SOTBUS_SSH_NO_MASTER": "" if use_masters else "1",
-    }
 
 
 class SshStream(trio.abc.Stream):
@@ -65,7 +36,7 @@ class SshStream(trio.abc.Stream):
         :param explain: takes the exit status, or None if ssh still runs, and the error output. It returns the error
             to raise.
         :param master_s: reading fails if a control master has not answered after this many seconds.
-        :param use_masters: see :func:`environment`.
+        :param use_masters: see :func:`client.environment`.
         """
         errors = tempfile.TemporaryFile(buffering=0)  # noqa: SIM115  (unlike a pipe, it needs no task that reads it)
         try:
@@ -80,7 +51,7 @@ class SshStream(trio.abc.Stream):
         except BaseException as error:
             errors.close()
             if isinstance(error, FileNotFoundError):
-                raise DialError("ssh is not on the node's PATH", hint="install it, then run 'sotbus setup'") from None
+                raise not_installed() from None
             raise
         return cls(process, errors, explain, master_s)
 
@@ -97,7 +68,7 @@ class SshStream(trio.abc.Stream):
             return bytes(data)
         with trio.move_on_after(STATUS_S):
             await self._process.wait()
-        raise self._explain(self._process.returncode, self._log())
+        raise self._explain(self._process.returncode, read_log(self._errors))
 
     async def _receive(self, max_bytes: int | None) -> bytes | bytearray:
         while self._master_s < math.inf:
@@ -105,13 +76,9 @@ class SshStream(trio.abc.Stream):
                 data = await self._stdio.receive_some(max_bytes)
                 self._master_s = math.inf
                 return data
-            if progress.waits_for_master(log := self._log()):
+            if progress.waits_for_master(log := read_log(self._errors)):
                 raise self._explain(None, log)
         return await self._stdio.receive_some(max_bytes)
-
-    def _log(self) -> str:
-        fd = self._errors.fileno()
-        return os.pread(fd, ERROR_BYTES, max(0, os.fstat(fd).st_size - ERROR_BYTES)).decode(errors="replace")
 
     async def aclose(self) -> None:
         """End ssh, and the programs that it started for jump hosts."""

@@ -9,14 +9,17 @@ import socket
 import subprocess
 import tempfile
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
+from types import SimpleNamespace
 
 import psutil
 import pytest
 import trio
 import trio.testing
-from sotbus_ssh import process
+from sotbus_ssh import process, remote
 from sotbus_ssh.address import SshAddress
+from sotbus_ssh.remote import RemoteShell
 from sotbus_ssh.settings import Settings
 from sotbus_ssh.transport import SshTransport
 from support.sshd import Sshd
@@ -287,13 +290,13 @@ def test_the_log_of_a_long_connection_stays_small(user, monkeypatch):
 
 
 @contextmanager
-def master_without_network(user, host):
+def master_without_network(user, host, *options):
     """Open a control master, and stop the server's side of its connection. Yield a function that resumes it."""
     server = user.gpu if host == "gpu" else user.jump
     with ExitStack() as stack:
         before = set(psutil.Process(server.process.pid).children(recursive=True))
         master = stack.enter_context(
-            subprocess.Popen(["ssh", "-NM", "-oIgnoreUnknown=*", "-oRemoteCommand=none", host])
+            subprocess.Popen(["ssh", "-NM", "-oIgnoreUnknown=*", "-oRemoteCommand=none", *options, host])
         )
         stack.callback(master.terminate)
         until(lambda: subprocess.run(["ssh", "-O", "check", host], capture_output=True, check=False).returncode == 0)
@@ -366,3 +369,82 @@ def test_link_names_a_master_without_network(user, masters, monkeypatch):
         with pytest.raises(SotbusError, match="did not start"), link_ssh.connect("gpu", "false", say=say):
             pass
     assert "control master for gpu has not answered" in said[1]
+
+
+def log_in(shell, timeout_s=60):
+    """Return the user ID that a login of a RemoteShell finds, or the DialError."""
+    try:
+        with shell.login(timeout_s, needs="env") as session:
+            return session.uid
+    except DialError as error:
+        return error
+
+
+def refusals(server):
+    """Count the refused logins, once the server has ended every connection."""
+    until(lambda: not psutil.Process(server.process.pid).children())
+    return server.log().count("[preauth]")
+
+
+@pytest.mark.parametrize("route", quick_first(["direct", "ProxyJump"]))
+def test_a_shell_tries_again_after_an_outage(user, route, closed_port):
+    shell = RemoteShell("gpu")
+    user.configure(route, gpu_port=closed_port)
+    assert is_outage(log_in(shell))
+    user.configure(route)
+    assert log_in(shell) == os.getuid()
+
+
+@pytest.mark.parametrize(("route", "host"), [("direct", "gpu"), pytest.param("ProxyJump", "jump", marks=SLOW)])
+def test_a_refused_shell_logs_in_twice_in_an_hour(user, route, host, monkeypatch):
+    clock = SimpleNamespace(elapsed_s=lambda: minute * 60.0)
+    monkeypatch.setattr(remote, "system", clock)
+    server, other = (user.gpu, user.jump) if host == "gpu" else (user.jump, user.gpu)
+    user.configure(route, **{f"{host}_key": other.folder / "key"})
+    shell, before = RemoteShell("gpu"), refusals(server)
+    with ThreadPoolExecutor(3) as pool:
+        for minute in (0, 1, 34, 36, 60, 100):  # noqa: B007
+            for error in pool.map(log_in, [shell] * 3):
+                assert "Permission denied" in str(error)
+                assert "without a prompt" in error.hint
+                assert 0 < error.retry_s <= 2 * LONG_S
+    assert refusals(server) == before + 2
+    user.configure(route)
+    minute = 107
+    assert log_in(shell) == os.getuid()
+
+
+def test_a_new_master_ends_the_back_off_of_a_shell(user, masters):
+    shell = RemoteShell("gpu")
+    user.configure(lines=masters, gpu_key=user.jump.folder / "key")
+    assert log_in(shell).retry_s == LONG_S
+    with master_without_network(user, "gpu", "-i", user.gpu.folder / "key") as resume:
+        resume()
+        assert log_in(shell) == os.getuid()
+
+
+@pytest.mark.parametrize(("route", "host"), [("direct", "gpu"), pytest.param("ProxyJump", "jump", marks=SLOW)])
+def test_a_shell_avoids_a_master_without_network(user, masters, route, host, monkeypatch):
+    monkeypatch.setattr(Settings, "dead_after_s", 0.2)
+    user.configure(route, masters)
+    with master_without_network(user, host):
+        assert log_in(RemoteShell("gpu")) == os.getuid()
+
+
+@SLOW
+def test_a_shell_names_a_silent_master_that_holds_the_second_factor(user, masters, monkeypatch):
+    monkeypatch.setattr(Settings, "dead_after_s", 0.2)
+    user.configure(lines=masters, gpu_key=user.jump.folder / "key")
+    shell, before = RemoteShell("gpu"), refusals(user.gpu)
+    with master_without_network(user, "gpu", "-i", user.gpu.folder / "key") as resume:
+        assert all("'ssh -O exit gpu'" in log_in(shell).hint for _ in range(3))
+        resume()
+        until(lambda: log_in(shell) == os.getuid())
+    assert refusals(user.gpu) == before + 1
+
+
+def test_a_shell_leaves_no_master_and_no_process(user, masters):
+    user.configure("ProxyJump", masters.replace("ControlPersist no", "ControlPersist 60"))
+    assert log_in(RemoteShell("gpu")) == os.getuid()
+    assert not os.listdir(os.path.dirname(masters.split()[1]))
+    until(lambda: not any(str(user.config) in (p.info["cmdline"] or ()) for p in psutil.process_iter(["cmdline"])))

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 from sotbus_ssh import failures, hooks, variables
 from sotbus_ssh.address import SshAddress
-from sotbus_ssh.transport import OPTIONS
+from sotbus_ssh.client import OPTIONS
 
 from sotbus.config.peers import is_address
 
