@@ -486,6 +486,7 @@ def _setup(parser: Parser) -> None:
         "anything. Run it again after you upgrade or move sotbus, or install another agent.",
         "  sotbus setup\n"
         "  sotbus setup --yes --no-permissions\n"
+        "  sotbus setup --cluster hpc\n"
         "  sotbus setup --pool 'login*'\n"
         "  sotbus setup --remove\n\n"
         "exit status: 0 success, 1 declined or failed, 2 usage error",
@@ -502,6 +503,9 @@ def _setup(parser: Parser) -> None:
     parser.add(
         "--state", "store the node's state in this folder, which must be on a local disk", "directory", metavar="DIR"
     )
+    about = "check the login to this ssh destination, and follow Slurm jobs there; repeatable, and later runs keep it"
+    parser.add("--cluster", about, action="append", metavar="HOST")
+    parser.add("--no-cluster", "remove a cluster; repeatable", action="append", metavar="HOST")
     pool = parser.add_mutually_exclusive_group()
     about = "give a node to each matching host with this home, such as 'login*' or 'ln[1-12]'; later runs keep this"
     parser.add("--pool", about, type=_host_patterns, metavar="PATTERN", group=pool)

@@ -89,7 +89,7 @@ def _control(action: str, box: Box) -> int:
     pid = node.stop(to_restart=action == "restart")
     output.out(f"Stopped the node (pid {pid})." if pid else "No node was running.")
     if action == "restart":
-        if node_steps.plugin_variables(node):
+        if node_steps.plugin_variables(node.config):
             node_steps.record_config(node)
         node.start()
         output.out(f"Started the node (pid {node.pid()}).")

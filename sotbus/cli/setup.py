@@ -20,7 +20,7 @@ from sotbus.doctor.prove import round_trip
 from sotbus.errors import EX_FAILED, SotbusError, UsageError
 from sotbus.link import guest_steps, pool, pool_steps
 from sotbus.machine import system
-from sotbus.setup import agent_steps, kept_host_name, legacy, libraries, node_steps, trial_steps
+from sotbus.setup import agent_steps, cluster_steps, kept_host_name, legacy, libraries, node_steps, trial_steps
 from sotbus.setup.control import NodeControl
 from sotbus.setup.plan import SetupPlan
 from sotbus.setup.record import SetupRecord
@@ -29,7 +29,8 @@ AGAIN = "fix that and run this command again; finished steps are kept"
 
 
 def run_setup(given: Namespace) -> int:
-    if given.remove and (given.permissions, given.systemd, given.state, given.pool) != (None, None, None, None):
+    choices = (given.permissions, given.systemd, given.state, given.pool, given.cluster, given.no_cluster)
+    if given.remove and any(choice is not None for choice in choices):
         raise UsageError("sotbus setup: --remove can only be combined with --yes")
     if given.pool and not system.SHARES_FOLDERS:
         raise UsageError("sotbus setup: --pool needs Linux hosts", hint="run it on the cluster, and link this machine")
@@ -52,6 +53,7 @@ def run_setup(given: Namespace) -> int:
         if not is_guest:
             libraries.remove(plan)
     else:
+        clusters = cluster_steps.choose(node.config, given.cluster or (), given.no_cluster or ())
         pool_steps.recall_choices(node)
         record.permissions = record.permissions if given.permissions is None else given.permissions
         record.systemd = record.systemd if given.systemd is None else given.systemd
@@ -61,6 +63,9 @@ def run_setup(given: Namespace) -> int:
         agents = agent_steps.find_agents(plan)
         what = f"create the config file, the comm folder {node.client.folder.root} and ~/.local/bin/sotd, if missing"
         joins_pool = not is_guest and pool_steps.is_guest(node, given.pool)
+        if clusters is not None and (is_guest or joins_pool):
+            where = "the container's host" if is_guest else "the first host of the login pool"
+            raise UsageError("sotbus setup: the clusters cannot be changed here", hint=f"run this command on {where}")
         needs_link = not (is_guest or joins_pool) and system.SHARES_FOLDERS
         hub = guest_steps.find_hub(node, starts_pool=bool(given.pool)) if needs_link else ""
         if is_guest:
@@ -68,7 +73,11 @@ def run_setup(given: Namespace) -> int:
         elif not joins_pool:
             plan.add("init", what, partial(_init, may_claim=not hub))
         if has_node := not is_guest and trial_steps.install(plan, node):
-            pool_steps.install(plan, node, [agent.name for agent in agents], given.state, given.pool)
+            pool_steps.install(plan, node, [agent.name for agent in agents], given.state, given.pool, clusters)
+        if clusters is not None and has_node:
+            cluster_steps.install(plan, node, clusters, given.cluster or ())
+        elif clusters is not None:
+            plan.notes.append("The clusters were not changed, because only a node follows jobs.")
         if joins_pool:  # only now does its config name the hub
             plan.add("init", what, _init)
         agent_steps.install(plan, record, agents)

@@ -37,6 +37,9 @@ COMMON_LEAF = "config.toml"
 
 SUPPLEMENT_ENDING = ".supplement.toml"
 
+CLUSTER_PLUGIN, CLUSTERS = "slurm", "clusters"
+"""The plugin, and the key of its table, that name the batch clusters which are reached over ssh."""
+
 MAX_UNREAD, MAX_UNREAD_BYTES = 10_000, 64 << 20
 
 MAX_HELD, MAX_HELD_BYTES = 10_000, 64 << 20
@@ -173,6 +176,12 @@ class Config:
 
     def __repr__(self) -> str:
         return f"<Config {self.path or 'defaults'}>"
+
+    @property
+    def clusters(self) -> tuple[str, ...]:
+        """The ssh destinations of the batch clusters, read without loading their plugin, which validates them."""
+        names = self.plugin_tables.get(CLUSTER_PLUGIN, {}).get(CLUSTERS) if CLUSTER_PLUGIN in self.plugins else None
+        return tuple([name for name in names if isinstance(name, str)]) if isinstance(names, list) else ()
 
     def source(self, keys: tuple[str, ...]) -> ConfigFile | None:
         """Return the file whose value of a key or table is in effect, or None if neither file has it."""

@@ -10,6 +10,7 @@ from typing import Any
 from sotbus.doctor.check import FAULT, SKIPPED, Check, NotChecked, NotProved
 from sotbus.doctor.checks import agents as agent_checks
 from sotbus.doctor.checks import box as box_checks
+from sotbus.doctor.checks import clusters as cluster_checks
 from sotbus.doctor.checks import common_config as common_checks
 from sotbus.doctor.checks import container as container_checks
 from sotbus.doctor.checks import folder as folder_checks
@@ -93,6 +94,7 @@ def all_checks() -> Sequence[tuple[str, Callable[[Place], Check]]]:
         ("hooks", hook_checks.hooks),
         ("state-folder", agent_checks.state_folder),
         ("agents", agent_checks.agents),
+        ("clusters", cluster_checks.clusters),
         ("jobs", job_checks.jobs),
         ("stalls", stall_checks.stalls),
         ("human-inbox", inbox_checks.person_inbox),

@@ -317,7 +317,7 @@ def start(call: HookCall, client: Client) -> str:
     if is_contained(client):
         jobs = wording.CONTAINED if is_woken else wording.CONTAINED_WITHOUT_WAKE
     else:
-        jobs = wording.JOBS if is_woken else wording.JOBS_WITHOUT_WAKE
+        jobs = wording.job_usage(is_woken=is_woken, clusters=client.settings.clusters)
     return wording.greeting(
         handle, own_node_name(client), call.harness.usage or wording.USAGE, jobs, client.settings.human_inbox
     )

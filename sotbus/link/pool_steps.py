@@ -24,10 +24,18 @@ from sotbus.setup.record import SetupRecord
 from sotbus.text import quoted
 
 
-def install(plan: SetupPlan, node: NodeControl, agents: Sequence[str], state: str | None, pattern: str | None) -> None:
+def install(
+    plan: SetupPlan,
+    node: NodeControl,
+    agents: Sequence[str],
+    state: str | None,
+    pattern: str | None,
+    clusters: Sequence[str] | None = None,
+) -> None:
     """Add the steps that run this host's node, in the pool if it belongs to one. *Errors*: SotbusError.
 
     :param pattern: the pool's hosts; None keeps the current ones, and ``""`` ends the pool.
+    :param clusters: see :func:`sotbus.setup.node_steps.install`. Only the first host of a pool can change them.
     """
     host, old = node.box.declared_host, read_pool(hosts.config_folder()) if pattern != "" else None
     if pattern == "":
@@ -37,7 +45,7 @@ def install(plan: SetupPlan, node: NodeControl, agents: Sequence[str], state: st
         if pattern is None:
             plan.notes.append(f"{host} is not in the login pool {quoted(old.hosts)}, so the pool does not link it.")
     if not pattern:
-        node_steps.install(plan, node, agents, state)
+        node_steps.install(plan, node, agents, state, clusters=clusters)
         if pattern is None and not (old or node.record.node) and _is_home_shared(node):
             plan.notes.append(
                 "If other login hosts share this home, 'sotbus setup --pool PATTERN' gives their agents a node too."
@@ -54,7 +62,7 @@ def install(plan: SetupPlan, node: NodeControl, agents: Sequence[str], state: st
     if host == first:
         listen = hosts.listen_address(node)
         step = SetupStep("pool", what, partial(_connect, node, listen), list(_describe(pool, listen)))
-        node_steps.install(plan, node, agents, state, before_start=step)
+        node_steps.install(plan, node, agents, state, clusters=clusters, before_start=step)
     else:
         details = [f"set up and run the node of {host}, which connects to {first} and opens no port"]
         plan.add("pool", what, partial(_enrol, plan, node, pool, state), details)

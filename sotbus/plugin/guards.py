@@ -493,6 +493,10 @@ class GuardedScheduler(_Guard[Scheduler]):
                 raise ValueError("the result must have one list of jobs for each submitter")
             return _checked_statuses(statuses, jobs), [list(map(_checked_status, each)) for each in found]
 
+    def check(self) -> list[str]:
+        with self._naming("check"):
+            return [str(warning) for warning in getattr(self.inner, "check", list)()]
+
     def with_clusters(self) -> dict[str, GuardedScheduler]:
         """Return this scheduler under its name, and that of each of its clusters under ``NAME@CLUSTER``."""
         clusters: dict[str, Scheduler]

@@ -483,6 +483,9 @@ class Scheduler(Protocol):
     ``clusters``
         A mapping from the name of each cluster that is reached over ssh to its own scheduler, whose jobs are named
         ``NAME:ID@CLUSTER``. Its methods raise :class:`DialError` if they cannot log in, and keep to its ``retry_s``.
+    ``check()``
+        Log in to a cluster once, for ``sotbus setup --cluster``. Raise if its jobs could not be followed, and otherwise
+        return a list of warnings.
     ``assume(job_id, began=0.0, ended=0.0)``
         Return the status, with the canonical ID, of a job that nothing is known of yet, or raise BadRequest. No I/O.
         If times are given, this user has submitted the job between them, and :meth:`query` accepts no other job.

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import copy
 import os
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from sotbus.config.editing import ConfigEdit
-from sotbus.config.loader import Config
+from sotbus.config.loader import CLUSTER_PLUGIN, CLUSTERS, Config
+from sotbus.config.schema import PLUGIN
 from sotbus.errors import PluginError, SotbusError
 from sotbus.package import BUNDLED_PLUGINS, bundled_plugins
 from sotbus.plugin.entry_points import GROUP, entry_points
@@ -17,6 +19,8 @@ from sotbus.setup.record import SetupRecord
 
 SettingChanges = Mapping[str, Mapping[str, str | None]]
 """The keys to set in each plugin's table, by the plugin's name. None deletes a key."""
+
+CLUSTER_KEYS = (PLUGIN, CLUSTER_PLUGIN, CLUSTERS)
 
 
 def find(plan: SetupPlan, config: Config, record: SetupRecord) -> SettingChanges:
@@ -42,7 +46,22 @@ def undo(config: ConfigEdit, record: SetupRecord) -> None:
     """Remove the settings that setup wrote, except those that the user has changed since."""
     for name, settings in record.plugin_settings.items():
         for key, value in settings.items():
-            config.withdraw(("plugin", name, key), value)
+            config.withdraw((PLUGIN, name, key), value)
+    if record.clusters and isinstance(clusters := config.get(CLUSTER_KEYS), list):
+        if kept := [name for name in clusters if name not in record.clusters]:
+            config.set(CLUSTER_KEYS, kept)
+        else:
+            config.withdraw(CLUSTER_KEYS, clusters)
+
+
+def with_clusters(config: Config, clusters: Sequence[str]) -> Config:
+    """Return the config as it will be once it names these clusters."""
+    if tuple(clusters) == config.clusters:
+        return config
+    planned, table = copy.copy(config), config.plugin_tables.get(CLUSTER_PLUGIN, {})
+    planned.plugins = tuple(dict.fromkeys((*config.plugins, CLUSTER_PLUGIN)))
+    planned.plugin_tables = {**config.plugin_tables, CLUSTER_PLUGIN: {**table, CLUSTERS: list(clusters)}}
+    return planned
 
 
 def job_signs(plan: SetupPlan, config: Config) -> dict[str, list[str]]:

@@ -46,19 +46,21 @@ def describe(
 
     *Errors*: OSError.
     """
-    folders = f"{environ.get('PATH', '')}:{os.defpath}".split(":")
-    early = (name for name in renewed if name.startswith(READ_AT_EXEC))
-    names = (*INHERITED, *early, *(name for kind in harnesses.known() for name in kind.harness.settings_variables))
-    own = {name: environ[name] for name in names if environ.get(name)} | {
-        "PATH": ":".join(dict.fromkeys(filter(os.path.isabs, folders))),
-        "SOTBUS_CONFIG": os.path.abspath(config),
-        "SOT_COMM_HOME": comm_home,
-    }
+    own = inherited(environ, renewed) | {"SOTBUS_CONFIG": os.path.abspath(config), "SOT_COMM_HOME": comm_home}
     launch = {"command": installation.command(), "environ": own, "state": state}
     launch |= {"renewed": list(renewed)} if renewed else {}
     supplement = supplement_file(environ, Box.here(environ).declared_host, config)
     own[FINGERPRINT] = fingerprint(launch, [config, *filter(os.path.exists, [supplement])])
     return launch
+
+
+def inherited(environ: Mapping[str, str], renewed: Sequence[str]) -> dict[str, str]:
+    """Return the part of setup's environment that the node is started with. :param renewed: see :func:`describe`."""
+    folders = f"{environ.get('PATH', '')}:{os.defpath}".split(":")
+    early = (name for name in renewed if name.startswith(READ_AT_EXEC))
+    names = (*INHERITED, *early, *(name for kind in harnesses.known() for name in kind.harness.settings_variables))
+    path = ":".join(dict.fromkeys(filter(os.path.isabs, folders)))
+    return {name: environ[name] for name in names if environ.get(name)} | {"PATH": path}
 
 
 def fingerprint(value: object, files: Iterable[str]) -> str:

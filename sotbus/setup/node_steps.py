@@ -37,12 +37,16 @@ LINGER_NOTE = "To keep the node running while you are logged out: loginctl enabl
 
 
 class _Changes(NamedTuple):
-    """The changes to the config: keys of ``[node]``, new defaults, the schedulers' settings, and plugins to add."""
+    """The changes to the config: keys of ``[node]``, new defaults, the schedulers' settings, and plugins to add.
+
+    ``clusters`` is the new list of clusters, or None if it stays.
+    """
 
     node: Mapping[str, object]
     defaults: Mapping[str, object]
     tables: batch_systems.SettingChanges
     plugins: Sequence[str]
+    clusters: Sequence[str] | None
 
     def settings(self) -> Iterator[tuple[editing.Keys, object, str]]:
         """Yield each key, its new value or None to delete it, and a line that describes the change."""
@@ -56,6 +60,8 @@ class _Changes(NamedTuple):
             yield tuple(key.split(".")), value, line
         for name, table in self.tables.items():
             yield from (described("plugin", name, key, value=value) for key, value in table.items())
+        if self.clusters is not None:
+            yield described(*batch_systems.CLUSTER_KEYS, value=list(self.clusters) or None)
 
 
 def install(
@@ -64,11 +70,13 @@ def install(
     harnesses: Sequence[str],
     state: str | None,
     *,
+    clusters: Sequence[str] | None = None,
     before_start: SetupStep | None = None,
 ) -> None:
     """Add the steps that configure and start the node. *Errors*: SotbusError.
 
     :param state: the state folder that the user asked for.
+    :param clusters: the clusters that the config is to name; None keeps the current ones.
     :param before_start: a step that changes the config further.
     """
     if os.environ.get("SOT_SOCKET"):
@@ -87,10 +95,14 @@ def install(
         keys["state"] = state
     plugins = [name for name in harnesses if not is_configured(name, node.config)]
     tables = batch_systems.find(plan, node.config, node.record)
-    plugins += [name for name in tables if name not in (*node.config.plugins, *plugins)]
+    planned = node.config if clusters is None else batch_systems.with_clusters(node.config, clusters)
+    plugins += [
+        name for name in dict.fromkeys((*tables, *planned.plugins)) if name not in (*node.config.plugins, *plugins)
+    ]
+    clusters = None if planned is node.config else planned.clusters
     added = defaults.find_missing(node)
-    if keys or added or plugins or any(tables.values()):
-        _plan_config(plan, node, shared, _Changes(keys, added, tables, plugins))
+    if keys or added or plugins or any(tables.values()) or clusters is not None:
+        _plan_config(plan, node, shared, _Changes(keys, added, tables, plugins, clusters))
     if before_start:
         plan.steps.append(before_start)
     if not unit:
@@ -100,7 +112,7 @@ def install(
         if unit != node.record.unit:
             plan.notes.append(LINGER_NOTE)
     has_new_settings = drop_ins.add_step(plan, node.record, unit)
-    passed = node_variables.describe(node.record, plugin_variables(node))
+    passed = node_variables.describe(node.record, plugin_variables(planned))
     plan.add("node", f"run the node {how}", partial(_run, node, environ, unit, has_new_settings), passed)
     plan.notes += [
         f"Agents use this node only if they are started with {name}={os.environ[name]}"
@@ -159,7 +171,7 @@ def is_current(node: NodeControl) -> bool:
     """Return whether the node that ``sotbus setup`` set up runs with the code and the config that are in effect now."""
     node.reload()
     pid, saved = node.pid(recorded=True), node.record.node
-    environ, renewed = saved["environ"], plugin_variables(node)
+    environ, renewed = saved["environ"], plugin_variables(node.config)
     wanted = launch.describe(environ, node.config.path or "", environ["SOT_COMM_HOME"], saved["state"], renewed)
     return bool(pid and environ_at_start(pid).get(launch.FINGERPRINT) == wanted["environ"][launch.FINGERPRINT])
 
@@ -171,7 +183,7 @@ def record_config(node: NodeControl) -> None:
     ones. Only the variables that plugins need are taken from this process, if it has them.
     """
     node.reload()
-    record, renewed = node.record, plugin_variables(node)
+    record, renewed = node.record, plugin_variables(node.config)
     variables.write(record.path, values := node_variables.choose(record, renewed))
     environ = record.node["environ"] | values
     home, state = environ["SOT_COMM_HOME"], record.node["state"]
@@ -183,10 +195,14 @@ def record_config(node: NodeControl) -> None:
         systemd.install(record.unit, record.node)
 
 
-def plugin_variables(node: NodeControl) -> list[str]:
-    """Return the names of the environment variables that the configured plugins need in the node."""
+def plugin_variables(config: loader.Config) -> list[str]:
+    """Return the names of the environment variables that the configured plugins need in the node.
+
+    A login to a cluster needs those of a link over ssh.
+    """
+    plugins = dict.fromkeys((*config.plugins, "ssh") if config.clusters else config.plugins)
     try:
-        names = Plugins.load(node.config.plugins, lambda _: None).variables()
+        names = Plugins.load(plugins, lambda _: None).variables()
     except PluginError:  # the node reports it when it starts
         return []
     return [name for name in dict.fromkeys(names) if name not in launch.FIXED]
@@ -292,6 +308,10 @@ def _configure(node: NodeControl, shared: bool, changes: _Changes) -> str:
     record.defaults |= changes.defaults
     record.plugins = sorted({*record.plugins, *changes.plugins})
     batch_systems.remember(record, changes.tables)
+    if changes.clusters is not None:
+        record.clusters = [
+            name for name in changes.clusters if name in record.clusters or name not in node.config.clusters
+        ]
     editing.edit(path, loader.supplement_file(os.environ, node.box.declared_host, path), change)
     return "updated"
 
@@ -301,7 +321,7 @@ def _run(node: NodeControl, environ: Mapping[str, str], unit: str, has_new_setti
         os.makedirs(loader.cache_folder(os.environ), 0o700, exist_ok=True)
     node.reload()
     record, state = node.record, state_path(environ, node.config.node_state)
-    values = node_variables.choose(record, renewed := plugin_variables(node))
+    values = node_variables.choose(record, renewed := plugin_variables(node.config))
     wanted = launch.describe(values | dict(environ), node.config.path or "", node.client.folder.root, state, renewed)
     pid = node.pid(recorded=True)
     running = environ_at_start(pid).get(launch.FINGERPRINT) if pid else None

@@ -21,6 +21,7 @@ class SetupRecord:
     :param plugins: the plugins added to the config.
     :param added_plugin_list: whether a setup before 0.4.0 added the key ``plugins`` to the config file.
     :param plugin_settings: the settings written to the tables of scheduler plugins, by plugin.
+    :param clusters: the clusters added by ``--cluster``.
     :param defaults: the settings added by :mod:`sotbus.setup.defaults`, by dotted key.
     :param default_tables: the tables that 0.3.0 added to the config file for those settings.
     :param replaced: the earlier values of keys in the config's ``[node]`` table, which ``--remove`` restores. None
@@ -41,6 +42,7 @@ class SetupRecord:
     plugins: list[str] = field(default_factory=list)
     added_plugin_list: bool = False
     plugin_settings: dict[str, dict[str, str]] = field(default_factory=dict)
+    clusters: list[str] = field(default_factory=list)
     defaults: dict[str, Any] = field(default_factory=dict)
     default_tables: list[str] = field(default_factory=list)
     replaced: dict[str, Any] = field(default_factory=dict)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import os
 import re
@@ -56,8 +57,9 @@ def test_the_skill_has_the_conventions() -> None:
 @pytest.mark.parametrize("name", ["claude", "codex", "hermes"])
 def test_the_greeting_and_the_skill_are_short(name):
     usage = harness_named(name).usage or wording.USAGE
-    for jobs in (wording.JOBS, wording.JOBS_WITHOUT_WAKE):
+    for is_woken, count in itertools.product((True, False), (0, 1, 50)):
+        jobs = wording.job_usage(is_woken=is_woken, clusters=tuple(f"hpc{number}" for number in range(count)))
         greeting = wording.greeting("lead", "vm", usage, jobs, "person")
         assert len(greeting.split()) < 100
-        assert "send to person" in greeting
+        assert all(words in greeting for words in ("send to person", "run --expect"))
     assert len(resources.files("sotbus.plugin").joinpath("SKILL.md").read_text("utf-8").split()) < 600
