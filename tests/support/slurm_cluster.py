@@ -70,13 +70,13 @@ PartitionName=secret Nodes=gpu1 Hidden=YES
 """
 """Jobs run on ``gpu1`` unless they ask for the partition ``spare``, so a test may make ``gpu2`` fail."""
 
-BOOT = """\
+ISOLATE = """\
 set -e
-hostname login1
+hostname $HOST
 ip link set lo up
 ip address add 10.78.0.1/32 dev lo  # getaddrinfo(3) finds nothing on a host that has only 127.0.0.1
 for folder in /run /var/spool /var/log; do mount -t tmpfs -o mode=755 tmpfs $folder; done
-mkdir -p /run/etc/upper /run/etc/work /run/munge /run/home /var/spool/ctld
+mkdir -p /run/etc/upper /run/etc/work /run/home
 mount --bind "$HOMES" /run/home
 chmod 755 /run/home
 # The users need the interpreter and the checkout, which may lie below a private folder.
@@ -86,20 +86,26 @@ for path; do mkdir -p "$path"; mount --bind "/run/keep$path" "$path"; done
 mount -t overlay -o lowerdir=/etc,upperdir=/run/etc/upper,workdir=/run/etc/work overlay /etc
 rm -f /etc/hosts /etc/resolv.conf /etc/machine-id
 echo 0123456789abcdef0123456789abcdef > /etc/machine-id
-printf '127.0.0.1 localhost\\n10.78.0.1 login1 %s\\n' "$NODES" > /etc/hosts
+printf '127.0.0.1 localhost\\n10.78.0.1 %s\\n' "$HOST $NODES" > /etc/hosts
 for user in $USERS; do
     name=${user%:*} id=${user#*:}
     echo "$name:x:$id:$id::/run/home/$name:/bin/sh" >> /etc/passwd
     echo "$name:x:$id:" >> /etc/group
     install -d -o $id -g $id /run/home/$name
 done
-mkdir -p /etc/slurm
+"""
+
+BOOT = """\
+mkdir -p /etc/slurm /run/munge /var/spool/ctld
 printf %s "$CONFIG" > /etc/slurm/slurm.conf
 head -c 128 /dev/urandom > /run/munge/key
 chmod 400 /run/munge/key
 munged --force --key-file /run/munge/key --log-file /run/munge/log --seed-file /run/munge/seed
 slurmctld
 for node in $NODES; do unshare --uts sh -c "hostname $node && exec slurmd -N $node"; done
+"""
+
+WAIT = """\
 echo up
 cat
 exit  # otherwise bash would exec cat, and nobody would reap the daemons
@@ -114,33 +120,35 @@ def wait_for(condition: Callable[[], object], what: str, limit_s: float = 60.0) 
         time.sleep(0.25)
 
 
-class SlurmCluster:
-    """A running cluster with the login node ``login1``, the compute nodes ``NODES`` and no accounting.
+class Machine:
+    """A host in private namespaces.
 
     :param pid: the first process of its namespaces.
+    :param users: the uid of each ordinary user. Commands run as the first, unless another is named.
     """
 
-    def __init__(self, pid: int) -> None:
-        self.pid = pid
+    def __init__(self, pid: int, users: Mapping[str, int] = USERS) -> None:
+        self.pid, self.users, self.user = pid, users, next(iter(users))
 
-    def home(self, user: str = "ann") -> str:
-        """Return a user's home folder, as a path inside the cluster."""
-        return "/run" if user == "root" else f"/run/home/{user}"
+    def home(self, user: str = "") -> str:
+        """Return a user's home folder, as a path inside the machine."""
+        return "/run" if user == "root" else f"/run/home/{user or self.user}"
 
     def outside(self, path: str) -> Path:
-        """Return the path by which the test process reaches a file of the cluster."""
+        """Return the path by which the test process reaches a file of the machine."""
         return Path(f"/proc/{self.pid}/root{path}")
 
-    def words(self, *words: str, user: str = "ann") -> list[str]:
-        """Return the command line that runs a command on the login node, as a user and in that user's home."""
+    def words(self, *words: str, user: str = "") -> list[str]:
+        """Return the command line that runs a command on the machine, as a user and in that user's home."""
         enter = ["nsenter", f"--target={self.pid}", "--net", "--mount", "--pid", "--uts", f"--wdns={self.home(user)}"]
-        uid = USERS.get(user, 0)
+        uid = self.users.get(user or self.user, 0)
         return [*enter, "--", "setpriv", f"--reuid={uid}", f"--regid={uid}", "--clear-groups", "--", *words]
 
     def run(
-        self, *words: str, user: str = "ann", environ: Mapping[str, str] | None = None, check: bool = True
+        self, *words: str, user: str = "", environ: Mapping[str, str] | None = None, check: bool = True
     ) -> subprocess.CompletedProcess[str]:
         """Run a command to its end, in a minimal environment plus ``environ``."""
+        user = user or self.user
         done = subprocess.run(
             self.words(*words, user=user),
             env={"PATH": PATH, "HOME": self.home(user), "USER": user, "LANG": "C.UTF-8", **(environ or {})},
@@ -153,6 +161,10 @@ class SlurmCluster:
         )
         assert done.returncode == 0 or not check, done
         return done
+
+
+class SlurmCluster(Machine):
+    """A running cluster with the login node ``login1``, the compute nodes ``NODES`` and no accounting."""
 
     def submit(self, script: str, *options: str, user: str = "ann") -> str:
         """Submit a line of shell with ``sbatch``, and return the job's ID."""
@@ -195,6 +207,29 @@ class SlurmCluster:
 
 
 @contextmanager
+def boot(host: str, users: Mapping[str, int], script: str, *shared: str, **environ: str) -> Iterator[int]:
+    """Create the namespaces of a :class:`Machine`, run a script there as root, and yield their first process.
+
+    :param shared: further folders that the machine sees.
+    """
+    isolate = ("unshare", "--net", "--mount", "--uts", "--pid", "--kill-child", "--mount-proc")
+    keep = sorted({str(ROOT), sys.prefix, sys.base_prefix, *shared} - {"/usr"})
+    environ |= {"PATH": PATH, "HOST": host, "USERS": " ".join(f"{name}:{uid}" for name, uid in users.items())}
+    with (
+        tempfile.TemporaryDirectory() as homes,
+        subprocess.Popen(
+            [*isolate, "--", "bash", "-c", ISOLATE + script + WAIT, "bash", *keep],
+            env={**environ, "HOMES": homes},
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+        ) as holder,
+    ):
+        assert holder.stdout is not None
+        assert holder.stdout.readline() == b"up\n", f"{host} did not start"
+        yield int(Path(f"/proc/{holder.pid}/task/{holder.pid}/children").read_text())
+
+
+@contextmanager
 def slurm_cluster(config: str = "") -> Iterator[SlurmCluster]:
     """Start a cluster, or skip the test if a tool or root is missing.
 
@@ -203,21 +238,8 @@ def slurm_cluster(config: str = "") -> Iterator[SlurmCluster]:
     require_root("a Slurm cluster in private namespaces")
     for name, package in TOOLS.items():
         require_tool(name, package)
-    users = " ".join(f"{name}:{uid}" for name, uid in USERS.items())
-    isolate = ("unshare", "--net", "--mount", "--uts", "--pid", "--kill-child", "--mount-proc")
-    keep = sorted({str(ROOT), sys.prefix, sys.base_prefix} - {"/usr"})
-    with (
-        tempfile.TemporaryDirectory() as homes,
-        subprocess.Popen(
-            [*isolate, "--", "bash", "-c", BOOT, "bash", *keep],
-            env={"PATH": PATH, "CONFIG": CONFIG + config, "NODES": " ".join(NODES), "USERS": users, "HOMES": homes},
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-        ) as holder,
-    ):
-        assert holder.stdout is not None
-        assert holder.stdout.readline() == b"up\n", "the cluster did not start"
-        cluster = SlurmCluster(int(Path(f"/proc/{holder.pid}/task/{holder.pid}/children").read_text()))
+    with boot("login1", USERS, BOOT, CONFIG=CONFIG + config, NODES=" ".join(NODES)) as pid:
+        cluster = SlurmCluster(pid)
         idle = ("sinfo", "-h", "-N", "-t", "idle", "-o", "%N")
         wait_for(lambda: set(cluster.run(*idle, check=False).stdout.split()) == set(NODES), "idle compute nodes")
         yield cluster

@@ -10,19 +10,22 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Any
 
-from support.slurm_cluster import PATH, SlurmCluster, slurm_cluster, wait_for
+from support.slurm_cluster import PATH, Machine, slurm_cluster, wait_for
 
 CONFIG = 'plugins = ["filesystem", "slurm"]\n[plugin.slurm]\ninterval_s = 1\nprograms = "/usr/bin"\n'
 
 
 class SlurmSession:
-    """The session ``agent``, which is a shell of the user ``ann``."""
+    """The session ``agent``, which is a shell of the machine's first user.
 
-    def __init__(self, cluster: SlurmCluster, shell: subprocess.Popen[str]) -> None:
+    :param cluster: the machine of the session and its node.
+    """
+
+    def __init__(self, cluster: Machine, shell: subprocess.Popen[str], config: str = CONFIG) -> None:
         self.cluster = cluster
         self._shell = shell
         self._mail: list[dict[str, Any]] = []
-        self.run(f"mkdir -p .config/sotbus && printf %s {shlex.quote(CONFIG)} > .config/sotbus/login1.toml")
+        self.run(f"mkdir -p .config/sotbus && printf %s {shlex.quote(config)} > .config/sotbus/$(hostname).toml")
         self.sotbus("init")
         self.start_node()
         self.run("sotbus join --name agent --pid $$")
@@ -71,16 +74,23 @@ class SlurmSession:
             self._mail += map(json.loads, new)
 
 
+def open_shell(machine: Machine) -> subprocess.Popen[str]:
+    """Start the shell of a :class:`SlurmSession`."""
+    home = machine.home()
+    environ = {
+        "PATH": PATH,
+        "HOME": home,
+        "USER": machine.user,
+        "LANG": "C.UTF-8",
+        "SOT_COMM_SELF_FILE": f"{home}/self",
+    }
+    return subprocess.Popen(
+        machine.words("bash"), env=environ, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+    )
+
+
 @contextmanager
 def slurm_session(config: str = "") -> Iterator[SlurmSession]:
     """Start a cluster, a node and a session. ``config`` has further lines for slurm.conf."""
     with ExitStack() as after_cluster, slurm_cluster(config) as cluster:  # the cluster's end kills a shell that is busy
-        home = cluster.home()
-        shell = subprocess.Popen(
-            cluster.words("bash"),
-            env={"PATH": PATH, "HOME": home, "USER": "ann", "LANG": "C.UTF-8", "SOT_COMM_SELF_FILE": f"{home}/self"},
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            text=True,
-        )
-        yield SlurmSession(cluster, after_cluster.enter_context(shell))
+        yield SlurmSession(cluster, after_cluster.enter_context(open_shell(cluster)))
