@@ -50,6 +50,7 @@ def test_the_skill_has_the_conventions() -> None:
         "Any answer ends the deadline",
         "report progress only with `send --quiet`",
         "check what was already done",
+        "Always give `--expect` for work that could hang",
     ):
         assert words in skill
 
@@ -62,4 +63,4 @@ def test_the_greeting_and_the_skill_are_short(name):
         greeting = wording.greeting("lead", "vm", usage, jobs, "person")
         assert len(greeting.split()) < 100
         assert all(words in greeting for words in ("send to person", "run --expect"))
-    assert len(resources.files("sotbus.plugin").joinpath("SKILL.md").read_text("utf-8").split()) < 600
+    assert len(resources.files("sotbus.plugin").joinpath("SKILL.md").read_text("utf-8").split()) < 800

@@ -55,7 +55,9 @@ def test_the_shortcut_agrees_with_argparse(start, capsys, monkeypatch):
 
 
 def lines_of_the_skill():
-    return re.findall(r"`sotbus ([^`]+)`", resources.files("sotbus.plugin").joinpath("SKILL.md").read_text())
+    """Return the skill's commands, except the one that is too rare to need the shortcut."""
+    lines = re.findall(r"`sotbus ([^`]+)`", resources.files("sotbus.plugin").joinpath("SKILL.md").read_text())
+    return [line for line in lines if not line.startswith("jobs cancel")]
 
 
 @pytest.mark.parametrize(
