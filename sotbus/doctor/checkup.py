@@ -25,6 +25,7 @@ from sotbus.doctor.checks import notifications as notification_checks
 from sotbus.doctor.checks import plugin_faults as plugin_checks
 from sotbus.doctor.checks import pool as pool_checks
 from sotbus.doctor.checks import registry as registry_checks
+from sotbus.doctor.checks import run_rules as rule_checks
 from sotbus.doctor.checks import self_files as self_checks
 from sotbus.doctor.checks import stalls as stall_checks
 from sotbus.doctor.checks.access import unreadable
@@ -95,6 +96,7 @@ def all_checks() -> Sequence[tuple[str, Callable[[Place], Check]]]:
         ("state-folder", agent_checks.state_folder),
         ("agents", agent_checks.agents),
         ("clusters", cluster_checks.clusters),
+        ("run-rules", rule_checks.run_rules),
         ("jobs", job_checks.jobs),
         ("stalls", stall_checks.stalls),
         ("human-inbox", inbox_checks.person_inbox),

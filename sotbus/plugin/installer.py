@@ -249,6 +249,14 @@ class Installer:
         """Return the permission rules that ``sotbus setup`` offers to add, or None."""
         return None
 
+    def allowed_commands(self, projects: Sequence[str]) -> Sequence[tuple[str, str]]:
+        """Return the rules of this profile and of these project folders that allow shell commands without a dialog.
+
+        Each is a phrase that names the rule and its file, and a command line in which ``*`` matches any text.
+        ``sotbus doctor`` warns of those that let ``sotbus run`` start any command. Invalid files are skipped.
+        """
+        return ()
+
     def mcp_settings(self, command: Sequence[str]) -> str:
         """Return the settings that make the agent run ``command`` as an MCP server, for ``sotbus mcp config NAME``."""
         return json.dumps({"mcpServers": {"sotbus": {"command": command[0], "args": command[1:]}}}, indent=2)

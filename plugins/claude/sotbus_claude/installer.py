@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 from collections.abc import Mapping, Sequence
 from glob import glob
 from typing import Any
@@ -44,10 +45,7 @@ class ClaudeInstaller(MarketplaceInstaller):
         return {PLUGINS_VARIABLE: self.plugins_folder}
 
     def check_settings(self, settings: Mapping[str, Any]) -> None:
-        for path in (
-            f"{MANAGED_FOLDER}/managed-settings.json",
-            *sorted(glob(f"{MANAGED_FOLDER}/managed-settings.d/*.json")),
-        ):
+        for path in _managed_files():
             managed = self.load(path) if os.access(path, os.R_OK) else {}
             is_approved = self.setting(managed, self.ENABLED_KEYS) is True  # exempt from allowManagedHooksOnly
             for key in ("disableAllHooks",) if is_approved else ("disableAllHooks", "allowManagedHooksOnly"):
@@ -91,6 +89,26 @@ class ClaudeInstaller(MarketplaceInstaller):
             f"the MCP tools {', '.join(self.MAIL_TOOLS)}",
         )
         return Rules(self.settings_file, names, summary, _allow, _disallow)
+
+    def allowed_commands(self, projects: Sequence[str]) -> Sequence[tuple[str, str]]:
+        of_projects = (f"{project}/{name}" for project in projects for name in PROJECT_SETTINGS)
+        return [
+            (f"{path} allows {rule}", re.sub(r":\*$", " *", found[1]))  # an older spelling of the same
+            for path in (*_managed_files(), self.settings_file, *of_projects)
+            for rule in self._allow_rules(path)
+            if (found := re.fullmatch(r"Bash\((.*)\)", str(rule), re.DOTALL))
+        ]
+
+    def _allow_rules(self, path: str) -> list[object]:
+        try:
+            rules = self.setting(self.load(path), ("permissions", "allow"))
+        except (SotbusError, OSError):
+            return []
+        return rules if isinstance(rules, list) else []
+
+
+def _managed_files() -> list[str]:
+    return [f"{MANAGED_FOLDER}/managed-settings.json", *sorted(glob(f"{MANAGED_FOLDER}/managed-settings.d/*.json"))]
 
 
 def _allow(settings: Any, rule: str) -> bool:

@@ -11,6 +11,7 @@ from typing import Any
 import tomlkit
 
 from sotbus.api import MarketplaceInstaller, Rules, SotbusError, install_hint
+from sotbus_codex.rules import allowed_commands
 
 NAME, PLUGIN = MarketplaceInstaller.PLUGIN_NAME, MarketplaceInstaller.PLUGIN_ID
 
@@ -32,6 +33,9 @@ REVIEWS = ("hooks", "state")
 
 FEATURES = ("hooks", "codex_hooks", "plugins")
 """The feature flags without which the hooks do not run. The second is an older name of the first."""
+
+SYSTEM_FOLDER = "/etc/codex"
+"""Holds the administrator's settings."""
 
 
 class CodexInstaller(MarketplaceInstaller):
@@ -112,6 +116,10 @@ class CodexInstaller(MarketplaceInstaller):
             lambda settings, tool: self.put(settings, (*TOOLS, tool, "approval_mode"), "approve"),
             lambda settings, tool: self.delete(settings, (*TOOLS, tool, "approval_mode"), "approve"),
         )
+
+    def allowed_commands(self, projects: Sequence[str]) -> Sequence[tuple[str, str]]:
+        folders = (SYSTEM_FOLDER, self.profile_folder, *(f"{project}/.codex" for project in projects))
+        return [rule for folder in folders for rule in allowed_commands(folder)]
 
     def reviewed(self) -> int:
         """How many of the plugin's hooks the user has reviewed."""
