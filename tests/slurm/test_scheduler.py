@@ -1,11 +1,15 @@
 """The ``slurm`` plugin against real Slurm: the scheduler contract, and Slurm's own kinds of job."""
 
+import os
+import time
+from dataclasses import replace
+
 import pytest
 from sotbus_slurm.scheduler import SlurmScheduler
 from sotbus_slurm.settings import SlurmSettings
 from support.slurm_cluster import USERS, slurm_cluster, wait_for
 
-from sotbus.api import JobOutcome, JobStatus, SotbusError
+from sotbus.api import JobOutcome, JobStatus, SotbusError, Submitter
 from sotbus.testing import SchedulerContract
 
 pytestmark = pytest.mark.lab
@@ -74,7 +78,7 @@ def test_the_users_variables_change_nothing(cluster, slurm, monkeypatch):
     )
     for variable in variables.split():
         monkeypatch.setenv(*variable.split("="))
-    assert slurm.query([expected]) == [expected]
+    assert slurm.query([expected]) == [replace(expected, stuck="JobHeldUser")]
     slurm.cancel(expected)
     assert follow(slurm, expected).outcome is JobOutcome.CANCELLED
 
@@ -118,7 +122,7 @@ def test_jobs_of_other_users_and_hidden_partitions_are_followed(cluster, slurm):
     with pytest.raises(SotbusError, match="denied"):
         slurm.cancel(foreign)
     for jobs in ([hidden], [foreign], [hidden, foreign]):
-        assert slurm.query(jobs) == jobs
+        assert slurm.query(jobs) == [replace(job, stuck="JobHeldUser") for job in jobs]
 
 
 def test_a_killed_job_has_a_signal_and_a_job_that_cannot_start_has_a_reason(cluster, slurm):
@@ -132,7 +136,7 @@ def test_a_killed_job_has_a_signal_and_a_job_that_cannot_start_has_a_reason(clus
 def test_a_failure_of_the_user_database_is_not_an_end(cluster, slurm, monkeypatch):
     job = slurm.find(cluster.submit("true", "--hold"))
     monkeypatch.setattr("os.getuid", lambda: USERS["ann"])
-    assert slurm.query([job]) == [job]
+    assert slurm.query([job]) == [replace(job, stuck="JobHeldUser")]
     cluster.run("sed", "-i.saved", "/^ann:/d", "/etc/passwd", user="root")
     try:
         with pytest.raises(SotbusError, match="Invalid user"):
@@ -145,3 +149,54 @@ def test_one_query_covers_a_thousand_jobs(cluster, slurm):
     held = cluster.submit("true", "--hold")
     jobs = slurm.query([JobStatus(held), *(JobStatus(str(60_000_000 + n)) for n in range(999))])
     assert [job.outcome for job in jobs] == [None, *[JobOutcome.UNKNOWN] * 999]
+
+
+@pytest.fixture
+def ann(slurm, monkeypatch):
+    """The scheduler as it runs for ann on the login node."""
+    monkeypatch.setattr("os.getuid", lambda: USERS["ann"])
+    system, _, *rest = os.uname()
+    monkeypatch.setattr("os.uname", lambda: os.uname_result((system, "login1", *rest)))
+    return slurm
+
+
+def run_in_session(cluster, script):
+    """Run a script in a Unix session of its own. Return it as a submitter, and the words of its output."""
+    began = time.time()
+    session, *words = cluster.run("setsid", "--wait", "sh", "-c", f"echo $$; {script}").stdout.split()
+    return Submitter(began, time.time(), int(session)), words
+
+
+def test_a_submission_is_only_a_new_job_of_this_user(cluster, ann):
+    now = time.time()
+    own, foreign = cluster.submit("true", "--hold"), cluster.submit("true", "--hold", user="bob")
+    assumed = [ann.assume(job, now, time.time()) for job in (own, foreign, "987654")]
+    earlier = ann.assume(own, now - 60, now - 59)
+    found, *lost = ann.query([*assumed, earlier])
+    assert (found.state, found.outcome) == ("PENDING", None)
+    for job in lost:
+        assert job.outcome is JobOutcome.UNKNOWN
+        assert f"no new job {job.id} of yours; it probably went to another cluster" in job.detail
+    ann.cancel(earlier)
+    assert cluster.states(own) == ["PENDING"]
+    ann.cancel(assumed[0])
+    assert cluster.states(own) == ["CANCELLED"]
+
+
+def test_a_survey_finds_the_jobs_of_a_session_and_those_that_are_suggested(cluster, ann):
+    tracked = ann.find(cluster.submit("true", "--hold", user="bob"))
+    script = "for o in -H '-H --array=1-3' '-H : -H -p spare'; do sbatch --parsable $o --wrap true; done"
+    submitter, ids = run_in_session(cluster, script)
+    other = cluster.submit("true", "--hold")
+    hinted = Submitter(submitter.began, time.time(), ids=(other, tracked.id, "987654", "$(id)", f"{ids[1]}_2"))
+    earlier = Submitter(submitter.began - 60, submitter.began - 30, submitter.session, (other,))
+    statuses, found = ann.survey([tracked], [submitter, hinted, earlier])
+    assert [job.id for job in statuses] == [tracked.id]
+    assert [[job.id for job in jobs] for jobs in found] == [ids, [ids[1], other], []]
+    assert [job.state for job in ann.query(found[0])] == ["PENDING"] * 3
+
+
+def test_a_survey_shows_the_results_of_jobs_that_a_command_waited_for(cluster, ann):
+    submitter, _ = run_in_session(cluster, "sbatch --wait --wrap true & srun false; wait")
+    [found] = ann.survey([], [submitter])[1]
+    assert {follow(ann, job).outcome for job in found} == {JobOutcome.SUCCEEDED, JobOutcome.FAILED}

@@ -1,4 +1,4 @@
-"""The path of a job's output file (sbatch(1), "filename pattern")."""
+"""The paths of a job's output and error files (sbatch(1), "filename pattern")."""
 
 from __future__ import annotations
 
@@ -12,30 +12,48 @@ NO_TASK = 2**32 - 2
 
 MAX_PADDING = 10
 
-_SYMBOL = re.compile(r"%([0-9]{0,3})(.)")
+LAST_DIGIT_SINCE = (24, 5)
+"""The first release that expands ``%b``."""
+
+_SYMBOL = re.compile(r"%([0-9]*)(.)")
+_ESCAPE = re.compile(r"\\(\\?)")
 
 
-def log_path(record: SlurmRecord, task: int | None = None) -> str:
-    """Return the path, or ``""`` if it is unknown. A symbol whose value is not known stays in it.
+def log_paths(record: SlurmRecord, task: int | None, release: tuple[int, int] | None) -> tuple[str, str]:
+    """Return the output file, and the error file if it is another. A path is ``""`` if it is unknown.
 
-    :param task: the task of an array. Without it, the result is the pattern for all tasks.
+    A symbol whose value is not known stays in the path.
+
+    :param task: the task of an array. Without it, the results are the patterns for all tasks.
+    :param release: Slurm's release, if :func:`depends_on_release`.
     """
     if record.output is None:
-        return ""
-    pattern = record.output
+        return "", ""
+    output = _expand(record.output, record, task, release)
+    errors = _expand(record.errors, record, task, release) if record.errors else output
+    return output, "" if errors == output else errors
+
+
+def depends_on_release(record: SlurmRecord) -> bool:
+    return any(symbol == "b" for _, symbol in _SYMBOL.findall(f"{record.output} {record.errors}"))
+
+
+def _expand(pattern: str, record: SlurmRecord, task: int | None, release: tuple[int, int] | None) -> str:
     # For a job without --output, squeue prints nothing or this name, even if the job is an array.
     if pattern in ("", f"{record.folder}/slurm-{record.raw_id}.out"):
         pattern = "slurm-%A_%a.out" if record.tasks else "slurm-%j.out"
     if "\\" in pattern:
-        return os.path.join(record.folder, pattern.replace("\\", ""))
+        return os.path.join(record.folder, _ESCAPE.sub(r"\1", pattern))
     values: dict[str, int | str] = {"%": "%", "x": record.name, "u": record.user, "n": 0, "t": 0, "s": "batch"}
     values["A"] = record.job if record.tasks else record.raw_id
     if not record.tasks or task is not None:
-        values["a"] = NO_TASK if task is None else task
+        values["a"] = index = NO_TASK if task is None else task
+        if release and release >= LAST_DIGIT_SINCE:
+            values["b"] = index % 10
         if len(record.tasks) <= 1:
-            values["j"] = record.raw_id
-        if record.nodes and not {",", "["}.intersection(record.nodes):
-            values["N"] = record.nodes
+            values["j"] = values["J"] = record.raw_id  # the batch step has no number for %J to add
+        if record.nodes and record.batch_host:
+            values["N"] = record.batch_host
 
     def expand(symbol: re.Match[str]) -> str:
         value = values.get(symbol[2], symbol[0])

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import os
+import re
 import secrets
 import shutil
 import subprocess
 from collections.abc import Callable, Collection, Mapping
+from typing import Protocol
 
 from sotbus.api import SotbusError
 from sotbus_slurm.ids import SlurmId
@@ -37,6 +39,9 @@ NO_SUCH_JOB = "Invalid job id specified"
 
 NO_ACCOUNTING = "accounting storage is disabled"
 
+_VERSION = re.compile(r"^slurm\S* ([0-9]+)\.([0-9]+)", re.MULTILINE)
+_CLUSTER_NAME = re.compile(r"^ClusterName\s*= (\S+)", re.MULTILINE)
+
 
 def detect(environ: Mapping[str, str]) -> dict[str, str] | None:
     """Return the settings that locate the user's Slurm, or None. Run nothing: without a config, Slurm queries DNS."""
@@ -53,46 +58,45 @@ def detect(environ: Mapping[str, str]) -> dict[str, str] | None:
     return None if is_packaged and not (conf or server or any(map(os.path.exists, SIGNS_OF_A_CLUSTER))) else found
 
 
-class SlurmPrograms:
-    """The programs of one cluster. Each method runs one, and raises SotbusError if it fails or takes too long."""
+class SlurmHost(Protocol):
+    """A host on which Slurm's programs run."""
+
+    @property
+    def uid(self) -> int:
+        """The user's ID there."""
+
+    @property
+    def clock_offset_s(self) -> float:
+        """Its clock minus this machine's."""
+
+    @property
+    def clock_slack_s(self) -> float:
+        """How far the controller's clock may be from the estimate that the offset gives."""
+
+    def run(self, program: str, arguments: list[str], timeout_s: float) -> subprocess.CompletedProcess[bytes]:
+        """Run a program with ``FIXED_VARIABLES`` and without ``IGNORED_VARIABLES``.
+
+        *Errors*: MissingProgramError, another SotbusError, subprocess.TimeoutExpired.
+        """
+
+
+class MissingProgramError(SotbusError):
+    """One of Slurm's programs is not installed."""
+
+
+class LocalHost:
+    """This machine, as a :class:`SlurmHost`."""
+
+    clock_offset_s = 0.0
+    clock_slack_s = 3.0
 
     def __init__(self, settings: SlurmSettings) -> None:
         self._settings = settings
+        self.uid = os.getuid()
 
-    def queue(self, jobs: Collection[int], timeout_s: float, *, all_mine: bool = False) -> list[SlurmRecord]:
-        """Return the controller's records of these jobs.
-
-        :param all_mine: whether this user owns them all. If not, the controller sends squeue every job of the cluster.
-        """
-        delimiter = _new_delimiter()
-        fields = ",".join(f"{field}:0{delimiter}" for field in QUEUE_FIELDS)
-        arguments = ["--noheader", "--all", "--states=all", f"--Format={fields}", _jobs_option(jobs)]
-        if all_mine:
-            arguments.append(f"--user={os.getuid()}")
-        output = self._run("squeue", arguments, timeout_s, NO_SUCH_JOB if len(jobs) == 1 else None)
-        return _parsed("squeue", parse_queue, output or "", delimiter)
-
-    def accounting(self, jobs: Collection[int], timeout_s: float) -> list[SlurmRecord] | None:
-        """Return the database's records of every run of every job that had these IDs, or None without accounting."""
-        if not self._path("sacct"):
-            return None
-        delimiter = _new_delimiter()
-        arguments = ["--noheader", "--parsable", f"--delimiter={delimiter}", f"--format={','.join(ACCOUNTING_FIELDS)}"]
-        arguments += ["--allocations", "--duplicates", _jobs_option(jobs)]
-        output = self._run("sacct", arguments, timeout_s, NO_ACCOUNTING)
-        return None if output is None else _parsed("sacct", parse_accounting, output, delimiter)
-
-    def cancel(self, job: SlurmId, timeout_s: float) -> None:
-        self._run("scancel", [str(job)], timeout_s)
-
-    def _path(self, program: str) -> str | None:
-        folder = self._settings.programs
-        return shutil.which(os.path.join(folder, program))
-
-    def _run(self, program: str, arguments: list[str], timeout_s: float, harmless: str | None = None) -> str | None:
-        """Return a program's output, or None if it fails with an error that contains ``harmless``."""
-        if not (path := self._path(program)):
-            raise SotbusError(
+    def run(self, program: str, arguments: list[str], timeout_s: float) -> subprocess.CompletedProcess[bytes]:
+        if not (path := shutil.which(os.path.join(self._settings.programs, program))):
+            raise MissingProgramError(
                 f"{program} is not in {self._settings.programs or 'PATH'}",
                 hint="run 'sotbus setup' in a shell that has Slurm, or set plugin.slurm.programs in the config",
             )
@@ -101,7 +105,7 @@ class SlurmPrograms:
         if any(located.values()):
             environ = {name: value for name, value in (environ | located).items() if value or name not in located}
         try:
-            done = subprocess.run(
+            return subprocess.run(
                 [path, *arguments],
                 env=environ | FIXED_VARIABLES,
                 stdin=subprocess.DEVNULL,
@@ -109,12 +113,67 @@ class SlurmPrograms:
                 timeout=timeout_s,
                 check=False,
             )
+        except OSError as error:
+            raise SotbusError(f"cannot run {path}: {error.strerror}") from error
+
+
+class SlurmPrograms:
+    """The programs of one cluster. Each method runs one, and raises SotbusError if it fails or takes too long.
+
+    :param cluster: the value of ``--clusters``, which needs slurmdbd, or ``""`` for the host's own cluster.
+    """
+
+    def __init__(self, host: SlurmHost, cluster: str = "") -> None:
+        self.host = host
+        self._cluster = [f"--clusters={cluster}"] if cluster else []
+
+    def queue(self, jobs: Collection[int], timeout_s: float, *, all_mine: bool = False) -> list[SlurmRecord]:
+        """Return the controller's records of these jobs. Without any, return those of all jobs.
+
+        :param all_mine: whether this user owns them all. If not, the controller sends squeue every job of the cluster.
+        """
+        delimiter = _new_delimiter()
+        fields = ",".join(f"{field}:0{delimiter}" for field in QUEUE_FIELDS)
+        arguments = [*self._cluster, "--noheader", "--all", "--states=all", f"--Format={fields}"]
+        if jobs:
+            arguments.append(_jobs_option(jobs))
+        if all_mine:
+            arguments.append(f"--user={self.host.uid}")
+        output = self._run("squeue", arguments, timeout_s, NO_SUCH_JOB if len(jobs) == 1 else None)
+        return _parsed("squeue", parse_queue, output or "", delimiter)
+
+    def accounting(self, jobs: Collection[int], timeout_s: float) -> list[SlurmRecord] | None:
+        """Return the database's records of every run of every job that had these IDs, or None without accounting."""
+        delimiter = _new_delimiter()
+        arguments = ["--noheader", "--parsable", f"--delimiter={delimiter}", f"--format={','.join(ACCOUNTING_FIELDS)}"]
+        arguments += [*self._cluster, "--allocations", "--duplicates", _jobs_option(jobs)]
+        try:
+            output = self._run("sacct", arguments, timeout_s, NO_ACCOUNTING)
+        except MissingProgramError:
+            return None
+        return None if output is None else _parsed("sacct", parse_accounting, output, delimiter)
+
+    def cancel(self, job: SlurmId, timeout_s: float) -> None:
+        self._run("scancel", [*self._cluster, str(job._replace(cluster=""))], timeout_s)
+
+    def release(self, timeout_s: float) -> tuple[int, int] | None:
+        """Return the programs' release, such as ``(22, 5)``, or None if they do not say."""
+        found = _VERSION.search(self._run("squeue", ["--version"], timeout_s) or "")
+        return (int(found[1]), int(found[2])) if found else None
+
+    def own_cluster(self, timeout_s: float) -> str:
+        """Return the ``ClusterName`` of the host's own cluster, or ``""`` if the controller does not say."""
+        found = _CLUSTER_NAME.search(self._run("scontrol", ["show", "config"], timeout_s) or "")
+        return found[1] if found else ""
+
+    def _run(self, program: str, arguments: list[str], timeout_s: float, harmless: str | None = None) -> str | None:
+        """Return a program's output, or None if it fails with an error that contains ``harmless``."""
+        try:
+            done = self.host.run(program, arguments, timeout_s)
         except subprocess.TimeoutExpired:
             raise SotbusError(
                 f"{program} did not answer within {timeout_s:g} s", hint="check Slurm with 'scontrol ping'"
             ) from None
-        except OSError as error:
-            raise SotbusError(f"cannot run {path}: {error.strerror}") from error
         complaint = done.stderr.decode(errors="replace").strip()
         # While the user database is down, squeue prints an error and no jobs, but exits with status 0.
         if done.returncode == 0 and (done.stdout or "error:" not in complaint):

@@ -7,7 +7,7 @@ each release.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
 from sotbus.api import JobOutcome
@@ -28,7 +28,8 @@ A job that will run again never rests in one of these: it goes from ``COMPLETING
 QUEUE_FIELDS = (
     *("JobID", "ArrayJobID", "ArrayTaskID", "HetJobID", "HetJobOffset", "State", "exit_code", "SubmitTime"),
     *("StartTime", "EndTime", "TimeUsed", "UserID", "NodeList", "Name", "RestartCnt", "Reason", "UserName"),
-    *("BatchFlag", "WorkDir", "STDOUT"),
+    *("BatchFlag", "WorkDir", "STDOUT", "STDERR", "BatchHost", "AllocNodes", "AllocSID"),
+    *("Dependency", "Partition", "Account", "QOS", "PriorityLong"),
 )
 
 ACCOUNTING_FIELDS = (
@@ -44,12 +45,17 @@ _DURATION = re.compile(r"(?:(?:([0-9]+)-)?([0-9]+):)?([0-9]+):([0-9]+)")
 class SlurmRecord:
     """One record: a job, a component, an array's task, or several tasks that have not started.
 
-    Times are in seconds since the epoch. The fields from ``reason`` to ``output`` come only from ``squeue``.
+    Times are in seconds since the epoch. The fields from ``reason`` to ``priority`` come only from ``squeue``.
 
     :param raw_id: the record's own job ID. Each task that starts gets a new one, except the last.
     :param job: the ID of the whole array or heterogeneous job, or else ``raw_id``.
     :param nodes: empty unless the job has started.
     :param output: the pattern of the output file's name, or None if this is not a batch job.
+    :param errors: the same for the error file.
+    :param batch_host: the node that runs the script.
+    :param submit_host, submit_session: the host and the Unix session of the process that submitted the job.
+    :param partition, qos: several, separated by commas, if a pending job may use any of them.
+    :param priority: 0 if the job is held.
     :param is_accounted: whether the record comes from ``sacct``.
     """
 
@@ -72,6 +78,15 @@ class SlurmRecord:
     user: str = ""
     folder: str = ""
     output: str | None = None
+    errors: str = ""
+    batch_host: str = ""
+    submit_host: str = ""
+    submit_session: int | None = None
+    dependency: str = ""
+    partition: str = ""
+    account: str = ""
+    qos: str = ""
+    priority: int | None = None
     is_accounted: bool = False
 
     @property
@@ -82,8 +97,34 @@ class SlurmRecord:
         return (
             self.job == wanted.job
             and (wanted.task is None or wanted.task in self.tasks)
+            and not (wanted.tasks and wanted.tasks.isdisjoint(self.tasks))
             and wanted.component in (None, self.component)
         )
+
+
+class Listing:
+    """The records that Slurm has printed for one cluster, by job number."""
+
+    def __init__(self, records: Iterable[SlurmRecord] = ()) -> None:
+        self.records = list(records)
+        self._by_number: dict[int, list[SlurmRecord]] = {}
+        for record in self.records:
+            for number in {record.job, record.raw_id}:
+                self._by_number.setdefault(number, []).append(record)
+
+    def __getitem__(self, number: int) -> Sequence[SlurmRecord]:
+        """Return the records of the job with this number, or of the task or component whose own ID it is."""
+        return self._by_number.get(number, ())
+
+    def resolve(self, wanted: SlurmId) -> SlurmId | None:
+        """Return the ID under which a job is listed, or None. Inside a task, ``$SLURM_JOB_ID`` is an alias."""
+        records = self[wanted.job]
+        if any(record.belongs_to(wanted) for record in records):
+            return wanted
+        if records and wanted == SlurmId(wanted.job, cluster=wanted.cluster):
+            record = records[-1]
+            return SlurmId(record.job, min(record.tasks, default=None), record.component, cluster=wanted.cluster)
+        return None
 
 
 def parse_queue(output: str, delimiter: str) -> list[SlurmRecord]:
@@ -112,6 +153,15 @@ def parse_queue(output: str, delimiter: str) -> list[SlurmRecord]:
             user=row["UserName"],
             folder=row["WorkDir"],
             output=None if row["BatchFlag"] == "0" else _text(row["STDOUT"]),
+            errors=_text(row["STDERR"]),
+            batch_host=_text(row["BatchHost"]),
+            submit_host=_text(row["AllocNodes"]),
+            submit_session=_number(row["AllocSID"]),
+            dependency=_text(row["Dependency"]),
+            partition=row["Partition"],
+            account=_text(row["Account"]),
+            qos=_text(row["QOS"]),
+            priority=_number(row["PriorityLong"]),
         )
         records.append(record)
     return records

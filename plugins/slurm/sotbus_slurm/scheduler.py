@@ -1,34 +1,133 @@
-"""The ``Scheduler`` for Slurm: one ``squeue`` for all jobs, then one ``sacct`` for the results that it lacked."""
+"""The ``Scheduler`` for Slurm on this machine, and for each cluster that is reached over ssh."""
 
 from __future__ import annotations
 
+import math
 import os
-import re
+import subprocess
 import time
-from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from abc import ABC, abstractmethod
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from dataclasses import replace
+from typing import TYPE_CHECKING
 
-from sotbus.api import JobStatus, SotbusError
-from sotbus_slurm import programs
+from sotbus.api import JobStatus, SotbusError, Submitter
+from sotbus_slurm import programs, sbatch, ssh_submission
 from sotbus_slurm.history import JobHistory
 from sotbus_slurm.ids import SlurmId
-from sotbus_slurm.records import SlurmRecord
+from sotbus_slurm.inquiry import Search, SlurmInquiry
+from sotbus_slurm.programs import LocalHost, MissingProgramError, SlurmHost, SlurmPrograms
+from sotbus_slurm.search import suggested_ids
 from sotbus_slurm.settings import SlurmSettings
-from sotbus_slurm.tracking import SlurmJobUpdate
+from sotbus_slurm.tracking import unanswered
+
+if TYPE_CHECKING:
+    from sotbus_ssh.remote import RemoteSession, RemoteShell
 
 FIND_S = 18.0
 """The time limit of :meth:`SlurmScheduler.find`, for which a user waits."""
 
 PROGRAM_S = 60.0
-"""The time limit of any other call of a program. A busy controller can take tens of seconds."""
+"""The time limit of any other call of a program, and of a login. A busy controller can take tens of seconds."""
 
-_SUBMITTED = re.compile(r"Submitted batch job ([0-9]+)(?: on cluster (\S+))?|([0-9]+)(?:;(\S+))?")
+REMOTE_INTERVAL_S = 60.0
+"""The minimum time between two queries over ssh. Each is a login."""
+
+NOT_FOUND = 127
+"""The exit status of a shell that cannot find a program."""
 
 
-class SlurmScheduler:
-    """The adapter for one Slurm cluster. It keeps no state: what it must remember is in each job's ``memo``."""
+class _Scheduler(ABC):
+    """The part that is the same wherever Slurm's programs run. What it must remember of a job is in its ``memo``."""
 
     name = "slurm"
+
+    _log_prefix = ""
+    _own_cluster = ""
+
+    @abstractmethod
+    def _connect(self, timeout_s: float) -> AbstractContextManager[SlurmHost]: ...
+
+    def assume(self, job_id: str, began: float = 0.0, ended: float = 0.0) -> JobStatus:
+        history = JobHistory(first_submitted=int(began), last_submitted=math.ceil(max(began, ended)))
+        return JobStatus(str(SlurmId.parse(job_id)), memo=history.dump())
+
+    def find(self, job_id: str) -> JobStatus | None:
+        wanted, deadline = SlurmId.parse(job_id), time.monotonic() + FIND_S
+        with self._connect(FIND_S) as host:
+            inquiry = self._inquiry(host, self._foreign(host, wanted.cluster, FIND_S / 3))
+            return inquiry.find(wanted, max(1, round(deadline - time.monotonic())))
+
+    def query(self, jobs: Sequence[JobStatus]) -> Sequence[JobStatus]:
+        return self.survey(jobs, ())[0]
+
+    def survey(
+        self, jobs: Sequence[JobStatus], submitters: Sequence[Submitter]
+    ) -> tuple[list[JobStatus], list[list[JobStatus]]]:
+        """Query jobs and search for those of commands. An error is raised only if no other result would be lost."""
+        statuses, found = list(jobs), [list[JobStatus]() for _ in submitters]
+        submitters = [self._searchable(submitter) for submitter in submitters]
+        suggested = list(map(suggested_ids, submitters))
+        if not (jobs or any(suggested) or any(submitter.session for submitter in submitters)):
+            return statuses, found
+        with self._connect(PROGRAM_S) as host:
+            named = [SlurmId.parse(job.id).cluster for job in jobs]
+            names = {"", *named, *(job.cluster for ids in suggested for job in ids)}
+            foreign = {name: self._foreign(host, name, PROGRAM_S) for name in names}
+            errors = []
+            for cluster in sorted(set(foreign.values())):
+                indices = [index for index, name in enumerate(named) if foreign[name] == cluster]
+                searches = [
+                    Search(
+                        submitter.began,
+                        submitter.ended,
+                        0 if cluster else submitter.session,
+                        {job.job: job for job in ids if foreign[job.cluster] == cluster},
+                    )
+                    for submitter, ids in zip(submitters, suggested, strict=True)
+                ]
+                has_search = any(each.session or each.suggested for each in searches)
+                if not (indices or has_search):
+                    continue
+                asked = [jobs[index] for index in indices]
+                try:
+                    answers, new, _ = self._inquiry(host, cluster).survey(asked, searches, PROGRAM_S)
+                except SotbusError as error:
+                    if has_search and not cluster:  # "no jobs" would be a wrong answer
+                        raise
+                    answers, new = [unanswered(job, str(error)) for job in asked], []
+                    errors += [error] * len(asked)
+                for index, status in zip(indices, answers, strict=True):
+                    statuses[index] = status
+                for own, more in zip(found, new, strict=False):
+                    own += more
+        if errors and len(errors) == len(jobs) and not submitters:
+            raise errors[0]
+        return statuses, found
+
+    def cancel(self, job: JobStatus) -> None:
+        cluster = SlurmId.parse(job.id).cluster
+        with self._connect(PROGRAM_S) as host:
+            self._inquiry(host, self._foreign(host, cluster, PROGRAM_S)).cancel(job, PROGRAM_S)
+
+    def _searchable(self, submitter: Submitter) -> Submitter:
+        """Return a submitter without the clues that mean nothing to this scheduler."""
+        return replace(submitter, session=0)
+
+    def _inquiry(self, host: SlurmHost, cluster: str) -> SlurmInquiry:
+        return SlurmInquiry(SlurmPrograms(host, cluster), self._log_prefix)
+
+    def _foreign(self, host: SlurmHost, cluster: str, timeout_s: float) -> str:
+        """Return a cluster's name, or ``""`` if it is the host's own, which answers even while slurmdbd is down."""
+        if cluster and not self._own_cluster:
+            with suppress(SotbusError):
+                self._own_cluster = SlurmPrograms(host).own_cluster(timeout_s)
+        return "" if cluster.lower() == self._own_cluster.lower() else cluster
+
+
+class SlurmScheduler(_Scheduler):
+    """The adapter for the Slurm of this machine."""
 
     job_variables = ("SLURM_JOB_ID", "SLURM_JOBID")
 
@@ -37,86 +136,79 @@ class SlurmScheduler:
 
     def __init__(self, settings: SlurmSettings) -> None:
         self.interval_s = settings.interval_s
-        self._programs = programs.SlurmPrograms(settings)
+        self.clusters = {name: RemoteSlurmScheduler(name, settings.interval_s) for name in settings.clusters}
+        self._settings = settings
 
     def detect(self, environ: Mapping[str, str]) -> Mapping[str, str] | None:
         return programs.detect(environ)
 
     def is_submission(self, argv: Sequence[str]) -> bool:
-        return bool(argv) and os.path.basename(argv[0]) == "sbatch"
+        return sbatch.is_submission(argv)
 
     def submitted_id(self, line: str) -> str | None:
-        if not (found := _SUBMITTED.fullmatch(line.strip())):
-            return None
-        job_id, cluster = found[1] or found[3], found[2] or found[4]
-        if cluster:
-            raise SotbusError(
-                f"job {job_id} was submitted to the cluster {cluster}, but sotbus cannot follow 'sbatch --clusters'",
-                hint=f"on a login node of {cluster}, run 'sotbus track slurm:{job_id}'",
+        return sbatch.submitted_id(line)
+
+    def may_have_submitted(self, status: int, errors: str) -> bool:
+        return sbatch.may_have_submitted(status, errors)
+
+    def _connect(self, timeout_s: float) -> AbstractContextManager[SlurmHost]:  # noqa: ARG002
+        return nullcontext(LocalHost(self._settings))
+
+    def _searchable(self, submitter: Submitter) -> Submitter:
+        settings = self._settings
+        has_slurm = settings.programs or settings.conf or settings.conf_server or self.detect(os.environ)
+        return submitter if has_slurm else replace(submitter, session=0, ids=())
+
+
+class RemoteSlurmScheduler(_Scheduler):
+    """The adapter for a cluster that is reached over ssh. Each call that asks Slurm is one login."""
+
+    def __init__(self, destination: str, interval_s: float = REMOTE_INTERVAL_S) -> None:
+        self.destination = destination
+        self.interval_s = max(REMOTE_INTERVAL_S, interval_s)
+        self._log_prefix = f"{destination}:"
+        self._may_be_parsable = True
+        self._shells: dict[str, RemoteShell] = {}
+
+    def detect(self, environ: Mapping[str, str]) -> Mapping[str, str] | None:  # noqa: ARG002
+        return None
+
+    def is_submission(self, argv: Sequence[str]) -> bool:
+        """Recognise a submission, and note whether its ID will be a bare number, which a profile may print too."""
+        words = ssh_submission.sbatch_words(argv, self.destination)
+        self._may_be_parsable = not words or "--parsable" in words
+        return bool(words)
+
+    def submitted_id(self, line: str) -> str | None:
+        return sbatch.submitted_id(line, may_be_parsable=self._may_be_parsable)
+
+    def may_have_submitted(self, status: int, errors: str) -> bool:
+        return ssh_submission.may_have_submitted(status, errors)
+
+    @contextmanager
+    def _connect(self, timeout_s: float) -> Iterator[SlurmHost]:
+        from sotbus_ssh.remote import RemoteShell
+
+        # All threads must get the same shell, since it keeps the back-off.
+        shell = self._shells.setdefault(self.destination, RemoteShell(self.destination))
+        with shell.login(timeout_s, needs="squeue") as session:
+            yield _RemoteHost(self.destination, session)
+
+
+class _RemoteHost:
+    """A login node during one login, as a :class:`SlurmHost`."""
+
+    clock_slack_s = 10.0
+
+    def __init__(self, destination: str, session: RemoteSession) -> None:
+        self._destination, self._session = destination, session
+        self.uid, self.clock_offset_s = session.uid, session.clock_offset_s
+
+    def run(self, program: str, arguments: list[str], timeout_s: float) -> subprocess.CompletedProcess[bytes]:
+        done = self._session.run([program, *arguments], programs.FIXED_VARIABLES, programs.IGNORED_VARIABLES, timeout_s)
+        if done.returncode == NOT_FOUND:
+            raise MissingProgramError(
+                f"{program} was not found on {self._destination}",
+                hint="make your login shell there put Slurm on the PATH, for example with 'module load slurm'",
             )
-        return str(SlurmId.parse(job_id))
-
-    def find(self, job_id: str) -> JobStatus | None:
-        wanted, deadline = SlurmId.parse(job_id), time.monotonic() + FIND_S
-        queue = self._programs.queue([wanted.job], FIND_S)
-        canonical = _canonical(wanted, queue)
-        past = [] if canonical else self._programs.accounting([wanted.job], max(1, int(deadline - time.monotonic())))
-        if not (canonical := canonical or _canonical(wanted, past or [])):
-            return None
-        update = SlurmJobUpdate(JobStatus(str(canonical)), JobHistory(), queue, time.time())
-        if past:
-            update.add_accounting(past)
-        elif update.needs_accounting:
-            update.await_accounting("the next query will ask it")
-        return update.status()
-
-    def query(self, jobs: Sequence[JobStatus]) -> Sequence[JobStatus]:
-        if not jobs:
-            return []
-        histories = [JobHistory.load(job.memo) for job in jobs]
-        numbers = [SlurmId.parse(job.id).job for job in jobs]
-        all_mine = {history.uid for history in histories} == {os.getuid()}
-        queue = _by_job(self._programs.queue(set(numbers), PROGRAM_S, all_mine=all_mine))
-        now = time.time()
-        updates = [
-            SlurmJobUpdate(job, history, queue[number], now)
-            for job, history, number in zip(jobs, histories, numbers, strict=True)
-        ]
-        if incomplete := [update for update in updates if update.needs_accounting]:
-            self._ask_accounting(incomplete)
-        return [update.status() for update in updates]
-
-    def cancel(self, job: JobStatus) -> None:
-        wanted, history = SlurmId.parse(job.id), JobHistory.load(job.memo)
-        queue = self._programs.queue([wanted.job], PROGRAM_S)
-        if any(record.belongs_to(wanted) and history.owns(record) and not record.outcome for record in queue):
-            self._programs.cancel(wanted, PROGRAM_S)
-
-    def _ask_accounting(self, updates: Sequence[SlurmJobUpdate]) -> None:
-        try:
-            records = self._programs.accounting({update.id.job for update in updates}, PROGRAM_S)
-        except SotbusError as error:  # the other jobs' results are still good
-            for update in updates:
-                update.await_accounting(str(error))
-            return
-        if records is not None:
-            past = _by_job(records)
-            for update in updates:
-                update.add_accounting(past[update.id.job])
-
-
-def _canonical(wanted: SlurmId, records: Sequence[SlurmRecord]) -> SlurmId | None:
-    """Return the ID under which Slurm lists a job, or None. Inside a task, ``$SLURM_JOB_ID`` is an alias."""
-    if any(record.belongs_to(wanted) for record in records):
-        return wanted
-    for record in records:
-        if wanted == SlurmId(record.raw_id):
-            return SlurmId(record.job, min(record.tasks, default=None), record.component)
-    return None
-
-
-def _by_job(records: Iterable[SlurmRecord]) -> defaultdict[int, list[SlurmRecord]]:
-    groups = defaultdict(list)
-    for record in records:
-        groups[record.job].append(record)
-    return groups
+        return done

@@ -4,7 +4,11 @@ from __future__ import annotations
 
 import math
 import os
+import re
 from dataclasses import dataclass
+
+_DESTINATION = re.compile(r"(?:\w[\w.@+-]*@)?\w[\w.+-]*", re.ASCII)
+"""A destination that ssh cannot take for an option, and that needs no quotes in a job's name or a command."""
 
 
 @dataclass(frozen=True)
@@ -33,3 +37,10 @@ class SlurmSettings:
             object.__setattr__(self, name, os.path.expanduser(given))
         if not self.conf_server.isprintable():
             raise ValueError(f"conf_server is {self.conf_server!r}; expected HOST or HOST:PORT")
+        for index, cluster in enumerate(self.clusters):
+            if not _DESTINATION.fullmatch(cluster):
+                raise ValueError(
+                    f"clusters has {cluster!r}; expected HOST or USER@HOST, where HOST may be an alias in ~/.ssh/config"
+                )
+            if cluster in self.clusters[:index]:
+                raise ValueError(f"clusters has {cluster!r} twice; expected each cluster once")

@@ -2,20 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from sotbus.api import JobOutcome, JobStatus
-from sotbus_slurm.history import JobHistory
+from sotbus_slurm.history import JobHistory, Submission
 from sotbus_slurm.ids import SlurmId, format_tasks
-from sotbus_slurm.log_path import log_path
-from sotbus_slurm.records import OUTCOMES, SlurmRecord
+from sotbus_slurm.log_path import depends_on_release, log_paths
+from sotbus_slurm.obstacles import NEVER_SATISFIED
+from sotbus_slurm.records import OUTCOMES, Listing, SlurmRecord
 
 ACCOUNTING_WAIT_S = 900
 """How long to wait for a database that is down or behind, once the controller has no unfinished record of a job."""
 
 FRESH_S = 120
 """The age up to which an array has certainly lost no task. By default Slurm purges a task 300 s after its end."""
+
+JUST_NOW_S = 10
+"""The age up to which a job is taken to be with the controller, even on a cluster that purges jobs early."""
 
 MAX_LIST = 100
 """The maximum length of one state's list of tasks in a summary, in characters."""
@@ -25,6 +29,12 @@ MAX_SIGNAL = 31
 
 SACCT_STATUS_OFFSET = 128
 """``sacct`` subtracts this from an exit status that is at least as high, so it shows 137 as 9."""
+
+SACCT_EXACT_SINCE = (25, 11)
+"""The first release whose ``sacct`` does not."""
+
+ERROR_FILE = "error file: "
+"""The start of the last note in a detail. Accounting lacks the path, so it is carried over from the last status."""
 
 SIGNALLED_STATES = ("FAILED", "CANCELLED", "TIMEOUT", "PREEMPTED")
 """The states in which the exit code is that of the job's command. In the others, Slurm makes one up."""
@@ -40,22 +50,32 @@ WORST_FIRST = (JobOutcome.FAILED, JobOutcome.CANCELLED, JobOutcome.UNKNOWN, JobO
 class SlurmJobUpdate:
     """One job during one query. If :attr:`needs_accounting`, add that before asking for the :meth:`status`.
 
-    :param queue: the records of ``squeue`` for the job's number.
-    :param now: the time, in seconds since the epoch.
+    :param now: the cluster's time, in seconds since the epoch.
+    :param submission: the submission that the job must fit, if it has not been seen yet.
+    :ivar id: the ID under which Slurm lists the job.
+    :ivar records: the job's own records.
     """
 
-    def __init__(self, last: JobStatus, history: JobHistory, queue: Sequence[SlurmRecord], now: float) -> None:
+    def __init__(
+        self, last: JobStatus, history: JobHistory, queue: Listing, now: float, submission: Submission | None = None
+    ) -> None:
         self.id = SlurmId.parse(last.id)
-        self._last, self._history, self._now = last, history, now
-        matching = [record for record in queue if record.belongs_to(self.id)]
-        self._records = [record for record in matching if history.owns(record)]
-        self._is_reused = bool(matching) and not self._records
-        self._active = [record for record in self._records if record.outcome is None]
+        self.id = queue.resolve(self.id) or self.id
+        self._last, self._history, self._now, self._submission = last, history, now, submission
+        matching = self._select(queue[self.id.job])
+        self.records = list(filter(submission.includes if submission else history.owns, matching))
+        self._other = None if self.records else next(iter(matching), None)
+        self._active = [record for record in self.records if record.outcome is None]
         self._awaited = ""
         is_new = history.uid is None
-        self._note(self._records)
+        self._note(self.records)
         if is_new and history.tasks:
             history.is_partial = self._may_lack_tasks()
+
+    @property
+    def is_found(self) -> bool:
+        """Whether the controller or accounting has shown the job, now or earlier."""
+        return self._history.uid is not None
 
     @property
     def needs_accounting(self) -> bool:
@@ -64,15 +84,22 @@ class SlurmJobUpdate:
             return False
         if self._history.tasks:
             return self._history.is_partial or not OUTCOMES.keys() >= set(self._history.tasks.values())
-        return not self._records
+        return not self.records and not self._is_newer_than(JUST_NOW_S)
 
-    def add_accounting(self, records: Sequence[SlurmRecord]) -> None:
-        """Fill the gaps from the records of ``sacct`` for the job's number."""
+    @property
+    def needs_release(self) -> bool:
+        """Whether the status depends on Slurm's release."""
+        return any(depends_on_release(record) or _may_be_offset(record) for record in self.records)
+
+    def add_accounting(self, past: Listing) -> None:
+        """Fill the gaps from the records of ``sacct``."""
         history = self._history
-        whole = history.last_runs([record for record in records if record.job == self.id.job])
-        runs = [record for record in whole if record.belongs_to(self.id)] + self._dropped_tasks(whole)
+        self.id = past.resolve(self.id) or self.id
+        whole = history.last_runs([run for run in past[self.id.job] if run.job == self.id.job], self._submission)
+        runs = self._select(whole) + self._dropped_tasks(whole)
         if not runs:  # after an outage, the database answers before the controller has sent it the backlog
-            self.await_accounting("it has no record of the job")
+            if self.is_found or (self._submission and not self._is_newer_than(FRESH_S)):
+                self.await_accounting("it has no record of the job")
             return
         if self.id.task is not None:
             runs = runs[-1:]  # the task may also be in an outdated record of several pending tasks
@@ -81,7 +108,7 @@ class SlurmJobUpdate:
         self._note(runs)
         history.tasks.update(seen)
         history.is_partial = False
-        self._records = self._records or runs
+        self.records = self.records or runs
         states = history.tasks.values() if history.tasks else [run.state for run in runs]
         if not OUTCOMES.keys() >= set(states):
             self.await_accounting("it has no result yet")
@@ -90,25 +117,69 @@ class SlurmJobUpdate:
         """Keep the job unfinished for up to ``ACCOUNTING_WAIT_S``, because accounting may still supply its result."""
         self._awaited = why
 
-    def status(self) -> JobStatus:
-        history = self._history
+    def status(self, obstacles: Mapping[int, str], release: tuple[int, int] | None, log_prefix: str) -> JobStatus:
+        """Return the new status.
+
+        :param obstacles: the result of ``find_obstacles`` for the queue.
+        :param log_prefix: the text before each path, which names its host.
+        """
+        history, last = self._history, self._last
         history.waiting_since = (history.waiting_since or int(self._now)) if self._awaited else None
+        obstacle = self._obstacle(obstacles)
         if history.waiting_since and self._now - history.waiting_since < ACCOUNTING_WAIT_S:
-            status = replace(self._last, outcome=None, detail=f"waiting for Slurm's accounting: {self._awaited}")
+            status = replace(last, outcome=None, detail=f"waiting for Slurm's accounting: {self._awaited}")
         elif history.tasks:
-            status = self._array_status()
-        elif self._records and not self._awaited:
-            status = self._job_status()
+            status = self._array_status(obstacle)
+        elif self.records and not self._awaited:
+            status = self._job_status(obstacle, release)
         else:
             status = self._lost_status()
-        return replace(status, memo=history.dump())
+        log, errors = last.log, last.detail.partition(ERROR_FILE)[2]
+        if self.records and self._first.output is not None:
+            log, errors = (path and log_prefix + path for path in log_paths(self._first, self.id.task, release))
+        if self._has_never_started():
+            log = errors = ""
+        # A hold may be brief, and a new job's reason may be provisional. So it must be seen in two queries in a row.
+        is_stuck = obstacle == NEVER_SATISFIED or f"reason: {obstacle}" in last.detail
+        detail = _with_error_file(status.detail, errors)
+        return replace(status, log=log, detail=detail, stuck=obstacle if is_stuck else "", memo=history.dump())
+
+    @property
+    def _first(self) -> SlurmRecord:
+        """The record of the component that runs the script."""
+        return min(self.records, key=lambda record: record.component or 0)
+
+    def _select(self, records: Iterable[SlurmRecord]) -> list[SlurmRecord]:
+        """Return the records that the ID means, without the tasks that it leaves out."""
+        meant = [record for record in records if record.belongs_to(self.id)]
+        return [replace(record, tasks=record.tasks & self.id.tasks) for record in meant] if self.id.tasks else meant
+
+    def _is_newer_than(self, age_s: float) -> bool:
+        return self._submission is not None and self._now - self._submission.began <= age_s
+
+    def _obstacle(self, obstacles: Mapping[int, str]) -> str:
+        """Return what keeps the job from going on. An array goes on with any task; components only start together."""
+        found = [obstacles.get(record.raw_id, "") for record in self._active]
+        return "" if self._history.tasks and not all(found) else next(filter(None, found), "")
+
+    def _has_never_started(self) -> bool:
+        if self._history.tasks or self._awaited or not self.records:
+            return False
+        record = self._deciding_record()
+        return record.outcome in (JobOutcome.FAILED, JobOutcome.CANCELLED) and not (record.nodes or record.restarts)
+
+    def _deciding_record(self) -> SlurmRecord:
+        failed = [record for record in (self._first, *self.records) if record.outcome is JobOutcome.FAILED]
+        return (self._active or failed or [self._first])[0]
 
     def _may_lack_tasks(self) -> bool:
         """Return whether Slurm may already have purged tasks of an array that is seen for the first time."""
         tasks = self._history.tasks
-        if all(record.raw_id != record.job for record in self._records):  # that record has the last task
+        if self.id.tasks:
+            return len(tasks) < len(self.id.tasks) and self._now - self._history.first_submitted > FRESH_S
+        if all(record.raw_id != record.job for record in self.records):  # that record has the last task
             return True
-        has_submit_time = not all(record.restarts for record in self._records)  # a requeue resets it
+        has_submit_time = not all(record.restarts for record in self.records)  # a requeue resets it
         is_fresh = has_submit_time and self._now - self._history.first_submitted <= FRESH_S
         return not is_fresh and len(tasks) <= max(tasks)  # unless they count up from 0 without a gap
 
@@ -135,35 +206,43 @@ class SlurmJobUpdate:
         if self.id.task is None:
             self._history.note_tasks(records)
 
-    def _job_status(self) -> JobStatus:
-        """Describe a job, a single task or a heterogeneous job. The first component runs the script."""
-        first = min(self._records, key=lambda record: record.component or 0)
-        failed = [record for record in (first, *self._records) if record.outcome is JobOutcome.FAILED]
-        record = (self._active or failed or [first])[0]
-        log = log_path(first, self.id.task) or self._last.log
-        notes = [] if record.component == first.component else [f"component {record.component}"]
+    def _job_status(self, obstacle: str, release: tuple[int, int] | None) -> JobStatus:
+        """Describe a job, a single task or a heterogeneous job."""
+        first, record = self._first, self._deciding_record()
+        notes = ["it never started"] if self._has_never_started() else []
+        if record.component != first.component:
+            notes.append(f"component {record.component}")
         if record.restarts:
             notes.append("requeued once" if record.restarts == 1 else f"requeued {record.restarts} times")
         exit_status, signal = _command_result(record)
-        if exit_status and record.is_accounted and exit_status < SACCT_STATUS_OFFSET:
+        if exit_status and _may_be_offset(record) and not (release and release >= SACCT_EXACT_SINCE):
             notes.append(
                 f"the exit status may be {exit_status + SACCT_STATUS_OFFSET}, which sacct shows as {exit_status}"
             )
+        reason = obstacle or record.reason
         if (
-            record.reason not in OBVIOUS_REASONS
+            reason not in OBVIOUS_REASONS
             and not (exit_status or signal)
             and record.outcome in (None, JobOutcome.FAILED)
         ):
-            notes.append(f"reason: {record.reason}")
-        if record.outcome in (JobOutcome.FAILED, JobOutcome.CANCELLED) and not (record.nodes or record.restarts):
-            log, notes = "", ["it never started", *notes]
-        status = JobStatus(self._last.id, record.state, record.outcome, first.name, log, "; ".join(notes))
+            notes.append(f"reason: {reason}")
+        status = JobStatus(self._last.id, record.state, record.outcome, first.name, detail="; ".join(notes))
         if record.outcome is None:
             return status
         return replace(status, exit_status=exit_status, signal=signal, duration_s=record.duration_s)
 
     def _lost_status(self) -> JobStatus:
-        if self._is_reused:
+        return replace(self._last, state="", outcome=JobOutcome.UNKNOWN, detail=self._explain_loss())
+
+    def _explain_loss(self) -> str:
+        if self._submission and self._is_newer_than(FRESH_S):
+            text = f"this cluster has no new job {self.id} of yours; it probably went to another cluster"
+            if self._other and self._other.uid == self._submission.uid:
+                return f"{text}, unless the clocks differ: your job of that number here was submitted at another time"
+            return text if self._is_newer_than(JUST_NOW_S) else f"{text}, unless it has ended and been purged already"
+        if not (self.is_found or self._submission or self._awaited):
+            return "Slurm has no such job: the ID is wrong, or the job was purged and has no accounting record"
+        if self._other:
             what = "another job has its ID now"
         elif self.id.task is not None and self._last.state == "PENDING":
             what = "Slurm has purged the task, or it was cancelled before it started"
@@ -171,9 +250,9 @@ class SlurmJobUpdate:
             what = "Slurm has purged the job"
         accounting = f"accounting did not help: {self._awaited}" if self._awaited else "it has no accounting record"
         seen = f"; last seen {self._last.state}" if self._last.state else ""
-        return replace(self._last, state="", outcome=JobOutcome.UNKNOWN, detail=f"{what}, and {accounting}{seen}")
+        return f"{what}, and {accounting}{seen}"
 
-    def _array_status(self) -> JobStatus:
+    def _array_status(self, obstacle: str) -> JobStatus:
         history = self._history
         live = frozenset[int]().union(*(record.tasks for record in self._active))
         groups: dict[str, list[int]] = {}
@@ -182,12 +261,12 @@ class SlurmJobUpdate:
         states = sorted(groups, key=lambda state: (WORST_FIRST.index(_outcome(state)), -len(groups[state]), state))
         counts = ", ".join(_count(state, groups[state]) for state in states)
         notes = [f"{len(history.tasks)} task{'s' * (len(history.tasks) != 1)}: {counts}"]
-        status = replace(self._last, outcome=None)
-        if self._records:
-            status = replace(status, name=self._records[0].name, log=log_path(self._records[0]) or status.log)
+        if self.id.tasks:
+            notes.append("any other tasks of the array are not followed")
+        status = replace(self._last, outcome=None, name=self.records[0].name if self.records else self._last.name)
         if self._active:
             record = min(self._active, key=lambda record: (record.state != "RUNNING", record.state == "PENDING"))
-            notes += [f"reason: {record.reason}"] if record.reason else []
+            notes += [f"reason: {obstacle or record.reason}"] if obstacle or record.reason else []
             return replace(status, state=record.state, detail="; ".join(notes))
         state = states[0]
         if LOST in groups:
@@ -204,6 +283,16 @@ class SlurmJobUpdate:
         )
 
 
+def unanswered(last: JobStatus, why: str) -> JobStatus:
+    """Return the status of a job whose cluster gave no answer, while other clusters did."""
+    errors = last.detail.partition(ERROR_FILE)[2]
+    return replace(last, detail=_with_error_file(f"its cluster did not answer: {why}", errors))
+
+
+def _with_error_file(detail: str, path: str) -> str:
+    return "; ".join(filter(None, (detail, path and ERROR_FILE + path)))
+
+
 def _command_result(record: SlurmRecord) -> tuple[int | None, int | None]:
     """Return the exit status and the signal of a job's command, where they are real. Only a success has status 0."""
     if record.outcome is JobOutcome.SUCCEEDED:
@@ -212,6 +301,10 @@ def _command_result(record: SlurmRecord) -> tuple[int | None, int | None]:
     if record.state not in SIGNALLED_STATES or not record.nodes or is_launch_failure or record.signal > MAX_SIGNAL:
         return None, None
     return record.exit_status or None, record.signal or None
+
+
+def _may_be_offset(record: SlurmRecord) -> bool:
+    return record.is_accounted and 0 < record.exit_status < SACCT_STATUS_OFFSET
 
 
 def _outcome(state: str) -> JobOutcome:

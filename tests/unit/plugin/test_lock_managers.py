@@ -35,6 +35,7 @@ LIBRARIES = {
     "sotbus_apprise": ("apprise", "requests", "trio"),
     "sotbus_zmq": ("trio", "zmq"),
     "sotbus_ssh": ("trio",),
+    "sotbus_slurm": ("sotbus_ssh",),
     "sotbus_nats": ("trio", "nats", "cryptography"),
     **dict.fromkeys(WAKERS, ("trio",)),
     "sotbus_codex": ("trio", "wsproto", "tomli", "tomlkit"),

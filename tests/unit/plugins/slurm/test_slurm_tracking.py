@@ -59,6 +59,15 @@ def queued(state="RUNNING", tasks="N/A", **fields):
         "BatchFlag": 1,
         "WorkDir": "/w",
         "STDOUT": "/w/slurm-7.out",
+        "STDERR": "",
+        "BatchHost": "gpu1",
+        "AllocNodes": "login1",
+        "AllocSID": 500,
+        "Dependency": "(null)",
+        "Partition": "all",
+        "Account": "(null)",
+        "QOS": "(null)",
+        "PriorityLong": 4294901759,
         **fields,
     }
 
@@ -81,10 +90,13 @@ class ScriptedSlurm:
 
     def __init__(self):
         self.squeue, self.sacct, self.now, self.calls = [], DISABLED, T + 10, []
+        self.version = "slurm-wlm 22.05.8\n"
         self.plugin = SlurmScheduler(SlurmSettings())
 
     def run(self, argv, **options):
         self.calls.append(SimpleNamespace(program=argv[0], arguments=argv[1:], **options))
+        if "--version" in argv:
+            return subprocess.CompletedProcess(argv, 0, self.version.encode(), b"")
         rows = getattr(self, argv[0], [])
         if isinstance(rows, str):
             return subprocess.CompletedProcess(argv, 1, b"", rows.encode())
@@ -229,7 +241,7 @@ def test_accounting_is_asked_once_and_only_for_purged_jobs(slurm, monkeypatch):
     assert [job.outcome for job in slurm.plugin.query(jobs)] == [SUCCEEDED, FAILED, None]
     assert "--user=47001" in slurm.calls[0].arguments
     assert "--jobs=5,6" in slurm.calls[1].arguments
-    assert slurm.programs_run() == ["squeue", "sacct"]
+    assert slurm.programs_run().count("sacct") == 1
 
 
 def test_a_lookup_in_accounting_finds_only_the_latest_job_with_the_id(slurm):
@@ -338,7 +350,7 @@ def test_a_heterogeneous_job_ends_with_its_last_component_and_fails_with_any(slu
     ("fields", "log"),
     [
         ({"STDOUT": "logs/%x.%6j.%N"}, "/w/logs/train.000007.gpu1"),
-        ({"STDOUT": "/l/%N-%q", "NodeList": "gpu[1-2]"}, "/l/%N-%q"),
+        ({"STDOUT": "/l/%N-%q", "NodeList": "gpu[1-2]"}, "/l/gpu1-%q"),
         ({"STDOUT": "/l/a\\%j"}, "/l/a%j"),
         ({"STDOUT": ""}, "/w/slurm-7.out"),
         ({"STDOUT": "/l/%A_%a_%j", "ArrayTaskID": "1-3"}, "/l/7_%a_%j"),
@@ -357,19 +369,16 @@ def test_output_that_cannot_be_read_is_a_failed_query(slurm, rows):
         slurm.track(*rows)
 
 
-@pytest.mark.parametrize("job_id", ["0", "-1", "7,8", "7.0", "7_[1-2]", "7_", "4294967303", "٧", "7\n"])
+@pytest.mark.parametrize(
+    "job_id",
+    ["0", "-1", "7,8", "7.0", "7_[2-1]", "7_[]", "7/-M", "7/all", "7_[0-9999999]", "7_", "4294967303", "٧", "7\n"],
+)
 def test_a_malformed_id_reaches_no_program(slurm, job_id):
     with pytest.raises(BadRequest):
         slurm.plugin.find(job_id)
     with pytest.raises(BadRequest):
         slurm.plugin.cancel(JobStatus(job_id))
     assert slurm.calls == []
-
-
-@pytest.mark.parametrize("line", ["Submitted batch job 7 on cluster far\n", "7;far\n"])
-def test_a_submission_to_another_cluster_is_refused(slurm, line):
-    with pytest.raises(SotbusError, match="job 7 was submitted to the cluster far"):
-        slurm.plugin.submitted_id(line)
 
 
 def test_the_settings_replace_the_location_in_the_environment(slurm, monkeypatch):
