@@ -378,12 +378,14 @@ class Bus(Replier):
         facts = tuple((fact.state, fact.at, fact.by) for fact in found.facts)
         return MessageReceipt(found.id, found.state, found.address, facts)
 
-    async def track(self, job: str, *, name: str = "", to: str = "") -> JobInfo:
+    async def track(self, job: str, *, name: str = "", to: str = "", expect_s: float | None = None) -> JobInfo:
         """Track a process or a batch job. When it ends, this session gets one message, with a :attr:`Message.notice`.
 
-        :param job: ``pid:PID``, or a scheduler's job such as ``slurm:4711``.
+        :param job: ``pid:PID``, or a scheduler's job such as ``slurm:4711`` or ``slurm:4711@hpc``.
         :param name: a label for the job.
         :param to: ``@handle`` or an address that gets the message instead of this session.
+        :param expect_s: also get one notice if the job has not ended within this many seconds, or can never start. With
+            it, ``job`` may be the number of a tracked job, which gets this new time.
 
         *Durability*: the job is stored when this returns. Tracking it again for the same recipient returns that job.
         *Errors*: NeedsNode; Refused if the job or ``to`` is unknown, or the node tracks too many jobs.
@@ -392,7 +394,9 @@ class Bus(Replier):
         self._check_open()
         _check_texts(job=job, name=name, to=to)
         self._used.set()
-        found = await self._kept.call(TrackRequest(job, to_valid_unicode(name), to, needs_session=True))
+        expect_s = _whole_seconds("expect_s", expect_s) or 0
+        request = TrackRequest(job, to_valid_unicode(name), to, needs_session=True, expect_s=expect_s)
+        found = await self._kept.call(request)
         return JobInfo(found.id, found.name, found.source, found.state, found.outcome, found.log)
 
     async def recipients(self, *, status: str = "", name: str = "") -> tuple[Recipient, ...]:

@@ -216,7 +216,9 @@ def _count(text: str) -> int:
 
 
 @_checked
-def _job_id(text: str) -> int:
+def _job_id(text: str) -> int | str:
+    if ":" in text:
+        return text
     digits = text.removeprefix("#")
     if not (digits.isascii() and digits.isdigit() and len(digits) < 16):
         raise ValueError(f"{text!r} is not a job ID; run 'sotbus jobs' to list them")
@@ -690,8 +692,10 @@ def _run(parser: Parser) -> None:
     parser.describe(
         "Start a command in the background, and print its job ID and log file. When it ends, this session gets one "
         "message with its outcome and last lines, which wakes an idle agent. The job outlives the session and the "
-        "node. For a command that submits a job, such as sbatch, the submitted job is tracked instead.",
-        "  sotbus run -- python train.py --lr 0.05\n"
+        "node. For sbatch, also over ssh to a configured cluster, the submitted job is tracked instead. If an agent's "
+        "script leaves batch jobs behind, one more message sums them up.",
+        "  sotbus run --expect 2h -- python train.py --lr 0.05\n"
+        "  sotbus run -- ssh hpc 'cd exp && sbatch train.sh'\n"
         "  sotbus run --name sweep -- sbatch --array=1-100 sweep.sh\n"
         "  sotbus run --to plots@gpu -- sh -c 'make data && make fit'\n\n"
         "exit status: 0 started or submitted, 1 not started or not tracked, 2 usage error",
@@ -708,11 +712,13 @@ def _track(parser: Parser) -> None:
         "Track a job that is already running or queued. When it ends, this session gets one message, which wakes an "
         "idle agent. A tracked process has no exit status; start a command with 'sotbus run' to get one.",
         "  sotbus track slurm:4711\n"
+        "  sotbus track slurm:4711@hpc      on a cluster that 'sotbus setup --cluster hpc' has added\n"
+        "  sotbus track --expect 1h 7       set a new time for job 7\n"
         "  sotbus track --name download pid:1234\n\n"
         "exit status: 0 tracked, 1 unknown job or not tracked, 2 usage error",
     )
     _add_job_options(parser)
-    parser.add("job", "pid:PID for a process on this machine, or SCHEDULER:ID", metavar="JOB")
+    parser.add("job", "pid:PID for a process on this machine, SCHEDULER:ID[@CLUSTER], or a job's number", metavar="JOB")
 
 
 @command(JOBS, "jobs", "list, cancel or forget jobs")
@@ -726,7 +732,7 @@ def _jobs(parser: Parser) -> None:
         "exit status: 0 success, 1 unknown job or node not running, 2 usage error",
     )
     parser.add("action", "the action (default: list the jobs)", nargs="?", choices=("cancel", "forget"))
-    parser.add("ids", "the IDs of the jobs", nargs="*", type=_job_id, metavar="ID")
+    parser.add("ids", "the jobs' numbers, or their names such as slurm:4711", nargs="*", type=_job_id, metavar="ID")
     parser.flag("--json", "print one JSON object per job")
 
 

@@ -44,14 +44,14 @@ def run_run(given: Namespace) -> int:
         given.command, _job_environ(client), context.umask, given.name, given.to, given.expect or 0, given.stdin
     )
     schedulers = submission.load_schedulers(client)
-    scheduler = next((scheduler for scheduler in schedulers if scheduler.is_submission(given.command)), None)
+    kind = next((kind for kind, scheduler in schedulers.items() if scheduler.is_submission(given.command)), None)
     watchdog.stop()  # each step below has its own timeout, or waits for the user's program
-    if scheduler is None:
+    if kind is None:
         _announce(client, "started", control.start(client, command), given)
     else:
         pin_code()  # a command such as "sbatch --wait" returns only when its job has ended
         show = output.err if given.json else output.answer
-        job = submission.submit(client, command, scheduler, lambda line: show(output.shown(line)))
+        job = submission.submit(client, command, kind, schedulers[kind], lambda line: show(output.shown(line)))
         _announce(client, "tracking", job, given)
     return 0
 
@@ -68,7 +68,7 @@ def _job_environ(client: Client) -> dict[str, str]:
 
 def run_track(given: Namespace) -> int:
     client = open_client()
-    request = submission.track_request(client, given.job, given.name, given.to)
+    request = submission.track_request(client, given.job, given.name, given.to, given.expect or 0)
     _announce(client, "tracking", make_node_client(client).call(request), given)
     return 0
 
@@ -86,6 +86,8 @@ def _announce(client: Client, verb: str, job: Job, given: Namespace) -> None:
             output.answer(output.shown(f"{given.to} will get one message when it ends."))
         elif job.owner:
             output.answer(advice.for_job(client))
+        if given.expect and job.due:
+            output.answer(f"If it has not ended in {duration(given.expect)}, one more message says so.")
     if not (job.owner or given.to):
         output.err("note: you are in no session, so nobody is told when it ends; 'sotbus jobs' will show the result")
         output.err("hint: --to ADDRESS sends the result of a job, for example to your inbox: --to human@NODE")
@@ -103,35 +105,40 @@ def run_jobs(given: Namespace) -> int:
             output.out(output.shown(line))
         return 0
     watchdog.stop()  # a scheduler may be slow to answer
-    status = 0
-    for job_id in given.ids:
+    status, canceller = 0, cancellation.Canceller(client)
+    for named in given.ids:
         try:
-            job, done = _cancel(client, job_id) if given.action == "cancel" else _forget(client, job_id)
+            job_id = named if isinstance(named, int) else canceller.number_of(named)
+            job, done = _cancel(canceller, job_id) if given.action == "cancel" else _forget(client, job_id)
             output.answer(dumps(job) if given.json else done)
         except SotbusError as error:
             if len(given.ids) == 1:
                 raise
             status = output.report(error)
             if given.json:
-                output.json_error(error, id=job_id)
+                output.json_error(error, id=named)
     return status
 
 
-def _cancel(client: Client, job_id: int) -> tuple[Job, str]:
-    job = cancellation.cancel(client, job_id)
-    return job, f"cancelling job {job.id}: {job.name}"
+def _cancel(canceller: cancellation.Canceller, job_id: int) -> tuple[Job, str]:
+    job = canceller.cancel(job_id)
+    return job, f"cancelling {'the batch jobs of ' * job.summary_follows}job {job.id}: {job.name}"
 
 
 def _forget(client: Client, job_id: int) -> tuple[Job, str]:
     job = make_node_client(client).call(ForgetJobRequest(job_id))
-    return job, f"forgot job {job.id}: {job.name}" + ("" if job.outcome else " (it was not cancelled)")
+    return job, f"forgot job {job.id}: {job.name}" + ("" if _is_over(job) else " (it was not cancelled)")
+
+
+def _is_over(job: Job) -> bool:
+    return bool(job.outcome) and not job.summary_follows
 
 
 def _table(jobs: Sequence[Job]) -> Iterator[str]:
     """Yield the lines that list the unfinished jobs and the recent ones, with each job's details below its row."""
-    ended = sorted((job for job in jobs if job.outcome), key=lambda job: (job.ended, job.id))
+    ended = sorted((job for job in jobs if _is_over(job)), key=lambda job: (job.ended, job.id))
     hidden = {job.id for job in ended[:-RECENT] if job.notice in ("", "read", "sent")}
-    listed = [*(job for job in ended if job.id not in hidden), *(job for job in jobs if not job.outcome)]
+    listed = [*(job for job in ended if job.id not in hidden), *(job for job in jobs if not _is_over(job))]
     if not listed:
         yield "No jobs."
         return
@@ -156,7 +163,10 @@ def _time(job: Job) -> str:
 
 def _details(job: Job) -> Iterator[str]:
     yield "; ".join(filter(None, (job.result if job.outcome != "succeeded" else "", job.detail)))
-    yield job.log and f"log: {job.log}"
+    yield job.stuck and f"cannot start: {job.stuck}"
+    yield f"submitted by job {job.parent}" if job.parent else ""
+    yield job.due and f"expected to end within {duration(max(0, -(age_s(job.due) or 0)))}"
+    yield job.log and f"log: {job.log}" + ("" if job.log_age_s is None else f" (last grew {ago(job.log_age_s)})")
     yield job.trouble and f"warning: {job.trouble}"
     if job.notice not in ("", "read", "sent"):
         to = f" to {job.to}" if job.to else ""

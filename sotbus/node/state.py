@@ -20,8 +20,10 @@ from sotbus.node.expect.table import ExpectationTable
 from sotbus.node.filing.batch import WriteTarget
 from sotbus.node.filing.settling import settle_open
 from sotbus.node.filing.unread_limit import UnreadLimit
+from sotbus.node.jobs.late import LateJobs
 from sotbus.node.jobs.local import LocalJobs
 from sotbus.node.jobs.scheduled import ScheduledJobs
+from sotbus.node.jobs.submitted import SubmittedJobs
 from sotbus.node.jobs.table import JobTable
 from sotbus.node.messages.index import MessageIndex, Writes
 from sotbus.node.messages.mutes import MuteLists
@@ -79,6 +81,7 @@ class Jobs:
     table: JobTable
     local: LocalJobs
     scheduled: ScheduledJobs
+    late: LateJobs
 
 
 @dataclass(frozen=True)
@@ -151,7 +154,7 @@ def load_state(setup: Setup, store: Store, sessions: Sessions, client: Client, l
     notices = Notices(store, receipts, successors, client.settings.max_text_bytes)
     expected = ExpectationTable(store, notices)
     expected.load()
-    jobs = _load_jobs(setup, store, instances, notices, log)
+    jobs = _load_jobs(setup, store, sessions.recipients, notices, log)
     logs = JobLogs(jobs.local.folder, jobs.table, notices)
     pruner = Pruner(setup.make_client(), store, instances, children, mutes, wakes, index, jobs.table, logs)
     try:
@@ -205,13 +208,14 @@ def _open_index(
     return MessageIndex(os.path.dirname(setup.store), clients, kept_s, time.time, writes, active)
 
 
-def _load_jobs(setup: Setup, store: Store, instances: Instances, notices: Notices, log: EventLog) -> Jobs:
+def _load_jobs(setup: Setup, store: Store, recipients: LocalRecipients, notices: Notices, log: EventLog) -> Jobs:
     folder = JobFolder(os.path.dirname(setup.store))
-    table = JobTable(store, notices, folder)
+    table = JobTable(store, notices, folder, lambda: recipients.person.address)
     table.load()
     schedulers = [scheduler for _, scheduler in setup.plugins.schedulers()]
-    local = LocalJobs(table, instances.processes, folder, notices.look_now)
-    return Jobs(table, local, ScheduledJobs(table, schedulers, notices.look_now, log))
+    scheduled = ScheduledJobs(table, schedulers, notices.look_now, log)
+    local = LocalJobs(table, recipients.instances.processes, folder, SubmittedJobs(scheduled), notices.look_now)
+    return Jobs(table, local, scheduled, LateJobs(table, local, scheduled, notices.look_now))
 
 
 def _warn_of_lost_state(before: str, folder: str, store: Store, instances: Instances, log: EventLog) -> None:

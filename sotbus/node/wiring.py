@@ -120,6 +120,7 @@ class Parts:
             self.waking.notifications.run,
             self.state.jobs.local.run,
             self.state.jobs.scheduled.run,
+            self.state.jobs.late.run,
         )
 
     async def send_notices(self) -> None:
@@ -193,7 +194,7 @@ def build_parts(
             auth, router, wakes, notes, state.reconciler, state.hand_over, waking.pauses, state.pruner, state.probes
         ),
         PeerService(pipeline, messages, roster, expectations, asks, notes),
-        JobService(auth, pipeline, jobs.table, jobs.local, jobs.scheduled, notices),
+        JobService(auth, pipeline, jobs.table, jobs.local, jobs.scheduled, jobs.late, notices),
         InboxService(auth, recipients.person, receipts.index.clients[SERVICE]),
         HeldService(auth, held, receipts, returns, router.nodes),
         overview,

@@ -478,14 +478,14 @@ class GuardedScheduler(_Guard[Scheduler]):
         with self._naming("query"), self._watched("query", QUERY_S):
             return _checked_statuses(self.inner.query(jobs), jobs)
 
-    @property
-    def can_survey(self) -> bool:
-        return self._ask("survey", lambda: hasattr(self.inner, "survey"), False)
+    def has(self, optional: str) -> bool:
+        """Return whether the plugin's scheduler has this optional member."""
+        return self._ask(optional, lambda: hasattr(self.inner, optional), False)
 
     def survey(
         self, jobs: Sequence[JobStatus], submitters: Sequence[Submitter]
     ) -> tuple[Sequence[JobStatus], Sequence[Sequence[JobStatus]]]:
-        if not (submitters and self.can_survey):
+        if not (submitters and self.has("survey")):
             return self.query(jobs) if jobs else [], [[] for _ in submitters]
         with self._naming("survey"), self._watched("survey", QUERY_S):
             statuses, found = cast("Any", self.inner).survey(jobs, submitters)

@@ -538,23 +538,26 @@ class SuperviseRequest(Request[results.Supervised], op="supervise"):
         return bool(self.to)
 
 
-class CheckJobRequest(Request[Result], op="check_job"):
+class CheckJobRequest(Request[results.JobCheck], op="check_job"):
     """A request to check that a job of this scheduler could be tracked, before the caller submits it."""
 
     scheduler: str
     to: str = ""
+    expect_s: int = 0
 
     def may_cross(self) -> bool:
         return bool(self.to)
 
 
 class TrackRequest(Request[results.Job], op="track"):
-    """A request for one notice when ``job`` ends: ``pid:PID``, or ``SCHEDULER:ID`` such as ``slurm:4711``.
+    """A request for one notice when ``job`` ends: ``pid:PID``, ``SCHEDULER:ID`` or ``SCHEDULER:ID@CLUSTER``.
 
     :param to: the recipient of the notice; by default the caller's session.
     :param handle: as for :class:`SuperviseRequest`.
     :param submitted: the caller has just submitted the job, so it is tracked even if the scheduler does not answer.
     :param needs_session: refuse a caller that is in no session, instead of tracking the job for nobody.
+    :param expect_s: as for :class:`SuperviseRequest`. With it, ``job`` may also be the number of a tracked job.
+    :param submitted_at: the Unix time at which the submission began. No older job with that ID is taken for it.
     """
 
     job: str
@@ -563,6 +566,8 @@ class TrackRequest(Request[results.Job], op="track"):
     submitted: bool = False
     needs_session: bool = False
     handle: str = ""
+    expect_s: int = 0
+    submitted_at: float = 0.0
 
     def may_cross(self) -> bool:
         return True  # a scheduler may take as long to answer as another node

@@ -620,14 +620,18 @@ class Node(Result):
 class Job(Result):
     """A job that a node tracks (docs/jobs.md).
 
-    ``source`` is ``run``, ``pid:PID`` or ``SCHEDULER:ID``, and ``state`` is the scheduler's own word. ``outcome`` is
-    empty until the job has ended, and then ``succeeded``, ``failed``, ``cancelled`` or ``unknown``; ``result`` puts the
-    state, exit status and signal into words. ``trouble`` says why the state may be out of date, and
+    ``source`` is ``run``, ``pid:PID`` or ``SCHEDULER:ID[@CLUSTER]``; ``state`` is the scheduler's own word.
+    ``outcome`` is empty until the job has ended, and then ``succeeded``, ``failed``, ``cancelled`` or ``unknown``;
+    ``result`` puts the state, exit status and signal into words. ``trouble`` says why the state may be out of date, and
     ``trouble_hint`` gives the remedy.
 
     ``owner`` names the session that started the job, and ``to`` the recipient of its notice if that is another one.
     ``notice`` is ``pending``, ``unread``, ``read``, ``sent`` (to another node) or ``undelivered``.
     ``recipient_absent`` is true if the notice is unread and its recipient is not running.
+
+    ``stuck`` is the reason that the job will never start, ``due`` the time at which it counts as late, and
+    ``log_age_s`` the time since a running command's log last grew. ``parent`` is the command that submitted the job,
+    and that command has ``summary_follows`` until all such jobs have ended.
     """
 
     id: int
@@ -650,6 +654,17 @@ class Job(Result):
     notice: str = ""
     notice_detail: str = ""
     recipient_absent: bool = False
+    stuck: str = ""
+    due: str = ""
+    log_age_s: int | None = None
+    parent: int = 0
+    summary_follows: bool = False
+
+
+class JobCheck(Result):
+    """The answer that a job could be tracked. ``takes_time`` is true if ``track`` accepts ``submitted_at``."""
+
+    takes_time: bool = False
 
 
 class Jobs(Result):
@@ -665,12 +680,17 @@ class Supervised(Result):
 
 
 class FoundJob(Result):
-    """A job, with its running process (``pid`` is 0 if it has none) and its scheduler plugin's ``memo``."""
+    """A job, with its running process (``pid`` is 0 if it has none) and its scheduler plugin's ``memo``.
+
+    ``left`` lists the unfinished jobs that it submitted. ``needs_login`` is true if its cluster has refused the login.
+    """
 
     job: Job
     pid: int
     start: int
     memo: str
+    left: list[int] | None = None
+    needs_login: bool = False
 
 
 class SessionJob(Result):

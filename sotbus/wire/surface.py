@@ -295,7 +295,13 @@ OPERATIONS: dict[str, PublishedOperation] = {
             "it; you can end your turn. To start a command as a job, use the shell: sotbus run -- COMMAND",
             operations.TrackRequest.op,
             {
-                "job": Argument("pid:PID, or a scheduler's job such as slurm:4711"),
+                "job": Argument("pid:PID, or a scheduler's job such as slurm:4711 or slurm:4711@CLUSTER"),
+                "expect": Argument(
+                    "also wake me once if it has not ended within this time, such as 2h. For a new time, call again, "
+                    "also with the job's number",
+                    DURATION,
+                    field="expect_s",
+                ),
                 "name": Argument("a label for the job in the message"),
                 "to": Argument("send the message to this @handle or address instead of you"),
             },

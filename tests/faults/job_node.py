@@ -17,10 +17,12 @@ from sotbus.jobs.folder import JobFolder
 from sotbus.node.jobs.job import RUN, TrackedJob
 from sotbus.node.jobs.local import LocalJobs
 from sotbus.node.jobs.scheduled import ScheduledJobs
+from sotbus.node.jobs.submitted import SubmittedJobs
 from sotbus.node.jobs.table import JobTable
 from sotbus.node.notices import UNREAD, Notices
 from sotbus.node.send.pipeline import Pipeline
 from sotbus.node.sessions.successors import Successors
+from sotbus.plugin.guards import GuardedScheduler
 from sotbus.plugin.protocols import JobStatus, Scheduler
 
 
@@ -35,8 +37,10 @@ class JobNode(AddressNode):
         self.folder = JobFolder(self.state)
         self.jobs = JobTable(self.store, self.notices, self.folder)
         self.jobs.load()
-        self.local = LocalJobs(self.jobs, self.processes, self.folder, self.notices.look_now)
-        self.scheduled = ScheduledJobs(self.jobs, schedulers, self.notices.look_now, SimpleNamespace(warning=print))
+        guarded = [GuardedScheduler("test", scheduler) for scheduler in schedulers]
+        self.scheduled = ScheduledJobs(self.jobs, guarded, self.notices.look_now, SimpleNamespace(warning=print))
+        submitted = SubmittedJobs(self.scheduled)
+        self.local = LocalJobs(self.jobs, self.processes, self.folder, submitted, self.notices.look_now)
 
     def track(self, owner: str, kind: str, status: JobStatus) -> TrackedJob:
         """Add a job. The supervisor of a command is this process, so it has exited by the node's next life."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from contextlib import suppress
 from dataclasses import replace
@@ -14,6 +15,7 @@ from sotbus.address import Instance, Subagent
 from sotbus.comm.registry import handles
 from sotbus.comm.registry.entry import Entry
 from sotbus.errors import BadRequest, SotbusError
+from sotbus.jobs import source
 from sotbus.label import SCRIPT
 from sotbus.node.handlers.authentication import NoSession
 from sotbus.node.jobs.job import PID, RUN, TrackedJob, describe
@@ -22,25 +24,27 @@ from sotbus.node.values import FEDERATED_S, Dispatch, Outgoing, in_thread
 from sotbus.plugin.protocols import JobStatus
 from sotbus.resolve.errors import Unavailable
 from sotbus.resolve.local import HANDLE, INSTANCE, REMOTE
-from sotbus.text import quoted
+from sotbus.wire import operations as ops
 from sotbus.wire import results
 
 if TYPE_CHECKING:
     from sotbus.machine.processes import ProcessId
     from sotbus.node.handlers.authentication import Authenticator
+    from sotbus.node.jobs.late import LateJobs
     from sotbus.node.jobs.local import LocalJobs
     from sotbus.node.jobs.scheduled import ScheduledJobs
     from sotbus.node.jobs.table import JobTable
     from sotbus.node.notices import Notice, Notices
     from sotbus.node.send.pipeline import Pipeline
     from sotbus.node.values import Caller, Sender
-    from sotbus.wire import operations as ops
 
 PAGE = 100
 """Number of jobs in one response. Even with the longest texts, they fit in a frame."""
 
 SUBMITTED_S = 5.0
 """Seconds to wait for a scheduler to describe a job that was just submitted. The job is tracked in any case."""
+
+MAX_EXPECT_S = 366 * 86_400
 
 THREADS = 4
 
@@ -58,6 +62,7 @@ class JobService:
         table: JobTable,
         local: LocalJobs,
         scheduled: ScheduledJobs,
+        late: LateJobs,
         notices: Notices,
     ) -> None:
         self._auth = auth
@@ -66,63 +71,88 @@ class JobService:
         self._table = table
         self._local = local
         self._scheduled = scheduled
+        self._late = late
         self._notices = notices
         self._threads = trio.CapacityLimiter(THREADS)
 
     async def supervise(self, request: ops.SuperviseRequest, caller: Caller, bound_s: float) -> results.Supervised:
         """Track a supervisor that is about to start its command, and tell the caller where the job's files go."""
-        job = await self._new_job(RUN, request.name, request.to, request.handle, caller, bound_s)
+        job = await self._new_job(RUN, request, caller, bound_s)
         process, _ = await self._find_process(str(request.pid), caller, bound_s)
         try:
             job = await in_thread(partial(self._table.add, replace(job, process=process)), bound_s, self._threads)
         finally:
             self._local.added()
+            self._late.changed()
         return results.Supervised(job=self._entry(job), state_folder=self._local.folder.state)
 
-    async def check(self, request: ops.CheckJobRequest, caller: Caller, bound_s: float) -> None:
+    async def check(self, request: ops.CheckJobRequest, caller: Caller, bound_s: float) -> results.JobCheck:
         """Check that a job could be tracked, before the caller submits it."""
         self._scheduled.require(request.scheduler)
-        await self._new_job(request.scheduler, "", request.to, "", caller, bound_s)
+        await self._new_job(
+            request.scheduler, ops.TrackRequest("", to=request.to, expect_s=request.expect_s), caller, bound_s
+        )
+        return results.JobCheck(takes_time=True)
 
     async def track(self, request: ops.TrackRequest, caller: Caller, bound_s: float) -> results.Job:
-        """Track a process or a scheduler's job."""
+        """Track a process or a scheduler's job, or set a new time for a job that is tracked."""
         deadline = trio.current_time() + FEDERATED_S
-        kind, colon, typed = request.job.partition(":")
-        if not colon or not typed:
-            raise BadRequest(f"{quoted(request.job)} does not name a job", hint="use the form pid:1234 or slurm:4711")
+        number = request.job.removeprefix("#")
+        is_number = bool(request.expect_s) and number.isascii() and number.isdigit() and len(number) < 16
+        kind, typed = ("", number) if is_number else source.split(request.job, self._scheduled.schedulers)
         if request.needs_session:
             await self._auth.sender(caller, bound_s)
-        job, trouble = await self._new_job(kind, request.name, request.to, request.handle, caller, bound_s), ""
+        job, trouble = await self._new_job(kind, request, caller, bound_s), ""
         if kind == PID:
             process, status = await self._find_process(typed, caller, bound_s)
             job = replace(job, process=process, status=status)
-        elif request.submitted:
-            try:
-                job = replace(job, status=await self._scheduled.find(kind, typed, trio.current_time() + SUBMITTED_S))
-            except Unavailable as error:
-                job, trouble = replace(job, status=JobStatus(typed)), str(error)
-        else:
-            job = replace(job, status=await self._scheduled.find(kind, typed, deadline))
-
-        def add() -> TrackedJob:
-            added = self._table.add(replace(job, status=replace(job.status, outcome=None)))
-            self._table.update([(added.id, job.status)] if job.status.outcome else [])
-            return self._table.get(added.id)
-
+        elif request.submitted and kind:
+            status, trouble = await self._just_submitted(kind, typed, request.submitted_at)
+            job = replace(job, status=status)
+        elif kind:
+            scheduler = self._scheduled.require(kind)
+            job = replace(job, status=scheduler.assume(typed))
+            if not (source.cluster_of(kind) and self._table.same_as(job)):
+                job = replace(job, status=await self._scheduled.find(kind, typed, deadline))
+        work = partial(self._table.add, job) if kind else partial(self._set_time, int(typed), job)
         try:
-            entry = self._entry(await in_thread(add, bound_s, self._threads))
+            entry = self._entry(await in_thread(work, bound_s, self._threads))
         finally:
             self._local.added()
+            self._late.changed()
             self._notices.look_now()
         return results.Job.read(entry | {"trouble": trouble or entry.trouble})
+
+    async def _just_submitted(self, kind: str, job_id: str, began: float) -> tuple[JobStatus, str]:
+        """Return the status of a job submitted since ``began`` (0 if unknown), and why it may be out of date."""
+        scheduler, now, deadline = self._scheduled.require(kind), time.time(), trio.current_time() + SUBMITTED_S
+        is_dated = 0 < began < math.inf and scheduler.has("assume")
+        assumed = scheduler.assume(job_id, began, max(began, now)) if is_dated else scheduler.assume(job_id)
+        try:
+            if is_dated:
+                return await self._scheduled.confirm(kind, assumed, deadline), ""
+            return await self._scheduled.find(kind, job_id, deadline), ""
+        except Unavailable as error:
+            return assumed, str(error)
+
+    def _set_time(self, number: int, asked: TrackedJob) -> TrackedJob:
+        """Give a tracked job the time of the job that the caller would have got. *Errors*: BadRequest, NotFound."""
+        job, target_for = self._table.get(number), self._notices.target_for
+        if target_for(asked.owner) not in (target_for(job.owner), target_for(job.recipient)):
+            hint = "to be told yourself, track its process or batch job"
+            raise BadRequest(f"job {number} belongs to {job.owner_name or 'no session'}", hint=hint)
+        return self._table.expect(number, asked.expect_s)
 
     async def list_jobs(self, request: ops.JobsRequest, caller: Caller, bound_s: float) -> results.Jobs:
         """Return one page of the unfinished and recent jobs of all sessions, oldest first."""
         deadline = trio.current_time() + bound_s
 
+        log_ages: dict[int, int | None] = {}
+
         def work() -> tuple[list[TrackedJob], dict[int, Notice]]:
             self._auth.check_on_host(caller)
             jobs = self._table.page(max(0, min(request.skip, 1 << 31)), PAGE + 1)
+            log_ages.update((job.id, self._local.log_age_s(job)) for job in jobs)
             return jobs, self._notices.find([job.notice for job in jobs[:PAGE] if job.notice])
 
         jobs, notices = await in_thread(work, bound_s, self._threads)
@@ -130,6 +160,8 @@ class JobService:
         absent = {address for address in unread if await self._is_absent(address, deadline)}
         entries = list(map(self._entry, jobs[:PAGE]))
         for job, entry in zip(jobs, entries, strict=False):
+            if log_ages[job.id] is not None:
+                entry["log_age_s"] = log_ages[job.id]
             if (notice := notices.get(job.notice)) is not None:
                 entry.update(notice=UNDELIVERED if notice.state == GONE else notice.state, notice_detail=notice.why)
                 if notice.state == UNREAD and self._notices.address(notice) in absent:
@@ -144,7 +176,10 @@ class JobService:
             job = self._table.get(request.id)
             is_here = job.process is not None and self._auth.callers.processes.runs(job.process)
             pid, start = job.process[:2] if job.process is not None and is_here else (0, 0)
-            return results.FoundJob(job=self._entry(job), pid=pid, start=start, memo=job.status.memo)
+            found = results.FoundJob(job=self._entry(job), pid=pid, start=start, memo=job.status.memo)
+            found["left"] = [each.id for each in self._table.left_by(job.id)]
+            found["needs_login"] = self._scheduled.needs_login(job.kind)
+            return found
 
         return await in_thread(work, bound_s, self._threads)
 
@@ -155,7 +190,10 @@ class JobService:
             self._auth.check_on_host(caller)
             return self._table.forget(request.id)
 
-        return self._entry(await in_thread(work, bound_s, self._threads))
+        try:
+            return self._entry(await in_thread(work, bound_s, self._threads))
+        finally:
+            self._notices.look_now()  # the summary of a command's other jobs may be due
 
     async def _find_process(self, typed: str, caller: Caller, bound_s: float) -> tuple[ProcessId, JobStatus]:
         """Identify the process that a caller names by its pid. *Errors*: BadRequest, NotFound, Unattested."""
@@ -169,10 +207,17 @@ class JobService:
 
         return await in_thread(work, bound_s, self._threads)
 
-    async def _new_job(self, kind: str, name: str, to: str, handle: str, caller: Caller, bound_s: float) -> TrackedJob:
+    async def _new_job(
+        self, kind: str, request: ops.SuperviseRequest | ops.TrackRequest, caller: Caller, bound_s: float
+    ) -> TrackedJob:
         """Build a job for the caller, after checking that there is room for it and that ``to`` exists."""
-        deadline = trio.current_time() + bound_s
-        self._table.check_room()
+        deadline, to, handle, expect_s = trio.current_time() + bound_s, request.to, request.handle, request.expect_s
+        if not 0 <= expect_s <= MAX_EXPECT_S:
+            raise BadRequest(f"the expected time is {expect_s}s; it must be positive, and at most a year")
+        if source.cluster_of(kind):  # the node would log in with the user's keys
+            await in_thread(partial(self._auth.check_on_host, caller), bound_s, self._threads)
+        if kind:
+            self._table.check_room()
         try:
             sender = await self._auth.sender(caller, bound_s)
         except NoSession:
@@ -181,7 +226,24 @@ class JobService:
         else:
             owner, owner_name = self._owner(sender), sender.name
         recipient = await self._recipient(sender, to, deadline) if to else owner
-        return TrackedJob(0, kind, name, owner, owner_name, recipient, None, JobStatus(""), time.time())
+        job = TrackedJob(0, kind, request.name, owner, owner_name, recipient, None, JobStatus(""), time.time())
+        if expect_s:
+            return replace(job, hears_more=bool(recipient), due=job.started + expect_s, expect_s=expect_s)
+        return replace(job, hears_more=self._hears_more(job))
+
+    def _hears_more(self, job: TrackedJob) -> bool:
+        """Check whether a job's recipient is an agent or the person. On another node, go by the job's owner."""
+        if job.recipient and job.recipient in (
+            self._router.recipients.person.address,
+            self._router.full_inbox_address(),
+        ):
+            return True
+        _, at, node = job.recipient.partition("@")
+        return self._is_agent(job.owner if at and node != self._router.recipients.node else job.recipient)
+
+    def _is_agent(self, session_id: str) -> bool:
+        sessions = self._router.recipients.instances.sessions.get(session_id.partition("~")[0], ())
+        return any(session.harness for session in sessions)
 
     def _owner(self, sender: Sender) -> str:
         """Return the recipient that stands for a caller for as long as its job may run.
@@ -192,8 +254,7 @@ class JobService:
         recipient = sender.recipient.parent if isinstance(sender.recipient, Subagent) else sender.recipient
         if not isinstance(recipient, Instance):
             return f"{recipient}@{sender.node}"
-        sessions = self._router.recipients.instances.sessions.get(recipient.uuid, ())
-        is_agent = any(session.harness for session in sessions)
+        is_agent = self._is_agent(recipient.uuid)
         return f"{sender.handle}@{sender.node}" if sender.handle and not is_agent else str(recipient)
 
     async def _recipient(self, sender: Sender, to: str, deadline: float) -> str:
@@ -225,10 +286,12 @@ class JobService:
 
     def _entry(self, job: TrackedJob) -> results.Job:
         entry = describe(job)
-        if job.kind not in (RUN, PID) and not job.ended:
-            entry["trouble"] = self._scheduled.trouble(job.kind)
+        searched = job.search.unasked if job.search and job.search.claimed else ()
+        for kind in searched if job.ended or job.kind in (RUN, PID) else [job.kind]:
+            entry["trouble"] = self._scheduled.trouble(kind)
             if entry.trouble:
-                entry["trouble_hint"] = self._scheduled.remedy(job.kind)
+                entry["trouble_hint"] = self._scheduled.remedy(kind)
+                break
         return entry
 
     async def _is_absent(self, address: str, deadline: float) -> bool:

@@ -9,33 +9,38 @@ from __future__ import annotations
 
 import json
 import os
+import time
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import trio
 
 from sotbus.comm.folder import PRIVATE_FILE, make_folders, remove_quietly
 from sotbus.errors import BadRequest, FolderError
 from sotbus.files import error_reason, is_there, read_regular
+from sotbus.jobs.folder import SNAPSHOT
 from sotbus.machine import system
+from sotbus.machine.process_watch import send_signal
 from sotbus.machine.processes import DEAD_STATES, arguments_of, is_alive, stat_fields
+from sotbus.node.jobs import wording
 from sotbus.node.jobs.job import PID, RUN
 from sotbus.plugin.protocols import JobOutcome, JobStatus
 from sotbus.resolve.errors import NotFound
 from sotbus.runtime.threads import run_in_thread
 from sotbus.runtime.ticks import next_tick
-from sotbus.text import quoted
+from sotbus.text import duration, quoted
 from sotbus.wire.message import to_valid_unicode
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection
+    from collections.abc import Callable, Collection, Mapping, Sequence
 
     from sotbus.jobs.folder import JobFolder
     from sotbus.machine.process_watch import Processes
     from sotbus.machine.processes import ProcessId
-    from sotbus.node.jobs.job import TrackedJob
+    from sotbus.node.jobs.job import Search, TrackedJob
+    from sotbus.node.jobs.submitted import SubmittedJobs
     from sotbus.node.jobs.table import JobTable
 
 CHECK_S, CHECKS_PER_S = 1.0, 100
@@ -47,6 +52,18 @@ PF_KTHREAD = 0x00200000
 EXITED = "exited"
 """The reason that a process is over if it has simply exited."""
 
+SNAPSHOT_S, SNAPSHOT_LOOK_S = 3.0, 0.05
+"""Seconds to wait for a supervisor to pass on its command's output, and between two looks. An older one never does."""
+
+
+class Ending(NamedTuple):
+    """The end of a supervised command, before it is stored."""
+
+    job_id: int
+    status: JobStatus
+    output: str
+    search: Search
+
 
 class LocalJobs:
     """The watcher of supervised commands and tracked processes.
@@ -54,11 +71,20 @@ class LocalJobs:
     :param on_end: called in the trio thread after jobs may have ended.
     """
 
-    def __init__(self, table: JobTable, processes: Processes, folder: JobFolder, on_end: Callable[[], object]) -> None:
+    def __init__(
+        self,
+        table: JobTable,
+        processes: Processes,
+        folder: JobFolder,
+        submitted: SubmittedJobs,
+        on_end: Callable[[], object],
+    ) -> None:
         self.folder = folder
         self._table = table
         self._processes = processes
+        self._submitted = submitted
         self._on_end = on_end
+        self._held: set[int] = set()  # the commands whose end waits for a scheduler's answer
         self._thread = trio.CapacityLimiter(1)
         self._added = trio.Event()
         self._unwatched = {job.id for job in table.unfinished(PID)}  # these may have exited while the node was down
@@ -86,13 +112,51 @@ class LocalJobs:
         name = to_valid_unicode(os.path.basename(arguments[0])) if arguments else "process"
         return self._processes.named(pid, int(fields[19])), JobStatus(str(pid), name=name)
 
+    def log_age_s(self, job: TrackedJob) -> int | None:
+        """Return how long ago a running command's log last grew, or None for any other job. This blocks."""
+        if job.kind == RUN and not job.ended:
+            with suppress(OSError):
+                return max(0, int(time.time() - os.stat(self.folder.log(job.id)).st_mtime))
+        return None
+
+    async def look_at(self, job: TrackedJob) -> tuple[list[str], str] | None:
+        """Return remarks on a running job and the end of its output, or None if it is over or cannot be checked."""
+        assert job.process is not None
+        process, path, asked_at = job.process, self.folder.status(job.id), time.time()
+
+        def ask() -> bool:
+            if self._why_over(process):
+                return False
+            if job.kind == RUN:
+                send_signal(process.pid, str(process.start), SNAPSHOT)
+            return True
+
+        try:
+            if not await run_in_thread(ask, self._thread):
+                return None
+            if job.kind == PID:
+                return [], ""
+            output, deadline = "", trio.current_time() + SNAPSHOT_S
+            while trio.current_time() < deadline:
+                await trio.sleep(SNAPSHOT_LOOK_S)
+                written = await run_in_thread(partial(_read_status, path), self._thread) or {}
+                if "returncode" in written:
+                    return None
+                if written.get("output_at", 0) >= asked_at:
+                    output = _text(written["output"])
+                    break
+        except OSError:
+            return None
+        age_s = await run_in_thread(partial(self.log_age_s, job), self._thread)
+        return [] if age_s is None else [f"Its log last grew {duration(age_s)} ago."], output
+
     async def run(self) -> None:
         """Record the ends of local jobs until cancelled. *Errors*: StoreError, FolderError."""
         bell = await run_in_thread(self._open_bell, self._thread)
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._listen, bell)
-                await self._check_periodically()
+                nursery.start_soon(self._listen, bell, nursery)
+                await self._check_periodically(nursery)
         finally:
             os.close(bell)
             self._on_end()  # a check that failed may have recorded some ends first
@@ -107,39 +171,57 @@ class LocalJobs:
         except OSError as error:
             raise FolderError(f"cannot create {self.folder.bell}: {error_reason(error)}") from error
 
-    async def _listen(self, bell: int) -> None:
+    async def _listen(self, bell: int, nursery: trio.Nursery) -> None:
         while True:
             await trio.lowlevel.wait_readable(bell)
             rung = os.read(bell, 1 << 16).decode(errors="replace").split()
-            await self._check([job for job in self._table.unfinished(RUN) if str(job.id) in rung], has_rung=True)
+            jobs = [job for job in self._table.unfinished(RUN) if str(job.id) in rung]
+            await self._check(jobs, nursery, has_rung=True)
 
-    async def _check_periodically(self) -> None:
+    async def _check_periodically(self, nursery: trio.Nursery) -> None:
         while True:
             self._added = trio.Event()
             if jobs := self._table.unfinished(RUN, PID):
-                await self._check(jobs, has_rung=False)
+                await self._check(jobs, nursery, has_rung=False)
                 await trio.sleep_until(next_tick(max(CHECK_S, len(jobs) // CHECKS_PER_S)))
             else:
                 await self._added.wait()
 
-    async def _check(self, jobs: Collection[TrackedJob], *, has_rung: bool) -> None:
-        if await run_in_thread(partial(self._record_ends, jobs, has_rung), self._thread):
+    async def _check(self, jobs: Collection[TrackedJob], nursery: trio.Nursery, *, has_rung: bool) -> None:
+        held: list[Ending] = []
+        if await run_in_thread(partial(self._record_ends, jobs, has_rung, held), self._thread):
             self._on_end()
+        for ending in held:
+            nursery.start_soon(self._search, ending)
 
-    def _record_ends(self, jobs: Collection[TrackedJob], has_rung: bool) -> bool:
-        """Record the end of each of these jobs that is over, and return whether any was."""
+    def _record_ends(self, jobs: Collection[TrackedJob], has_rung: bool, held: list[Ending]) -> bool:
+        """Record the end of each of these jobs that is over, and return whether any was.
+
+        :param held: receives the ends that must wait for a scheduler.
+        """
         has_ended = False
         for job in jobs:
             assert job.process is not None
             with suppress(OSError):  # a failed check is not an end; the next pass repeats it
-                if (why := self._why_over(job.process)) or has_rung:
+                if job.id not in self._held and ((why := self._why_over(job.process)) or has_rung):
                     has_ended = True
-                    if job.kind == RUN:
-                        self._end_command(job, why)
-                    else:
+                    if job.kind == PID:
                         self._end_process(job, why)
+                    elif ending := self._end_command(job, why):
+                        self._held.add(job.id)
+                        held.append(ending)
                 self._unwatched.discard(job.id)
         return has_ended
+
+    async def _search(self, ending: Ending) -> None:
+        found = await self._submitted.ask(ending.search)
+        await run_in_thread(partial(self._store_end, ending, found), self._thread)
+        self._on_end()
+
+    def _store_end(self, ending: Ending, found: Mapping[str, Sequence[JobStatus]]) -> None:
+        self._table.end_command(*ending, found)
+        remove_quietly(self.folder.status(ending.job_id))
+        self._held.discard(ending.job_id)
 
     def _why_over(self, process: ProcessId) -> str:
         """Return ``EXITED`` or another reason that a process is over, or ``""`` if it runs. *Errors*: OSError."""
@@ -162,19 +244,24 @@ class LocalJobs:
             status = replace(job.status, detail=why)
         self._table.update([(job.id, replace(status, outcome=JobOutcome.UNKNOWN))])
 
-    def _end_command(self, job: TrackedJob, why: str) -> None:
-        """Record the end of a supervised command, if it has one. *Errors*: OSError.
+    def _end_command(self, job: TrackedJob, why: str) -> Ending | None:
+        """Record the end of a supervised command, if it has one; but return it if schedulers must be asked first.
 
         :param why: the reason that the supervisor is over, or ``""``. It must be determined before the status file is
             read, because a supervisor writes the file just before it exits.
+
+        *Errors*: OSError.
         """
         path = self.folder.status(job.id)
         written = _read_status(path)
         if written is not None and "returncode" in written:
-            output = written["output"].encode("latin-1").decode("utf-8", "backslashreplace")
-            self._table.update([(job.id, _ended(job.status, written))], output)
+            output = _text(written["output"])
+            ending = Ending(job.id, _ended(job.status, written), output, self._submitted.plan(job, written, output))
+            if ending.search.unasked:
+                return ending
+            self._table.end_command(*ending, {})
         elif not why:
-            return
+            return None
         elif why == EXITED and written is None and not is_there(self.folder.log(job.id)):
             with suppress(NotFound):  # the command never started, and 'sotbus run' has said so
                 self._table.forget(job.id)
@@ -182,6 +269,7 @@ class LocalJobs:
             detail = self._lost(written or {}) if why == EXITED else why
             self._table.update([(job.id, replace(job.status, outcome=JobOutcome.UNKNOWN, detail=detail))])
         remove_quietly(path)
+        return None
 
     def _lost(self, written: dict[str, Any]) -> str:
         """Explain the unknown outcome of a command whose supervisor was killed."""
@@ -217,9 +305,16 @@ def _read_status(path: str) -> dict[str, Any] | None:
     return found if isinstance(found, dict) else {}
 
 
+def _text(written: str) -> str:
+    """Decode output that a supervisor has passed on as Latin-1 text."""
+    return written.encode("latin-1").decode("utf-8", "backslashreplace")
+
+
 def _ended(before: JobStatus, written: dict[str, Any]) -> JobStatus:
     """Convert the result in a supervisor's status file. A negative ``returncode`` is the number of a signal."""
     code = written["returncode"]
     outcome = JobOutcome.CANCELLED if written["cancelled"] else JobOutcome.FAILED if code else JobOutcome.SUCCEEDED
-    status = replace(before, outcome=outcome, duration_s=written["duration_s"])
+    left = [(pid, _text(name)) for pid, name in written.get("left", ())]
+    detail = wording.left_running(left, written["left_count"]) if left else ""
+    status = replace(before, outcome=outcome, duration_s=written["duration_s"], detail=detail)
     return replace(status, signal=-code) if code < 0 else replace(status, exit_status=code)

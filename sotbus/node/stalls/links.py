@@ -14,7 +14,7 @@ from sotbus.errors import SotbusError
 from sotbus.machine.network import is_online
 from sotbus.node.notices import PENDING
 from sotbus.node.peers.status import link_statuses
-from sotbus.node.stalls.stall import DOWN_S, Stall
+from sotbus.node.stalls.stall import DOWN_S, LOGIN_S, Stall
 from sotbus.node.stalls.wording import REPLY, list_counts
 from sotbus.runtime.threads import run_in_thread
 
@@ -28,9 +28,6 @@ if TYPE_CHECKING:
     from sotbus.wire.results import LinkStatus
 
 LINK_LOGIN, LINK_DOWN = "link-login", "link-down"
-
-LOGIN_S = 60.0
-"""Seconds after which the person is told of a link that stays down until they act."""
 
 
 def link_subject(peer: str) -> str:

@@ -1,4 +1,4 @@
-"""The stalls of batch schedulers: one does not answer while the node tracks jobs of it."""
+"""The stalls of batch schedulers: one does not answer, or a cluster needs a login, while the node tracks jobs of it."""
 
 from __future__ import annotations
 
@@ -7,9 +7,10 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from sotbus.jobs.source import cluster_of
 from sotbus.machine.network import is_online
 from sotbus.node.jobs.job import PID, RUN
-from sotbus.node.stalls.stall import DOWN_S, Stall
+from sotbus.node.stalls.stall import DOWN_S, LOGIN_S, Stall
 from sotbus.runtime.threads import run_in_thread
 from sotbus.text import counted
 
@@ -19,7 +20,7 @@ if TYPE_CHECKING:
     from sotbus.node.jobs.scheduled import ScheduledJobs
     from sotbus.node.jobs.table import JobTable
 
-SCHEDULER_DOWN = "scheduler-down"
+SCHEDULER_DOWN, CLUSTER_LOGIN = "scheduler-down", "cluster-login"
 
 
 class SchedulerStalls:
@@ -33,11 +34,19 @@ class SchedulerStalls:
 
     async def find(self, _urgent: Collection[str]) -> list[Stall]:
         found = []
-        for name, count in Counter(job.kind for job in self._jobs.unfinished() if job.kind not in (RUN, PID)).items():
-            subject, trouble = f"scheduler {name}", self._scheduled.trouble(name)
-            if bool(trouble) and await run_in_thread(self._is_online, self._thread):
-                remedy, waits = self._scheduled.remedy(name), counted(count, "job")
-                found.append(Stall(subject, SCHEDULER_DOWN, name, "cannot be queried", remedy, DOWN_S, trouble, waits))
-            elif trouble or name not in self._scheduled.answered:
-                found.append(Stall(subject))
+        waiting = Counter(job.kind for job in self._jobs.unfinished() if job.kind not in (RUN, PID))
+        for search in self._jobs.searches().values():
+            waiting.update(dict.fromkeys(search.unasked if search.claimed else (), len(search.claimed)))
+        for kind, count in waiting.items():
+            subject, trouble = f"scheduler {kind}", self._scheduled.trouble(kind)
+            name = f"the cluster {cluster_of(kind)}" if cluster_of(kind) else kind
+            if self._scheduled.needs_login(kind):
+                cause, why, patience_s = CLUSTER_LOGIN, "cannot be queried until you log in or act", LOGIN_S
+            elif bool(trouble) and await run_in_thread(self._is_online, self._thread):
+                cause, why, patience_s = SCHEDULER_DOWN, "cannot be queried", DOWN_S
+            else:
+                found += [Stall(subject)] * bool(trouble or kind not in self._scheduled.answered)
+                continue
+            remedy = self._scheduled.remedy(kind)
+            found.append(Stall(subject, cause, name, why, remedy, patience_s, trouble, counted(count, "job")))
         return found

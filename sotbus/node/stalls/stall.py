@@ -13,6 +13,9 @@ if TYPE_CHECKING:
 DOWN_S = 3600.0
 """Seconds after which the person is told that a link or a scheduler is down. Most outages end sooner."""
 
+LOGIN_S = 60.0
+"""Seconds after which the person is told of a link or a cluster that stays out of reach until they act."""
+
 
 @dataclass(frozen=True)
 class Stall:

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 from sotbus.comm.mailbox import cursor, shown_replies
 from sotbus.comm.mailbox.reader import take_snapshot
 from sotbus.comm.session.mail import attention_deadline
+from sotbus.node.jobs.wording import KINDS as JOB_KINDS
 from sotbus.node.notices import TURN_FAILED
 from sotbus.node.stalls.wording import REPLY
 from sotbus.wire import message
@@ -56,7 +57,7 @@ def read_unread(boxes: Iterable[Mailbox], is_awaited: Callable[[str], bool], now
         notice = fields["notice"] if message.is_from_node(fields) and isinstance(fields.get("notice"), dict) else {}
         if notice.get("kind") == TURN_FAILED:
             continue
-        kind = RESULT if notice.get("kind") == "job" else PERSONS if message.is_from_person(fields) else OTHER
+        kind = RESULT if notice.get("kind") in JOB_KINDS else PERSONS if message.is_from_person(fields) else OTHER
         if isinstance(re := fields.get("re"), str) and not notice and is_awaited(re):
             kind, found.reply = REPLY, found.reply or str(value.get("msg", ""))
         at = filed_at(str(value.get("ts")))

@@ -184,6 +184,14 @@ MIGRATIONS: tuple[tuple[str, ...], ...] = (
         "INSERT INTO stalls SELECT instance, 'budget', at, '', at FROM pauses",
         "DROP TABLE pauses",
     ),
+    (
+        "ALTER TABLE jobs ADD COLUMN hears_more INTEGER NOT NULL DEFAULT 0",
+        "ALTER TABLE jobs ADD COLUMN due REAL NOT NULL DEFAULT 0",
+        "ALTER TABLE jobs ADD COLUMN expect_s INTEGER NOT NULL DEFAULT 0",
+        "ALTER TABLE jobs ADD COLUMN parent INTEGER NOT NULL DEFAULT 0",
+        "ALTER TABLE jobs ADD COLUMN search TEXT NOT NULL DEFAULT ''",
+        "CREATE INDEX jobs_parent ON jobs (parent)",
+    ),
 )
 """The SQL statements that upgrade the schema, one tuple per version. Append only; never edit a released one."""
 

@@ -18,11 +18,13 @@ from sotbus.errors import BadRequest
 from sotbus.jobs.folder import JobFolder
 from sotbus.machine.box import Box
 from sotbus.node import notices as notices_module
-from sotbus.node.jobs.job import TrackedJob, notice_text
+from sotbus.node.jobs import wording
+from sotbus.node.jobs.job import TrackedJob
 from sotbus.node.jobs.scheduled import ScheduledJobs
 from sotbus.node.jobs.table import MAX_JOBS, JobTable
 from sotbus.node.notices import Notices
 from sotbus.node.sessions.successors import Successors
+from sotbus.plugin.guards import GuardedScheduler
 from sotbus.plugin.protocols import JobOutcome, JobStatus
 from sotbus.testing import FakeScheduler
 from sotbus.wire.operations import FileRequest
@@ -69,7 +71,8 @@ async def test_one_query_covers_all_jobs_and_a_failed_query_is_not_an_end(node):
     query = scheduler.query
     scheduler.query = lambda jobs: asked.append(clock.current_time()) or query(jobs)
     log = SimpleNamespace(warning=lambda event, **_: warnings.append(event))
-    scheduled, clock = ScheduledJobs(node.jobs, [scheduler], lambda: None, log), trio.lowlevel.current_clock()
+    scheduled = ScheduledJobs(node.jobs, [GuardedScheduler("test", scheduler)], lambda: None, log)
+    clock = trio.lowlevel.current_clock()
     first, second = (node.jobs.add(job_for(scheduler.find(scheduler.submit()))) for _ in range(2))
     scheduler.interval_s = 0.05
 
@@ -223,7 +226,7 @@ def test_closed_fork_that_succeeds_its_own_conversation_stands_for_that_conversa
 
 @pytest.mark.parametrize("output", ["x" * 20_000, "\0" * 20_000, "line\n" * 5_000, ("y" * 390 + "\n") * 50])
 def test_output_in_a_notice_is_bounded(output):
-    text = notice_text(job_for(JobStatus("7", outcome=JobOutcome.FAILED)), output + "the error")
+    text, _ = wording.ended(job_for(JobStatus("7", outcome=JobOutcome.FAILED)), output + "the error")
     assert len(text) < 2300
     assert text.count("\n| ") <= 20
     assert text.endswith("the error")

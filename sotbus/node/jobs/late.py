@@ -1,0 +1,84 @@
+"""The notice that a job has not ended within the time that ``--expect`` gave. The job itself is left alone."""
+
+from __future__ import annotations
+
+import time
+from functools import partial
+from typing import TYPE_CHECKING
+
+import trio
+
+from sotbus.node.jobs.job import PID, RUN
+from sotbus.runtime.threads import run_in_thread
+from sotbus.runtime.ticks import next_tick
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from sotbus.node.jobs.job import TrackedJob
+    from sotbus.node.jobs.local import LocalJobs
+    from sotbus.node.jobs.scheduled import ScheduledJobs
+    from sotbus.node.jobs.table import JobTable
+
+LOOK_S = 1.0
+"""Seconds between two looks at the wall clock while any job has a time. trio's clock stops when the machine sleeps."""
+
+
+class LateJobs:
+    """The watcher of the times by which jobs are expected to end.
+
+    :param on_notice: called in the trio thread after a notice may have been added.
+    """
+
+    def __init__(
+        self, table: JobTable, local: LocalJobs, scheduled: ScheduledJobs, on_notice: Callable[[], object]
+    ) -> None:
+        self._table = table
+        self._local = local
+        self._scheduled = scheduled
+        self._on_notice = on_notice
+        self._thread = trio.CapacityLimiter(1)
+        self._changed = trio.Event()
+        self._telling: set[int] = set()
+
+    def changed(self) -> None:
+        """Look at the jobs again, because one may have a new time. Call this in the trio thread."""
+        self._changed.set()
+
+    async def run(self) -> None:
+        """Report late jobs until cancelled. *Errors*: StoreError."""
+        async with trio.open_nursery() as nursery:
+            while True:
+                self._changed = trio.Event()
+                expected = self._table.expected()
+                for job in expected:
+                    if job.due <= time.time() and job.id not in self._telling:
+                        self._telling.add(job.id)
+                        nursery.start_soon(self._tell, job)
+                if not expected:
+                    await self._changed.wait()
+                    continue
+                first = min(job.due for job in expected)
+                while True:
+                    await trio.sleep_until(next_tick(LOOK_S))
+                    if self._changed.is_set() or first <= time.time():
+                        break
+
+    async def _tell(self, job: TrackedJob) -> None:
+        """Report a job, after finding out what it does now. It may have ended while the machine slept."""
+        try:
+            if not job.ended and job.kind in (RUN, PID):
+                if (seen := await self._local.look_at(job)) is not None:
+                    await run_in_thread(partial(self._table.tell_late, job, *seen), self._thread)
+            else:
+                kinds = sorted(self._table.awaited_kinds(job))
+                async with trio.open_nursery() as nursery:
+                    for kind in kinds:
+                        nursery.start_soon(self._scheduled.ask, kind)
+                troubles = [
+                    f"Its state may be out of date: {why}" for why in map(self._scheduled.trouble, kinds) if why
+                ]
+                await run_in_thread(partial(self._table.tell_late, job, troubles, ""), self._thread)
+            self._on_notice()
+        finally:
+            self._telling.discard(job.id)

@@ -1,0 +1,113 @@
+"""The search for the batch jobs that a supervised command has submitted, when it has ended.
+
+Its output only suggests IDs; a scheduler must confirm each job. The command's notice waits briefly for the answers.
+The table keeps a search that is unanswered by then, and the scheduler's next rounds repeat it.
+"""
+
+from __future__ import annotations
+
+import re
+from contextlib import suppress
+from functools import cache, partial
+from itertools import takewhile
+from typing import TYPE_CHECKING
+
+import trio
+
+from sotbus.errors import SotbusError
+from sotbus.jobs import source
+from sotbus.node.jobs.job import Search
+from sotbus.package import bundled_plugins
+from sotbus.plugin.manager import Plugins
+from sotbus.plugin.protocols import Submitter
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+    from typing import Any
+
+    from sotbus.node.jobs.job import TrackedJob
+    from sotbus.node.jobs.scheduled import ScheduledJobs
+    from sotbus.plugin.guards import GuardedScheduler
+    from sotbus.plugin.protocols import JobStatus
+
+HOLD_S = 3.0
+"""Seconds for which a command's notice waits for the schedulers."""
+
+
+class SubmittedJobs:
+    """The finder of the jobs that commands submit."""
+
+    def __init__(self, scheduled: ScheduledJobs) -> None:
+        self._scheduled = scheduled
+
+    def plan(self, job: TrackedJob, written: Mapping[str, Any], output: str) -> Search:
+        """Decide which schedulers to ask about an ended command, and for what. This may block.
+
+        :param written: its status file. An older supervisor gives no session, no times and only the end of the output.
+        """
+        lines = output.rstrip().splitlines()
+        stated = [line for line in (*written.get("submitted", ()), *lines) if "submit" in line.lower()]
+        readers = list(self._scheduled.schedulers.values())
+        if not readers and (stated or (lines and lines[-1][:1].isdigit())):
+            readers = _bundled_schedulers()
+        read_id = partial(_read_id, readers)
+        claimed = list(filter(None, map(read_id, stated)))
+        bare = list(filter(None, takewhile(bool, map(read_id, reversed(lines)))))[::-1]  # as of sbatch --parsable
+        if any(reader.is_submission([word]) for reader in readers for word in re.findall(r"[\w-]+", job.name)):
+            claimed += bare
+        began = written.get("began", job.started)
+        ended = written.get("ended", began + written["duration_s"])
+        submitter = Submitter(began, ended, written.get("pid", 0), tuple(dict.fromkeys(claimed + bare)))
+        unasked = [
+            kind
+            for kind, scheduler in self._scheduled.schedulers.items()
+            if scheduler.has("survey") and (submitter.ids or (submitter.session and not source.cluster_of(kind)))
+        ]
+        return Search(submitter, tuple(unasked), tuple(dict.fromkeys(claimed)))
+
+    async def ask(self, search: Search) -> dict[str, Sequence[JobStatus]]:
+        """Return the command's jobs by the kind of each scheduler that has answered in time."""
+        answers: dict[str, Sequence[JobStatus]] = {}
+
+        async def ask_one(kind: str) -> None:
+            with trio.move_on_after(self._hold_s(kind, search)):
+                if (found := await self._scheduled.ask(kind, search.submitter)) is not None:
+                    answers[kind] = found
+                    if search.claimed and not search.answered(kind, found).claimed:
+                        nursery.cancel_scope.deadline = began + HOLD_S
+
+        began = trio.current_time()
+        async with trio.open_nursery() as nursery:
+            for kind in search.unasked:
+                nursery.start_soon(ask_one, kind)
+        return answers
+
+    def _hold_s(self, kind: str, search: Search) -> float:
+        """Return how long to wait for a scheduler.
+
+        A long command may have waited for its own jobs, and should then get a single notice. So it waits for a
+        cluster's next round, but no longer than it ran.
+        """
+        if not (source.cluster_of(kind) and search.claimed):
+            return HOLD_S
+        ran_s = search.submitter.ended - search.submitter.began
+        return HOLD_S + min(max(0.0, ran_s), self._scheduled.schedulers[kind].interval_s)
+
+
+def _read_id(readers: Sequence[GuardedScheduler], line: str) -> str:
+    """Return the job ID that any scheduler reads in a line of output, or ``""``."""
+    for reader in readers:
+        with suppress(SotbusError):
+            if found := reader.submitted_id(line):
+                return found
+    return ""
+
+
+@cache
+def _bundled_schedulers() -> list[GuardedScheduler]:
+    """Load the bundled schedulers for a node that has none, so that it can say that a job was only submitted."""
+    try:
+        plugins = Plugins.load(bundled_plugins("scheduler"), lambda _: None, if_installed=True)
+        return [scheduler for _, scheduler in plugins.schedulers()]
+    except SotbusError:
+        return []

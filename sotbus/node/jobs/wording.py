@@ -1,0 +1,241 @@
+"""The text and the fields of each notice about a job (docs/protocol.md)."""
+
+from __future__ import annotations
+
+import re
+import time
+from collections import Counter
+from typing import TYPE_CHECKING
+
+from sotbus.jobs import source
+from sotbus.node.jobs.job import MAX_NAME, MAX_TEXT, PID, RUN, describe, one_line
+from sotbus.plugin.protocols import JobOutcome
+from sotbus.text import counted, duration
+from sotbus.wire.message import shown
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+
+    from sotbus.node.jobs.job import Search, TrackedJob
+
+Notice = tuple[str, dict[str, object]]
+
+ENDED, LATE, STUCK, SUMMARY = KINDS = ("job", "job_late", "job_stuck", "job_summary")
+
+OUTPUT_LINES, OUTPUT_CHARACTERS, LINE_CHARACTERS = 20, 2000, 400
+"""The limits of the output in a notice: the number of lines, their total length, and the length of each."""
+
+LISTED = 10
+"""Maximum number of jobs or processes that a notice names. The others are only counted."""
+
+COLOURS = re.compile(r"\x1b\[[0-9;]*[mK]")
+"""The escape sequences that colour or clear a line. They are left out of a notice; all others are made visible."""
+
+VERBS = {
+    JobOutcome.FAILED: "failed",
+    JobOutcome.CANCELLED: "was cancelled",
+    JobOutcome.UNKNOWN: "ended with an unknown outcome",
+    JobOutcome.SUCCEEDED: "succeeded",
+}
+"""The words for each outcome, the worst first."""
+
+
+def ended(job: TrackedJob, output: str = "", notes: Sequence[str] = ()) -> Notice:
+    """Build the notice of a job's end.
+
+    :param output: the end of the job's output, or ``""``.
+    :param notes: lines on what happens next.
+    """
+    described = describe(job)
+    lines = [f"{_title(job)} {_how_it_ended(job)}.", *_facts(job, notes), *_quoted(output)]
+    names = ("state", "outcome", "exit_status", "signal", "duration_s", "log", "detail")
+    fields = _fields(ENDED, job, job.ended - job.started) | {name: described[name] for name in names}
+    return "\n".join(lines), fields | ({"summary_follows": True} if job.search else {})
+
+
+def left_running(processes: Sequence[tuple[int, str]], count: int) -> str:
+    """Describe the processes that a command has left behind, for its detail."""
+    named = ", ".join(f"pid {pid} ({one_line(name, MAX_NAME // 2)})" for pid, name in processes[: LISTED // 2])
+    more = f" and {count - LISTED // 2} more" if count > LISTED // 2 else ""
+    return (
+        f"it left {counted(count, 'process', 'processes')} running, which no notice covers: {named}{more}; "
+        f"to follow one: sotbus track pid:{processes[0][0]}"
+    )
+
+
+def submitted(
+    jobs: Sequence[TrackedJob], unfollowed: Sequence[TrackedJob], search: Search
+) -> tuple[list[str], list[str]]:
+    """Describe what an ended command submitted. Return phrases for its detail, and lines for its notice.
+
+    :param jobs: the jobs that the schedulers have confirmed.
+    :param unfollowed: the unfinished ones among them that are not tracked.
+    :param search: what they have left unanswered.
+    """
+    left = [job for job in jobs if not job.status.outcome]
+    failed = [job for job in jobs if job.status.outcome not in (None, JobOutcome.SUCCEEDED)]
+    details, notes = [], []
+    if left:
+        details.append(f"it submitted {counted(len(left), 'batch job')} that {_has(left)} not ended: {_sources(left)}")
+    if failed:
+        details.append(f"it submitted {counted(len(failed), 'batch job')} that did not succeed: {_sources(failed)}")
+        notes += _listing(failed)
+    if search.claimed and search.unasked:
+        details.append(f"its output says that it submitted {_ids(search)}, which may not have ended")
+    elif search.claimed:
+        details.append(f"it only submitted {_ids(search)}, if its output is right; {_NOT_FOLLOWED}")
+        notes.append(_HOW_TO_FOLLOW)
+    if unfollowed:
+        notes.append(
+            f"No notice follows for {_sources(unfollowed)}; to get one: sotbus track {_sources(unfollowed[:1])}"
+        )
+    if len(left) > len(unfollowed) or (search.claimed and search.unasked):
+        notes.append("One more notice follows when the submitted jobs have ended. Do not wait or poll for it.")
+    elif search.unasked:
+        names = ", ".join(source.cluster_of(kind) or kind for kind in search.unasked)
+        notes.append(f"It is not yet known whether it left jobs on {names}. If it did, one more notice follows.")
+    return details, notes
+
+
+_NOT_FOLLOWED = "sotbus cannot find that as a new job of yours, so its result is unknown"
+
+_HOW_TO_FOLLOW = (
+    "For a cluster behind ssh, the user can run 'sotbus setup --cluster HOST'; then use 'sotbus track slurm:ID@HOST'."
+)
+
+
+def summary(command: TrackedJob, jobs: Sequence[TrackedJob], search: Search) -> Notice:
+    """Build the notice that all the jobs that a command submitted have ended."""
+    outcomes = Counter(job.status.outcome for job in jobs) + Counter({JobOutcome.UNKNOWN: len(search.claimed)})
+    lines = (
+        [f"{_title(command)} submitted {counted(len(jobs), 'batch job')}, now ended: {_counts(jobs)}."] if jobs else []
+    )
+    lines += _listing(jobs)
+    if search.claimed:
+        lines += [f"{_title(command)} only submitted {_ids(search)}: {_NOT_FOLLOWED}.", _HOW_TO_FOLLOW]
+    fields = _fields(SUMMARY, command, time.time() - command.started)
+    fields["outcome"] = next(outcome for outcome in VERBS if outcomes[outcome]).value
+    return "\n".join(lines), fields | {outcome.value: outcomes[outcome] for outcome in VERBS}
+
+
+def stuck(job: TrackedJob, submitted_jobs: Sequence[TrackedJob] = ()) -> Notice:
+    """Build the notice that a job will never start; or, for a command, some of the jobs that it submitted."""
+    waiting = [each for each in submitted_jobs or [job] if each.status.stuck and not each.ended]
+    reason = describe(waiting[0]).stuck
+    if submitted_jobs:
+        head = f"{_title(job)} submitted {counted(len(waiting), 'batch job')} that cannot start"
+        lines = [f"{head}. All of its jobs: {_counts(submitted_jobs)}.", *_listing(submitted_jobs)]
+    else:
+        lines = [f"{_title(job)} cannot start: {reason}.", *_facts(job, is_for_person=not job.hears_more)]
+    numbers = " ".join(str(each.id) for each in waiting[:LISTED])
+    lines.append(f"Waiting will not help. Remove the cause, or cancel: sotbus jobs cancel {numbers}")
+    return "\n".join(lines), _fields(STUCK, job, time.time() - job.started, is_news=True) | {"reason": reason}
+
+
+def late(job: TrackedJob, submitted_jobs: Sequence[TrackedJob], notes: Sequence[str], output: str) -> Notice:
+    """Build the notice that a job, or those that an ended command submitted, did not end in the expected time."""
+    after, state = duration(time.time() - job.started), one_line(job.status.state, MAX_NAME).lower()
+    notes = [one_line(note, MAX_TEXT) for note in notes]
+    if job.ended:
+        counts = f": {_counts(submitted_jobs)}" if submitted_jobs else ""
+        lines = [f"{_title(job)} submitted batch jobs that have not all ended after {after}{counts}."]
+        lines += [*_listing(submitted_jobs), *notes]
+    else:
+        doing = f"is still {state or 'running'}" if state or job.kind in (RUN, PID) else "has not been seen to end"
+        lines = [f"{_title(job)} {doing} after {after}, which is longer than expected."]
+        lines += [*_facts(job, notes, is_for_person=not job.hears_more), *_quoted(output)]
+    lines.append(
+        f"Nothing was stopped, and a notice still follows at the end. If it hangs: sotbus jobs cancel {job.id}. "
+        f"To be told again: sotbus track --expect DURATION {job.id}"
+    )
+    described = describe(job)
+    fields = _fields(LATE, job, job.expect_s, is_news=True)
+    return "\n".join(lines), fields | {name: described[name] for name in ("state", "log", "detail")}
+
+
+def _fields(kind: str, job: TrackedJob, tracked_s: float, *, is_news: bool = False) -> dict[str, object]:
+    """Return the fields that all notices have. ``is_news`` marks one that may go to the person instead."""
+    described = describe(job)
+    return {
+        "kind": kind,
+        "job": job.id,
+        "own": job.recipient == job.owner and (job.hears_more or not is_news),
+        "tracked_s": max(0, int(tracked_s)),
+        "name": described.name,
+        "source": described.source,
+    }
+
+
+def _title(job: TrackedJob) -> str:
+    described = describe(job)
+    return f'Job {job.id} "{described.name}"' + ("" if job.kind == RUN else f" ({described.source})")
+
+
+def _how_it_ended(job: TrackedJob) -> str:
+    described = describe(job)
+    after = "" if described.duration_s is None else f" after {duration(described.duration_s)}"
+    result = f": {described.result}" if described.result else ""
+    return f"{VERBS[job.status.outcome or JobOutcome.UNKNOWN]}{after}{result}"
+
+
+def _facts(job: TrackedJob, notes: Sequence[str] = (), *, is_for_person: bool = False) -> list[str]:
+    described = describe(job)
+    starter = described.owner if described.to or is_for_person else ""
+    labelled = {"Started by": starter, "Log": described.log}
+    detail = [f"Detail: {described.detail}"] if described.detail else []
+    return [*detail, *notes, *(f"{label}: {text}" for label, text in labelled.items() if text)]
+
+
+def _listing(jobs: Sequence[TrackedJob]) -> list[str]:
+    """Describe submitted jobs, one in each line, beginning with those that need attention."""
+
+    def rank(job: TrackedJob) -> int:
+        order = [JobOutcome.FAILED, "stuck", JobOutcome.CANCELLED, JobOutcome.UNKNOWN, None, JobOutcome.SUCCEEDED]
+        return order.index(job.status.outcome or ("stuck" if job.status.stuck else None))
+
+    lines = []
+    for job in sorted(jobs, key=rank)[:LISTED]:
+        each = describe(job)
+        doing = f"cannot start: {each.stuck}" if each.stuck else f"is {each.state.lower() or 'unfinished'}"
+        parts = [_how_it_ended(job) if job.status.outcome else doing, "" if each.stuck else each.detail]
+        text = "; ".join(filter(None, [*parts, each.log and f"log: {each.log}"]))
+        lines.append(f'- {each.source} "{each.name}" {text}')
+    return lines + [f"- and {len(jobs) - LISTED} more; 'sotbus jobs --json' lists all"] * (len(jobs) > LISTED)
+
+
+def _counts(jobs: Iterable[TrackedJob]) -> str:
+    def word(job: TrackedJob) -> str:
+        status = job.status
+        return status.outcome.value if status.outcome else one_line(status.state, MAX_NAME).lower() or "unfinished"
+
+    return ", ".join(f"{count} {state}" for state, count in sorted(Counter(map(word, jobs)).items()))
+
+
+def _has(jobs: Sequence[TrackedJob]) -> str:
+    return "has" if len(jobs) == 1 else "have"
+
+
+def _sources(jobs: Sequence[TrackedJob]) -> str:
+    return _some([describe(job).source for job in jobs])
+
+
+def _ids(search: Search) -> str:
+    return f"batch job{'s' * (len(search.claimed) > 1)} {_some([one_line(each, MAX_NAME) for each in search.claimed])}"
+
+
+def _some(names: Sequence[str]) -> str:
+    return ", ".join(names[:LISTED]) + (f" and {len(names) - LISTED} more" if len(names) > LISTED else "")
+
+
+def _quoted(output: str) -> list[str]:
+    """Quote the last lines of a job's output. Of a line that a progress bar has rewritten, keep the last version."""
+    found: list[str] = []
+    left = OUTPUT_CHARACTERS
+    for line in reversed(output.rstrip().split("\n")[-OUTPUT_LINES:] if output.strip() else ()):
+        text = shown(COLOURS.sub("", line).rstrip("\r").rpartition("\r")[2], newlines=True)
+        if len(text) > LINE_CHARACTERS:
+            text = f"{text[: LINE_CHARACTERS // 2]}...{text[-LINE_CHARACTERS // 2 :]}"
+        if (left := left - len(text)) < 0:
+            break
+        found.append(f"| {text}")
+    return ["Last lines of its output:", *reversed(found)] if found else []
