@@ -12,7 +12,7 @@ NO_TASK = 2**32 - 2
 
 MAX_PADDING = 10
 
-LAST_DIGIT_SINCE = (24, 5)
+LAST_DIGIT_SINCE = (24, 11)
 """The first release that expands ``%b``."""
 
 _SYMBOL = re.compile(r"%([0-9]*)(.)")
