@@ -17,7 +17,7 @@ pytestmark = pytest.mark.lab
 
 @pytest.fixture(scope="module")
 def cluster():
-    with slurm_cluster() as cluster:
+    with slurm_cluster("PartitionName=short Nodes=gpu1 MaxTime=5\nPartitionName=both Nodes=gpu[1-2]\n") as cluster:
         yield cluster
 
 
@@ -200,3 +200,75 @@ def test_a_survey_shows_the_results_of_jobs_that_a_command_waited_for(cluster, a
     submitter, _ = run_in_session(cluster, "sbatch --wait --wrap true & srun false; wait")
     [found] = ann.survey([], [submitter])[1]
     assert {follow(ann, job).outcome for job in found} == {JobOutcome.SUCCEEDED, JobOutcome.FAILED}
+
+
+def test_only_a_job_that_waiting_will_not_start_is_stuck(cluster, slurm):
+    held, later = cluster.submit("true", "--hold"), cluster.submit("true", "--begin=now+1day")
+    failed, busy = cluster.submit("false"), cluster.submit("sleep 600", "--partition=spare", "--exclusive")
+    half = cluster.submit("[ $SLURM_ARRAY_TASK_ID = 1 ]", "--array=1-2")
+    orphan = cluster.submit("true", f"--dependency=afterok:{failed}")
+    child = cluster.submit("true", f"--dependency=afterany:{orphan}")
+    on_orphan = f"Dependency on job {orphan} (DependencyNeverSatisfied)"
+    expected = {
+        held: "JobHeldUser",
+        later: "",
+        orphan: "DependencyNeverSatisfied",
+        child: on_orphan,
+        cluster.submit("true", f"--dependency=afterok:{later}:{child}"): on_orphan,
+        cluster.submit("true", f"--dependency=afterok:{later}?afterok:{held}"): "",
+        cluster.submit(
+            "true", f"--dependency=afterok:{failed}?afterok:{held}"
+        ): f"Dependency on job {held} (JobHeldUser)",
+        cluster.submit("true", "--array=1-2", f"--dependency=aftercorr:{half}"): "DependencyNeverSatisfied",
+        cluster.submit("true", "--partition=short", "--time=60"): "PartitionTimeLimit",
+        cluster.submit("true", "--partition=short", "--nodes=2"): "PartitionNodeLimit",
+        cluster.submit("true", "--partition=spare"): "",
+        cluster.submit("true", "--partition=spare,short", "--time=60"): "",  # it may show PartitionTimeLimit
+    }
+    for how in ("", "State=SpecialExit"):
+        requeued = cluster.submit("sleep 600")
+        cluster.wait_for_state(requeued, "RUNNING")
+        cluster.run("scontrol", "requeuehold", *how.split(), requeued)
+        assert follow(slurm, JobStatus(requeued), lambda job: job.stuck).outcome is None
+    jobs = [JobStatus(job) for job in expected]
+
+    def is_settled():
+        jobs[:] = slurm.query(jobs)
+        assert not any(job.stuck for job in jobs if not expected[job.id])
+        return {job.id: job.stuck for job in jobs} == expected
+
+    wait_for(is_settled, "the reasons")
+    assert is_settled()
+    cluster.run("scontrol", "release", held)
+    assert follow(slurm, jobs[0]).stuck == ""
+    cluster.run("scancel", busy)
+
+
+def test_the_paths_are_those_of_the_files_that_slurm_creates(cluster, slurm):
+    patterns = ["%J-%j-%A", "%a-%b", "%N-%n-%t-%s", "%u-%x-%%-%%j", "%6J-%3n-%12j-%4s-%4u-%9x", r"\%j-%u", r"a\\b%j"]
+    cluster.run("mkdir", "paths")
+    jobs = []
+    for number, pattern in enumerate(patterns):
+        for kind, options in enumerate([["--nodes=2", "--partition=both"], ["--array=13"]]):
+            files = [f"--{stream}=paths/{stream}{number}{kind}-{pattern}" for stream in ("output", "error")]
+            job = cluster.submit("echo out; echo err >&2", *files, *options)
+            jobs.append(JobStatus(f"{job}_13" if kind else job))
+    jobs.append(JobStatus(cluster.submit("echo out; echo err >&2", "--error=paths/only-%j")))
+    for job in jobs:
+        job = follow(slurm, job)
+        assert cluster.outside(job.log).read_text() == "out\n"
+        assert cluster.outside(job.detail.removeprefix("error file: ")).read_text() == "err\n"
+
+
+def test_a_list_of_tasks_means_those_tasks_unless_it_is_cut_off(cluster, slurm):
+    array = cluster.submit("sleep 600", "--array=1-20%2")
+    follow(slurm, JobStatus(array), lambda job: "2 RUNNING" in job.detail)
+    for width, job_id in [("", f"{array}_[3-20]"), (str(len(array) + 5), array)]:
+        printed = cluster.run("squeue", "-h", "-t", "pending", "-j", array, "-o", f"%{width}i").stdout.strip()
+        assert slurm.find(printed).id == slurm.assume(printed).id == job_id
+    assert slurm.find(f"{array}_[1-20%2]").id == array
+    some = slurm.find(f"{array}_[2-12:2]")
+    slurm.cancel(some)
+    assert follow(slurm, some).detail.startswith("6 tasks: 1 CANCELLED (2), 5 unknown (4-12:2); any other tasks")
+    assert cluster.states(f"{array}_1") == ["RUNNING"]
+    cluster.run("scancel", array)

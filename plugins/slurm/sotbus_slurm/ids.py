@@ -20,7 +20,7 @@ CLUSTER_NAME = r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,63}"
 
 _ID = re.compile(
     r"(?P<job>[0-9]{1,10})"
-    r"(?:_(?P<task>[0-9]{1,7})|\+(?P<component>[0-9]{1,3})|_\[(?P<tasks>[0-9,:%.-]{0,1000})(?P<closed>\])?)?"
+    r"(?:_(?P<task>[0-9]{1,7})|\+(?P<component>[0-9]{1,3})|_\[(?P<tasks>[0-9,:%.-]*)(?P<closed>\])?)?"
     rf"(?:[/;](?!all$)(?P<cluster>{CLUSTER_NAME}))?"
 )
 _RANGE = re.compile(r"([0-9]{1,7})(?:-([0-9]{1,7})(?::([1-9][0-9]*))?)?")
@@ -76,15 +76,17 @@ def parse_tasks(text: str) -> frozenset[int]:
     return frozenset[int]().union(*ranges)
 
 
-def format_tasks(tasks: Iterable[int]) -> str:
-    """Format tasks as ranges, in the notation of ``sbatch --array``."""
+def format_tasks(tasks: Iterable[int], *, with_steps: bool = True) -> str:
+    """Format tasks as ranges, in the notation of ``sbatch --array``. That of ``scancel`` has no steps."""
     ordered, parts, first = sorted(tasks), [], 0
     while first < len(ordered):
         last = first
         step = ordered[first + 1] - ordered[first] if first + 1 < len(ordered) else 0
+        if not with_steps:
+            step = 1
         while last + 1 < len(ordered) and ordered[last + 1] - ordered[last] == step:
             last += 1
-        if step == 1:
+        if step == 1 and last > first:
             parts.append(f"{ordered[first]}-{ordered[last]}")
         elif last - first >= 4:  # a shorter list is easier to read than a range with a step
             parts.append(f"{ordered[first]}-{ordered[last]}:{step}")

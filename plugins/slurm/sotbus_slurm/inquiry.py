@@ -13,7 +13,7 @@ from sotbus_slurm.history import JobHistory, Submission
 from sotbus_slurm.ids import SlurmId
 from sotbus_slurm.obstacles import find_obstacles
 from sotbus_slurm.programs import SlurmPrograms
-from sotbus_slurm.records import Listing
+from sotbus_slurm.records import Listing, SlurmRecord
 from sotbus_slurm.tracking import SlurmJobUpdate
 
 VERSION_S = 5.0
@@ -60,6 +60,8 @@ class SlurmInquiry:
             past = Listing(self._programs.accounting([wanted.job], max(1, int(deadline - time.monotonic()))) or ())
             if not (listed := past.resolve(wanted)):
                 return None
+        if _is_whole_array(listed, (past or queue)[listed.job]):
+            listed = listed._replace(tasks=frozenset())
         update = SlurmJobUpdate(JobStatus(str(listed)), JobHistory(), queue, self._now())
         if past:
             update.add_accounting(past)
@@ -163,6 +165,11 @@ class SlurmInquiry:
                 release = self._programs.release(VERSION_S)
         obstacles = find_obstacles(queue)
         return [update.status(obstacles, release, self._log_prefix) for update in updates]
+
+
+def _is_whole_array(wanted: SlurmId, records: Sequence[SlurmRecord]) -> bool:
+    """Return whether an ID lists every task of its array. A list that starts later may lack tasks that are purged."""
+    return min(wanted.tasks, default=2) <= 1 and all(record.tasks <= wanted.tasks for record in records)
 
 
 def _is_reported(update: SlurmJobUpdate, status: JobStatus, wanted: Search, submission: Submission) -> bool:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Mapping
 from typing import Protocol
 
 from sotbus.api import SotbusError
-from sotbus_slurm.ids import SlurmId
+from sotbus_slurm.ids import SlurmId, format_tasks
 from sotbus_slurm.records import ACCOUNTING_FIELDS, QUEUE_FIELDS, SlurmRecord, parse_accounting, parse_queue
 from sotbus_slurm.settings import SlurmSettings
 
@@ -154,7 +154,8 @@ class SlurmPrograms:
         return None if output is None else _parsed("sacct", parse_accounting, output, delimiter)
 
     def cancel(self, job: SlurmId, timeout_s: float) -> None:
-        self._run("scancel", [*self._cluster, str(job._replace(cluster=""))], timeout_s)
+        name = f"{job.job}_[{format_tasks(job.tasks, with_steps=False)}]" if job.tasks else job._replace(cluster="")
+        self._run("scancel", [*self._cluster, str(name)], timeout_s)
 
     def release(self, timeout_s: float) -> tuple[int, int] | None:
         """Return the programs' release, such as ``(22, 5)``, or None if they do not say."""

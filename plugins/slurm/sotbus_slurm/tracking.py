@@ -190,7 +190,7 @@ class SlurmJobUpdate:
         """
         if self.id.task is not None:
             pending = {self.id.task} if self._last.state == "PENDING" else set()
-        elif all(run.outcome for run in runs):
+        elif self.id.tasks or all(run.outcome for run in runs):
             pending = {task for task, state in self._history.tasks.items() if state == "PENDING"}
         else:
             return []

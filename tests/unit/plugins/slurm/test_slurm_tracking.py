@@ -4,8 +4,10 @@ The rows of ``squeue`` are modelled on the output of Slurm 22.05 and 24.11. Thos
 22.05 with slurmdbd. The IDs 15 and 16 were issued twice, after their first jobs had been backdated by 90 days.
 """
 
+import json
 import os
 import subprocess
+from contextlib import contextmanager
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -18,7 +20,7 @@ from sotbus_slurm.records import ACCOUNTING_FIELDS
 from sotbus_slurm.scheduler import SlurmScheduler
 from sotbus_slurm.settings import SlurmSettings
 
-from sotbus.api import BadRequest, JobOutcome, JobStatus, SotbusError
+from sotbus.api import BadRequest, DialError, JobOutcome, JobStatus, SotbusError, Submitter
 
 T = 1_800_000_000
 DAY = 86_400
@@ -91,13 +93,18 @@ class ScriptedSlurm:
     def __init__(self):
         self.squeue, self.sacct, self.now, self.calls = [], DISABLED, T + 10, []
         self.version = "slurm-wlm 22.05.8\n"
-        self.plugin = SlurmScheduler(SlurmSettings())
+        self.far, self.uid = {}, 1000
+        self.plugin = SlurmScheduler(SlurmSettings(programs="/bin", clusters=("hpc",)))
 
     def run(self, argv, **options):
         self.calls.append(SimpleNamespace(program=argv[0], arguments=argv[1:], **options))
         if "--version" in argv:
             return subprocess.CompletedProcess(argv, 0, self.version.encode(), b"")
         rows = getattr(self, argv[0], [])
+        if argv[0] == "scontrol":
+            return subprocess.CompletedProcess(argv, 0, b"BootTime = 0\nClusterName             = lab\n", b"")
+        if argv[1] == "--clusters=far":
+            rows = self.far.get(argv[0], [])
         if isinstance(rows, str):
             return subprocess.CompletedProcess(argv, 1, b"", rows.encode())
         given = dict(word.partition("=")[::2] for word in argv)
@@ -132,7 +139,7 @@ class ScriptedSlurm:
 def slurm(monkeypatch):
     scripted = ScriptedSlurm()
     monkeypatch.setattr(programs.subprocess, "run", scripted.run)
-    monkeypatch.setattr(os, "getuid", lambda: 1000)
+    monkeypatch.setattr(os, "getuid", lambda: scripted.uid)
     monkeypatch.setattr(programs.shutil, "which", os.path.basename)
     monkeypatch.setattr("sotbus_slurm.scheduler.time.time", lambda: scripted.now)
     return scripted
@@ -232,8 +239,8 @@ def test_accounting_gives_the_summary_of_a_purged_array(slurm, number, tasks, ou
     assert (job.outcome, job.detail) == (outcome, detail)
 
 
-def test_accounting_is_asked_once_and_only_for_purged_jobs(slurm, monkeypatch):
-    monkeypatch.setattr(os, "getuid", lambda: 47001)
+def test_accounting_is_asked_once_and_only_for_purged_jobs(slurm):
+    slurm.uid = 47001
     slurm.squeue = [queued_as(number) for number in (5, 6, 9)]
     jobs = slurm.plugin.query([JobStatus(number) for number in "569"])
     assert slurm.programs_run() == ["squeue"]
@@ -400,7 +407,7 @@ def test_a_program_that_hangs_or_is_missing_is_an_error(slurm, monkeypatch):
     with pytest.raises(SotbusError, match="squeue did not answer"):
         slurm.plugin.find("7")
     monkeypatch.setattr(programs.shutil, "which", lambda _: None)
-    with pytest.raises(SotbusError, match="squeue is not in PATH"):
+    with pytest.raises(SotbusError, match="squeue is not in /bin"):
         slurm.track()
 
 
@@ -415,7 +422,13 @@ def test_a_packaged_slurm_is_detected_only_with_a_sign_of_a_cluster(tmp_path, mo
     assert programs.detect(environ) == {"programs": str(tmp_path)}
 
 
-@pytest.mark.parametrize("setting", [{"interval_s": 0}, {"programs": "bin"}, {"conf": "/a\0"}, {"conf_server": "a\0"}])
+@pytest.mark.parametrize(
+    "setting",
+    [
+        *({"interval_s": 0}, {"programs": "bin"}, {"conf": "/a\0"}, {"conf_server": "a\0"}, {"clusters": ("a", "a")}),
+        *({"clusters": (name,)} for name in ("", "-oX=y", "a b", "a\n", "me@-x", "a;b", "a:22", "$(id)", "me@")),
+    ],
+)
 def test_invalid_settings_are_refused(setting):
     with pytest.raises(ValueError, match="expected"):
         SlurmSettings(**setting)
@@ -425,3 +438,250 @@ def test_invalid_settings_are_refused(setting):
 def test_a_list_of_tasks_survives_formatting(tasks, step):
     tasks = {task * step for task in tasks}
     assert parse_tasks(format_tasks(tasks)) == tasks
+    assert parse_tasks(plain := format_tasks(tasks, with_steps=False)) == tasks
+    assert ":" not in plain
+
+
+# ---- submissions
+
+
+@pytest.mark.parametrize(
+    ("fields", "is_ours"),
+    [
+        ({}, True),
+        ({"SubmitTime": T + 99, "RestartCnt": 1}, True),
+        ({"UserID": 1001}, False),
+        ({"SubmitTime": T - 9}, False),
+        ({"SubmitTime": T + 9}, False),
+        ({"SubmitTime": T - 9, "RestartCnt": 1}, False),
+    ],
+    ids=str,
+)
+def test_a_submission_must_be_ours_and_new(slurm, fields, is_ours):
+    slurm.now = T + 2
+    job = slurm.update(slurm.plugin.assume("07", T + 0.5, T + 0.7), queued("COMPLETED", **fields))
+    assert (job.id, job.outcome) == ("7", SUCCEEDED if is_ours else UNKNOWN)
+    assert ("another cluster" in job.detail, job.name) == (not is_ours, "train" * is_ours)
+    assert slurm.programs_run() == ["squeue"]
+
+
+def test_a_submission_that_is_first_queried_after_its_purge_is_found_in_accounting_by_its_time(slurm):
+    slurm.sacct, submitted = accounted(15), int(accounted(15)[0]["Submit"])
+    slurm.uid = int(accounted(15)[0]["UID"])
+    first, other = slurm.plugin.query([slurm.plugin.assume("15", at, at) for at in (submitted, submitted - DAY)])
+    assert first.detail == "5 tasks: 2 FAILED (2-3), 3 COMPLETED"
+    assert (other.outcome, other.detail) == (None, "waiting for Slurm's accounting: it has no record of the job")
+
+
+def test_an_assumed_id_without_times_is_resolved_like_a_lookup(slurm):
+    alias = slurm.update(slurm.plugin.assume("9"), queued(tasks="2", JobID=9, UserID=1001))
+    assert (alias.id, alias.state, alias.log) == ("9", "RUNNING", "/w/slurm-7.out")
+    slurm.plugin.cancel(alias)
+    assert slurm.calls[-1].arguments == ["7_2"]
+    slurm.sacct = accounted(15)
+    assert slurm.update(slurm.plugin.assume("29")).outcome is SUCCEEDED
+    missing = slurm.update(slurm.plugin.assume("99"))
+    assert (missing.outcome, missing.detail[:21]) == (UNKNOWN, "Slurm has no such job")
+
+
+def test_a_memo_has_only_the_fields_that_earlier_releases_accept(slurm):
+    released = {"uid", "folder", "first_submitted", "last_submitted", "tasks", "started", "ended"}
+    job = slurm.plugin.assume("7", T, T)
+    for status in (job, slurm.update(job, queued("PENDING", Reason="JobHeldUser"))):
+        assert json.loads(status.memo).keys() == {*released, "is_partial", "waiting_since"}
+
+
+@pytest.mark.parametrize(
+    ("typed", "canonical"),
+    [
+        *(("7_[1-20%4]", "7_[1-20]"), ("7_[3]", "7_3"), ("7_[3,1,2]", "7_[1-3]"), ("7_[1-2", "7"), ("7_[", "7")),
+        *(("7_[1,3,...]", "7"), ("7;lab", "7/lab"), ("7_2/lab", "7_2/lab"), ("7+1;far-2", "7+1/far-2")),
+    ],
+)
+def test_an_id_is_normalised_without_a_program(slurm, typed, canonical):
+    assert slurm.plugin.assume(typed).id == slurm.plugin.assume(canonical).id == canonical
+    assert slurm.calls == []
+
+
+def test_accounting_gives_the_result_of_a_list_of_tasks(slurm):
+    job = slurm.after_purge("15_[3-5]", queued_as(15, tasks="1-5"))
+    assert job.detail == "3 tasks: 1 FAILED (3), 2 COMPLETED; any other tasks of the array are not followed"
+
+
+# ---- the search
+
+
+def search(slurm, *rows, ids=(), ended=T + 1):
+    slurm.squeue = rows
+    return slurm.plugin.survey([], [Submitter(T - 1, ended, 500, ids)])[1][0]
+
+
+@pytest.mark.parametrize(
+    ("host", "is_here"),
+    [
+        *((host, True) for host in ("login1", "LOGIN1.lab.org", "login1-ib0", "ln01", "10.1.2.3", "localhost")),
+        *((host, False) for host in ("login2", "login10", "gateway")),
+    ],
+)
+def test_a_session_is_searched_with_one_call_and_only_on_this_host(slurm, monkeypatch, host, is_here):
+    monkeypatch.setattr(os, "uname", lambda: SimpleNamespace(nodename="login1.example.org"))
+    other = {"JobID": 8, "ArrayJobID": 8, "AllocSID": 501}
+    found = search(slurm, queued(tasks="1", AllocNodes=host), queued(tasks="2", AllocNodes=host), queued(**other))
+    assert [job.id for job in found] == ["7"] * is_here
+    assert slurm.programs_run() == ["squeue"]
+
+
+def test_a_search_looks_again_if_a_job_may_be_about_to_end(slurm, monkeypatch):
+    def sleep(_):
+        slurm.squeue = [queued("COMPLETED", AllocNodes="localhost")]
+
+    monkeypatch.setattr("time.sleep", sleep)
+    running, slurm.now = queued(AllocNodes="localhost"), T + 65
+    assert [job.outcome for job in search(slurm, running, ended=T + 64.9)] == [SUCCEEDED]
+    assert [job.outcome for job in search(slurm, running, ended=T + 60)] == [None]
+    running["SubmitTime"] = running["StartTime"] = T + 64
+    assert [job.outcome for job in search(slurm, running, ended=T + 64.9)] == [None]
+
+
+def test_a_job_that_srun_saw_succeed_is_not_followed_through_its_epilog(slurm):
+    slurm.now, ended = T + 70, T + 65.5
+    assert search(slurm, queued("COMPLETING", AllocNodes="localhost"), ended=ended) == []
+    assert search(slurm, queued("COMPLETING", AllocNodes="localhost", exit_code=256), ended=ended)
+
+
+def test_a_suggested_job_that_is_purged_is_confirmed_by_accounting(slurm):
+    slurm.uid, slurm.sacct, submitted = 47001, accounted(6), int(accounted(6)[0]["Submit"])
+    submitters = [Submitter(at, at + 1, ids=("6", "99")) for at in (submitted, submitted + 60)]
+    found = slurm.plugin.survey([], submitters)[1]
+    assert [[(job.id, job.exit_status) for job in jobs] for jobs in found] == [[("6", 3)], []]
+
+
+def test_a_machine_without_slurm_runs_nothing_to_search(slurm, monkeypatch):
+    monkeypatch.setattr(programs.shutil, "which", lambda *_, **__: None)
+    laptop = SlurmScheduler(SlurmSettings(clusters=("hpc",)))
+    assert laptop.survey([], [Submitter(T, T, 500, ("7",))]) == ([], [[]])
+
+
+# ---- other clusters
+
+
+def test_a_named_cluster_is_queried_by_itself_and_its_failure_ends_no_job(slurm):
+    jobs = [slurm.plugin.assume(job) for job in ("7", "7/lab", "7/far")]
+    slurm.squeue, slurm.far = [queued("COMPLETED")], {"squeue": [queued(Name="there")]}
+    jobs = slurm.plugin.query(jobs)
+    assert [job.name for job in jobs] == ["train", "train", "there"]
+    assert slurm.programs_run() == ["scontrol", "squeue", "squeue"]
+    assert [job.id for job in search(slurm, queued(AllocSID=1), ids=("7/lab", "7;far"))] == ["7/lab", "7/far"]
+    slurm.plugin.cancel(jobs[2])
+    assert slurm.calls[-1].arguments == ["--clusters=far", "7"]
+
+    slurm.squeue, slurm.far = [queued("COMPLETED")], {"squeue": "squeue: error: 'far' can't be reached now"}
+    jobs = slurm.plugin.query(jobs)
+    assert [job.outcome for job in jobs] == [SUCCEEDED, SUCCEEDED, None]
+    assert "can't be reached" in jobs[2].detail
+    with pytest.raises(SotbusError, match="can't be reached"):
+        slurm.plugin.query(jobs[2:])
+
+
+@pytest.fixture
+def hpc(slurm, monkeypatch):
+    """The scheduler of a cluster whose clock is an hour ahead, and where the user has another ID."""
+
+    def run(argv, environ, unset, timeout_s):
+        if slurm.lost_at == argv[0]:
+            raise DialError("the connection ended")
+        return slurm.run(argv)
+
+    @contextmanager
+    def login(shell, timeout_s, needs):
+        slurm.logins.append(shell)
+        yield SimpleNamespace(uid=2000, clock_offset_s=3600.0, run=run)
+
+    slurm.logins, slurm.lost_at, slurm.now = [], "", T - 3600 + 60
+    monkeypatch.setattr("sotbus_ssh.remote.RemoteShell.login", login)
+    return slurm.plugin.clusters["hpc"]
+
+
+def test_a_remote_cluster_has_its_own_user_clock_and_paths_and_one_login_for_each_call(slurm, hpc):
+    assert hpc.interval_s == 60
+    slurm.squeue, then = [queued(UserID=2000, STDERR="/w/%j.err")], T - 3600
+    submitters = [Submitter(then, then, 500), Submitter(then, then, ids=("7",))]
+    assert hpc.survey([], submitters[:1]) == ([], [[]])
+    assert slurm.logins == []
+    [job, lost], found = hpc.survey([hpc.assume("7", then, then), hpc.assume("8", then, then)], submitters)
+    assert (job.log, job.detail) == ("hpc:/w/slurm-7.out", "error file: hpc:/w/7.err")
+    assert (lost.outcome, found) == (UNKNOWN, [[], [job]])
+    slurm.squeue, slurm.lost_at = [], "sacct"
+    with pytest.raises(DialError):
+        hpc.query([job])
+    first, second = slurm.logins
+    assert first is second
+
+
+# ---- jobs that cannot start
+
+
+@pytest.mark.parametrize(
+    ("fields", "queries"),
+    [
+        ({"Reason": "DependencyNeverSatisfied"}, 1),
+        *(
+            ({"Reason": reason}, 2)
+            for reason in (
+                *("JobHeldAdmin", "launch failed requeued held", "job_requeued_in_held_state", "BadConstraints"),
+                *("QOSMaxGRESPerJob", "QOSMaxWallDurationPerJobLimit", "AssocMaxCpuPerNode", "QOSMinGRES"),
+                *("InvalidQOS", "QOSNotAllowed", "AccountNotAllowed", "PartitionConfig"),
+            )
+        ),
+        ({"Reason": "InvalidAccount", "Account": "a", "QOS": "normal"}, 2),
+        ({"Reason": "BadConstraints", "Partition": "a,b", "PriorityLong": 0}, 2),
+        *(
+            ({"Reason": reason}, None)
+            for reason in (
+                *("Priority", "Resources", "BeginTime", "Dependency", "JobArrayTaskLimit", "PartitionDown"),
+                *("QOSMaxJobsPerUserLimit", "QOSMaxGRESPerUser", "AssocMaxJobsLimit", "AssocGrpCPUMinutesLimit"),
+                *("ReqNodeNotAvail, Reserved for maintenance", "ReqNodeNotAvail, UnavailableNodes:held", "Reservation"),
+                "InvalidAccount",
+            )
+        ),
+        ({"Reason": "InvalidAccount", "Account": "a"}, None),
+        ({"Reason": "PartitionTimeLimit", "Partition": "a,b"}, None),
+        ({"Reason": "QOSMaxGRESPerJob", "QOS": "a,b"}, None),
+    ],
+    ids=str,
+)
+def test_a_job_is_stuck_only_for_a_lasting_reason(slurm, fields, queries):
+    job = JobStatus("7")
+    for count in (1, 2, 3):
+        job = slurm.update(job, queued("PENDING", **fields))
+        assert job.stuck == (fields["Reason"] if queries and count >= queries else "")
+    assert slurm.update(job, queued("CANCELLED", **fields)).stuck == slurm.update(job).stuck == ""
+
+
+def test_an_array_is_stuck_once_no_task_can_go_on(slurm):
+    orphans = queued("PENDING", "2-3", Reason="DependencyNeverSatisfied")
+    job = slurm.track(orphans, queued(tasks="1", JobID=8))
+    assert job.stuck == ""
+    assert slurm.update(job, orphans, queued("COMPLETED", "1", JobID=8)).stuck == "DependencyNeverSatisfied"
+
+
+# ---- differences between releases
+
+
+@pytest.mark.parametrize(("version", "has_remark"), [("slurm 25.05.3", True), ("slurm 25.11.0", False), ("?", True)])
+def test_only_an_older_sacct_may_have_subtracted_128(slurm, version, has_remark):
+    slurm.version = version
+    assert ("may be 131" in slurm.after_purge("6", queued_as(6)).detail) == has_remark
+
+
+@pytest.mark.parametrize(("version", "log"), [("slurm 24.05.8", "/l/%b"), ("slurm 24.11.0", "/l/3")])
+def test_only_a_newer_slurm_expands_the_last_digit_of_a_task(slurm, version, log):
+    slurm.version = version
+    assert slurm.update(JobStatus("7_13"), queued(tasks="13", STDOUT="/l/%b")).log == log
+
+
+def test_the_error_file_is_still_named_when_only_accounting_has_the_job(slurm):
+    job = slurm.update(JobStatus("9"), queued_as(9, STDERR="/l/%j.err"))
+    for slurm.sacct in (DOWN, accounted(9)):
+        job = slurm.update(job)
+    assert (job.outcome, job.detail) == (FAILED, "error file: /l/9.err")
