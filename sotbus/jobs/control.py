@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 import errno
+import fcntl
 import json
 import os
 import shlex
 import socket
 import subprocess
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.register import own_handle
 from sotbus.errors import BadRequest, SotbusError
-from sotbus.jobs import supervisor
+from sotbus.jobs import inputs, supervisor
 from sotbus.jobs.folder import JobFolder
 from sotbus.machine import installation, system
 from sotbus.wire.message import to_valid_unicode
@@ -52,13 +53,31 @@ def start(client: Client, command: JobCommand) -> Job:
 
     *Errors*: SotbusError: the command was not started, unless ``outcome_unknown``.
     """
+    try:
+        passes_stdin = inputs.passes_stdin(command.argv, command.stdin, client.notify)
+    except SotbusError as error:
+        say_not_started(error)
+        raise
+    descriptors = inputs.other_descriptors(command.argv, client.notify)
     ours, theirs = socket.socketpair()
     with ours, ours.makefile("rb") as answers:
         ours.settimeout(START_S)
-        with theirs:
+        with theirs, ExitStack() as stack:
+            if (
+                stdin := fcntl.fcntl(0, fcntl.F_DUPFD_CLOEXEC, 3) if passes_stdin else None
+            ):  # the supervisor's own is the socket
+                stack.callback(os.close, stdin)
             script = [installation.python(), system.SCRIPT_OPTIONS, supervisor.__file__]
             quiet = subprocess.DEVNULL  # an agent waits until its command's output is closed
-            subprocess.run(script, stdin=theirs.fileno(), stdout=quiet, stderr=quiet, env=command.environ, check=False)
+            subprocess.run(
+                script,
+                stdin=theirs.fileno(),
+                stdout=quiet,
+                stderr=quiet,
+                pass_fds=[*descriptors, stdin] if stdin else descriptors,
+                env=command.environ,
+                check=False,
+            )
         if not (pid := _answer(answers)):
             raise SotbusError(f"the supervisor ({shlex.join(script)}) did not start; {NOT_STARTED}")
         name = command.name or shlex.join(command.argv)
@@ -78,6 +97,8 @@ def start(client: Client, command: JobCommand) -> Job:
             "command": list(map(_as_text, command.argv)),
             "environ": [list(map(_as_text, item)) for item in command.environ.items()],
             "umask": command.umask,
+            "stdin": stdin,
+            "descriptors": descriptors,
             "start_node": list(map(_as_text, _starts_node(client))),
         }
         with suppress(OSError):  # reported below, as a missing answer

@@ -1,18 +1,19 @@
 """The script that runs one command for ``sotbus run``, waits for it, and records how it ended.
 
-It does not import sotbus, so it stays small and survives an upgrade. It loads only the back end for the operating
-system (:mod:`sotbus.machine.interface`), by the path that it is sent. Its standard input is a socket to
-``sotbus run``, on which three lines of JSON are exchanged:
+It does not import sotbus, so it stays small and survives an upgrade. It loads only two files, by their paths: the back
+end for the operating system (:mod:`sotbus.machine.interface`) and :mod:`sotbus.jobs.descendants`. Its standard input is
+a socket to ``sotbus run``, on which three lines of JSON are exchanged:
 
 1. It detaches from the caller, and sends its pid. The caller registers that with the node.
-2. It receives the command and the paths of the job's files. Bytes travel as Latin-1 text.
+2. It receives the command, the paths of the job's files, and the inherited descriptors that are meant for the command.
+   Bytes travel as Latin-1 text.
 3. It starts the command, and sends ``null`` or the reason that it could not.
 
 The command is not among its own arguments, so ``pkill -f train.py`` does not kill it too. The log exists only if the
 command may have started, and is locked while anything can write to it. The status file first names the command's
 process, and then holds its result. After writing that, the script writes the job's ID to the bell, a FIFO that a
-running node reads. If none does, it runs the command that the caller has named for starting one. ``CANCEL`` ends the
-command's process group.
+running node reads. If none does, it runs the command that the caller has named for starting one. ``CANCEL`` ends all of
+the job's processes. ``SNAPSHOT`` adds the output so far to the status file, and rings the bell too.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ import errno
 import fcntl
 import json
 import os
+import select
 import signal
 import socket
 import subprocess
@@ -33,6 +35,8 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
+    from sotbus.jobs.descendants import Descendants, Process
+
 CANCEL = signal.SIGUSR1
 
 SNAPSHOT = signal.SIGURG
@@ -40,6 +44,20 @@ SNAPSHOT = signal.SIGURG
 
 GRACE_S = 10
 """Seconds between the SIGTERM and the SIGKILL that cancel a command."""
+
+KILLED_S = 5.0
+"""Seconds to wait for killed processes to exit. One that is stuck in a driver or on a mount is then reported."""
+
+LINGER_S, BUSY_S = 1.0, 6.0
+"""Seconds that a process, such as the ``tee`` of ``exec > >(tee log)``, may outlive the command unreported.
+
+The second limit applies while one is busy: on a loaded machine it may only be waiting for its turn to exit.
+"""
+
+POLL_S = 0.05
+
+LEFT_PROCESSES, LEFT_BYTES = 10, 100
+"""The most processes to name that are still running, and the length at which each command line is cut."""
 
 OUTPUT_BYTES = 16_384
 """The amount of the log's end that is passed to the node, which selects the last lines."""
@@ -67,9 +85,16 @@ class Supervisor:
     def __init__(self, order: dict[str, object], signals: int) -> None:
         self._signals = signals
         self._order = {name: _as_bytes(value) for name, value in order.items()}
-        self._system = _load(os.fsdecode(self._order["system"]))
+        self._system = _load("system", os.fsdecode(self._order["system"]))
+        finder = _load("descendants", os.path.join(os.path.dirname(__file__), "descendants.py"))
+        marker = dict(self._order["environ"]).get(finder.JOB_VARIABLE.encode(), b"")
+        self._processes: Descendants = finder.Descendants(
+            self._system, marker.decode("utf-8", "surrogateescape"), os.fsdecode(self._order["bell"])
+        )
         self._is_cancelled = self._has_rung = False
-        self._group = 0
+        self._has_children = True
+        self._running: dict[str, object] = {}
+        self._result: dict[str, object] = {}
 
     def start(self) -> None:
         """Create the log and start the command. *Errors*: OSError; no file is left then."""
@@ -83,14 +108,17 @@ class Supervisor:
         except OSError:
             os.unlink(order["log"])
             raise
-        self._group = self._command.pid
+        self._processes.command = self._command.pid
+        for fd in filter(None, (order.get("stdin"), *order.get("descriptors", ()))):
+            os.close(fd)  # so that the other end of a pipe sees when the command closes it
         os.chdir("/")  # so that the supervisor keeps no mount busy
 
     def _spawn(self, command: list[bytes]) -> subprocess.Popen[bytes]:
         try:
             return subprocess.Popen(
                 command,
-                stdin=subprocess.DEVNULL,
+                stdin=self._order.get("stdin") or subprocess.DEVNULL,
+                pass_fds=self._order.get("descriptors", ()),
                 stdout=self._log,
                 stderr=self._log,
                 env=dict(self._order["environ"]),
@@ -102,53 +130,22 @@ class Supervisor:
                 raise
         return self._spawn([b"/bin/sh", *command])  # a script without "#!", as in execvp(3)
 
-    def cancel(self) -> None:
-        """Ask the command's process group to end, and kill it after ``GRACE_S``."""
-        if not self._is_cancelled:
-            self._is_cancelled = True
-            signal.signal(signal.SIGALRM, self._kill)
-            signal.alarm(GRACE_S)
-            self._signal(signal.SIGTERM)
-            self._signal(signal.SIGCONT)
-
-    def _kill(self, *_: object) -> None:
-        self._signal(signal.SIGKILL)
-        self._group = 0
-
-    def _signal(self, number: int) -> bool:
-        """Signal the command's process group, and return whether it has any process left."""
-        with suppress(OSError):
-            if self._group:
-                os.killpg(self._group, number)
-                return True
-        return False
-
     def finish(self) -> None:
         """Wait for the command, and then write its result."""
-        running: dict[str, object] = {"pid": self._command.pid}
+        self._running["pid"] = self._command.pid
         with suppress(OSError, IndexError):  # needed only if this process is killed
-            running["start"] = (self._system.stat_fields(self._command.pid, self._system.PROC) or [])[19]
-            self._write(running)
-        while (returncode := self._command.poll()) is None:
-            received = os.read(self._signals, 512)
-            if CANCEL in received:
-                self.cancel()
-            if SNAPSHOT in received:
-                with suppress(OSError):
-                    self._write(running | {"output": self._last_output().decode("latin-1"), "output_at": time.time()})
-                    self._ring()
-        result: dict[str, object] = {
-            "pid": self._command.pid,
-            "returncode": returncode,
+            self._running["start"] = (self._system.stat_fields(self._command.pid, self._system.PROC) or [])[19]
+            self._write(self._running)
+        self._reap()
+        while not self._result:
+            if self._wait(None):
+                self._cancel()
+        left = self._find_left()
+        result = self._result | {
             "cancelled": self._is_cancelled,
-            "duration_s": self._system.elapsed_s() - self._began_s,
-            "began": self._began,
-            "ended": time.time(),
-            "left": [],
-            "left_count": 0,
+            "left": [[process.pid, _short_command(process)] for process in left[:LEFT_PROCESSES]],
+            "left_count": len(left),
         }
-        while self._is_cancelled and self._signal(0):
-            time.sleep(0.05)
         result["output"] = self._last_output().decode("latin-1")
         result["submitted"] = [line.decode("latin-1") for line in self._submitted_lines()]
         while not self._report(result):
@@ -156,6 +153,75 @@ class Supervisor:
         if not self._has_rung and (start_node := self._order.get("start_node")):
             with suppress(OSError, subprocess.TimeoutExpired):
                 subprocess.run(start_node, timeout=START_NODE_S, check=False)
+
+    def _wait(self, timeout_s: float | None) -> bool:
+        """Wait for a signal, collect the children that have exited, and return whether to cancel the job."""
+        received = os.read(self._signals, 512) if select.select([self._signals], [], [], timeout_s)[0] else b""
+        self._reap()
+        if SNAPSHOT in received and not self._result:
+            with suppress(OSError):
+                self._write(self._running | {"output": self._last_output().decode("latin-1"), "output_at": time.time()})
+                self._ring()
+        return CANCEL in received
+
+    def _reap(self) -> None:
+        """Collect the children that have exited, and begin the result if the command is among them."""
+        try:
+            while (child := os.waitpid(-1, os.WNOHANG))[0]:
+                if child[0] == self._command.pid and not self._result:
+                    self._command.returncode = os.waitstatus_to_exitcode(child[1])
+                    self._result = {
+                        "pid": self._command.pid,
+                        "returncode": self._command.returncode,
+                        "duration_s": self._system.elapsed_s() - self._began_s,
+                        "began": self._began,
+                        "ended": time.time(),
+                    }
+        except ChildProcessError:
+            self._has_children = False
+
+    def _find(self) -> list[Process]:
+        """Return the job's processes. One search can miss a process whose parent forks it and exits meanwhile."""
+        if not self._processes.are_adopted:
+            return self._processes.find()
+        return (self._processes.find() or self._processes.find()) if self._has_children else []
+
+    def _wait_for(self, processes: list[Process], deadline: float) -> bool:
+        """Wait until these processes have exited, or until a deadline. Return whether a cancellation came meanwhile."""
+        is_asked = False
+        while any(map(self._processes.is_running, processes)) and time.monotonic() < deadline:
+            is_asked |= self._wait(POLL_S)
+        return self._wait(0) or is_asked
+
+    def _cancel(self) -> None:
+        """End the job's processes with SIGTERM, and after ``GRACE_S`` with SIGKILL.
+
+        A process that starts after the SIGTERM may be cleaning up, so it gets its own only when the others have exited.
+        """
+        self._is_cancelled |= not self._result
+        for number, limit_s in ((signal.SIGTERM, GRACE_S), (signal.SIGKILL, KILLED_S)):
+            deadline = time.monotonic() + limit_s
+            while time.monotonic() < deadline:
+                found = self._find()
+                if not self._result and all(process.pid != self._command.pid for process in found):
+                    with suppress(OSError):  # hidepid hides a set-group-ID program even from its parent
+                        os.kill(self._command.pid, number)
+                if not (reached := [process for process in found if self._processes.signal(process, number)]):
+                    return
+                self._is_cancelled = True
+                for process in reached:
+                    self._processes.signal(process, signal.SIGCONT)
+                self._wait_for(reached, deadline)
+
+    def _find_left(self) -> list[Process]:
+        """Return the processes that outlive the command, except those that are about to exit."""
+        began = time.monotonic()
+        while (left := self._find()) and not self._is_cancelled:
+            if time.monotonic() - began >= (BUSY_S if any(process.is_busy for process in left) else LINGER_S):
+                break
+            if self._wait_for(left, time.monotonic() + LINGER_S):
+                self._cancel()
+        return left
 
     def _last_output(self) -> bytes:
         """Read the end of the log. A first line that is cut is left out, unless it is the only one."""
@@ -219,10 +285,14 @@ def _as_bytes(value: object) -> Any:
     return value.encode("latin-1") if isinstance(value, str) else value
 
 
-def _load(path: str) -> ModuleType:
-    module = ModuleType("system")
+def _short_command(process: Process) -> str:
+    return os.fsencode(" ".join(process.arguments))[:LEFT_BYTES].decode("latin-1")
+
+
+def _load(name: str, path: str) -> ModuleType:
+    module = ModuleType(name)
     module.__file__ = path
-    SourceFileLoader("system", path).exec_module(module)
+    SourceFileLoader(name, path).exec_module(module)
     return module
 
 

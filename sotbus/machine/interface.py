@@ -114,6 +114,9 @@ class System(Protocol):
 
     # Processes. Unless stated otherwise these raise OSError, also if the process has exited.
 
+    def all_pids(self, proc: str) -> list[int]:
+        """Return the pids of all users' processes, in ascending order."""
+
     def own_pids(self, proc: str) -> list[int]:
         """Return the pids of this user's processes, in ascending order."""
 
@@ -143,7 +146,10 @@ class System(Protocol):
         """Return a process's working directory."""
 
     def open_files(self, pid: int, proc: str) -> list[str]:
-        """Return the paths of the files that a process has open."""
+        """Return the paths of the files that a process has open.
+
+        Linux lists all descriptors in ascending order, a pipe as ``pipe:[INODE]``. macOS lists only regular files.
+        """
 
     def thread_progress(self, native_id: int) -> Hashable:
         """Return a value that changes when a thread of this process makes progress, or None if it is running now.
@@ -153,6 +159,9 @@ class System(Protocol):
 
     def open_pidfd(self, pid: int) -> int:
         """Return a descriptor that becomes readable when a process exits. *Errors*: OSError if unsupported."""
+
+    def adopt_orphans(self) -> bool:
+        """Make this process the parent of its orphaned descendants. Return False if the system cannot. Never raises."""
 
     # Sockets
 
@@ -178,6 +187,9 @@ class System(Protocol):
 
     def has_open_writers(self, path: str) -> bool:
         """Return whether any local process has a file open for writing; False if unknown. *Errors*: OSError."""
+
+    def holds_lock(self, fd: int) -> bool:
+        """Return whether a lock, as of flock(2), is held through a descriptor; False if unknown. Never raises."""
 
     def allow_open_files(self) -> None:
         """Raise this process's limit of open files as far as the system allows. Never raises."""

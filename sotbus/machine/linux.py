@@ -50,6 +50,9 @@ IPV6_ADDRESSES, GLOBAL_SCOPE = "/proc/net/if_inet6", b"00"
 UCRED_BYTES = 12
 """The size of ``struct ucred``: pid, uid and gid, 32 bits each (unix(7), SO_PEERCRED)."""
 
+PR_SET_CHILD_SUBREAPER = 36
+"""The prctl(2) operation that makes a process adopt its orphaned descendants."""
+
 SOL_SOCKET, SO_PEERPIDFD = 1, 77
 """The socket option that returns a pidfd for the process at the other end.
 
@@ -114,15 +117,19 @@ def age_s(start: int) -> float:
     return elapsed_s() - start / os.sysconf("SC_CLK_TCK")
 
 
+def all_pids(proc: str) -> list[int]:
+    return sorted(map(int, filter(str.isdigit, os.listdir(proc))))
+
+
 def own_pids(proc: str) -> list[int]:
     pids = []
-    for name in filter(str.isdigit, os.listdir(proc)):
+    for pid in all_pids(proc):
         try:
-            if os.stat(f"{proc}/{name}").st_uid == os.geteuid():
-                pids.append(int(name))
+            if os.stat(f"{proc}/{pid}").st_uid == os.geteuid():
+                pids.append(pid)
         except OSError:  # it has exited
             continue
-    return sorted(pids)
+    return pids
 
 
 def shows_own_pid(proc: str) -> bool:
@@ -213,6 +220,15 @@ def open_pidfd(pid: int) -> int:
     return os.pidfd_open(pid)
 
 
+def adopt_orphans() -> bool:
+    try:
+        import ctypes
+    except ImportError:  # a Python that was built without libffi
+        return False
+    library = libc()
+    return library is not None and library.prctl(PR_SET_CHILD_SUBREAPER, *map(ctypes.c_ulong, (1, 0, 0, 0))) == 0
+
+
 def peer_credentials(sock: HasOptions) -> tuple[int, int, int]:
     import _socket
 
@@ -247,6 +263,10 @@ def has_open_writers(path: str) -> bool:
     from sotbus.machine import open_writers
 
     return open_writers.has_open_writers(path)
+
+
+def holds_lock(fd: int) -> bool:
+    return b"\nlock:" in _read_if_there(f"/proc/self/fdinfo/{fd}")
 
 
 def allow_open_files() -> None:

@@ -170,13 +170,17 @@ def age_s(start: int) -> float:
     return time.time() - start
 
 
+def all_pids(proc: str) -> list[int]:
+    return sorted(psutil.pids())
+
+
 def own_pids(proc: str) -> list[int]:
     pids = []
-    for pid in psutil.pids():
+    for pid in all_pids(proc):
         with suppress(OSError), _process(pid) as process:
             if process.uids().effective == os.geteuid():
                 pids.append(pid)
-    return sorted(pids)
+    return pids
 
 
 def shows_own_pid(proc: str) -> bool:
@@ -237,6 +241,10 @@ def open_pidfd(pid: int) -> int:
     raise OSError(errno.ENOSYS, "macOS has no pidfds")
 
 
+def adopt_orphans() -> bool:
+    return False
+
+
 def peer_credentials(sock: HasOptions) -> tuple[int, int, int]:
     """The kernel keeps the user's credentials, but looks the pid up in the peer's socket, which must still be open."""
     user = sock.getsockopt(SOL_LOCAL, LOCAL_PEERCRED, XUCRED_BYTES)
@@ -266,6 +274,10 @@ def sync_file(fd: int, *, data_only: bool = False) -> None:
 
 
 def has_open_writers(path: str) -> bool:
+    return False
+
+
+def holds_lock(fd: int) -> bool:
     return False
 
 

@@ -81,10 +81,12 @@ class Process:
     :param server: whether it is a private server that the agent program's terminal interface started.
     :param launcher: whether it is the agent program's daemon, which starts a process for each conversation.
     :param supervisor: whether it is the supervisor of a job.
+    :param node: whether it is a node that was started on demand.
     """
 
     __slots__ = (
-        "harness", "launcher", "parent", "pid", "server", "session", "start", "supervisor", "terminal", "wrapper",
+        "harness", "launcher", "node", "parent", "pid", "server", "session", "start", "supervisor", "terminal",
+        "wrapper",
     )  # fmt: skip
 
     def __init__(
@@ -100,6 +102,7 @@ class Process:
         server: bool = False,
         launcher: bool = False,
         supervisor: bool = False,
+        node: bool = False,
     ) -> None:
         self.pid = pid
         self.parent = parent
@@ -111,6 +114,7 @@ class Process:
         self.server = server
         self.launcher = launcher
         self.supervisor = supervisor
+        self.node = node
 
 
 def stat_fields(pid: int | str, proc: str = "/proc") -> list[str] | None:
@@ -228,6 +232,7 @@ def read_process(pid: int, proc: str = "/proc") -> Process | None:
         server=server,
         launcher=launcher,
         supervisor=supervisor,
+        node=argv[-3:-1] == ["serve", "--detached"],
     )
 
 
@@ -288,7 +293,8 @@ def ancestry(pid: int, proc: str = "/proc") -> Ancestry:
     chain = found.chain
     supervised = next((at + 1 for at, process in enumerate(chain) if process.supervisor), 0)
     found.job = _job_marker(pid, proc)
-    if supervised:  # the job may have cleared its environment
+    # A supervisor adopts the node that its job has started. Any other process may have cleared the job's environment.
+    if supervised and not any(process.node for process in chain[:supervised]):
         del chain[supervised:]
         markers = (_job_marker(process.pid, proc) for process in chain)
         found.job = found.job or next(filter(None, markers), "unknown")

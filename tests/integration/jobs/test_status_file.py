@@ -37,7 +37,7 @@ def test_snapshot_has_the_output_so_far_and_never_replaces_the_result(job):
     os.kill(job.supervisor, folder.SNAPSHOT)
     snapshot = status_with(job, "output")
     assert (snapshot.keys(), snapshot["output"]) == ({"pid", "start", "output", "output_at"}, "epoch 1\n")
-    job.finish(f"(while kill -URG {job.supervisor}; do :; done 2>&- &); exit 3")
+    job.finish(f"(for n in $(seq 5000); do kill -URG {job.supervisor}; done 2>&- &); exit 3")
     job.until_supervisor_exits()
     result = status_with(job, "returncode")
     assert (result["returncode"], result["pid"]) == (3, job.pid)
