@@ -10,20 +10,20 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING
 
 from sotbus.api import JobStatus, SotbusError, Submitter
 from sotbus_slurm import programs, sbatch, ssh_submission
 from sotbus_slurm.history import JobHistory
 from sotbus_slurm.ids import SlurmId
-from sotbus_slurm.inquiry import Search, SlurmInquiry
 from sotbus_slurm.programs import LocalHost, MissingProgramError, SlurmHost, SlurmPrograms
-from sotbus_slurm.search import suggested_ids
 from sotbus_slurm.settings import SlurmSettings
-from sotbus_slurm.tracking import unanswered
 
 if TYPE_CHECKING:
     from sotbus_ssh.remote import RemoteSession, RemoteShell
+
+    from sotbus_slurm.inquiry import SlurmInquiry
 
 FIND_S = 18.0
 """The time limit of :meth:`SlurmScheduler.find`, for which a user waits."""
@@ -65,46 +65,14 @@ class _Scheduler(ABC):
     def survey(
         self, jobs: Sequence[JobStatus], submitters: Sequence[Submitter]
     ) -> tuple[list[JobStatus], list[list[JobStatus]]]:
-        """Query jobs and search for those of commands. An error is raised only if no other result would be lost."""
-        statuses, found = list(jobs), [list[JobStatus]() for _ in submitters]
-        submitters = [self._searchable(submitter) for submitter in submitters]
-        suggested = list(map(suggested_ids, submitters))
-        if not (jobs or any(suggested) or any(submitter.session for submitter in submitters)):
-            return statuses, found
-        with self._connect(PROGRAM_S) as host:
-            named = [SlurmId.parse(job.id).cluster for job in jobs]
-            names = {"", *named, *(job.cluster for ids in suggested for job in ids)}
-            foreign = {name: self._foreign(host, name, PROGRAM_S) for name in names}
-            errors = []
-            for cluster in sorted(set(foreign.values())):
-                indices = [index for index, name in enumerate(named) if foreign[name] == cluster]
-                searches = [
-                    Search(
-                        submitter.began,
-                        submitter.ended,
-                        0 if cluster else submitter.session,
-                        {job.job: job for job in ids if foreign[job.cluster] == cluster},
-                    )
-                    for submitter, ids in zip(submitters, suggested, strict=True)
-                ]
-                has_search = any(each.session or each.suggested for each in searches)
-                if not (indices or has_search):
-                    continue
-                asked = [jobs[index] for index in indices]
-                try:
-                    answers, new, _ = self._inquiry(host, cluster).survey(asked, searches, PROGRAM_S)
-                except SotbusError as error:
-                    if has_search and not cluster:  # "no jobs" would be a wrong answer
-                        raise
-                    answers, new = [unanswered(job, str(error)) for job in asked], []
-                    errors += [error] * len(asked)
-                for index, status in zip(indices, answers, strict=True):
-                    statuses[index] = status
-                for own, more in zip(found, new, strict=False):
-                    own += more
-        if errors and len(errors) == len(jobs) and not submitters:
-            raise errors[0]
-        return statuses, found
+        from sotbus_slurm.survey import Survey
+
+        survey = Survey(jobs, list(map(self._searchable, submitters)))
+        if survey.clusters:
+            with self._connect(PROGRAM_S) as host:
+                foreign = {name: self._foreign(host, name, PROGRAM_S) for name in survey.clusters}
+                survey.run(foreign, partial(self._inquiry, host), PROGRAM_S)
+        return survey.statuses, survey.found
 
     def cancel(self, job: JobStatus) -> None:
         cluster = SlurmId.parse(job.id).cluster
@@ -116,6 +84,8 @@ class _Scheduler(ABC):
         return replace(submitter, session=0)
 
     def _inquiry(self, host: SlurmHost, cluster: str) -> SlurmInquiry:
+        from sotbus_slurm.inquiry import SlurmInquiry  # most commands that load this plugin ask Slurm nothing
+
         return SlurmInquiry(SlurmPrograms(host, cluster), self._log_prefix)
 
     def _foreign(self, host: SlurmHost, cluster: str, timeout_s: float) -> str:
