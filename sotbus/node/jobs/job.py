@@ -42,7 +42,7 @@ class Search:
         """Return the search that is left after a scheduler has found these jobs."""
         ids = {status.id for status in found}
         claimed = tuple(each for each in self.claimed if each not in ids)
-        is_settled = self.claimed and not claimed  # the other clusters could only have found the same IDs
+        is_settled = ids.issuperset(self.claimed or self.submitter.ids)  # a cluster could only find the same IDs
         unasked = (other for other in self.unasked if other != kind and not (is_settled and source.cluster_of(other)))
         return Search(self.submitter, tuple(unasked), claimed)
 

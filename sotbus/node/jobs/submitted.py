@@ -66,20 +66,26 @@ class SubmittedJobs:
         return Search(submitter, tuple(unasked), tuple(dict.fromkeys(claimed)))
 
     async def ask(self, search: Search) -> dict[str, Sequence[JobStatus]]:
-        """Return the command's jobs by the kind of each scheduler that has answered in time."""
+        """Return the command's jobs by the kind of each scheduler that has answered in time.
+
+        Clusters come last, since an ID that is confirmed on this machine needs no login.
+        """
         answers: dict[str, Sequence[JobStatus]] = {}
+        began = trio.current_time()
 
         async def ask_one(kind: str) -> None:
-            with trio.move_on_after(self._hold_s(kind, search)):
+            nonlocal search
+            with trio.move_on_at(began + self._hold_s(kind, search)):
                 if (found := await self._scheduled.ask(kind, search.submitter)) is not None:
-                    answers[kind] = found
-                    if search.claimed and not search.answered(kind, found).claimed:
-                        nursery.cancel_scope.deadline = began + HOLD_S
+                    answers[kind], search = found, search.answered(kind, found)
+                    if not search.unasked:
+                        nursery.cancel_scope.cancel()
 
-        began = trio.current_time()
-        async with trio.open_nursery() as nursery:
-            for kind in search.unasked:
-                nursery.start_soon(ask_one, kind)
+        for is_cluster in (False, True):
+            async with trio.open_nursery() as nursery:
+                for kind in search.unasked:
+                    if bool(source.cluster_of(kind)) == is_cluster:
+                        nursery.start_soon(ask_one, kind)
         return answers
 
     def _hold_s(self, kind: str, search: Search) -> float:

@@ -246,3 +246,39 @@ def test_pids_of_another_namespace_are_refused(desk):
         done = subprocess.run(command, env=desk.nodes.environ(), cwd=desk.nodes.base, capture_output=True, text=True)
         assert (done.returncode, "another pid namespace" in done.stderr) == (1, True), done.stderr
     assert not (desk.nodes.base / "started").exists()
+
+
+def test_a_late_command_gets_one_notice_with_its_last_lines_and_runs_on(desk, agent, gated):
+    job = gated(agent, "--expect", "1h")
+    job.finish("echo waiting for the lock; exec 3<$0; read -r line <&3; exit 3")
+    until(job.log.read_text)
+    os.utime(job.log, (0, job.log.stat().st_mtime - 300))
+    assert "(last grew 5m ago)" in agent.run("jobs")[1]
+    refused = desk.sender.run("track", "--expect", "1s", str(job.id))
+    assert (refused[0], f"job {job.id} belongs to" in refused[2]) == (1, True)
+    status, out, _ = agent.run("track", "--expect", "1s", str(job.id))
+    assert (status, out.splitlines()[0].startswith(f"tracking job {job.id}:")) == (0, True)
+    agent.expect_wake()
+    (line,) = read_mail(agent)
+    head, age, log, _, last, advice = line["msg"].splitlines()
+    assert (line["sotbus"]["notice"]["kind"], "is still running after" in head) == ("job_late", True)
+    assert (age.startswith("Its log last grew 5m"), log, last) == (True, f"Log: {job.log}", "| waiting for the lock")
+    assert f"sotbus jobs cancel {job.id}" in advice
+    job.finish()
+    assert only_notice(agent, job.id)[1]["exit_status"] == 3
+
+
+def test_a_late_process_is_reported_and_can_be_cancelled_by_its_name(agent):
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as process:
+        job = json.loads(agent.run("track", "--json", "--expect", "1s", f"pid:{process.pid}")[1])
+        assert [line["sotbus"]["notice"]["kind"] for line in until(lambda: read_mail(agent))] == ["job_late"]
+        assert agent.run("jobs", "cancel", f"pid:{process.pid}")[0] == 0
+        assert process.wait() == -signal.SIGTERM
+    only_notice(agent, job["id"])
+
+
+@pytest.mark.parametrize("script", ["echo Submitted batch job 4711", "echo 4711 # ssh other sbatch --parsable x.sh"])
+def test_a_node_without_a_scheduler_says_that_a_job_was_only_submitted(agent, script):
+    text, fields = only_notice(agent, run(agent, "sh", "-c", script)["id"])
+    assert fields["detail"].startswith("it only submitted batch job 4711")
+    assert "sotbus setup --cluster HOST" in text
