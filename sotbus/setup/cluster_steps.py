@@ -11,7 +11,6 @@ from functools import partial
 from sotbus.comm.session.autostart import make_node_client
 from sotbus.config.loader import CLUSTER_PLUGIN, Config
 from sotbus.errors import ConfigError, SotbusError, UsageError
-from sotbus.machine.ssh_command import is_destination
 from sotbus.plugin.guards import GuardedScheduler
 from sotbus.plugin.manager import Plugins
 from sotbus.setup import batch_systems, launch, node_steps, node_variables
@@ -22,12 +21,6 @@ from sotbus.text import counted, quoted
 
 def choose(config: Config, added: Sequence[str], removed: Sequence[str]) -> list[str] | None:
     """Return the clusters that the config is to name, or None if no option asks for a change. *Errors*: UsageError."""
-    for name in added:
-        if not is_destination(name):
-            raise UsageError(
-                f"sotbus setup: --cluster {quoted(name)} is not an ssh destination",
-                hint="give HOST or USER@HOST, and put any port, key or jump host into ~/.ssh/config",
-            )
     for name in removed:
         if name in added:
             raise UsageError(f"sotbus setup: {quoted(name)} is given to both --cluster and --no-cluster")

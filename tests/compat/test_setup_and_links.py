@@ -102,7 +102,9 @@ def test_a_release_in_its_own_venv_works_with_what_a_new_setup_and_link_write(re
         admin(lab) as caller,
     ):
         desk.add_program("squeue", "#!/bin/sh\n")
-        listener("setup", "--yes", "--no-systemd")
+        desk.add_program("sacct", "#!/bin/sh\n")
+        desk.add_program("ssh", '#!/bin/sh\nfor command; do :; done\nexec /bin/sh -c "$command"\n')
+        listener("setup", "--yes", "--no-systemd", "--cluster", "hpc")
         from_listener = invite(listener, "--address", "127.0.0.1", "--port", address.rpartition(":")[2])
         listener("link", "--accept", invite(caller, "--no-listen"), "--yes")
         caller("link", "--accept", from_listener, "--yes")

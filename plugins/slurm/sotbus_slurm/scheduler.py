@@ -155,6 +155,11 @@ class RemoteSlurmScheduler(_Scheduler):
     def may_have_submitted(self, status: int, errors: str) -> bool:
         return ssh_submission.may_have_submitted(status, errors)
 
+    def check(self) -> list[str]:
+        from sotbus_slurm.cluster_check import check_cluster
+
+        return check_cluster(self.destination, self._connect(PROGRAM_S), PROGRAM_S)
+
     @contextmanager
     def _connect(self, timeout_s: float) -> Iterator[SlurmHost]:
         from sotbus_ssh.remote import RemoteShell
