@@ -33,6 +33,7 @@ from types import ModuleType
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Iterator
     from typing import Any
 
     from sotbus.jobs.descendants import Descendants, Process
@@ -237,16 +238,26 @@ class Supervisor:
         lines: list[bytes] = []
         with suppress(OSError):
             size = os.fstat(self._log).st_size
-            for start in (0, size - SCANNED_BYTES) if size > 2 * SCANNED_BYTES else (0,):
-                data = os.pread(self._log, SCANNED_BYTES if size > 2 * SCANNED_BYTES else size, start)
-                # A line that is cut could name the wrong job.
-                end = len(data) if start + len(data) == size else data.rfind(b"\n") + 1
-                at, lower = (data.find(b"\n") + 1 or end) if start else 0, data.lower()
-                while len(lines) < SUBMITTED_LINES and (found := lower.find(b"submit", at, end)) >= 0:
-                    first = max(data.rfind(b"\n", at, found), data.rfind(b"\r", at, found), at - 1) + 1
-                    at = data.find(b"\n", found) + 1 or end
-                    lines.append(data[first:at].rstrip()[:SUBMITTED_BYTES])
+            is_huge = size > 2 * SCANNED_BYTES
+            for start, end in ((0, SCANNED_BYTES), (size - SCANNED_BYTES, size)) if is_huge else ((0, size),):
+                for block in self._whole_lines(start, end, size):
+                    if b"submit" in block.lower():
+                        found = (line for line in block.splitlines() if b"submit" in line.lower())
+                        lines += (line.rstrip()[:SUBMITTED_BYTES] for line in found)
+                        del lines[SUBMITTED_LINES:]
         return lines
+
+    def _whole_lines(self, start: int, end: int, size: int) -> Iterator[bytes]:
+        """Read a part of the log in small blocks, without the lines that it cuts, which could name the wrong job."""
+        rest, is_cut = b"", start > 0
+        for at in range(start, end, OUTPUT_BYTES):
+            block, found, rest = (rest + os.pread(self._log, min(OUTPUT_BYTES, end - at), at)).rpartition(b"\n")
+            if found:
+                yield block.partition(b"\n")[2] if is_cut else block
+                is_cut = False
+            rest = rest[-OUTPUT_BYTES:]
+        if end == size and not is_cut:
+            yield rest
 
     def _report(self, result: dict[str, object]) -> bool:
         """Write the result and tell the node. Return False if that must be tried again."""
