@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import sys
 from collections.abc import Callable
 from types import FrameType
@@ -13,6 +14,9 @@ IO_MODULES = frozenset(["_io", "_posixsubprocess", "_socket", "_ssl", "fcntl", "
 HARMLESS = frozenset(["fspath", "getpid", "_path_normpath", "_path_splitroot_ex", "_path_splitroot"])
 """The functions in ``IO_MODULES`` that do no I/O."""
 
+IN_MEMORY = (io.StringIO, io.BytesIO)
+"""The streams whose methods do no I/O. ``shlex.split`` reads from one."""
+
 
 def record_io(call: Callable[[], object]) -> tuple[object, list[str]]:
     """Run ``call``. Return its result and the names of the I/O functions that it called in this thread."""
@@ -23,7 +27,7 @@ def record_io(call: Callable[[], object]) -> tuple[object, list[str]]:
             return
         owner = getattr(function, "__self__", None)
         module = getattr(function, "__module__", None) or type(owner).__module__
-        if module in IO_MODULES and function.__name__ not in HARMLESS:
+        if module in IO_MODULES and function.__name__ not in HARMLESS and not isinstance(owner, IN_MEMORY):
             seen.append(f"{module}.{function.__name__}")
 
     before = sys.getprofile()

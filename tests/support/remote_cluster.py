@@ -63,6 +63,8 @@ SERVERS = {"jump": Destination("gate"), **DESTINATIONS}
 
 PORTS = {name: 2200 + number for number, name in enumerate(SERVERS)}
 
+SHORT_ROUNDS = str(Path(__file__).with_name("short_rounds"))
+
 LAPTOP_USERS = {"me": 47100}
 
 HIDE_SLURM = """\
@@ -229,6 +231,9 @@ def laptop(remote: RemoteCluster) -> Iterator[Machine]:
 
 @contextmanager
 def laptop_session(remote: RemoteCluster, config: str) -> Iterator[SlurmSession]:
-    """Start a laptop with a node and a session. ``config`` is the node's config file."""
+    """Start a laptop with a node and a session. ``config`` is the node's config file.
+
+    The node queries a cluster as often as ``plugin.slurm.interval_s`` says, even if that is less than a minute.
+    """
     with ExitStack() as afterwards, laptop(remote) as machine:  # the laptop's end kills a shell that is busy
-        yield SlurmSession(machine, afterwards.enter_context(open_shell(machine)), config)
+        yield SlurmSession(machine, afterwards.enter_context(open_shell(machine)), config, PYTHONPATH=SHORT_ROUNDS)

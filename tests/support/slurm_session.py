@@ -19,9 +19,11 @@ class SlurmSession:
     """The session ``agent``, which is a shell of the machine's first user.
 
     :param cluster: the machine of the session and its node.
+    :param environ: further variables for the node.
     """
 
-    def __init__(self, cluster: Machine, shell: subprocess.Popen[str], config: str = CONFIG) -> None:
+    def __init__(self, cluster: Machine, shell: subprocess.Popen[str], config: str = CONFIG, **environ: str) -> None:
+        self._environ = environ
         self.cluster = cluster
         self._shell = shell
         self._mail: list[dict[str, Any]] = []
@@ -45,11 +47,15 @@ class SlurmSession:
         return self.run(shlex.join(["sotbus", *words]), check=check)
 
     def start_node(self) -> None:
-        self._node = self.cluster.run("sh", "-c", "sotbus serve >> node.log 2>&1 & echo $!").stdout.strip()
+        started = self.cluster.run("sh", "-c", "sotbus serve >> node.log 2>&1 & echo $!", environ=self._environ)
+        self._node = started.stdout.strip()
         wait_for(lambda: self.sotbus("jobs", check=False).returncode == 0, "the start of the node")
 
+    def signal_node(self, name: str) -> None:
+        self.cluster.run("kill", f"-{name}", self._node)
+
     def kill_node(self) -> None:
-        self.cluster.run("kill", "-KILL", self._node)
+        self.signal_node("KILL")
         wait_for(lambda: not self.cluster.outside(f"/proc/{self._node}").exists(), "the end of the node")
 
     def sbatch(self, name: str, script: str, *options: str) -> str:
@@ -67,11 +73,12 @@ class SlurmSession:
         self._mail += map(json.loads, self.sotbus("poll", "--json").stdout.splitlines())
         return self._mail
 
-    def wait_for_notices(self, count: int) -> None:
-        """Wait until the session has received at least ``count`` messages in all."""
+    def wait_for_notices(self, count: int) -> list[dict[str, Any]]:
+        """Wait until the session has received at least ``count`` messages in all, and return them."""
         while len(self._mail) < count:
             new = self.sotbus("poll", "--json", "--wait").stdout.splitlines()
             self._mail += map(json.loads, new)
+        return self._mail
 
 
 def open_shell(machine: Machine) -> subprocess.Popen[str]:
