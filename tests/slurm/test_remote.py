@@ -124,7 +124,7 @@ def test_one_login_finds_slurm(remote, name):
 
 class TestOverSsh(SchedulerContract):
     @pytest.fixture
-    def scheduler(self, remote):  # noqa: ARG002
+    def scheduler(self, remote):
         return SlurmScheduler(SlurmSettings(clusters=("modules-tcsh",))).clusters["modules-tcsh"]
 
     @pytest.fixture
