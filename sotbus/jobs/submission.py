@@ -14,7 +14,7 @@ from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.register import own_handle
 from sotbus.config import loader
 from sotbus.errors import SotbusError
-from sotbus.jobs import source
+from sotbus.jobs import inputs, source
 from sotbus.jobs.control import JobCommand, bounded_name, cannot_start, say_not_started
 from sotbus.package import BUNDLED_PLUGINS, bundled_plugins
 from sotbus.plugin.manager import Plugins
@@ -62,8 +62,9 @@ def submit(
     except SotbusError as error:
         say_not_started(error)
         raise
-    began = time.time()
-    name = source.join(kind, _run(command, kind, scheduler, show))
+    is_local, began = not source.cluster_of(kind), time.time()
+    has_input = is_local or _has_no_script(command) or inputs.passes_stdin(command.argv, command.stdin, client.notify)
+    name = source.join(kind, _run(command._replace(stdin=has_input), kind, scheduler, show))
     request = track_request(client, name, command.name, command.to, command.expect_s)
     try:
         return node.call(request.replace(submitted=True, submitted_at=began if check.takes_time else 0.0))
@@ -85,7 +86,7 @@ def track_request(client: Client, job: str, name: str, to: str, expect_s: int) -
 def _run(command: JobCommand, kind: str, scheduler: GuardedScheduler, show: Callable[[str], object]) -> str:
     """Run a submitting command, and return the ID of its job. *Errors*: SotbusError."""
     program, errors, pipe = shlex.quote(command.argv[0]), bytearray(), subprocess.PIPE
-    stdin = None if command.stdin or not source.cluster_of(kind) or _has_no_script(command) else subprocess.DEVNULL
+    stdin = None if command.stdin else subprocess.DEVNULL
     try:
         process = subprocess.Popen(
             command.argv,

@@ -88,7 +88,7 @@ def describe(job: TrackedJob) -> results.Job:
     stuck = "" if status.outcome else one_line(status.stuck, MAX_SOURCE)
     described = results.Job(
         id=job.id,
-        name=one_line(job.name or status.name, MAX_NAME),
+        name=one_line(job.name or status.name or ("" if job.process else "batch job"), MAX_NAME),
         source=RUN if job.kind == RUN else one_line(source.join(job.kind, status.id), MAX_SOURCE),
         state=one_line(status.state, MAX_NAME),
         outcome=status.outcome.value if status.outcome else "",

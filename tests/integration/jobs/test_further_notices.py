@@ -102,7 +102,9 @@ class Lab:
             await trio.testing.wait_all_tasks_blocked()
 
     def notices(self):
-        rows = self.night.store.read("SELECT recipient, text, fields FROM notices WHERE fields NOT LIKE '%copy_for%' ORDER BY id")
+        rows = self.night.store.read(
+            "SELECT recipient, text, fields FROM notices WHERE fields NOT LIKE '%copy_for%' ORDER BY id"
+        )
         new, self._seen = rows[self._seen :], len(rows)
         return [{**json.loads(fields), "text": text, "to": to} for to, text, fields in new]
 
