@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from sotbus.errors import SotbusError
-from sotbus.plugin.protocols import JobOutcome, JobStatus, Scheduler
+from sotbus.plugin.protocols import JobOutcome, JobStatus, Scheduler, Submitter
 from sotbus.testing.io_watch import record_io
 
 LONG_S = 120.0
@@ -113,6 +113,22 @@ class SchedulerContract:
         with suppress(SotbusError):
             scheduler.cancel(job)
         assert scheduler.query([job])[0].outcome is JobOutcome.SUCCEEDED
+
+    def test_a_submission_is_taken_only_for_a_job_of_its_time(self, scheduler: Scheduler, submit: Submit) -> None:
+        """Test ``assume`` and ``survey``, if the scheduler has them."""
+        began = time.time()
+        job_id = _submitted(scheduler, submit(None)).id
+        now, earlier = (began, time.time()), (began - 7200, began - 3600)
+        if assume := getattr(scheduler, "assume", None):
+            ours, io = record_io(lambda: assume(job_id, *now))
+            assert (ours.id, io) == (job_id, [])
+            new, old = scheduler.query([ours, assume(job_id, *earlier)])
+            assert (bool(new.state), new.outcome, old.state) == (True, None, "")
+        if survey := getattr(scheduler, "survey", None):
+            submitters = [Submitter(*times, ids=(job_id, "--help")) for times in (now, earlier)]
+            statuses, found = survey([JobStatus(job_id)], submitters)
+            assert [[job.id for job in jobs] for jobs in (statuses, *found)] == [[job_id], [job_id], []]
+        scheduler.cancel(JobStatus(job_id))
 
     def test_an_outage_is_an_error_and_not_an_end(
         self, scheduler: Scheduler, submit: Submit, outage: AbstractContextManager[object]

@@ -145,7 +145,7 @@ def late(job: TrackedJob, submitted_jobs: Sequence[TrackedJob], notes: Sequence[
         lines = [f"{_title(job)} {doing} after {after}, which is longer than expected."]
         lines += [*_facts(job, notes, is_for_person=not job.hears_more), *_quoted(output)]
     lines.append(
-        f"Nothing was stopped, and a notice still follows at the end. If it hangs: sotbus jobs cancel {job.id}. "
+        f"Nothing was stopped. If it hangs: sotbus jobs cancel {job.id}. A notice follows at its end, either way. "
         f"To be told again: sotbus track --expect DURATION {job.id}"
     )
     described = describe(job)
