@@ -584,6 +584,9 @@ class JobRequest(Request[results.FoundJob], op="job"):
 
     id: int
 
+    def may_cross(self) -> bool:
+        return True  # the node may log in to a cluster
+
 
 class ForgetJobRequest(Request[results.Job], op="forget_job"):
     """A request to stop tracking a job and to remove it from the list. The job itself is not affected."""

@@ -251,3 +251,15 @@ def test_a_refused_key_is_tried_once_and_reported_to_the_person(agent, remote):
     agent.kill_node()
     agent.start_node()
     assert_failed(agent, job)
+
+
+@pytest.mark.parametrize("first", ["track", "cancel"])
+def test_a_key_that_is_refused_between_two_rounds_is_tried_once(remote, first):
+    with laptop_session(remote, CONFIG.replace(str(ROUND_S), "3600")) as agent:
+        job, before = hold(agent, "hpc"), remote.refusals("hpc")
+        with remote.refusing("hpc"):
+            requests = [("track", "slurm:1@hpc")] * (first == "track") + [("jobs", "cancel", job["source"])] * 3
+            for words in requests:
+                assert "Permission denied" in agent.sotbus(*words, check=False).stderr
+            wait_for(lambda: remote.refusals("hpc") > before, "the record of the refusal")
+        assert remote.refusals("hpc") == before + 1

@@ -171,9 +171,16 @@ class JobService:
     async def find(self, request: ops.JobRequest, caller: Caller, bound_s: float) -> results.FoundJob:
         """Return a job with the facts that the caller needs to cancel it."""
 
-        def work() -> results.FoundJob:
+        def get() -> TrackedJob:
             self._auth.check_on_host(caller)  # a pid means nothing to a caller in another namespace
-            job = self._table.get(request.id)
+            return self._table.get(request.id)
+
+        job = await in_thread(get, bound_s, self._threads)
+        if source.cluster_of(job.kind) and not job.ended:
+            with suppress(SotbusError):  # the caller has no back-off, so the node must meet a refused login first
+                await self._scheduled.find(job.kind, job.status.id, trio.current_time() + SUBMITTED_S)
+
+        def work() -> results.FoundJob:
             is_here = job.process is not None and self._auth.callers.processes.runs(job.process)
             pid, start = job.process[:2] if job.process is not None and is_here else (0, 0)
             found = results.FoundJob(job=self._entry(job), pid=pid, start=start, memo=job.status.memo)

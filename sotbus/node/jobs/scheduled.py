@@ -157,12 +157,24 @@ class ScheduledJobs:
         name = source.cluster_of(kind) or kind
         with trio.move_on_at(deadline):
             try:
-                return await run_in_thread(ask, self._lookups)
+                found = await run_in_thread(ask, self._lookups)
             except BadRequest:
                 raise
             except SotbusError as error:
+                if isinstance(error, DialError) and error.hint:
+                    self._fail(kind, error)
                 raise Unavailable(f"cannot query {name}: {error}", hint=_hint(error)) from error
+            if self.needs_login(kind):
+                self._watches[kind].failure = None
+            return found
         raise Unavailable(f"{name} did not answer in time", hint="try again later")
+
+    def _fail(self, kind: str, error: SotbusError) -> None:
+        watch = self._watches[kind]
+        if not watch.failure:
+            self._log.warning("scheduler query failed", plugin=kind, error=str(error))
+            watch.failing_since = time.time()
+        watch.failure = error
 
     async def ask(self, kind: str, submitter: Submitter | None = None) -> Sequence[JobStatus] | None:
         """Return the jobs that a command submitted, or with no ``submitter`` just bring the tracked jobs up to date.
@@ -224,10 +236,7 @@ class ScheduledJobs:
         try:
             statuses, found = await run_in_thread(survey, thread)
         except SotbusError as error:
-            if not watch.failure:
-                self._log.warning("scheduler query failed", plugin=kind, error=str(error))
-                watch.failing_since = time.time()
-            watch.failure = error
+            self._fail(kind, error)
             return True
         watch.failure = None
         self.answered.add(kind)
