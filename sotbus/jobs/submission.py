@@ -120,7 +120,9 @@ def _run(command: JobCommand, kind: str, scheduler: GuardedScheduler, show: Call
     if scheduler.may_have_submitted(process.returncode, errors.decode(errors="replace")):
         hint = f"look before submitting again; if the job is there, {track}"
         raise SotbusError(f"{failed}; whether it submitted a job is unknown", hint=hint, outcome_unknown=True)
-    raise SotbusError(f"{failed}; no job is tracked")
+    is_missing = source.cluster_of(kind) and b"not found" in errors
+    hint = f"if only a login shell finds it, use: ssh {source.cluster_of(kind)} \"bash -lc 'COMMAND'\""
+    raise SotbusError(f"{failed}; no job is tracked", hint=hint if is_missing else "")
 
 
 def _has_no_script(command: JobCommand) -> bool:

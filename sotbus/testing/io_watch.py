@@ -18,7 +18,7 @@ IN_MEMORY = (io.StringIO, io.BytesIO)
 """The streams whose methods do no I/O. ``shlex.split`` reads from one."""
 
 
-def record_io(call: Callable[[], object]) -> tuple[object, list[str]]:
+def record_io(call: Callable[[], Any]) -> tuple[Any, list[str]]:
     """Run ``call``. Return its result and the names of the I/O functions that it called in this thread."""
     seen: list[str] = []
 

@@ -263,3 +263,8 @@ def test_a_key_that_is_refused_between_two_rounds_is_tried_once(remote, first):
                 assert "Permission denied" in agent.sotbus(*words, check=False).stderr
             wait_for(lambda: remote.refusals("hpc") > before, "the record of the refusal")
         assert remote.refusals("hpc") == before + 1
+
+
+def test_a_submission_that_needs_a_login_shell_says_so(agent):
+    refused = agent.run("sotbus run -- ssh modules-tcsh sbatch exp/x.sh", check=False)
+    assert (refused.returncode, "ssh modules-tcsh \"bash -lc 'COMMAND'\"" in refused.stderr) == (1, True)

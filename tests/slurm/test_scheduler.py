@@ -3,6 +3,7 @@
 import os
 import time
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 from sotbus_slurm.scheduler import SlurmScheduler
@@ -40,7 +41,9 @@ def follow(slurm, job, condition=lambda job: job.outcome):
 
 class TestSlurm(SchedulerContract):
     @pytest.fixture
-    def scheduler(self, slurm):
+    def scheduler(self, slurm, cluster, monkeypatch):
+        as_submitter = SimpleNamespace(**vars(os) | {"getuid": lambda: USERS[cluster.user]})
+        monkeypatch.setattr("sotbus_slurm.programs.os", as_submitter)
         return slurm
 
     @pytest.fixture

@@ -3,7 +3,7 @@
 import pytest
 from support.plugins.fake_scheduler import FakeSchedulerContract
 
-from sotbus.api import JobOutcome
+from sotbus.api import JobOutcome, JobStatus, Submitter
 from sotbus.plugin.guards import GuardedScheduler
 from sotbus.testing import FakeScheduler
 
@@ -21,6 +21,11 @@ class TestGuardedScheduler(FakeSchedulerContract):
     @pytest.fixture
     def scheduler(self, fake):
         return GuardedScheduler("plugin 'fake'", fake, pytest.fail)
+
+    def test_a_submission_is_taken_only_for_a_job_of_its_time(self, scheduler):
+        """The guard supplies the optional members that the fake lacks."""
+        assert (scheduler.has("assume"), scheduler.assume("7", 1, 2)) == (False, JobStatus("7"))
+        assert scheduler.survey([], [Submitter(1, 2, ids=("7",))]) == ([], [[]])
 
 
 def test_the_fake_tells_a_job_from_a_later_one_with_its_id(fake):
