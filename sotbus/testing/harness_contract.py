@@ -154,7 +154,7 @@ class HarnessContract:
 
     def test_it_shows_its_live_sessions(self, harness: Harness, examples: HarnessExamples) -> None:
         found, io = record_io(partial(member(harness, Harness, "sessions"), examples.environ))
-        assert list(found) == list(examples.live)  # type: ignore[call-overload]
+        assert list(found) == list(examples.live)
         assert [name for name in io if name.startswith(OTHER_PROGRAMS)] == []
 
     def test_without_its_files_it_shows_no_session(self, harness: Harness) -> None:

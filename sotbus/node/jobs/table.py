@@ -200,7 +200,9 @@ class JobTable:
 
         def write(database: sqlite3.Connection) -> None:
             assert job is not None
-            self._tell(database, job, wording.late(job, _members(database, job.id), notes, output))
+            members = _members(database, job.id)
+            if job.search is None or job.search.claimed or members:  # otherwise no job is known to be left
+                self._tell(database, job, wording.late(job, members, notes, output))
             _write(database, replace(job, due=0.0))
 
         with self._mutex:

@@ -97,11 +97,9 @@ def submitted(
     return details, notes
 
 
-_NOT_FOLLOWED = "sotbus cannot find that as a new job of yours, so its result is unknown"
+_NOT_FOLLOWED = "no batch system has confirmed that, so the result is unknown"
 
-_HOW_TO_FOLLOW = (
-    "For a cluster behind ssh, the user can run 'sotbus setup --cluster HOST'; then use 'sotbus track slurm:ID@HOST'."
-)
+_HOW_TO_FOLLOW = "To follow a job on a cluster: sotbus track slurm:ID@HOST. The user adds a cluster with: sotbus setup --cluster HOST"
 
 
 def summary(command: TrackedJob, jobs: Sequence[TrackedJob], search: Search) -> Notice:
@@ -138,7 +136,7 @@ def late(job: TrackedJob, submitted_jobs: Sequence[TrackedJob], notes: Sequence[
     notes = [one_line(note, MAX_TEXT) for note in notes]
     if job.ended:
         counts = f": {_counts(submitted_jobs)}" if submitted_jobs else ""
-        lines = [f"{_title(job)} submitted batch jobs that have not all ended after {after}{counts}."]
+        lines = [f"{_title(job)} submitted batch jobs that have not all been seen to end after {after}{counts}."]
         lines += [*_listing(submitted_jobs), *notes]
     else:
         doing = f"is still {state or 'running'}" if state or job.kind in (RUN, PID) else "has not been seen to end"

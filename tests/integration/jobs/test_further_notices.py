@@ -269,8 +269,8 @@ async def test_a_controller_that_hangs_delays_a_commands_notice_by_three_seconds
 async def test_a_search_that_nothing_called_for_ends_in_silence(lab, mock_clock):
     async with lab.running():
         with lab.local.outage():
-            lab.command_ends()
-            assert kinds(await lab.wait(0)) == ["job"]
+            lab.command_ends(expect_s=10)
+            assert kinds(await lab.wait(MINUTE)) == ["job"]
             assert await lab.night.wait(2 * HOUR, 50) == []
             lab.night.slept_s += table_module.SEARCH_S
             lab.table.expire(0)
@@ -370,7 +370,7 @@ async def test_the_time_of_a_command_covers_the_jobs_that_it_left(lab, mock_cloc
     async with lab.running():
         lab.command_ends(expect_s=100)
         _, late = await lab.wait(101)
-        assert "have not all ended after 1m 4" in late["text"]
+        assert "have not all been seen to end after 1m 4" in late["text"]
         assert '- fake:1 "job" is pending; reason: Resources' in late["text"]
 
 
