@@ -120,9 +120,8 @@ class SlurmInquiry:
         submission, now = self._submission(wanted.began, wanted.ended), self._now()
         numbers = search.session_jobs(wanted.session, submission, queue.records) if wanted.session else set()
         for number in wanted.suggested:
-            if records := queue[number]:
-                numbers.update(record.job for record in records if submission.includes(record))
-            else:
+            records = queue[number]  # sbatch never prints the own number of a task or a component
+            if not records or any(record.job == number and submission.includes(record) for record in records):
                 numbers.add(number)
         ids = (wanted.suggested.get(number, SlurmId(number)) for number in sorted(numbers))
         return [SlurmJobUpdate(JobStatus(str(job)), JobHistory(), queue, now, submission) for job in ids]

@@ -140,7 +140,7 @@ class SlurmJobUpdate:
         if self._has_never_started():
             log = errors = ""
         # A hold may be brief, and a new job's reason may be provisional. So it must be seen in two queries in a row.
-        is_stuck = obstacle == NEVER_SATISFIED or f"reason: {obstacle}" in last.detail
+        is_stuck = NEVER_SATISFIED in obstacle or f"reason: {obstacle}" in last.detail
         detail = _with_error_file(status.detail, errors)
         return replace(status, log=log, detail=detail, stuck=obstacle if is_stuck else "", memo=history.dump())
 

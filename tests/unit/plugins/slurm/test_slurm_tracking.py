@@ -556,6 +556,12 @@ def test_a_suggested_job_that_is_purged_is_confirmed_by_accounting(slurm):
     assert [[(job.id, job.exit_status) for job in jobs] for jobs in found] == [[("6", 3)], []]
 
 
+def test_a_number_in_the_output_suggests_an_array_but_not_one_of_its_tasks(slurm):
+    slurm.squeue = [queued("PENDING", "2"), queued(tasks="1", JobID=8)]
+    found = slurm.plugin.survey([], [Submitter(T, T + 1, ids=(number,)) for number in ("7", "8")])[1]
+    assert [[job.id for job in jobs] for jobs in found] == [["7"], []]
+
+
 def test_a_machine_without_slurm_runs_nothing_to_search(slurm, monkeypatch):
     monkeypatch.setattr(programs.shutil, "which", lambda *_, **__: None)
     laptop = SlurmScheduler(SlurmSettings(clusters=("hpc",)))
