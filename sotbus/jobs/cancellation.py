@@ -80,3 +80,6 @@ class Canceller:
         except DialError as error:
             self._failed_logins[kind] = error
             raise
+        except SotbusError as error:
+            error.args = (f"cannot cancel job {job.id}: {error}",)
+            raise

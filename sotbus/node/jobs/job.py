@@ -6,7 +6,7 @@ Names and a scheduler's texts are untrusted, so each is escaped and bounded here
 from __future__ import annotations
 
 import signal
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from sotbus.jobs import source
@@ -32,11 +32,13 @@ class Search:
 
     :param unasked: the kinds of the schedulers that have yet to answer.
     :param claimed: the IDs of the jobs that its output reports as submitted, and that no scheduler has confirmed.
+    :param is_in_doubt: whether its output shows a submission that got no answer, whose job may still appear.
     """
 
     submitter: Submitter
     unasked: tuple[str, ...]
     claimed: tuple[str, ...]
+    is_in_doubt: bool = False
 
     def answered(self, kind: str, found: Iterable[JobStatus]) -> Search:
         """Return the search that is left after a scheduler has found these jobs."""
@@ -44,7 +46,7 @@ class Search:
         claimed = tuple(each for each in self.claimed if each not in ids)
         is_settled = ids.issuperset(self.claimed or self.submitter.ids)  # a cluster could only find the same IDs
         unasked = (other for other in self.unasked if other != kind and not (is_settled and source.cluster_of(other)))
-        return Search(self.submitter, tuple(unasked), claimed)
+        return replace(self, unasked=tuple(unasked), claimed=claimed)
 
 
 @dataclass(frozen=True)

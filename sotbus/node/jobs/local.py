@@ -52,6 +52,8 @@ PF_KTHREAD = 0x00200000
 EXITED = "exited"
 """The reason that a process is over if it has simply exited."""
 
+IN_DOUBT = "a submission got no answer, so whether it created a job is unknown: look before submitting again"
+
 SNAPSHOT_S, SNAPSHOT_LOOK_S = 3.0, 0.05
 """Seconds to wait for a supervisor to pass on its command's output, and between two looks. An older one never does."""
 
@@ -256,7 +258,8 @@ class LocalJobs:
         written = _read_status(path)
         if written is not None and "returncode" in written:
             output = _text(written["output"])
-            ending = Ending(job.id, _ended(job.status, written), output, self._submitted.plan(job, written, output))
+            search = self._submitted.plan(job, written, output)
+            ending = Ending(job.id, _ended(job.status, written, search), output, search)
             if ending.search.unasked:
                 return ending
             self._table.end_command(*ending, {})
@@ -310,11 +313,12 @@ def _text(written: str) -> str:
     return written.encode("latin-1").decode("utf-8", "backslashreplace")
 
 
-def _ended(before: JobStatus, written: dict[str, Any]) -> JobStatus:
+def _ended(before: JobStatus, written: dict[str, Any], search: Search) -> JobStatus:
     """Convert the result in a supervisor's status file. A negative ``returncode`` is the number of a signal."""
     code = written["returncode"]
     outcome = JobOutcome.CANCELLED if written["cancelled"] else JobOutcome.FAILED if code else JobOutcome.SUCCEEDED
     left = [(pid, _text(name)) for pid, name in written.get("left", ())]
-    detail = wording.left_running(left, written["left_count"]) if left else ""
+    running = wording.left_running(left, written["left_count"]) if left else ""
+    detail = "; ".join(filter(None, [IN_DOUBT if search.is_in_doubt else "", running]))
     status = replace(before, outcome=outcome, duration_s=written["duration_s"], detail=detail)
     return replace(status, signal=-code) if code < 0 else replace(status, exit_status=code)

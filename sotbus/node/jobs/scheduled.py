@@ -19,7 +19,7 @@ from sotbus.text import bounded, quoted
 from sotbus.wire.message import stamp
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
+    from collections.abc import Callable, Collection, Iterable, Sequence
 
     from sotbus.node.jobs.table import JobTable
     from sotbus.node.log.log import EventLog
@@ -56,6 +56,7 @@ class Watch:
 
     :param failure: the error of the last query, and ``failing_since`` the Unix time of the first in a row.
     :param lookups: when the last single jobs were looked up, on trio's clock.
+    :param searched: the commands whose searches were part of the last round that got an answer.
     """
 
     scheduler: GuardedScheduler
@@ -64,6 +65,7 @@ class Watch:
     failure: SotbusError | None = None
     failing_since: float = 0.0
     lookups: deque[float] = field(default_factory=partial(deque, maxlen=CLUSTER_LOOKUPS))
+    searched: Collection[int] = ()
 
     @property
     def interval_s(self) -> float:
@@ -242,11 +244,15 @@ class ScheduledJobs:
         self.answered.add(kind)
         for question, submitted in zip(asking, found[len(searches) :], strict=True):
             question.found = submitted
+        # A scheduler that catches up may answer a query before it accepts an older submission, so that is asked twice.
+        early = {command for command, search in searches.items() if search.is_in_doubt} - set(watch.searched)
+        watch.searched = set(searches) if is_round else watch.searched
 
         def store() -> None:
             self._table.update(zip((job.id for job in jobs), statuses, strict=True))
             for command, submitted in zip(searches, found, strict=False):
-                self._table.add_submitted(command, kind, submitted)
+                if command not in early:
+                    self._table.add_submitted(command, kind, submitted)
 
         if jobs or searches:
             await run_in_thread(store, thread)

@@ -33,6 +33,9 @@ if TYPE_CHECKING:
 HOLD_S = 3.0
 """Seconds for which a command's notice waits for the schedulers."""
 
+ARRIVAL_S = 3600.0
+"""Seconds after a command's end in which a submission that got no answer may still reach its scheduler."""
+
 
 class SubmittedJobs:
     """The finder of the jobs that commands submit."""
@@ -56,14 +59,15 @@ class SubmittedJobs:
         if any(reader.is_submission([word]) for reader in readers for word in re.findall(r"[\w-]+", job.name)):
             claimed += bare
         began = written.get("began", job.started)
-        ended = written.get("ended", began + written["duration_s"])
+        is_in_doubt = any(_is_unanswered(reader, line) for reader in readers for line in lines)
+        ended = written.get("ended", began + written["duration_s"]) + (ARRIVAL_S if is_in_doubt else 0)
         submitter = Submitter(began, ended, written.get("pid", 0), tuple(dict.fromkeys(claimed + bare)))
         unasked = [
             kind
             for kind, scheduler in self._scheduled.schedulers.items()
             if scheduler.has("survey") and (submitter.ids or (submitter.session and not source.cluster_of(kind)))
         ]
-        return Search(submitter, tuple(unasked), tuple(dict.fromkeys(claimed)))
+        return Search(submitter, tuple(unasked), tuple(dict.fromkeys(claimed)), is_in_doubt)
 
     async def ask(self, search: Search) -> dict[str, Sequence[JobStatus]]:
         """Return the command's jobs by the kind of each scheduler that has answered in time.
@@ -71,6 +75,8 @@ class SubmittedJobs:
         Clusters come last, since an ID that is confirmed on this machine needs no login.
         """
         answers: dict[str, Sequence[JobStatus]] = {}
+        if search.is_in_doubt:  # no answer is final yet
+            return answers
         began = trio.current_time()
 
         async def ask_one(kind: str) -> None:
@@ -107,6 +113,12 @@ def _read_id(readers: Sequence[GuardedScheduler], line: str) -> str:
             if found := reader.submitted_id(line):
                 return found
     return ""
+
+
+def _is_unanswered(reader: GuardedScheduler, line: str) -> bool:
+    """Return whether a line is a submitting program's error, after which a job may exist."""
+    program, colon, _ = line.partition(": ")
+    return bool(colon) and reader.is_submission([program]) and reader.may_have_submitted(1, line)
 
 
 @cache

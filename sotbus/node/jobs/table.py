@@ -347,4 +347,4 @@ def _read_search(stored: str) -> Search | None:
         return None
     fields = json.loads(stored)
     submitter = Submitter(**fields["submitter"] | {"ids": tuple(fields["submitter"]["ids"])})
-    return Search(submitter, tuple(fields["unasked"]), tuple(fields["claimed"]))
+    return Search(submitter, tuple(fields["unasked"]), tuple(fields["claimed"]), fields["is_in_doubt"])

@@ -167,6 +167,24 @@ async def test_the_jobs_that_a_command_left_are_summed_up_once_even_across_a_res
         assert (lab.hpc.calls, "summary_follows" in describe(lab.table.get(command.id))) == ([], False)
 
 
+@pytest.mark.parametrize(
+    ("line", "is_in_doubt"),
+    [("fake-submit: timed out", True), ("fake-submit: no such queue", False), ("curl: timed out", False)],
+)
+async def test_a_submission_without_an_answer_is_reported_and_may_arrive_after_the_command(
+    lab, mock_clock, line, is_in_doubt
+):
+    lab.local.may_have_submitted = lambda _, errors: "timed out" in errors
+    async with lab.running():
+        lab.command_ends(f"{line}\ndone\n")
+        (own,) = await lab.wait(0)
+        assert ("look before submitting again" in own["detail"]) == is_in_doubt
+        assert await lab.wait(40, 10) == []
+        assert all(search.submitter.ended > time.time() for search in lab.table.searches().values())
+        lab.local.finish(lab.local.new(SESSION), 3)
+        assert kinds(await lab.wait(5 * MINUTE, 30)) == ["job_summary"] * is_in_doubt
+
+
 async def test_a_command_that_waited_for_its_jobs_gets_one_notice_which_names_those_that_failed(lab, mock_clock):
     good, bad = lab.local.new(SESSION), lab.local.new(SESSION)
     lab.local.finish(good)
