@@ -7,12 +7,15 @@ PYTEST := $(BIN)/python -m pytest
 # Most tests wait for a process or a lock, so it takes three workers per core to keep the cores busy.
 WORKERS ?= $(shell echo $$((3 * $$(nproc))))
 
+# The virtual environment of Snakemake, whose many dependencies stay out of .venv.
+SNAKEMAKE ?= $(VENV)/snakemake
+
 # These count system calls, not time, so they can run in parallel.
 KILL_TESTS := tests/faults/test_kill.py $(wildcard tests/faults/test_kill_*.py)
 
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: demo test slow compat faults kills other-faults lab lab-slow slurm macos soak harness bench bench-tiny spec-map versions docs plugin-index pictures lint types clean
+.PHONY: demo test slow compat faults kills other-faults lab lab-slow slurm slurm-slow macos soak harness bench bench-tiny spec-map versions docs plugin-index pictures lint types clean
 
 demo: $(VENV)/.run        ## sessions ask, wake and reply, on one node and across two; a job wakes its session
 	@$(BIN)/python demo/demo.py
@@ -41,7 +44,10 @@ lab-slow: $(VENV)/.dev    ## the lab's long runs, such as seven boxes with each 
 	$(PYTEST) -m "lab and slow" -q -n 2 --dist loadgroup $(ONLY:%=-k %) tests/lab tests/netns tests/faults
 
 slurm: $(VENV)/.dev       ## jobs on real Slurm, in private namespaces; it mostly waits
-	$(PYTEST) -q -n 3 --dist loadfile tests/slurm
+	$(PYTEST) -m "not slow" -q -n 3 --dist loadfile tests/slurm
+
+slurm-slow: $(VENV)/.dev $(SNAKEMAKE)/bin/snakemake  ## Snakemake, and a laptop that sleeps; needs slurmdbd and MariaDB
+	SOTBUS_TEST_SNAKEMAKE=$(abspath $(SNAKEMAKE)) $(PYTEST) -m slow -q -n 3 tests/slurm
 
 macos: $(VENV)/.compiled  ## integration tests with the macOS back end, on a simulated Mac; MORE=--all runs them all
 	$(BIN)/python tests/on_macos.py -q -n $(WORKERS) --dist worksteal $(MORE)
@@ -101,6 +107,10 @@ $(VENV)/.dev: pyproject.toml $(VENV)/bin/python
 
 $(VENV)/.bench: $(VENV)/.dev
 	@$(PIP) install -e '.[bench]' && $(TRIM) && touch $@
+
+$(SNAKEMAKE)/bin/snakemake:
+	@$(PYTHON) -m venv $(SNAKEMAKE)
+	@$(SNAKEMAKE)/bin/pip --disable-pip-version-check --quiet install snakemake snakemake-executor-plugin-slurm
 
 # pytest caches each rewritten test module. Without this step, every worker would rewrite the same ones at once.
 $(VENV)/.compiled: $(shell find tests/unit tests/integration tests/faults tests/lab -name 'test_*.py') | $(VENV)/.dev

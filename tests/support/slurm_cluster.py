@@ -230,15 +230,16 @@ def boot(host: str, users: Mapping[str, int], script: str, *shared: str, **envir
 
 
 @contextmanager
-def slurm_cluster(config: str = "") -> Iterator[SlurmCluster]:
+def slurm_cluster(config: str = "", *shared: str) -> Iterator[SlurmCluster]:
     """Start a cluster, or skip the test if a tool or root is missing.
 
     :param config: further lines for slurm.conf.
+    :param shared: further folders that the cluster sees.
     """
     require_root("a Slurm cluster in private namespaces")
     for name, package in TOOLS.items():
         require_tool(name, package)
-    with boot("login1", USERS, BOOT, CONFIG=CONFIG + config, NODES=" ".join(NODES)) as pid:
+    with boot("login1", USERS, BOOT, *shared, CONFIG=CONFIG + config, NODES=" ".join(NODES)) as pid:
         cluster = SlurmCluster(pid)
         idle = ("sinfo", "-h", "-N", "-t", "idle", "-o", "%N")
         wait_for(lambda: set(cluster.run(*idle, check=False).stdout.split()) == set(NODES), "idle compute nodes")
