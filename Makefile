@@ -108,8 +108,8 @@ $(VENV)/.dev: pyproject.toml $(VENV)/bin/python
 $(VENV)/.bench: $(VENV)/.dev
 	@$(PIP) install -e '.[bench]' && $(TRIM) && touch $@
 
-$(SNAKEMAKE)/bin/snakemake:
-	@$(PYTHON) -m venv $(SNAKEMAKE)
+$(SNAKEMAKE)/bin/snakemake: | $(VENV)/bin/python
+	@$(BIN)/python -m venv $(SNAKEMAKE)
 	@$(SNAKEMAKE)/bin/pip --disable-pip-version-check --quiet install snakemake snakemake-executor-plugin-slurm
 
 # pytest caches each rewritten test module. Without this step, every worker would rewrite the same ones at once.
