@@ -47,6 +47,7 @@ def run_run(given: Namespace) -> int:
     kind = next((kind for kind, scheduler in schedulers.items() if scheduler.is_submission(given.command)), None)
     watchdog.stop()  # each step below has its own timeout, or waits for the user's program
     if kind is None:
+        command = command._replace(may_submit=submission.may_submit_over_ssh(command, schedulers.values()))
         _announce(client, "started", control.start(client, command), given)
     else:
         pin_code()  # a command such as "sbatch --wait" returns only when its job has ended
@@ -143,7 +144,7 @@ def _table(jobs: Sequence[Job]) -> Iterator[str]:
         yield "No jobs."
         return
     rows = [("ID", "STATE", "TIME", "OWNER")]
-    rows += [(str(job.id), job.outcome or job.state or "running", _time(job), job.owner or "-") for job in listed]
+    rows += [(str(job.id), _state(job), _time(job), job.owner or "-") for job in listed]
     head, *cells = layout.columns(rows)
     yield "  ".join([*head, "NAME"])
     for job, row in zip(listed, cells, strict=True):
@@ -151,6 +152,11 @@ def _table(jobs: Sequence[Job]) -> Iterator[str]:
         yield from (f"{'':{len(head[0])}}  {line}" for line in _details(job) if line)
     if hidden:
         yield f"({len(hidden)} older jobs are not shown; --json lists all)"
+
+
+def _state(job: Job) -> str:
+    is_local = job.source.partition(":")[0] in ("run", "pid")
+    return job.outcome or job.state or ("running" if is_local else "submitted")
 
 
 def _time(job: Job) -> str:
@@ -165,7 +171,9 @@ def _details(job: Job) -> Iterator[str]:
     yield "; ".join(filter(None, (job.result if job.outcome != "succeeded" else "", job.detail)))
     yield job.stuck and f"cannot start: {job.stuck}"
     yield f"submitted by job {job.parent}" if job.parent else ""
-    yield job.due and f"expected to end within {duration(max(0, -(age_s(job.due) or 0)))}"
+    if job.due:
+        left_s = -(age_s(job.due) or 0)
+        yield f"expected to end within {duration(left_s)}" if left_s > 0 else "expected to have ended"
     yield job.log and f"log: {job.log}" + ("" if job.log_age_s is None else f" (last grew {ago(job.log_age_s)})")
     yield job.trouble and f"warning: {job.trouble}"
     if job.notice not in ("", "read", "sent"):

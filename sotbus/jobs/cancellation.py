@@ -16,6 +16,8 @@ from sotbus.text import quoted
 from sotbus.wire.operations import JobRequest
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from sotbus.comm.session.client import Client
     from sotbus.plugin.guards import GuardedScheduler
     from sotbus.wire.results import FoundJob, Job
@@ -39,19 +41,22 @@ class Canceller:
         If there are several, it is the latest of the unfinished ones, or else the latest.
         """
         kind, typed = source.split(name, self._schedulers)
-        if kind in self._schedulers:
-            name = source.join(kind, self._schedulers[kind].assume(typed).id)
-        if found := [(not job.outcome, job.id) for job in self._node.jobs() if job.source == name]:
+        scheduler, jobs = self._schedulers.get(kind), self._node.jobs()
+        name = source.join(kind, scheduler.assume(typed).id) if scheduler else name
+        is_other_name = scheduler and not source.cluster_of(kind) and all(job.source != name for job in jobs)
+        if scheduler and is_other_name and (status := scheduler.find(typed)):  # 'track' has stored this ID
+            name = source.join(kind, status.id)
+        if found := [(not job.outcome, job.id) for job in jobs if job.source == name]:
             return max(found)[1]
-        raise BadRequest(f"no job is tracked as {quoted(name)}", hint="run 'sotbus jobs' to list jobs")
+        hint = "run 'sotbus jobs' to list jobs; to cancel a part of one, use the batch system's own command"
+        raise BadRequest(f"no job is tracked as {quoted(name)}", hint=hint)
 
     def cancel(self, job_id: int) -> Job:
         """Ask a job to end, or those that an ended command submitted. Return it. *Errors*: SotbusError."""
         found = self._node.call(JobRequest(job_id))
         job = found.job
         if found.left:
-            for number in found.left:
-                self._cancel_scheduled(self._node.call(JobRequest(number)))
+            self._cancel_scheduled(job_id, [self._node.call(JobRequest(number)) for number in found.left])
         elif job.summary_follows:
             why = f"job {job_id} has ended, and the batch jobs that it may have submitted are not known yet"
             raise SotbusError(why, hint=job.trouble_hint or "try again in a minute")
@@ -63,23 +68,28 @@ class Canceller:
             except OSError as error:
                 raise SotbusError(f"cannot signal process {found.pid}: {error.strerror}") from error
         else:
-            self._cancel_scheduled(found)
+            self._cancel_scheduled(job_id, [found])
         return job
 
-    def _cancel_scheduled(self, found: FoundJob) -> None:
-        job = found.job
-        kind, own_id = source.split(job.source, self._schedulers)
-        if kind not in self._schedulers:
-            raise SotbusError(f"cannot cancel job {job.id}: no plugin for {kind} is enabled", hint="run 'sotbus setup'")
-        if found.needs_login:  # each refused login brings a ban closer
-            raise SotbusError(f"cannot cancel job {job.id}: {job.trouble}", hint=job.trouble_hint)
-        if kind in self._failed_logins:
-            raise self._failed_logins[kind]
-        try:
-            self._schedulers[kind].cancel(JobStatus(own_id, job.state, memo=found.memo))
-        except DialError as error:
-            self._failed_logins[kind] = error
-            raise
-        except SotbusError as error:
-            error.args = (f"cannot cancel job {job.id}: {error}",)
-            raise
+    def _cancel_scheduled(self, job_id: int, jobs: Sequence[FoundJob]) -> None:
+        """Cancel batch jobs, with one call of each scheduler. :param job_id: the job that the user has named."""
+        by_kind: dict[str, list[JobStatus]] = {}
+        for found in jobs:
+            kind, own_id = source.split(found.job.source, self._schedulers)
+            if kind not in self._schedulers:
+                why = f"cannot cancel job {job_id}: no plugin for {kind} is enabled"
+                raise SotbusError(why, hint="run 'sotbus setup'")
+            if found.needs_login:  # each refused login brings a ban closer
+                raise SotbusError(f"cannot cancel job {job_id}: {found.job.trouble}", hint=found.job.trouble_hint)
+            by_kind.setdefault(kind, []).append(JobStatus(own_id, found.job.state, memo=found.memo))
+        for kind, statuses in by_kind.items():
+            if kind in self._failed_logins:
+                raise self._failed_logins[kind]
+            try:
+                self._schedulers[kind].cancel_all(statuses)
+            except DialError as error:
+                self._failed_logins[kind] = error
+                raise
+            except SotbusError as error:
+                error.args = (f"cannot cancel job {job_id}: {error}",)
+                raise

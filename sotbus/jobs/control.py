@@ -44,6 +44,7 @@ class JobCommand(NamedTuple):
     to: str
     expect_s: int = 0
     stdin: bool = False
+    may_submit: bool = False
 
 
 def start(client: Client, command: JobCommand) -> Job:
@@ -63,9 +64,8 @@ def start(client: Client, command: JobCommand) -> Job:
     with ours, ours.makefile("rb") as answers:
         ours.settimeout(START_S)
         with theirs, ExitStack() as stack:
-            if (
-                stdin := fcntl.fcntl(0, fcntl.F_DUPFD_CLOEXEC, 3) if passes_stdin else None
-            ):  # the supervisor's own is the socket
+            # The supervisor's own standard input is the socket.
+            if stdin := fcntl.fcntl(0, fcntl.F_DUPFD_CLOEXEC, 3) if passes_stdin else None:
                 stack.callback(os.close, stdin)
             script = [installation.python(), system.SCRIPT_OPTIONS, supervisor.__file__]
             quiet = subprocess.DEVNULL  # an agent waits until its command's output is closed
@@ -97,6 +97,7 @@ def start(client: Client, command: JobCommand) -> Job:
             "command": list(map(_as_text, command.argv)),
             "environ": [list(map(_as_text, item)) for item in command.environ.items()],
             "umask": command.umask,
+            "may_submit": command.may_submit,
             "stdin": stdin,
             "descriptors": descriptors,
             "start_node": list(map(_as_text, _starts_node(client))),

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import os
+import re
 import shlex
+import shutil
 import subprocess
 import threading
 import time
@@ -14,6 +16,7 @@ from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.register import own_handle
 from sotbus.config import loader
 from sotbus.errors import SotbusError
+from sotbus.files import read_regular
 from sotbus.jobs import inputs, source
 from sotbus.jobs.control import JobCommand, bounded_name, cannot_start, say_not_started
 from sotbus.package import BUNDLED_PLUGINS, bundled_plugins
@@ -21,7 +24,7 @@ from sotbus.plugin.manager import Plugins
 from sotbus.wire.operations import CheckJobRequest, TrackRequest
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Collection
     from typing import IO
 
     from sotbus.comm.session.client import Client
@@ -33,6 +36,9 @@ LINGER_S = 2.0
 
 ERROR_BYTES = 8192
 """The amount of the end of a submitting command's standard error that its scheduler gets to see."""
+
+SCRIPT_BYTES = 1 << 16
+"""The size up to which a file on a command line is searched for a remote submission."""
 
 
 def load_schedulers(client: Client) -> dict[str, GuardedScheduler]:
@@ -76,6 +82,20 @@ def submit(
             error.args = (f"{name} was submitted, but may not be tracked: {error}",)
             error.hint = f"do not submit it again; run 'sotbus track {shlex.quote(name)}'"
         raise
+
+
+def may_submit_over_ssh(command: JobCommand, schedulers: Collection[GuardedScheduler]) -> bool:
+    """Guess whether a local command submits a job over ssh: it, or a script in it, has ``ssh`` and ``sbatch``."""
+    program = shutil.which(command.argv[0], path=command.environ.get("PATH"))
+    texts = list(command.argv)
+    for path in filter(None, [program, *command.argv[1:4]]):
+        with suppress(OSError, ValueError):  # a descriptor's data is the job's, and must not be consumed
+            if not path.startswith("/dev/") and os.path.isfile(path) and os.path.getsize(path) <= SCRIPT_BYTES:
+                texts += [
+                    line for line in read_regular(path).decode().splitlines() if not line.lstrip().startswith("#")
+                ]
+    words = set(re.findall(r"\w[\w-]*", " ".join(texts)))
+    return "ssh" in words and any(scheduler.is_submission([word]) for scheduler in schedulers for word in words)
 
 
 def track_request(client: Client, job: str, name: str, to: str, expect_s: int) -> TrackRequest:

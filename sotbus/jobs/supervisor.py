@@ -92,7 +92,7 @@ class Supervisor:
         self._processes: Descendants = finder.Descendants(
             self._system, marker.decode("utf-8", "surrogateescape"), os.fsdecode(self._order["bell"])
         )
-        self._is_cancelled = self._has_rung = False
+        self._is_cancelled = self._has_rung = self._has_ended_ssh = False
         self._has_children = True
         self._running: dict[str, object] = {}
         self._result: dict[str, object] = {}
@@ -146,6 +146,8 @@ class Supervisor:
             "cancelled": self._is_cancelled,
             "left": [[process.pid, _short_command(process)] for process in left[:LEFT_PROCESSES]],
             "left_count": len(left),
+            "ended_ssh": self._has_ended_ssh,
+            "may_submit": self._order.get("may_submit", False),
         }
         result["output"] = self._last_output().decode("latin-1")
         result["submitted"] = [line.decode("latin-1") for line in self._submitted_lines()]
@@ -210,6 +212,7 @@ class Supervisor:
                 if not (reached := [process for process in found if self._processes.signal(process, number)]):
                     return
                 self._is_cancelled = True
+                self._has_ended_ssh |= any(process.program == "ssh" for process in reached)
                 for process in reached:
                     self._processes.signal(process, signal.SIGCONT)
                 self._wait_for(reached, deadline)

@@ -508,6 +508,14 @@ class GuardedScheduler(_Guard[Scheduler]):
         with self._naming("cancel"):
             self.inner.cancel(job)
 
+    def cancel_all(self, jobs: Sequence[JobStatus]) -> None:
+        if not self.has("cancel_all"):
+            for job in jobs:
+                self.cancel(job)
+            return
+        with self._naming("cancel_all"):
+            cast("Any", self.inner).cancel_all(jobs)
+
 
 def _checked_statuses(found: Iterable[JobStatus], jobs: Sequence[JobStatus]) -> list[JobStatus]:
     statuses = list(map(_checked_status, found))

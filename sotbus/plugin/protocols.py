@@ -483,6 +483,8 @@ class Scheduler(Protocol):
     ``clusters``
         A mapping from the name of each cluster that is reached over ssh to its own scheduler, whose jobs are named
         ``NAME:ID@CLUSTER``. Its methods raise :class:`DialError` if they cannot log in, and keep to its ``retry_s``.
+    ``cancel_all(jobs)``
+        Do as :meth:`cancel` for several jobs, with one login.
     ``check()``
         Log in to a cluster once, for ``sotbus setup --cluster``. Raise if its jobs could not be followed, and otherwise
         return a list of warnings.

@@ -126,7 +126,7 @@ def test_a_frozen_controller_holds_up_no_notice_and_leaves_a_submission_in_doubt
         agent.cluster.run("kill", "-CONT", controller, user="root")
     assert "Socket timed out" in timed_out["text"]
     assert "look before submitting again" in timed_out["detail"]
-    assert "which may not have ended" in ended["detail"]
+    assert "it only submitted" in ended["detail"]
     agent.cluster.run("scontrol", "release", ended["text"].split()[-1])
     assert agent.notice(job, "job_summary")["failed"] == 1
     agent.run("touch go")

@@ -180,6 +180,15 @@ def test_the_documented_wrapper_is_followed(agent, remote):
     assert "log: hpc:/run/home/ann/exp/slurm-" in summary["msg"]
 
 
+def test_the_jobs_of_a_script_are_cancelled_together(agent, remote):
+    job = start(
+        agent, "run", "--expect", "2h", "--", "ssh", "hpc", "for n in 1 2 3; do sbatch -b now+1day exp/x.sh; done"
+    )
+    wait_for(lambda: sum(each.get("parent") == job["id"] for each in agent.jobs().values()) == 3, "three jobs")
+    agent.sotbus("jobs", "cancel", str(job["id"]))
+    assert event(the_notice(agent, job, "job_summary"))["cancelled"] == 3
+
+
 def test_an_outage_ends_in_one_true_notice(agent, remote):
     job = hold(agent, "hpc")
     with remote.outage():

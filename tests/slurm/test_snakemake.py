@@ -59,7 +59,7 @@ def test_the_jobs_that_outlive_a_cancelled_workflow_are_followed(agent):
     agent.sotbus("jobs", "cancel", str(job))
     ended = agent.notice(job)
     assert ended["outcome"] == "cancelled"
-    assert ended["detail"].startswith("it submitted 2 batch jobs that have not ended")
+    assert ended["detail"].startswith("it left 2 batch jobs unfinished")
     agent.sotbus("jobs", "cancel", str(job))
     [[_, summary]] = agent.all_notices(job)
     assert summary["cancelled"] == 2

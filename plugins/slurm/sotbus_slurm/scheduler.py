@@ -75,9 +75,13 @@ class _Scheduler(ABC):
         return survey.statuses, survey.found
 
     def cancel(self, job: JobStatus) -> None:
-        cluster = SlurmId.parse(job.id).cluster
+        self.cancel_all([job])
+
+    def cancel_all(self, jobs: Sequence[JobStatus]) -> None:
+        clusters = [SlurmId.parse(job.id).cluster for job in jobs]
         with self._connect(PROGRAM_S) as host:
-            self._inquiry(host, self._foreign(host, cluster, PROGRAM_S)).cancel(job, PROGRAM_S)
+            for job, cluster in zip(jobs, clusters, strict=True):
+                self._inquiry(host, self._foreign(host, cluster, PROGRAM_S)).cancel(job, PROGRAM_S)
 
     def _searchable(self, submitter: Submitter) -> Submitter:
         """Return a submitter without the clues that mean nothing to this scheduler."""

@@ -68,7 +68,7 @@ def _count_stored(place: Place) -> int:
 
 
 def judge(listed: Sequence[Job], now_s: float) -> Check:
-    """Report a scheduler that cannot be followed as a fault, and an overdue notice as a warning."""
+    """Report a scheduler that cannot be followed as a fault, and a stuck job or an overdue notice as a warning."""
     troubled: dict[tuple[str, str], list[Job]] = {}
     overdue: dict[str, list[Job]] = {}
     for job in listed:
@@ -81,6 +81,11 @@ def judge(listed: Sequence[Job], now_s: float) -> Check:
         text, remedy = NOTICE_PROBLEMS[state]
         reasons = list(dict.fromkeys(job.notice_detail for job in found if job.notice_detail and state != "unread"))
         problems.append((f"the notice of {_names(found)} {text}{': ' * bool(reasons)}{some(reasons)}", remedy))
+    if stuck := [job for job in listed if job.stuck]:
+        reasons = list(dict.fromkeys(job.stuck for job in stuck))
+        problems.append(
+            (f"{_names(stuck)} cannot start: {some(reasons)}", "remove the cause, or run 'sotbus jobs cancel ID'")
+        )
     if not problems:
         return ok(counted(sum(not job.outcome for job in listed), "unfinished job"))
     texts, remedies = zip(*problems, strict=True)

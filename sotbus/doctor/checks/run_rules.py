@@ -12,6 +12,7 @@ from sotbus.comm.session.record import Records
 from sotbus.comm.session.session import find_project
 from sotbus.doctor.check import Check, NotChecked, ok, some, warning
 from sotbus.doctor.checks.hooks import programs_with_hooks
+from sotbus.jobs.interpreters import reads_script
 from sotbus.wire.message import shown
 
 if TYPE_CHECKING:
@@ -25,7 +26,9 @@ VALUE_OPTIONS = ("--config", "--name", "--to", "--expect")
 INTERPRETER = re.compile(r"(ba|da|k|z|t?c|fi)?sh|i?python[\d.]*|perl|ruby|node|julia|R|Rscript")
 """Programs that run any code, unless the rule also names the script."""
 
-LAUNCHER = re.compile(r"env|nohup|nice|setsid|stdbuf|sudo|time|timeout|xargs|srun|uvx?|conda|(micro)?mamba|pixi|poetry")
+LAUNCHER = re.compile(
+    r"env|nohup|nice|setsid|stdbuf|sudo|time|timeout|xargs|srun|salloc|uvx?|conda|(micro)?mamba|pixi|poetry"
+)
 """Programs that run the command in their arguments."""
 
 LAUNCHER_ARGUMENT = re.compile(r"-.*|\w+=.*|[\d.]+[smhd]?|run")
@@ -101,6 +104,8 @@ def _is_open(command: Sequence[str], begun: str) -> bool:
         is_fixed = begun and not begun.startswith("-") and not begun.endswith("/") and "=" not in begun
         return not is_fixed or _is_open([begun], "")
     program, *arguments = os.path.basename(command[0]), *command[1:]
+    if not begun and (reads_script(command) or reads_script([*command, "sh"])):
+        return True
     if LAUNCHER.fullmatch(program):
         while arguments and LAUNCHER_ARGUMENT.fullmatch(arguments[0]):
             del arguments[0]

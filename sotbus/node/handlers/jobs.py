@@ -24,6 +24,7 @@ from sotbus.node.values import FEDERATED_S, Dispatch, Outgoing, in_thread
 from sotbus.plugin.protocols import JobStatus
 from sotbus.resolve.errors import Unavailable
 from sotbus.resolve.local import HANDLE, INSTANCE, REMOTE
+from sotbus.text import quoted
 from sotbus.wire import operations as ops
 from sotbus.wire import results
 
@@ -98,7 +99,10 @@ class JobService:
         """Track a process or a scheduler's job, or set a new time for a job that is tracked."""
         deadline = trio.current_time() + FEDERATED_S
         number = request.job.removeprefix("#")
-        is_number = bool(request.expect_s) and number.isascii() and number.isdigit() and len(number) < 16
+        is_number = number.isascii() and number.isdigit() and len(number) < 16
+        if is_number and not request.expect_s:
+            hint = "use the form pid:1234 or slurm:4711; a tracked job's number only sets a new time, with --expect"
+            raise BadRequest(f"{quoted(request.job)} does not name a job", hint=hint)
         kind, typed = ("", number) if is_number else source.split(request.job, self._scheduled.schedulers)
         if request.needs_session:
             await self._auth.sender(caller, bound_s)
@@ -293,7 +297,7 @@ class JobService:
 
     def _entry(self, job: TrackedJob) -> results.Job:
         entry = describe(job)
-        searched = job.search.unasked if job.search and job.search.claimed else ()
+        searched = job.search.unasked if job.search and job.search.has_grounds else ()
         for kind in searched if job.ended or job.kind in (RUN, PID) else [job.kind]:
             entry["trouble"] = self._scheduled.trouble(kind)
             if entry.trouble:

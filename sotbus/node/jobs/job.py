@@ -33,12 +33,19 @@ class Search:
     :param unasked: the kinds of the schedulers that have yet to answer.
     :param claimed: the IDs of the jobs that its output reports as submitted, and that no scheduler has confirmed.
     :param is_in_doubt: whether its output shows a submission that got no answer, whose job may still appear.
+    :param is_suspected: whether it seems to submit over ssh, and no job has been found yet.
     """
 
     submitter: Submitter
     unasked: tuple[str, ...]
     claimed: tuple[str, ...]
     is_in_doubt: bool = False
+    is_suspected: bool = False
+
+    @property
+    def has_grounds(self) -> bool:
+        """Whether anything suggests a job that has not been found. Any command on a login node is searched for."""
+        return bool(self.claimed) or self.is_suspected
 
     def answered(self, kind: str, found: Iterable[JobStatus]) -> Search:
         """Return the search that is left after a scheduler has found these jobs."""
@@ -46,7 +53,7 @@ class Search:
         claimed = tuple(each for each in self.claimed if each not in ids)
         is_settled = ids.issuperset(self.claimed or self.submitter.ids)  # a cluster could only find the same IDs
         unasked = (other for other in self.unasked if other != kind and not (is_settled and source.cluster_of(other)))
-        return replace(self, unasked=tuple(unasked), claimed=claimed)
+        return replace(self, unasked=tuple(unasked), claimed=claimed, is_suspected=self.is_suspected and not ids)
 
 
 @dataclass(frozen=True)

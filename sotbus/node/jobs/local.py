@@ -52,8 +52,6 @@ PF_KTHREAD = 0x00200000
 EXITED = "exited"
 """The reason that a process is over if it has simply exited."""
 
-IN_DOUBT = "a submission got no answer, so whether it created a job is unknown: look before submitting again"
-
 SNAPSHOT_S, SNAPSHOT_LOOK_S = 3.0, 0.05
 """Seconds to wait for a supervisor to pass on its command's output, and between two looks. An older one never does."""
 
@@ -319,6 +317,7 @@ def _ended(before: JobStatus, written: dict[str, Any], search: Search) -> JobSta
     outcome = JobOutcome.CANCELLED if written["cancelled"] else JobOutcome.FAILED if code else JobOutcome.SUCCEEDED
     left = [(pid, _text(name)) for pid, name in written.get("left", ())]
     running = wording.left_running(left, written["left_count"]) if left else ""
-    detail = "; ".join(filter(None, [IN_DOUBT if search.is_in_doubt else "", running]))
+    remarks = [wording.IN_DOUBT * search.is_in_doubt, wording.ENDED_SSH * written.get("ended_ssh", False), running]
+    detail = "; ".join(filter(None, remarks))
     status = replace(before, outcome=outcome, duration_s=written["duration_s"], detail=detail)
     return replace(status, signal=-code) if code < 0 else replace(status, exit_status=code)

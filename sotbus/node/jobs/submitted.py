@@ -6,7 +6,6 @@ The table keeps a search that is unanswered by then, and the scheduler's next ro
 
 from __future__ import annotations
 
-import re
 from contextlib import suppress
 from functools import cache, partial
 from itertools import takewhile
@@ -16,6 +15,7 @@ import trio
 
 from sotbus.errors import SotbusError
 from sotbus.jobs import source
+from sotbus.machine.ssh_command import SSH_FAILED
 from sotbus.node.jobs.job import Search
 from sotbus.package import bundled_plugins
 from sotbus.plugin.manager import Plugins
@@ -51,23 +51,25 @@ class SubmittedJobs:
         lines = output.rstrip().splitlines()
         stated = [line for line in (*written.get("submitted", ()), *lines) if "submit" in line.lower()]
         readers = list(self._scheduled.schedulers.values())
-        if not readers and (stated or (lines and lines[-1][:1].isdigit())):
+        if not readers and stated:
             readers = _bundled_schedulers()
         read_id = partial(_read_id, readers)
         claimed = list(filter(None, map(read_id, stated)))
         bare = list(filter(None, takewhile(bool, map(read_id, reversed(lines)))))[::-1]  # as of sbatch --parsable
-        if any(reader.is_submission([word]) for reader in readers for word in re.findall(r"[\w-]+", job.name)):
-            claimed += bare
+        was_refused = 0 < written["returncode"] < SSH_FAILED and not bare  # its own error says that
+        is_suspected = bool(written.get("may_submit")) and not (claimed or was_refused)
         began = written.get("began", job.started)
         is_in_doubt = any(_is_unanswered(reader, line) for reader in readers for line in lines)
         ended = written.get("ended", began + written["duration_s"]) + (ARRIVAL_S if is_in_doubt else 0)
         submitter = Submitter(began, ended, written.get("pid", 0), tuple(dict.fromkeys(claimed + bare)))
+        is_for_clusters = claimed or (is_suspected and bare)  # any other number is not worth a login
         unasked = [
             kind
             for kind, scheduler in self._scheduled.schedulers.items()
-            if scheduler.has("survey") and (submitter.ids or (submitter.session and not source.cluster_of(kind)))
+            if scheduler.has("survey")
+            and (is_for_clusters if source.cluster_of(kind) else submitter.session or claimed)
         ]
-        return Search(submitter, tuple(unasked), tuple(dict.fromkeys(claimed)), is_in_doubt)
+        return Search(submitter, tuple(unasked), tuple(dict.fromkeys(claimed)), is_in_doubt, is_suspected)
 
     async def ask(self, search: Search) -> dict[str, Sequence[JobStatus]]:
         """Return the command's jobs by the kind of each scheduler that has answered in time.
@@ -100,7 +102,7 @@ class SubmittedJobs:
         A long command may have waited for its own jobs, and should then get a single notice. So it waits for a
         cluster's next round, but no longer than it ran.
         """
-        if not (source.cluster_of(kind) and search.claimed):
+        if not source.cluster_of(kind):
             return HOLD_S
         ran_s = search.submitter.ended - search.submitter.began
         return HOLD_S + min(max(0.0, ran_s), self._scheduled.schedulers[kind].interval_s)

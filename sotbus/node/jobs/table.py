@@ -28,7 +28,7 @@ MAX_JOBS = 1000
 """Maximum number of unfinished jobs. The same number of ended jobs is kept."""
 
 SEARCH_S = 86_400.0
-"""Seconds for which a scheduler is asked about a command whose output reports no job."""
+"""Seconds for which a scheduler is asked about a command that nothing suggests has submitted a job."""
 
 _COLUMNS = (
     "id, kind, name, owner, owner_name, recipient, pid, start, pidns, boot, status, started, ended, notice, "
@@ -168,26 +168,33 @@ class JobTable:
                 return
             for kind, statuses in found.items():
                 search = search.answered(kind, statuses)
-            if not job.hears_more or len(self._open) > 2 * MAX_JOBS:
-                search = replace(search, unasked=())
+            is_followed = job.hears_more and len(self._open) <= 2 * MAX_JOBS
             jobs = [_submitted_by(job, kind, each) for kind, statuses in found.items() for each in statuses]
             untracked = [each for each in jobs if not self.same_as(each)]
             left = [each for each in untracked if not each.ended]
-            members = self._numbered(untracked) if left and job.hears_more else []
-            details, notes = wording.submitted(jobs, left[sum(not each.ended for each in members) :], search)
-            job = _with_status(job, replace(status, detail="; ".join(filter(None, [status.detail, *details]))))
-            if members or search.unasked:  # an ID that nobody can confirm any more is reported now, and not again
-                rest = search if search.unasked else replace(search, claimed=())
-                job = replace(job, search=rest, due=self._open[job_id].due)
-            self._commit([job, *members], output, notes)
+            members = self._numbered(untracked) if left and is_followed else []
+            unfollowed = left[sum(not each.ended for each in members) :]
+            details, notes = wording.submitted(
+                _with_status(job, status), jobs, unfollowed, search, is_followed=is_followed
+            )
+            ended = _with_status(job, replace(status, detail="; ".join(filter(None, [status.detail, *details]))))
+            if members or (search.unasked and is_followed):
+                # What nobody can confirm any more is reported now, and not again.
+                rest = search if search.unasked else replace(search, claimed=(), is_suspected=False)
+                ended = replace(ended, search=rest, due=job.due)
+            self._commit([ended, *members], output, notes)
 
     def add_submitted(self, command_id: int, kind: str, found: Sequence[JobStatus]) -> None:
         """Store a scheduler's late answer to the search for a command's jobs."""
         with self._mutex:
             if (job := self._open.get(command_id)) is None or job.search is None or kind not in job.search.unasked:
                 return
-            members = self._numbered([_submitted_by(job, kind, status) for status in found])
-            self._commit([replace(job, search=job.search.answered(kind, (each.status for each in members))), *members])
+            jobs = [_submitted_by(job, kind, status) for status in found]
+            untracked = [each for each in jobs if not self.same_as(each)]
+            members = self._numbered(untracked)
+            unfollowed = {each.status.id for each in untracked} - {each.status.id for each in members}
+            search = job.search.answered(kind, (status for status in found if status.id not in unfollowed))
+            self._commit([replace(job, search=search), *members])
 
     def _numbered(self, jobs: Sequence[TrackedJob]) -> list[TrackedJob]:
         """Give new IDs to as many of these jobs as there is room for, beginning with the unfinished ones."""
@@ -201,7 +208,8 @@ class JobTable:
         def write(database: sqlite3.Connection) -> None:
             assert job is not None
             members = _members(database, job.id)
-            if job.search is None or job.search.claimed or members:  # otherwise no job is known to be left
+            is_awaited = any(not (each.ended or each.expect_s) for each in members)  # some may have their own time
+            if job.search is None or job.search.has_grounds or is_awaited:
                 self._tell(database, job, wording.late(job, members, notes, output))
             _write(database, replace(job, due=0.0))
 
@@ -230,11 +238,11 @@ class JobTable:
     def expire(self, before_s: float) -> None:
         """Delete the jobs that ended before ``before_s`` (seconds since the epoch), and all but the latest others.
 
-        A search that nothing in the command's output called for is given up after ``SEARCH_S``.
+        A search that has no grounds is given up after ``SEARCH_S``.
         """
         with self._mutex:
             for job_id, search in self.searches().items():
-                if not search.claimed and time.time() - search.submitter.ended > SEARCH_S:
+                if not search.has_grounds and time.time() - search.submitter.ended > SEARCH_S:
                     self._commit([replace(self._open[job_id], search=replace(search, unasked=()))])
         latest = "SELECT id FROM jobs WHERE ended > 0 AND ended >= ? ORDER BY ended DESC LIMIT ?"
         still_open = f"SELECT id FROM jobs WHERE {_IS_OPEN}"
@@ -276,7 +284,7 @@ class JobTable:
             self._tell(database, command, wording.stuck(command, members))
         if search is None or search.unasked or not all(job.ended for job in members):
             return command
-        if members or search.claimed:
+        if members or search.has_grounds:
             number = self._tell(database, command, wording.summary(command, members, search))
             for last in sorted(members, key=lambda job: job.ended)[-1:]:  # so that 'sotbus jobs' shows if it is stuck
                 _write(database, replace(last, notice=number))
@@ -347,4 +355,5 @@ def _read_search(stored: str) -> Search | None:
         return None
     fields = json.loads(stored)
     submitter = Submitter(**fields["submitter"] | {"ids": tuple(fields["submitter"]["ids"])})
-    return Search(submitter, tuple(fields["unasked"]), tuple(fields["claimed"]), fields["is_in_doubt"])
+    lists = {name: tuple(fields[name]) for name in ("unasked", "claimed")}
+    return Search(**fields | lists | {"submitter": submitter})

@@ -39,6 +39,12 @@ VERBS = {
 }
 """The words for each outcome, the worst first."""
 
+IN_DOUBT = "a submission got no answer, so whether it created a job is unknown: look before submitting again"
+
+ENDED_SSH = "its ssh was ended, but what that started on the other host may still run: check there"
+
+HOW_TO_FOLLOW = "To follow a job: sotbus track slurm:ID@HOST. Only the user adds a host: sotbus setup --cluster HOST"
+
 
 def ended(job: TrackedJob, output: str = "", notes: Sequence[str] = ()) -> Notice:
     """Build the notice of a job's end.
@@ -64,53 +70,68 @@ def left_running(processes: Sequence[tuple[int, str]], count: int) -> str:
 
 
 def submitted(
-    jobs: Sequence[TrackedJob], unfollowed: Sequence[TrackedJob], search: Search
+    command: TrackedJob,
+    jobs: Sequence[TrackedJob],
+    unfollowed: Sequence[TrackedJob],
+    search: Search,
+    *,
+    is_followed: bool,
 ) -> tuple[list[str], list[str]]:
     """Describe what an ended command submitted. Return phrases for its detail, and lines for its notice.
 
     :param jobs: the jobs that the schedulers have confirmed.
     :param unfollowed: the unfinished ones among them that are not tracked.
     :param search: what they have left unanswered.
+    :param is_followed: whether that search goes on.
     """
     left = [job for job in jobs if not job.status.outcome]
     failed = [job for job in jobs if job.status.outcome not in (None, JobOutcome.SUCCEEDED)]
     details, notes = [], []
     if left:
-        details.append(f"it submitted {counted(len(left), 'batch job')} that {_has(left)} not ended: {_sources(left)}")
+        details.append(f"it left {counted(len(left), 'batch job')} unfinished: {_sources(left)}")
     if failed:
         details.append(f"it submitted {counted(len(failed), 'batch job')} that did not succeed: {_sources(failed)}")
         notes += _listing(failed)
-    if search.claimed and search.unasked:
-        details.append(f"its output says that it submitted {_ids(search)}, which may not have ended")
-    elif search.claimed:
-        details.append(f"it only submitted {_ids(search)}, if its output is right; {_NOT_FOLLOWED}")
-        notes.append(_HOW_TO_FOLLOW)
-    if unfollowed:
-        notes.append(
-            f"No notice follows for {_sources(unfollowed)}; to get one: sotbus track {_sources(unfollowed[:1])}"
+    if search.has_grounds and not search.unasked:
+        details.append(f"it {_unconfirmed(search)}")
+        notes.append(HOW_TO_FOLLOW)
+    elif search.has_grounds:
+        ids = search.claimed or search.submitter.ids
+        details.append(
+            f"it only submitted {_ids(ids)}, if its output is right" if ids else f"it {_unconfirmed(search)}"
         )
-    if len(left) > len(unfollowed) or (search.claimed and search.unasked):
+        if ids and not is_followed:
+            choices = " or ".join(one_line(source.join(kind, ids[0]), MAX_NAME) for kind in search.unasked)
+            notes.append(f"No notice follows for that; to get one: sotbus track {choices}")
+    if unfollowed:
+        names, first = _sources(unfollowed), _sources(unfollowed[:1])
+        notes.append(f"No notice follows for {names}; to get one: sotbus track {first}")
+    if len(left) > len(unfollowed) or (search.has_grounds and search.unasked and is_followed):
+        if command.status.outcome is JobOutcome.CANCELLED:
+            notes.append(f"To cancel the submitted jobs too: sotbus jobs cancel {command.id}")
         notes.append("One more notice follows when the submitted jobs have ended. Do not wait or poll for it.")
-    elif search.unasked:
+    elif search.unasked and is_followed:
         names = ", ".join(source.cluster_of(kind) or kind for kind in search.unasked)
         notes.append(f"It is not yet known whether it left jobs on {names}. If it did, one more notice follows.")
     return details, notes
 
 
-_NOT_FOLLOWED = "no batch system has confirmed that, so the result is unknown"
-
-_HOW_TO_FOLLOW = "To follow a job on a cluster: sotbus track slurm:ID@HOST. The user adds a cluster with: sotbus setup --cluster HOST"
+def _unconfirmed(search: Search) -> str:
+    if search.claimed:
+        why = "no batch system confirms that, so no result is known"
+        return f"only submitted {_ids(search.claimed)}, if its output is right; {why}"
+    return "may have submitted a batch job over ssh, but printed no ID that a cluster confirms; no job is followed"
 
 
 def summary(command: TrackedJob, jobs: Sequence[TrackedJob], search: Search) -> Notice:
     """Build the notice that all the jobs that a command submitted have ended."""
-    outcomes = Counter(job.status.outcome for job in jobs) + Counter({JobOutcome.UNKNOWN: len(search.claimed)})
-    lines = (
-        [f"{_title(command)} submitted {counted(len(jobs), 'batch job')}, now ended: {_counts(jobs)}."] if jobs else []
-    )
-    lines += _listing(jobs)
-    if search.claimed:
-        lines += [f"{_title(command)} only submitted {_ids(search)}: {_NOT_FOLLOWED}.", _HOW_TO_FOLLOW]
+    outcomes, lines = Counter(job.status.outcome for job in jobs), []
+    if jobs:
+        head = f"{_title(command)} submitted {counted(len(jobs), 'batch job')}, now ended: {_counts(jobs)}."
+        lines += [head, *_listing(jobs)]
+    if search.has_grounds:
+        outcomes[JobOutcome.UNKNOWN] += len(search.claimed) or 1
+        lines += [f"{_title(command)} {_unconfirmed(search)}.", HOW_TO_FOLLOW]
     fields = _fields(SUMMARY, command, time.time() - command.started)
     fields["outcome"] = next(outcome for outcome in VERBS if outcomes[outcome]).value
     return "\n".join(lines), fields | {outcome.value: outcomes[outcome] for outcome in VERBS}
@@ -122,10 +143,11 @@ def stuck(job: TrackedJob, submitted_jobs: Sequence[TrackedJob] = ()) -> Notice:
     reason = describe(waiting[0]).stuck
     if submitted_jobs:
         head = f"{_title(job)} submitted {counted(len(waiting), 'batch job')} that cannot start"
-        lines = [f"{head}. All of its jobs: {_counts(submitted_jobs)}.", *_listing(submitted_jobs)]
+        lines = [f"{head}. Its known jobs: {_counts(submitted_jobs)}.", *_listing(submitted_jobs)]
     else:
         lines = [f"{_title(job)} cannot start: {reason}.", *_facts(job, is_for_person=not job.hears_more)]
-    numbers = " ".join(str(each.id) for each in waiting[:LISTED])
+    is_all = len(waiting) == sum(not each.ended for each in submitted_jobs)
+    numbers = " ".join(str(each.id) for each in ([job] if is_all else waiting[:LISTED]))
     lines.append(f"Waiting will not help. Remove the cause, or cancel: sotbus jobs cancel {numbers}")
     return "\n".join(lines), _fields(STUCK, job, time.time() - job.started, is_news=True) | {"reason": reason}
 
@@ -217,8 +239,8 @@ def _sources(jobs: Sequence[TrackedJob]) -> str:
     return _some([describe(job).source for job in jobs])
 
 
-def _ids(search: Search) -> str:
-    return f"batch job{'s' * (len(search.claimed) > 1)} {_some([one_line(each, MAX_NAME) for each in search.claimed])}"
+def _ids(ids: Sequence[str]) -> str:
+    return f"batch job{'s' * (len(ids) > 1)} {_some([one_line(each, MAX_NAME) for each in ids])}"
 
 
 def _some(names: Sequence[str]) -> str:

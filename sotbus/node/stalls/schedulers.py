@@ -36,7 +36,7 @@ class SchedulerStalls:
         found = []
         waiting = Counter(job.kind for job in self._jobs.unfinished() if job.kind not in (RUN, PID))
         for search in self._jobs.searches().values():
-            waiting.update(dict.fromkeys(search.unasked if search.claimed else (), len(search.claimed)))
+            waiting.update(dict.fromkeys(search.unasked if search.has_grounds else (), len(search.claimed) or 1))
         for kind, count in waiting.items():
             subject, trouble = f"scheduler {kind}", self._scheduled.trouble(kind)
             name = f"the cluster {cluster_of(kind)}" if cluster_of(kind) else kind

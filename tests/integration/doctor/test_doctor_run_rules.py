@@ -36,6 +36,7 @@ def verdicts(home, name, text):
 @pytest.mark.parametrize(
     "rule",
     [
+        *(f"sotbus run -- {words} *" for words in ("conda run -n x", "flock x", "salloc", "python -W ignore")),
         *("sotbus *", "sotbus:*", "sotbus*", "sotbus r*", "sotbus * --json", "~/.local/bin/sotbus run *"),
         *("sotbus run *", "sotbus run:*", "sotbus run*", "sotbus run -- *", "sotbus run --:*", "sotbus run --*"),
         *("sotbus --config f run *", "sotbus run --expect 2h *", "sotbus run --stdin --name=a -- *"),

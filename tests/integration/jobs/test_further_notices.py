@@ -16,6 +16,7 @@ from support.stall_night import HOUR, MINUTE, Night
 from support.world import WAIT_S, until
 
 from sotbus.comm.session.budget import SPENT, passes_pause
+from sotbus.doctor.checks.jobs import judge
 from sotbus.errors import BadRequest
 from sotbus.jobs import source
 from sotbus.node.jobs import table as table_module
@@ -115,10 +116,10 @@ class Lab:
         self.jobs.late.changed()
         return added
 
-    def command_ends(self, output="", *, ran_s=0.1, **changes):
+    def command_ends(self, output="", *, ran_s=0.1, may_submit=False, **changes):
         """Act as the supervisor of a command that has succeeded."""
         job = self.track(RUN, JobStatus(""), process=self.jobs.local.find_process(str(os.getpid()))[0], **changes)
-        times = {"began": time.time() - ran_s, "ended": time.time(), "duration_s": ran_s}
+        times = {"began": time.time() - ran_s, "ended": time.time(), "duration_s": ran_s, "may_submit": may_submit}
         written = {"returncode": 0, "cancelled": False, "output": output, "pid": SESSION, **times}
         Path(self.jobs.local.folder.status(job.id)).write_text(json.dumps(written))
         Path(self.jobs.local.folder.bell).write_text(f"{job.id}\n")
@@ -147,7 +148,7 @@ async def test_the_jobs_that_a_command_left_are_summed_up_once_even_across_a_res
         command = lab.command_ends()
         (own,) = await lab.wait(0)
         assert (own["kind"], own["outcome"], own["summary_follows"]) == ("job", "succeeded", True)
-        assert own["detail"] == "it submitted 2 batch jobs that have not ended: fake:1, fake:2"
+        assert own["detail"] == "it left 2 batch jobs unfinished: fake:1, fake:2"
         assert "One more notice follows" in own["text"]
         lab.local.finish(first)
         assert await lab.wait(5 * MINUTE, 30) == []
@@ -221,6 +222,8 @@ async def test_a_stuck_job_is_reported_once_and_its_end_still_follows(lab, mock_
         (stuck,) = await lab.wait(MINUTE, 30)
         assert (stuck["kind"], stuck["to"], stuck["reason"]) == ("job_stuck", lab.agent.id, "DependencyNeverSatisfied")
         assert stuck["text"].endswith(f"sotbus jobs cancel {job.id}")
+        check = judge([describe(job)], time.time())
+        assert (check.status, check.text) == ("warning", f'job {job.id} "train" cannot start: DependencyNeverSatisfied')
     async with lab.running():
         assert await lab.wait(10 * MINUTE, 30) == []
         lab.local.cancel(lab.local.jobs[dead])
@@ -237,7 +240,7 @@ async def test_the_stuck_jobs_of_one_command_share_a_notice_that_names_the_faile
             lab.local.change(job_id, stuck="DependencyNeverSatisfied")
         (stuck,) = await lab.wait(10 * MINUTE, 30)
         head, failed, waiting, *_, more, _ = stuck["text"].splitlines()
-        assert head.endswith("submitted 14 batch jobs that cannot start. All of its jobs: 1 failed, 14 pending.")
+        assert head.endswith("submitted 14 batch jobs that cannot start. Its known jobs: 1 failed, 14 pending.")
         assert failed.startswith('- fake:1 "job" failed')
         assert waiting.startswith('- fake:2 "job" cannot start: DependencyNeverSatisfied')
         assert more.startswith("- and 5 more")
@@ -297,15 +300,16 @@ async def test_a_search_that_nothing_called_for_ends_in_silence(lab, mock_clock)
 
 async def test_a_cluster_gets_at_most_one_login_a_minute_and_none_without_a_job(lab, mock_clock):
     async with lab.running():
-        lab.command_ends("done\n")
-        await lab.wait(10 * MINUTE, 30)
+        await lab.wait(MINUTE, 30)
+        lab.command_ends("42\n")
+        assert [each["detail"] for each in await lab.wait(10 * MINUTE, 30)] == [""]
         assert lab.hpc.calls == []
         ids, notices = [lab.hpc.new() for _ in range(5)], []
         for job_id, line in zip(ids, ["submitted {}\n"] * 4 + ["{}\n"], strict=True):
-            lab.command_ends(line.format(job_id))
+            lab.command_ends(line.format(job_id), may_submit=True)
             notices += await lab.wait(10)
-        assert notices[0]["detail"] == "it submitted 1 batch job that has not ended: fake:101@hpc"
-        assert notices[1]["detail"] == "its output says that it submitted batch job 102, which may not have ended"
+        assert notices[0]["detail"] == "it left 1 batch job unfinished: fake:101@hpc"
+        assert notices[1]["detail"] == "it only submitted batch job 102, if its output is right"
         assert [notice["summary_follows"] for notice in notices] == [True] * 5
         assert await lab.wait(3 * MINUTE, 10) == []
         for job_id in ids:
@@ -332,6 +336,34 @@ async def test_a_promised_summary_comes_although_no_cluster_has_the_job(lab, moc
         own, summary = await lab.wait(2 * MINUTE)
         assert (own["summary_follows"], summary["outcome"]) == (True, "unknown")
         assert "only submitted batch job 9" in summary["text"]
+
+
+async def test_a_remote_submission_without_an_id_is_never_a_plain_success(lab, mock_clock):
+    async with lab.running():
+        lab.command_ends("done\n", may_submit=True)
+        (own,) = await lab.wait(2 * MINUTE, 30)
+        assert (own["detail"].endswith("no job is followed"), lab.hpc.calls) == (True, [])
+        lab.hpc.finish(done := lab.hpc.new())
+        lab.command_ends(f"submitted {done}\n22\n", may_submit=True)
+        assert [each["detail"] for each in await lab.wait(2 * MINUTE, 30)] == [""]
+
+
+async def test_a_terminal_is_told_how_to_follow_a_job_that_no_cluster_was_asked_about(lab, mock_clock):
+    async with lab.running():
+        lab.command_ends(f"submitted {lab.hpc.new()}\n", hears_more=False)
+        (own,) = await lab.wait(2 * MINUTE)
+        assert "No notice follows for that; to get one: sotbus track fake:101@hpc\n" in own["text"]
+
+
+@pytest.mark.parametrize("confirmed_after_s", [5, 70])
+async def test_a_time_for_a_submitted_job_replaces_that_of_its_command(lab, mock_clock, confirmed_after_s):
+    async with lab.running():
+        lab.command_ends(f"submitted {(job_id := lab.hpc.new())}\n", expect_s=100)
+        await lab.wait(confirmed_after_s)
+        lab.track("fake@hpc", JobStatus(job_id), expect_s=HOUR)
+        assert await lab.wait(10 * MINUTE, 30) == []
+        lab.hpc.finish(job_id)
+        assert len(await lab.wait(2 * HOUR, 60)) == 1
 
 
 async def test_single_lookups_on_a_cluster_are_limited(lab, mock_clock):

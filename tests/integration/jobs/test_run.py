@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import signal
 import sqlite3
 import stat
@@ -277,8 +278,25 @@ def test_a_late_process_is_reported_and_can_be_cancelled_by_its_name(agent):
     only_notice(agent, job["id"])
 
 
-@pytest.mark.parametrize("script", ["echo Submitted batch job 4711", "echo 4711 # ssh other sbatch --parsable x.sh"])
-def test_a_node_without_a_scheduler_says_that_a_job_was_only_submitted(agent, script):
-    text, fields = only_notice(agent, run(agent, "sh", "-c", script)["id"])
-    assert fields["detail"].startswith("it only submitted batch job 4711")
-    assert "sotbus setup --cluster HOST" in text
+@pytest.mark.parametrize(
+    ("script", "detail"),
+    [
+        ("echo Submitted batch job 4711", "it only submitted batch job 4711,"),
+        ("true || ssh other sbatch --parsable x.sh; echo 4711", "it may have submitted a batch job over ssh,"),
+        ("true || ssh other sbatch x.sh; exit 1", ""),
+        ("# not ssh other sbatch\necho 4711", ""),
+    ],
+)
+def test_a_node_without_a_scheduler_says_that_a_job_was_only_submitted(agent, tmp_path, script, detail):
+    (tmp_path / "submit.sh").write_text(script)
+    text, fields = only_notice(agent, run(agent, "sh", str(tmp_path / "submit.sh"))["id"])
+    assert (fields["detail"].startswith(detail), "setup --cluster HOST" in text) == (True, bool(detail))
+
+
+def test_cancel_says_that_a_command_behind_ssh_may_run_on(agent, gated, tmp_path):
+    (tmp_path / "ssh").symlink_to(shutil.which("sleep"))
+    job = gated(agent)
+    job.finish(f"exec {tmp_path}/ssh 600")
+    until(lambda: Path(f"/proc/{job.pid}/cmdline").read_text().startswith(f"{tmp_path}/ssh"))
+    assert agent.run("jobs", "cancel", str(job.id))[0] == 0
+    assert "may still run" in only_notice(agent, job.id)[1]["detail"]
