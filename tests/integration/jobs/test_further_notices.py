@@ -223,7 +223,10 @@ async def test_a_stuck_job_is_reported_once_and_its_end_still_follows(lab, mock_
         assert (stuck["kind"], stuck["to"], stuck["reason"]) == ("job_stuck", lab.agent.id, "DependencyNeverSatisfied")
         assert stuck["text"].endswith(f"sotbus jobs cancel {job.id}")
         check = judge([describe(job)], time.time())
-        assert (check.status, check.text) == ("warning", f'job {job.id} "train" cannot start: DependencyNeverSatisfied')
+        assert (bool(check.remedy), check.text) == (
+            True,
+            f'job {job.id} "train" cannot start: DependencyNeverSatisfied',
+        )
     async with lab.running():
         assert await lab.wait(10 * MINUTE, 30) == []
         lab.local.cancel(lab.local.jobs[dead])
