@@ -57,7 +57,7 @@ WRAPPERS = {
     "nice": Syntax("n --adjustment"),
     "ionice": Syntax("cn --class --classdata"),
     "stdbuf": Syntax("ioe"),
-    "time": Syntax("fo --format --output"),
+    "time": Syntax("of --format --output"),
     "timeout": Syntax("ks --kill-after --signal", operands=1),
     "taskset": Syntax(operands=1),
     "flock": Syntax("Ew --timeout", operands=1),

@@ -43,7 +43,9 @@ IN_DOUBT = "a submission got no answer, so whether it created a job is unknown: 
 
 ENDED_SSH = "its ssh was ended, but what that started on the other host may still run: check there"
 
-HOW_TO_FOLLOW = "To follow a job: sotbus track slurm:ID@HOST. Only the user adds a host: sotbus setup --cluster HOST"
+HOW_TO_FOLLOW = (
+    "To follow another cluster, the user runs: sotbus setup --cluster HOST. Then: sotbus track slurm:ID@HOST"
+)
 
 
 def ended(job: TrackedJob, output: str = "", notes: Sequence[str] = ()) -> Notice:
@@ -112,13 +114,13 @@ def submitted(
         notes.append("One more notice follows when the submitted jobs have ended. Do not wait or poll for it.")
     elif search.unasked and is_followed:
         names = ", ".join(source.cluster_of(kind) or kind for kind in search.unasked)
-        notes.append(f"It is not yet known whether it left jobs on {names}. If it did, one more notice follows.")
+        notes.append(f"It is not yet known whether it left jobs on {names}. If any is found, one more notice follows.")
     return details, notes
 
 
 def _unconfirmed(search: Search) -> str:
     if search.claimed:
-        why = "no batch system confirms that, so no result is known"
+        why = "no result is known: that went to a cluster that is not followed, or was already purged"
         return f"only submitted {_ids(search.claimed)}, if its output is right; {why}"
     return "may have submitted a batch job over ssh, but printed no ID that a cluster confirms; no job is followed"
 
