@@ -17,11 +17,14 @@ import sys
 import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from pathlib import Path
 
+import pytest
 from harness.programs import install
 from harness.sandbox import sandboxed
 from harness.scenario import load_scenarios
+from support.remote_cluster import remote_cluster
 
 ROOT = Path(__file__).parents[2]
 
@@ -39,11 +42,16 @@ def select(only):
 
 
 def run(scenario, programs):
-    """Run and report one scenario; return whether it passed."""
+    """Run and report one scenario; return whether it passed, or None if it cannot run here."""
     started = time.monotonic()
-    with tempfile.TemporaryDirectory(prefix="harness-") as scratch:
-        inside = (sys.executable, "-u", "-m", "harness.inside", scenario.name, programs / "node_modules")
-        command = sandboxed(inside, scratch, (programs, ROOT))
+    with tempfile.TemporaryDirectory(prefix="harness-") as scratch, ExitStack() as stack:
+        try:
+            shared = [stack.enter_context(remote_cluster("FirstJobId=4711\n")).folder] if scenario.cluster else []
+        except pytest.skip.Exception as reason:
+            print(f"{'skipped':8}{scenario.name}: {reason}", flush=True)
+            return None
+        inside = (sys.executable, "-u", "-m", "harness.inside", scenario.name, programs / "node_modules", *shared)
+        command = sandboxed(inside, scratch, (programs, ROOT, *shared))
         done = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
     passed = done.returncode == 0
     lines = done.stdout.splitlines()
@@ -69,10 +77,10 @@ def main():
         programs = Path(os.environ.get("PROGRAMS") or download).resolve()
         install(programs, {kind.NAME for one in scenarios for kind in one.extended})
         running = {one.name: pool.submit(run, one, programs) for one in scenarios if one.background}
-        failed = [one.name for one in scenarios if not one.background and not run(one, programs)]
-        failed += [name for name, future in running.items() if not future.result()]
-    print(f"{len(scenarios) - len(failed)} of {len(scenarios)} passed in {time.monotonic() - started:.0f} s")
-    if failed:
+        passed = {one.name: run(one, programs) for one in scenarios if not one.background}
+        passed |= {name: future.result() for name, future in running.items()}
+    print(f"{list(passed.values()).count(True)} of {len(scenarios)} passed in {time.monotonic() - started:.0f} s")
+    if failed := [name for name, result in passed.items() if result is False]:
         sys.exit(f"to repeat the failures: make harness ONLY={','.join(failed)}")
 
 

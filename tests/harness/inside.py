@@ -1,5 +1,9 @@
-"""Run one scenario. `__main__.py` starts this inside a sandbox, with the name and the ``node_modules`` folder."""
+"""Run one scenario.
 
+`__main__.py` starts this inside a sandbox, with the name, the ``node_modules`` folder, and the folder of its cluster.
+"""
+
+import shutil
 import sys
 from pathlib import Path
 
@@ -10,7 +14,7 @@ from harness.sandbox import SCRATCH
 from harness.scenario import load_scenarios
 
 
-def main(name, programs):
+def main(name, programs, cluster=None):
     assert SCRATCH.is_mount(), "not in the sandbox; use 'make harness'"
     scenario = load_scenarios()[name]
     with serve_model() as model:
@@ -18,6 +22,9 @@ def main(name, programs):
         box.environ |= scenario.environ
         if scenario.is_extended_only:
             box.hide_default_agents()
+        if cluster:
+            (box.home.path / ".ssh").mkdir(mode=0o700, parents=True)
+            shutil.copy(f"{cluster}/config", box.home.path / ".ssh/config")
         try:
             box.set_up(scenario.extended, scenario.own_command)
             scenario.function(box, *scenario.arguments)

@@ -18,6 +18,7 @@ class Scenario:
     environ: dict
     needs: tuple
     own_command: bool
+    cluster: bool
 
     @property
     def extended(self):
@@ -36,7 +37,7 @@ class Scenario:
         return {self.name, self.function.__name__, module, *(kind.NAME for kind in self.arguments)}
 
 
-def scenario(*kinds, background=False, environ=None, needs=(), own_command=False):
+def scenario(*kinds, background=False, environ=None, needs=(), own_command=False, cluster=False):
     """Register a scenario.
 
     :param kinds: agent classes; the function runs once with each, as ``NAME_claude`` or ``NAME_codex``.
@@ -44,13 +45,16 @@ def scenario(*kinds, background=False, environ=None, needs=(), own_command=False
     :param environ: variables that the user exports before ``sotbus setup``.
     :param needs: further agent classes that it starts.
     :param own_command: install hooks that run a ``sotbus`` which the scenario can replace.
+    :param cluster: ``ssh hpc`` leads to a real Slurm cluster of its own. That needs root.
     """
 
     def register(function):
         variants = {f"{function.__name__}_{kind.NAME}": (kind,) for kind in kinds} or {function.__name__: ()}
         for name, arguments in variants.items():
             assert name not in _SCENARIOS
-            _SCENARIOS[name] = Scenario(name, function, arguments, background, environ or {}, needs, own_command)
+            _SCENARIOS[name] = Scenario(
+                name, function, arguments, background, environ or {}, needs, own_command, cluster
+            )
         return function
 
     return register
