@@ -17,6 +17,7 @@ from sotbus_slurm.records import QUEUE_FIELDS
 
 from benchmarks.harness import RegressionLimit, at_most, cpu_s, memory_mib, ms, ratio, sized, until, until_idle
 from benchmarks.node_place import NodePlace, must
+from benchmarks.ssh_links import start_sshd
 from benchmarks.wakes import idle_session, send_to_wake
 from sotbus.client.connection import encode
 from sotbus.jobs import control
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
     from sotbus.wire.results import Job
 
 ROUNDS = sized(20, 1)
+WAKE_TARGET, SUPERVISOR_MIB = 10, 20
 HUGE_LOG = 10 * 10**9
 JOBS, COMMANDS = sized(500, 2), sized(100, 1)
 """The number of jobs on an idle node, and how many of the local ones are commands. The rest are tracked processes."""
@@ -34,11 +36,17 @@ JOBS, COMMANDS = sized(500, 2), sized(100, 1)
 IDLE_S = sized(60.0, 0.1)
 """Long enough to include two queries of Slurm, and the tasks that run once a minute."""
 
+REMOTE_S = sized(125.0, 0.1)
+"""Long enough to include two queries of a cluster, and too short for a third."""
+
 PR_SET_CHILD_SUBREAPER = 36
 
 SQUEUE = """\
 #!{python} -IS
 import os, sys, time
+if "--version" in sys.argv:
+    print("slurm 22.05.8")
+    sys.exit()
 options = dict(word.split("=", 1) for word in sys.argv if "=" in word)
 delimiter, fields = options["--Format"].rpartition(":0")[2], {fields!r}
 minutes, seconds = divmod(int(time.time()) - {started}, 60)
@@ -75,11 +83,29 @@ def woken(base: Path) -> None:
     print(f"woken after a send's response: {ms(sends)}")
     print(f"after a command's exit: {ms(small_s)}; with a log of 10 GB: {ms(huge_s)}")
     print(f"a supervisor that waits: {max(end.waiting_pss for end in small):.1f} MiB PSS")
-    at_most("after an exit / after a send", ratio(small_s, sends), 10)
-    at_most("a supervisor's peak RSS", max(small_rss, huge_rss), 20, "MiB")
+    at_most("after an exit / after a send", ratio(small_s, sends), WAKE_TARGET)
+    at_most("a supervisor's peak RSS", max(small_rss, huge_rss), SUPERVISOR_MIB, "MiB")
     at_most("huge log / small log, time", ratio(huge_s, small_s), RegressionLimit(1.3))
     at_most("huge log / small log, the supervisor's peak RSS", huge_rss / small_rss, RegressionLimit(1.05))
     at_most("growth of the node's peak RSS over all jobs", growth, RegressionLimit(5), "MiB")
+
+
+def woken_with_slurm(base: Path) -> None:
+    """Measure the wake on a node that asks ``squeue`` what each command submitted. The stand-in answers at once."""
+    place = NodePlace(base, "vm")
+    _write_program(base / "squeue", f"#!/bin/sh\necho >> {base}/calls\n")
+    config = f'plugins = ["filesystem", "claude", "slurm"]\n[plugin.slurm]\nprograms = "{base}"\n'
+    (place.config / "vm.toml").write_text(config)
+    sends, ends = [], []
+    with place.running() as node, _adopting_orphans():
+        for _ in range(ROUNDS):
+            sends.append(send_to_wake(place))
+            ends.append(_end_a_job(place, node, 0))
+    assert (base / "calls").read_text().count("\n") >= ROUNDS, "Slurm was not asked"
+    wakes = [end.wake_s for end in ends]
+    print(f"woken after a send's response: {ms(sends)}; after a command's exit: {ms(wakes)}")
+    at_most("after an exit / after a send", ratio(wakes, sends), WAKE_TARGET)
+    at_most("a supervisor's peak RSS", max(end.peak_rss for end in ends), SUPERVISOR_MIB, "MiB")
 
 
 def _end_a_job(place: NodePlace, node: int, hole: int) -> JobEnd:
@@ -135,8 +161,7 @@ def idle(base: Path) -> None:
     places = {name: NodePlace(base, name) for name in ("local", "no-pidfd", "slurm")}
     (base / "sitecustomize.py").write_text("import os, signal\ndel os.pidfd_open, signal.pidfd_send_signal\n")
     places["no-pidfd"].environ["PYTHONPATH"] = str(base)
-    (base / "squeue").write_text(SQUEUE.format(python=sys.executable, fields=QUEUE_FIELDS, started=int(time.time())))
-    (base / "squeue").chmod(0o755)
+    _write_squeue(base)
     config = f'plugins = ["filesystem", "slurm"]\n[plugin.slurm]\nprograms = "{base}"\n'
     (places["slurm"].config / "slurm.toml").write_text(config)
     with ExitStack() as stack:
@@ -164,6 +189,46 @@ def idle(base: Path) -> None:
         at_most(f"idle with {JOBS} jobs, {name}", percent, 1, "% of a core")
 
 
+def remote(base: Path) -> None:
+    """Measure an idle node with 500 jobs on a cluster, behind a real sshd. Its ssh processes are included."""
+    place, cluster = NodePlace(base, "laptop"), NodePlace(base, "hpc")
+    cluster.own_environ["PATH"] = f"{base}:{os.defpath}"
+    if (sshd := start_sshd(base, cluster)) is None:
+        return
+    _write_squeue(base)
+    place.environ["PATH"] = f"{sshd.bin}:{os.environ['PATH']}"
+    (place.config / "laptop.toml").write_text('plugins = ["filesystem", "slurm"]\n[plugin.slurm]\nclusters = ["hpc"]\n')
+    with sshd, place.running() as node:
+        _track(place, [f"slurm:{number + 1}@hpc" for number in range(JOBS)])
+        until_idle(node)
+        own, children, logins = cpu_s(node), _children_cpu_s(node), sshd.log().count("Accepted")
+        begun = time.perf_counter()
+        time.sleep(REMOTE_S)
+        elapsed_s = time.perf_counter() - begun
+        own, children = cpu_s(node) - own, _children_cpu_s(node) - children
+        logins = sshd.log().count("Accepted") - logins
+        assert [(job["state"], job.get("trouble", "")) for job in _jobs(place)] == [("RUNNING", "")] * JOBS
+    print(f"in {elapsed_s:.0f} s: {logins} logins; CPU time of the node {own:.2f} s, of its ssh {children:.2f} s")
+    assert logins == REMOTE_S // 60, "not one login a minute"
+    at_most(f"idle with {JOBS} jobs on a cluster, with ssh", 100 * (own + children) / elapsed_s, 1, "% of a core")
+
+
+def _children_cpu_s(pid: int) -> float:
+    """Return the CPU time of the children that a process has reaped: ``cutime`` and ``cstime`` in proc(5)."""
+    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    return (int(fields[13]) + int(fields[14])) / os.sysconf("SC_CLK_TCK")
+
+
+def _write_squeue(folder: Path) -> None:
+    text = SQUEUE.format(python=sys.executable, fields=QUEUE_FIELDS, started=int(time.time()))
+    _write_program(folder / "squeue", text)
+
+
+def _write_program(path: Path, text: str) -> None:
+    path.write_text(text)
+    path.chmod(0o755)
+
+
 def _track(place: NodePlace, jobs: Sequence[str]) -> None:
     """Make this process a session of the node, and track jobs for it."""
     place.register()
@@ -176,4 +241,4 @@ def _jobs(place: NodePlace) -> list[dict[str, Any]]:
     return [json.loads(line) for line in place.sotbus("jobs", "--json").splitlines()]
 
 
-BENCHMARKS = (woken, idle)
+BENCHMARKS = (woken, woken_with_slurm, idle, remote)

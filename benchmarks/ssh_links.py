@@ -19,10 +19,10 @@ from benchmarks.recipient import recipient
 SEND_TARGET = 1.5
 
 
-def _sshd(base: Path, far: NodePlace) -> Any:
+def start_sshd(base: Path, far: NodePlace) -> Any:
     """Start the tests' server, whose logins see the node ``far``. Return None without OpenSSH."""
     if not shutil.which("sshd", path=f"{os.environ['PATH']}:/usr/sbin") or not shutil.which("ssh", path=os.defpath):
-        skip("links over ssh", "sshd and ssh")
+        skip("the benchmark over ssh", "sshd and ssh")
         return None
     sys.path.append(str(Path(__file__).resolve().parents[1] / "tests"))
     from support.sshd import Sshd
@@ -33,7 +33,7 @@ def _sshd(base: Path, far: NodePlace) -> Any:
 def sends(base: Path) -> None:
     """A send to ``id@node`` over ssh, from the end that dials and from the one that accepts, beside ZeroMQ."""
     zmq_hub, zmq_spoke, hub, spoke = (NodePlace(base, host) for host in ("zhub", "zspoke", "hub", "spoke"))
-    if (sshd := _sshd(base, hub)) is None:
+    if (sshd := start_sshd(base, hub)) is None:
         return
     from sotbus_ssh.address import SshAddress
 

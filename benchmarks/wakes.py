@@ -24,7 +24,6 @@ from sotbus.comm.mailbox.reader import advance, look_at
 from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session import join
 from sotbus.comm.session.outbox import Outbox
-from sotbus.comm.session.status import BUSY
 from sotbus.machine.processes import start_ticks
 from sotbus.node.wake.history import NO_WAKER
 
@@ -163,6 +162,8 @@ def backlog(base: Path) -> None:
     First one session that cannot be woken has thousands of messages. Then 1,000 sessions of Claude Code have one each:
     idle but without a watcher, and then busy.
     """
+    from sotbus.comm.session.status import BUSY  # not at the top, since a release imports this module too
+
     clear, loaded = NodePlace(base, "clear"), NodePlace(base, "loaded")
     with ExitStack() as stack:
         clear_pid, clear_sock, (alone,) = stack.enter_context(_node_with_sessions(clear, 1))
