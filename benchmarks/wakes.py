@@ -25,7 +25,6 @@ from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session import join
 from sotbus.comm.session.outbox import Outbox
 from sotbus.machine.processes import start_ticks
-from sotbus.node.wake.history import NO_WAKER
 
 ROUNDS = sized(30, 1)
 WOKEN_MS = 100.0
@@ -163,6 +162,7 @@ def backlog(base: Path) -> None:
     idle but without a watcher, and then busy.
     """
     from sotbus.comm.session.status import BUSY  # not at the top, since a release imports this module too
+    from sotbus.node.wake.history import NO_WAKER
 
     clear, loaded = NodePlace(base, "clear"), NodePlace(base, "loaded")
     with ExitStack() as stack:
