@@ -52,7 +52,7 @@ def three_slurm_jobs_without_a_dialog(box, kind):
         job, number = submit(agent, options, status)
         if status:
             agent.run(f"sotbus track --expect 1s {job}")
-            assert "have not all ended" in (notice := next_notice(agent)), notice
+            assert "submitted batch jobs that have not all" in (notice := next_notice(agent)), notice
         box.run("ssh", "hpc", f"touch exp/end-{number}")
         notice = next_notice(agent)
         assert f"now ended: 1 {outcome}" in notice, notice
@@ -80,4 +80,18 @@ def slurm_job_without_the_rule(box, kind):
     notice = next_notice(agent)
     assert "(slurm:4711@hpc) succeeded" in notice, notice
     assert "hpc:/run/home/ann/exp/slurm-4711.out" in notice, notice
+    agent.end_turn()
+
+
+@scenario(background=True, cluster=True)
+def expected_time_covers_the_wrappers_job(box):
+    set_up(box)
+    agent = start(box, Claude)
+    job = re.search(r"started job (\d+)", expect_dialog(agent, "sotbus run --expect 45s -- hpc-sbatch exp train.sh 0"))[
+        1
+    ]
+    assert "Submitted batch job 4711" in next_notice(agent)
+    assert "submitted batch jobs that have not all" in next_notice(agent)
+    expect_dialog(agent, f"sotbus jobs cancel {job}")
+    assert "1 cancelled" in next_notice(agent)
     agent.end_turn()
