@@ -159,7 +159,7 @@ def build_parts(
             overview.events.failed(new, error)
 
     def awaited_jobs(session: RegisteredSession) -> list[str]:
-        return JobsBySession(jobs.table.unfinished(), successors.current).awaited_by(session, recipients.node)
+        return JobsBySession(jobs.table.outstanding(), successors.current).awaited_by(session, recipients.node)
 
     deliveries = Deliveries(recipients.node, router.links, writers, receipts, state.hand_over)
     held = HeldMail(router, deliveries.remote, receipts, config.max_held, config.max_held_bytes)

@@ -184,7 +184,7 @@ class LocalSessions:
             else:
                 dead.append(one)
         found += self._parked_with_mail(dead, agents, directory, {one.row.id for one in found})
-        jobs = JobsBySession(self._jobs.unfinished(), self._successors.current)
+        jobs = JobsBySession(self._jobs.outstanding(), self._successors.current)
         found += self._parked_with_work(
             (jobs.names | self._cut_short()) - {one.row.id for one in found}, agents, directory
         )

@@ -90,6 +90,11 @@ class TrackedJob:
     parent: int = 0
     search: Search | None = None
 
+    @property
+    def runs_here(self) -> bool:
+        """Whether the job is an unfinished command or process of this machine."""
+        return not self.ended and self.kind in (RUN, PID)
+
 
 def describe(job: TrackedJob) -> results.Job:
     """Build a job's entry for ``sotbus jobs``, without the state of its notice."""

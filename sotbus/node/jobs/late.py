@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from sotbus.node.jobs.job import PID, RUN
+from sotbus.node import standstill
 from sotbus.runtime.threads import run_in_thread
 from sotbus.runtime.ticks import next_tick
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
     from sotbus.node.jobs.job import TrackedJob
     from sotbus.node.jobs.local import LocalJobs
@@ -22,6 +22,9 @@ if TYPE_CHECKING:
 
 LOOK_S = 1.0
 """Seconds between two looks at the wall clock while any job has a time. trio's clock stops when the machine sleeps."""
+
+QUERIES = 2
+"""Number of queries that must fail before a job is reported unseen. A laptop wakes before its network does."""
 
 
 class LateJobs:
@@ -55,30 +58,36 @@ class LateJobs:
                     if job.due <= time.time() and job.id not in self._telling:
                         self._telling.add(job.id)
                         nursery.start_soon(self._tell, job)
-                if not expected:
-                    await self._changed.wait()
-                    continue
-                first = min(job.due for job in expected)
-                while True:
-                    await trio.sleep_until(next_tick(LOOK_S))
-                    if self._changed.is_set() or first <= time.time():
-                        break
+                await (self._wait(expected) if expected else self._changed.wait())
+
+    async def _wait(self, expected: Sequence[TrackedJob]) -> None:
+        """Wait until a time passes or changes. A local job sleeps with the machine, so its time is moved then."""
+        first, asleep_s = min(job.due for job in expected), standstill.asleep_s()
+        while True:
+            await trio.sleep_until(next_tick(LOOK_S))
+            if (slept_s := standstill.asleep_s() - asleep_s) > LOOK_S:
+                local = [job for job in expected if job.runs_here]
+                await run_in_thread(partial(self._table.postpone, local, slept_s), self._thread)
+                return
+            if self._changed.is_set() or first <= time.time():
+                return
 
     async def _tell(self, job: TrackedJob) -> None:
         """Report a job, after finding out what it does now. It may have ended while the machine slept."""
         try:
-            if not job.ended and job.kind in (RUN, PID):
-                if (seen := await self._local.look_at(job)) is not None:
-                    await run_in_thread(partial(self._table.tell_late, job, *seen), self._thread)
-            else:
-                kinds = sorted(self._table.awaited_kinds(job))
-                async with trio.open_nursery() as nursery:
-                    for kind in kinds:
-                        nursery.start_soon(self._scheduled.ask, kind)
-                troubles = [
-                    f"Its state may be out of date: {why}" for why in map(self._scheduled.trouble, kinds) if why
-                ]
-                await run_in_thread(partial(self._table.tell_late, job, troubles, ""), self._thread)
+            seen = await self._local.look_at(job) if job.runs_here else (await self._query(job), "")
+            if seen is not None:
+                await run_in_thread(partial(self._table.tell_late, job, *seen), self._thread)
             self._on_notice()
         finally:
             self._telling.discard(job.id)
+
+    async def _query(self, job: TrackedJob) -> list[str]:
+        """Bring a batch job, or those of an ended command, up to date. Return a remark for each failing scheduler."""
+        kinds = sorted(self._table.awaited_kinds(job))
+        for _ in range(QUERIES):
+            async with trio.open_nursery() as nursery:
+                for kind in kinds:
+                    nursery.start_soon(self._scheduled.ask, kind)
+            kinds = list(filter(self._scheduled.trouble, kinds))
+        return [f"Its state may be out of date: {self._scheduled.trouble(kind)}" for kind in kinds]

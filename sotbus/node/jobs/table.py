@@ -71,6 +71,11 @@ class JobTable:
         """Return the jobs that have not ended, oldest first; only those of ``kinds`` if any are given. No I/O."""
         return [job for job in list(self._open.values()) if not job.ended and (not kinds or job.kind in kinds)]
 
+    def outstanding(self) -> list[TrackedJob]:
+        """Return the unfinished jobs, and the ended commands whose submissions await confirmation. No I/O."""
+        unconfirmed = {job_id for job_id, search in self.searches().items() if search.has_grounds}
+        return [job for job in list(self._open.values()) if not job.ended or job.id in unconfirmed]
+
     def expected(self) -> list[TrackedJob]:
         """Return the open jobs that have a time by which they should end. No I/O."""
         return [job for job in list(self._open.values()) if job.due]
@@ -148,6 +153,12 @@ class JobTable:
     def _expect(self, job: TrackedJob, expect_s: int) -> TrackedJob:
         changed = replace(job, due=time.time() + expect_s, expect_s=expect_s, hears_more=bool(job.recipient))
         return self._commit([changed])[0]
+
+    def postpone(self, jobs: Iterable[TrackedJob], by_s: float) -> None:
+        """Move the time by which these jobs should end, unless it has changed since they were read."""
+        with self._mutex:
+            known = ((self._open.get(job.id), job.due) for job in jobs)
+            self._commit([replace(job, due=due + by_s) for job, due in known if job and job.due == due])
 
     def update(self, statuses: Iterable[tuple[int, JobStatus]]) -> None:
         """Store the new status of each job, by ID. A job that has already ended or was forgotten is skipped."""

@@ -8,7 +8,7 @@ from collections import Counter
 from typing import TYPE_CHECKING
 
 from sotbus.jobs import source
-from sotbus.node.jobs.job import MAX_NAME, MAX_TEXT, PID, RUN, describe, one_line
+from sotbus.node.jobs.job import MAX_NAME, MAX_TEXT, RUN, describe, one_line
 from sotbus.plugin.protocols import JobOutcome
 from sotbus.text import counted, duration
 from sotbus.wire.message import shown
@@ -155,7 +155,10 @@ def stuck(job: TrackedJob, submitted_jobs: Sequence[TrackedJob] = ()) -> Notice:
 
 
 def late(job: TrackedJob, submitted_jobs: Sequence[TrackedJob], notes: Sequence[str], output: str) -> Notice:
-    """Build the notice that a job, or those that an ended command submitted, did not end in the expected time."""
+    """Build the notice that a job, or those that an ended command submitted, did not end in the expected time.
+
+    :param notes: remarks on a local job; for a batch job, the reasons that its state may be out of date.
+    """
     after, state = duration(time.time() - job.started), one_line(job.status.state, MAX_NAME).lower()
     notes = [one_line(note, MAX_TEXT) for note in notes]
     if job.ended:
@@ -163,7 +166,8 @@ def late(job: TrackedJob, submitted_jobs: Sequence[TrackedJob], notes: Sequence[
         lines = [f"{_title(job)} submitted batch jobs that have not all been seen to end after {after}{counts}."]
         lines += [*_listing(submitted_jobs), *notes]
     else:
-        doing = f"is still {state or 'running'}" if state or job.kind in (RUN, PID) else "has not been seen to end"
+        is_seen = job.runs_here or (state and not notes)
+        doing = f"is still {state or 'running'}" if is_seen else "has not been seen to end"
         lines = [f"{_title(job)} {doing} after {after}, which is longer than expected."]
         lines += [*_facts(job, notes, is_for_person=not job.hears_more), *_quoted(output)]
     lines.append(
@@ -231,10 +235,6 @@ def _counts(jobs: Iterable[TrackedJob]) -> str:
         return status.outcome.value if status.outcome else one_line(status.state, MAX_NAME).lower() or "unfinished"
 
     return ", ".join(f"{count} {state}" for state, count in sorted(Counter(map(word, jobs)).items()))
-
-
-def _has(jobs: Sequence[TrackedJob]) -> str:
-    return "has" if len(jobs) == 1 else "have"
 
 
 def _sources(jobs: Sequence[TrackedJob]) -> str:

@@ -222,5 +222,5 @@ class SessionStalls:
         return found
 
     def _each_open(self) -> Iterator[tuple[str, str]]:
-        yield from ((job.recipient, "unfinished job") for job in self._jobs.unfinished())
+        yield from ((job.recipient, "unfinished job") for job in self._jobs.outstanding())
         yield from ((each.asker.partition("/")[0], "open question") for each in list(self._expected.open.values()))

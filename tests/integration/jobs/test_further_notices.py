@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import threading
 import time
 from contextlib import asynccontextmanager
@@ -20,7 +21,7 @@ from sotbus.doctor.checks.jobs import judge
 from sotbus.errors import BadRequest
 from sotbus.jobs import source
 from sotbus.node.jobs import table as table_module
-from sotbus.node.jobs.job import RUN, TrackedJob, describe
+from sotbus.node.jobs.job import PID, RUN, TrackedJob, describe
 from sotbus.plugin.guards import GuardedScheduler
 from sotbus.plugin.manager import Plugins
 from sotbus.plugin.protocols import DialError, JobStatus
@@ -462,3 +463,42 @@ def test_only_a_configured_cluster_can_be_named(name, expected):
     else:
         with pytest.raises(BadRequest, match=expected):
             source.split(name, schedulers)
+
+
+async def test_a_submission_that_its_cluster_has_yet_to_confirm_counts_as_a_job_of_its_agent(lab, mock_clock):
+    async with lab.running():
+        with lab.hpc.outage():
+            command = lab.command_ends(f"submitted {lab.hpc.new()}\n")
+            assert kinds(await lab.wait(5)) == ["job"]
+            lab.agent.kill()
+            assert await lab.night.wait(3 * MINUTE) == [("api", "died")]
+            assert [job.id for job in lab.table.outstanding()] == [command.id]
+        await lab.wait(2 * MINUTE, 30)
+        assert [job.parent for job in lab.table.outstanding()] == [command.id]
+
+
+async def test_the_time_of_a_local_job_stands_still_while_the_machine_sleeps(lab, mock_clock):
+    async with lab.running():
+        process, status = lab.jobs.local.find_process(str(os.getpid()))
+        lab.track(PID, status, process=process, expect_s=10 * MINUTE)
+        await lab.wait(5 * MINUTE, 30)
+        lab.night.slept_s += 8 * HOUR
+        assert await lab.wait(MINUTE, 30) == []
+    async with lab.running():
+        assert await lab.wait(3 * MINUTE, 30) == []
+        assert kinds(await lab.wait(MINUTE, 30)) == ["job_late"]
+
+
+@pytest.mark.parametrize(("offline_s", "late"), [(MINUTE, []), (5 * MINUTE, ["has not been seen to end"])])
+async def test_a_laptop_that_wakes_without_a_network_does_not_say_that_a_job_still_runs(
+    lab, mock_clock, offline_s, late
+):
+    async with lab.running():
+        job = lab.track("fake@hpc", lab.hpc.jobs[lab.hpc.new()], expect_s=HOUR)
+        await lab.wait(70, 10)
+        lab.hpc.finish(job.status.id)
+        lab.night.slept_s += 8 * HOUR
+        with lab.hpc.outage():
+            notices = await lab.wait(offline_s, 10)
+        assert [re.search(r"\) (.*) after", each["text"])[1] for each in notices] == late
+        assert kinds(await lab.wait(5 * MINUTE, 10)) == ["job"]
