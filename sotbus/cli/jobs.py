@@ -76,6 +76,7 @@ def run_track(given: Namespace) -> int:
 
 def _announce(client: Client, verb: str, job: Job, given: Namespace) -> None:
     """Print a new job's ID and log, and say who will be told of its end."""
+    to = given.to or job.to
     if given.json:
         output.answer(dumps(job))
     else:
@@ -83,13 +84,13 @@ def _announce(client: Client, verb: str, job: Job, given: Namespace) -> None:
         output.answer(f"{verb} job {job.id}: {job.name}{source}")
         if job.log:
             output.answer(output.shown(f"log: {job.log}"))
-        if given.to:
-            output.answer(output.shown(f"{given.to} will get one message when it ends."))
+        if to:
+            output.answer(output.shown(f"{to} will get one message when it ends."))
         elif job.owner:
             output.answer(advice.for_job(client))
         if given.expect and job.due:
             output.answer(f"If it has not ended in {duration(given.expect)}, one more message says so.")
-    if not (job.owner or given.to):
+    if not (job.owner or to):
         output.err("note: you are in no session, so nobody is told when it ends; 'sotbus jobs' will show the result")
         output.err("hint: --to ADDRESS sends the result of a job, for example to your inbox: --to human@NODE")
     if job.trouble:

@@ -171,7 +171,7 @@ def _read_job_id(
     """Show a submitting command's output up to the line with the job's ID, and return that ID, or None."""
     assert process.stdout is not None
     for data in process.stdout:
-        show(line := data.decode(errors="backslashreplace").rstrip("\n"))
+        show(line := data.decode(errors="backslashreplace").rstrip("\r\n"))
         if job_id := scheduler.submitted_id(line):
             return job_id
     return None

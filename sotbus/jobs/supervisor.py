@@ -147,6 +147,7 @@ class Supervisor:
             "left": [[process.pid, _short_command(process)] for process in left[:LEFT_PROCESSES]],
             "left_count": len(left),
             "ended_ssh": self._has_ended_ssh,
+            "is_ssh": os.path.basename(self._order["command"][0]) == b"ssh",
             "may_submit": self._order.get("may_submit", False),
         }
         result["output"] = self._last_output().decode("latin-1")

@@ -189,6 +189,34 @@ def test_the_jobs_of_a_script_are_cancelled_together(agent, remote):
     assert event(the_notice(agent, job, "job_summary"))["cancelled"] == 3
 
 
+@pytest.mark.parametrize(
+    "script",
+    [
+        "ssh hpc 'a=$(sbatch --parsable {0}); sbatch {0}'",
+        "ssh hpc-tcsh 'sbatch --quiet {0}; sbatch {0}'",
+        "a=$(ssh hpc sbatch --parsable {0} | tail -n 1); ssh hpc sbatch -d afterok:$a {0}",
+        "for n in a b; do echo $n: $(ssh hpc sbatch --parsable {0}); done; echo done",
+    ],
+)
+def test_the_jobs_whose_ids_a_script_hides_or_labels_are_followed_and_no_others(agent, remote, script):
+    other = remote.cluster.submit("true", "--hold")
+    job = start(agent, "run", "--expect", "2h", "--", "sh", "-c", script.format("-b now+1day exp/x.sh"))
+    wait_for(lambda: any(each.get("parent") == job["id"] for each in agent.jobs().values()), "its jobs")
+    agent.sotbus("jobs", "cancel", str(job["id"]))
+    assert event(the_notice(agent, job, "job_summary"))["cancelled"] == 2
+    assert remote.cluster.states(other) == ["PENDING"]
+
+
+def test_what_ssh_may_have_left_behind_is_not_covered_by_its_success(agent):
+    job = start(agent, "run", "--", "ssh", "hpc", "nohup sleep 5 >/dev/null 2>&1 &")
+    assert "on the other host, no notice covers that" in the_notice(agent, job)["msg"]
+
+
+def test_a_name_without_its_cluster_gets_the_form_with_one(agent):
+    for words in (("track",), ("jobs", "cancel")):
+        assert "slurm:ID@hpc" in agent.sotbus(*words, "slurm:1", check=False).stderr
+
+
 def test_an_outage_ends_in_one_true_notice(agent, remote):
     job = hold(agent, "hpc")
     with remote.outage():
@@ -272,6 +300,13 @@ def test_a_key_that_is_refused_between_two_rounds_is_tried_once(remote, first):
                 assert "Permission denied" in agent.sotbus(*words, check=False).stderr
             wait_for(lambda: remote.refusals("hpc") > before, "the record of the refusal")
         assert remote.refusals("hpc") == before + 1
+
+
+def test_track_says_when_it_has_not_checked_an_id(remote):
+    with laptop_session(remote, CONFIG.replace(str(ROUND_S), "3600")) as agent:
+        *checked, last = (agent.sotbus("track", "slurm:99999@hpc", check=False).stderr for _ in range(4))
+        assert all("hpc has no job 99999" in errors for errors in checked)
+        assert "not checked until the next query of hpc" in last
 
 
 def test_a_submission_that_needs_a_login_shell_says_so(agent):

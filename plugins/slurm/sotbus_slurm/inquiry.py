@@ -86,12 +86,13 @@ class SlurmInquiry:
 
     def _look(self, jobs: Sequence[JobStatus], searches: Sequence[Search], timeout_s: float) -> Findings:
         histories = [JobHistory.load(job.memo) for job in jobs]
-        mine: set[int] = set().union(*(each.suggested for each in searches))
+        mine: set[int] = set()
         others: set[int] = set()
         for job, history in zip(jobs, histories, strict=True):
             is_mine = history.uid == self._host.uid or self._assumed(history)
             (mine if is_mine else others).add(SlurmId.parse(job.id).job)
-        queue = self._queue(mine, others, timeout_s, needs_all_mine=any(each.session for each in searches))
+        is_searching = any(each.session or each.suggested for each in searches)
+        queue = self._queue(mine, others, timeout_s, needs_all_mine=is_searching)
         updates = [self._update(job, history, queue) for job, history in zip(jobs, histories, strict=True)]
         candidates = [self._candidates(each, queue) for each in searches]
         everything = [*updates, *(update for group in candidates for update in group)]
@@ -123,7 +124,10 @@ class SlurmInquiry:
             records = queue[number]  # sbatch never prints the own number of a task or a component
             if not records or any(record.job == number and submission.includes(record) for record in records):
                 numbers.add(number)
-        ids = (wanted.suggested.get(number, SlurmId(number)) for number in sorted(numbers))
+        if not wanted.session:
+            numbers = search.related_jobs(numbers, submission, queue.records)
+        cluster = self._programs.cluster
+        ids = (wanted.suggested.get(number, SlurmId(number, cluster=cluster)) for number in sorted(numbers))
         return [SlurmJobUpdate(JobStatus(str(job)), JobHistory(), queue, now, submission) for job in ids]
 
     def _update(self, job: JobStatus, history: JobHistory, queue: Listing) -> SlurmJobUpdate:

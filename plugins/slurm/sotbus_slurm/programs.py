@@ -96,10 +96,10 @@ class LocalHost:
 
     def run(self, program: str, arguments: list[str], timeout_s: float) -> subprocess.CompletedProcess[bytes]:
         if not (path := shutil.which(os.path.join(self._settings.programs, program))):
-            raise MissingProgramError(
-                f"{program} is not in {self._settings.programs or 'PATH'}",
-                hint="run 'sotbus setup' in a shell that has Slurm, or set plugin.slurm.programs in the config",
-            )
+            hint = "run 'sotbus setup' in a shell that has Slurm, or set plugin.slurm.programs in the config"
+            if self._settings.clusters and not self._settings.programs:
+                hint = f"name the job's cluster, as in slurm:ID@{self._settings.clusters[0]}"
+            raise MissingProgramError(f"{program} is not in {self._settings.programs or 'PATH'}", hint=hint)
         environ = {name: value for name, value in os.environ.items() if not name.startswith(IGNORED_VARIABLES)}
         located = {"SLURM_CONF": self._settings.conf, "SLURM_CONF_SERVER": self._settings.conf_server}
         if any(located.values()):
@@ -124,7 +124,7 @@ class SlurmPrograms:
     """
 
     def __init__(self, host: SlurmHost, cluster: str = "") -> None:
-        self.host = host
+        self.host, self.cluster = host, cluster
         self._cluster = [f"--clusters={cluster}"] if cluster else []
 
     def queue(self, jobs: Collection[int], timeout_s: float, *, all_mine: bool = False) -> list[SlurmRecord]:

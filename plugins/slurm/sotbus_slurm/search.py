@@ -14,7 +14,7 @@ from sotbus_slurm.ids import SlurmId
 from sotbus_slurm.records import SlurmRecord
 
 MAX_SUGGESTED = 5000
-"""The maximum number of IDs that are checked for one command. All of them must fit in one argument of ``squeue``."""
+"""The maximum number of IDs that are checked for one command. All of them must fit in one argument of ``sacct``."""
 
 MAX_SUGGESTED_CLUSTERS = 4
 """The maximum number of clusters among them. Each costs a call, and any line such as ``12;abc`` suggests one."""
@@ -41,6 +41,22 @@ def session_jobs(session: int, submission: Submission, records: Iterable[SlurmRe
         for record in records
         if record.submit_session == session and submission.includes(record) and _may_be_here(record.submit_host)
     }
+
+
+def related_jobs(numbers: set[int], submission: Submission, records: Iterable[SlurmRecord]) -> set[int]:
+    """Add to a command's jobs the new ones from the same Unix sessions, and the new ones that they depend on.
+
+    A chain such as ``a=$(sbatch --parsable ...); sbatch -d afterok:$a ...`` prints only its last ID.
+    """
+    new, found = [record for record in records if submission.includes(record)], set(numbers)
+    while True:
+        known = [record for record in new if record.job in found]
+        sessions = {(record.submit_host, record.submit_session) for record in known if record.submit_session}
+        awaited = {int(job) for record in known for job in re.findall(":([0-9]+)", record.dependency)}
+        more = {each.job for each in new if (each.submit_host, each.submit_session) in sessions or each.job in awaited}
+        if more <= found:
+            return found
+        found |= more
 
 
 def is_quietly_done(records: Sequence[SlurmRecord], outcome: JobOutcome | None, submission: Submission) -> bool:

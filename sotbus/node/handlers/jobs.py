@@ -118,6 +118,8 @@ class JobService:
             job = replace(job, status=scheduler.assume(typed))
             if not (source.cluster_of(kind) and self._table.same_as(job)):
                 job = replace(job, status=await self._scheduled.find(kind, typed, deadline))
+                if (cluster := source.cluster_of(kind)) and not job.status.state:
+                    trouble = f"the ID is not checked until the next query of {cluster}, to limit the logins there"
         work = partial(self._table.add, job) if kind else partial(self._set_time, int(typed), job)
         try:
             entry = self._entry(await in_thread(work, bound_s, self._threads))

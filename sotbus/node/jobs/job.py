@@ -34,6 +34,7 @@ class Search:
     :param claimed: the IDs of the jobs that its output reports as submitted, and that no scheduler has confirmed.
     :param is_in_doubt: whether its output shows a submission that got no answer, whose job may still appear.
     :param is_suspected: whether it seems to submit over ssh, and no job has been found yet.
+    :param is_ssh: whether the command is ssh itself, so that what it leaves behind is out of sight.
     """
 
     submitter: Submitter
@@ -41,6 +42,7 @@ class Search:
     claimed: tuple[str, ...]
     is_in_doubt: bool = False
     is_suspected: bool = False
+    is_ssh: bool = False
 
     @property
     def has_grounds(self) -> bool:

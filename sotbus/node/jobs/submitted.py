@@ -58,6 +58,8 @@ class SubmittedJobs:
         bare = list(filter(None, takewhile(bool, map(read_id, reversed(lines)))))[::-1]  # as of sbatch --parsable
         was_refused = 0 < written["returncode"] < SSH_FAILED and not bare  # its own error says that
         is_suspected = bool(written.get("may_submit")) and not (claimed or was_refused)
+        if written.get("may_submit") and not was_refused:  # a script may label each ID, or print text between them
+            bare = list(filter(None, (read_id(word) for line in lines for word in line.split()[-1:])))
         began = written.get("began", job.started)
         is_in_doubt = any(_is_unanswered(reader, line) for reader in readers for line in lines)
         ended = written.get("ended", began + written["duration_s"]) + (ARRIVAL_S if is_in_doubt else 0)
@@ -69,7 +71,8 @@ class SubmittedJobs:
             if scheduler.has("survey")
             and (is_for_clusters if source.cluster_of(kind) else submitter.session or claimed)
         ]
-        return Search(submitter, tuple(unasked), tuple(dict.fromkeys(claimed)), is_in_doubt, is_suspected)
+        is_ssh = bool(written.get("is_ssh"))
+        return Search(submitter, tuple(unasked), tuple(dict.fromkeys(claimed)), is_in_doubt, is_suspected, is_ssh)
 
     async def ask(self, search: Search) -> dict[str, Sequence[JobStatus]]:
         """Return the command's jobs by the kind of each scheduler that has answered in time.

@@ -293,7 +293,9 @@ class JobTable:
         members, search = _members(database, command.id), command.search
         if is_newly_stuck:
             self._tell(database, command, wording.stuck(command, members))
-        if search is None or search.unasked or not all(job.ended for job in members):
+        if search is None or not all(job.ended for job in members):
+            return command
+        if search.unasked and (search.has_grounds or not members):  # a mere guess must not hold up known results
             return command
         if members or search.has_grounds:
             number = self._tell(database, command, wording.summary(command, members, search))

@@ -44,8 +44,10 @@ IN_DOUBT = "a submission got no answer, so whether it created a job is unknown: 
 ENDED_SSH = "its ssh was ended, but what that started on the other host may still run: check there"
 
 HOW_TO_FOLLOW = (
-    "To follow another cluster, the user runs: sotbus setup --cluster HOST. Then: sotbus track slurm:ID@HOST"
+    "To follow a job: sotbus track slurm:ID@HOST. For a new HOST, the user first runs: sotbus setup --cluster HOST"
 )
+
+OUT_OF_SIGHT = "If it left a process or a batch job on the other host, no notice covers that."
 
 
 def ended(job: TrackedJob, output: str = "", notes: Sequence[str] = ()) -> Notice:
@@ -98,13 +100,14 @@ def submitted(
         details.append(f"it {_unconfirmed(search)}")
         notes.append(HOW_TO_FOLLOW)
     elif search.has_grounds:
-        ids = search.claimed or search.submitter.ids
-        details.append(
-            f"it only submitted {_ids(ids)}, if its output is right" if ids else f"it {_unconfirmed(search)}"
-        )
-        if ids and not is_followed:
-            choices = " or ".join(one_line(source.join(kind, ids[0]), MAX_NAME) for kind in search.unasked)
+        claim = f"it only submitted {_ids(search.claimed)}, if its output is right"
+        details.append(claim if search.claimed else "it may have submitted batch jobs, which is not confirmed yet")
+        if not is_followed:
+            job_id = search.claimed[0] if search.claimed else "ID"
+            choices = " or ".join(one_line(source.join(kind, job_id), MAX_NAME) for kind in search.unasked)
             notes.append(f"No notice follows for that; to get one: sotbus track {choices}")
+    elif search.is_ssh and not jobs and command.status.outcome is JobOutcome.SUCCEEDED:
+        notes.append(OUT_OF_SIGHT)
     if unfollowed:
         names, first = _sources(unfollowed), _sources(unfollowed[:1])
         notes.append(f"No notice follows for {names}; to get one: sotbus track {first}")
@@ -113,9 +116,13 @@ def submitted(
             notes.append(f"To cancel the submitted jobs too: sotbus jobs cancel {command.id}")
         notes.append("One more notice follows when the submitted jobs have ended. Do not wait or poll for it.")
     elif search.unasked and is_followed:
-        names = ", ".join(source.cluster_of(kind) or kind for kind in search.unasked)
+        names = _unasked(search)
         notes.append(f"It is not yet known whether it left jobs on {names}. If any is found, one more notice follows.")
     return details, notes
+
+
+def _unasked(search: Search) -> str:
+    return ", ".join(source.cluster_of(kind) or kind for kind in search.unasked)
 
 
 def _unconfirmed(search: Search) -> str:
@@ -134,6 +141,8 @@ def summary(command: TrackedJob, jobs: Sequence[TrackedJob], search: Search) -> 
     if search.has_grounds:
         outcomes[JobOutcome.UNKNOWN] += len(search.claimed) or 1
         lines += [f"{_title(command)} {_unconfirmed(search)}.", HOW_TO_FOLLOW]
+    elif search.unasked:
+        lines.append(f"No answer has come from {_unasked(search)}; if it left jobs there too, no notice covers them.")
     fields = _fields(SUMMARY, command, time.time() - command.started)
     fields["outcome"] = next(outcome for outcome in VERBS if outcomes[outcome]).value
     return "\n".join(lines), fields | {outcome.value: outcomes[outcome] for outcome in VERBS}

@@ -352,6 +352,17 @@ async def test_a_remote_submission_without_an_id_is_never_a_plain_success(lab, m
         assert [each["detail"] for each in await lab.wait(2 * MINUTE, 30)] == [""]
 
 
+async def test_a_cluster_that_is_down_does_not_hold_up_the_summary_of_jobs_on_another(lab, mock_clock):
+    other = lab.local.clusters["other"] = Surveyor(60, 200)
+    other.is_down = True
+    async with lab.running():
+        lab.command_ends(f"round 1\nfit: {(job_id := lab.hpc.new())}\ndone\n", may_submit=True)
+        assert kinds(await lab.wait(2 * MINUTE, 30)) == ["job"]
+        lab.hpc.finish(job_id, 3)
+        (summary,) = await lab.wait(2 * MINUTE, 30)
+        assert (summary["failed"], "No answer has come from other;" in summary["text"]) == (1, True)
+
+
 async def test_a_terminal_is_told_how_to_follow_a_job_that_no_cluster_was_asked_about(lab, mock_clock):
     async with lab.running():
         lab.command_ends(f"submitted {lab.hpc.new()}\n", hears_more=False)

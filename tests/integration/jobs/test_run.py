@@ -269,6 +269,13 @@ def test_a_late_command_gets_one_notice_with_its_last_lines_and_runs_on(desk, ag
     assert only_notice(agent, job.id)[1]["exit_status"] == 3
 
 
+def test_a_new_time_promises_no_wake_if_the_notice_goes_to_another_session(agent, gated):
+    job = gated(agent, "--to", "@sender")
+    out = agent.run("track", "--expect", "1h", str(job.id))[1]
+    assert ("will get one message" in out, "wake you" in out) == (True, False)
+    job.finish()
+
+
 def test_a_late_process_is_reported_and_can_be_cancelled_by_its_name(agent):
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as process:
         job = json.loads(agent.run("track", "--json", "--expect", "1s", f"pid:{process.pid}")[1])
