@@ -155,7 +155,7 @@ class Settings:
     ``node_state`` are the configured paths, or None. ``terminal`` is the terminal program for spawned sessions.
     ``setup_record`` is the path of the file in which ``sotbus setup`` records what it did. ``autostart_config`` is the
     config file's path if commands may start the node on demand, and otherwise None. ``wake_text``, ``wake_budget`` and
-    ``human_inbox`` are the config keys of those names. ``clusters`` are the batch clusters that are reached over ssh.
+    ``human_inbox`` are the config keys of those names.
 
     ``config_path`` is the config file in use; if it is None, the client starts no systemd unit. ``may_enrol`` says
     whether the client may give its host a node in a login pool. The host then gets a config file, and ``reread``
@@ -180,7 +180,6 @@ class Settings:
         wake_text: bool = False,
         wake_budget: int = 0,
         human_inbox: str | None = None,
-        clusters: tuple[str, ...] = (),
     ) -> None:
         self.lock_wait_s = lock_wait_s
         self.touch_wait_s = touch_wait_s
@@ -197,7 +196,6 @@ class Settings:
         self.wake_text = wake_text
         self.wake_budget = wake_budget
         self.human_inbox = human_inbox
-        self.clusters = clusters
         self.config_path: str | None = None
         self.may_enrol = False
         self.reread: Callable[[], None] = lambda: None

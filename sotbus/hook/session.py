@@ -303,6 +303,7 @@ def start(call: HookCall, client: Client) -> str:
     from sotbus.comm.session.node_presence import is_contained
     from sotbus.comm.session.recipient_note import will_be_woken
     from sotbus.comm.session.register import why_no_address
+    from sotbus.config.loader import load_own
     from sotbus.plugin.own_node import own_node_name
 
     handle = client.identity(reads=True).handle
@@ -317,7 +318,8 @@ def start(call: HookCall, client: Client) -> str:
     if is_contained(client):
         jobs = wording.CONTAINED if is_woken else wording.CONTAINED_WITHOUT_WAKE
     else:
-        jobs = wording.job_usage(is_woken=is_woken, clusters=client.settings.clusters)
+        config = load_own(client.environ, client.box.declared_host, cached=True)
+        jobs = wording.job_usage(is_woken=is_woken, clusters=config.clusters)
     return wording.greeting(
         handle, own_node_name(client), call.harness.usage or wording.USAGE, jobs, client.settings.human_inbox
     )

@@ -96,5 +96,4 @@ def _settings(box: Box, environ: Mapping[str, str], config: configuration.Config
         wake_text=config.wake_text,
         wake_budget=config.wake_budget,
         human_inbox=config.human_inbox,
-        clusters=config.clusters,
     )

@@ -65,7 +65,7 @@ def test_clusters_are_added_kept_and_removed(home):
     assert logins(home) == [f"{name} agent={home.path}/agent other=" for name in ("hpc", "ann@lab")]
 
     assert "unfinished" not in home.run("setup", "--yes", "--no-cluster", "hpc")
-    assert home.client().settings.clusters == ("ann@lab",)
+    assert load_config(home.config).clusters == ("ann@lab",)
     home.run("setup", "--remove", "--yes")
     assert (home.supplement.exists(), len(logins(home))) == (False, 2)
 
