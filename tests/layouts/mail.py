@@ -98,6 +98,18 @@ def job(sender, recipient, target, text):
     assert notice.sender.startswith("sotbus@"), notice
 
 
+def late_job(sender, recipient, target, text):
+    command = ("--json", "--name", text, "--expect", "1s", "--to", target, "--", "sleep", "600")
+    started = json.loads(sender.terminal.run("run", *command))
+    yield
+    try:
+        recipient.agent.read(f'"{text}" is still running')
+    finally:
+        sender.terminal.run("jobs", "cancel", str(started["id"]))
+    yield
+    recipient.agent.read(f'"{text}" was cancelled')
+
+
 def person(sender, recipient, target, text):
     sender.agent.run("send", target, text, says="delivered")
     inbox = recipient.terminal.run("human")
@@ -192,6 +204,7 @@ MAIL = (
     Mail("wake-handle", wake, "@{to.agent.handle}", batch=one_for_each_recipient),
     Mail("wake-address", wake, "{to.agent.handle}@{to.name}", batch=one_for_each_recipient),
     Mail("job", job, "{to.agent.handle}@{to.name}"),
+    Mail("job-late", late_job, "{to.agent.handle}@{to.name}"),
     Mail("person", person, "human@{to.name}", Layout.has_inbox),
     Mail("stall", stall, "", applies=Layout.reports_to),
     Mail("held", held, "{to.agent.handle}@{to.name}", batch=by_recipient),
