@@ -195,7 +195,7 @@ def test_a_survey_finds_the_jobs_of_a_session_and_those_that_are_suggested(clust
     earlier = Submitter(submitter.began - 60, submitter.began - 30, submitter.session, (other,))
     statuses, found = ann.survey([tracked], [submitter, hinted, earlier])
     assert [job.id for job in statuses] == [tracked.id]
-    assert [[job.id for job in jobs] for jobs in found] == [ids, [ids[1], other], []]
+    assert [[job.id for job in jobs] for jobs in found] == [ids, [*ids, other], []]  # one ID finds its whole session
     assert [job.state for job in ann.query(found[0])] == ["PENDING"] * 3
 
 

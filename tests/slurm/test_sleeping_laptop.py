@@ -44,4 +44,4 @@ def test_each_purged_job_ends_in_one_true_notice(has_accounting):
         assert all("FAILED, exit status 4" in notice["text"] for notice in (summary, unnoticed[-1]))
     else:
         assert {direct["outcome"], array["outcome"], summary["outcome"]} == {"unknown"}
-        assert "unknown" in unnoticed[-1]["text"]
+        assert "no result is known" in unnoticed[-1]["text"]
