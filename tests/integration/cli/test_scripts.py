@@ -33,6 +33,8 @@ def sotbus_command(*words):
 entry, first, last = sys.argv[1:]
 tasks = []
 for number in range(int(first), int(last) + 1):
+    if len(tasks) >= 20:  # like --array=1-100%20; more at once starve the node of CPU time on two busy cores
+        os.waitid(os.P_PID, tasks[-20], os.WEXITED | os.WNOWAIT)
     if not (pid := os.fork()):
         os.setsid()
         name = f"task{number}"
