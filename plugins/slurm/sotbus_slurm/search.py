@@ -1,4 +1,4 @@
-"""Which jobs a command has submitted, and which of them it has waited for. No I/O."""
+"""The rules for finding the jobs that a command has submitted, and those that it has waited for. No I/O."""
 
 from __future__ import annotations
 
