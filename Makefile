@@ -15,7 +15,7 @@ KILL_TESTS := tests/faults/test_kill.py $(wildcard tests/faults/test_kill_*.py)
 
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: demo test slow compat faults kills other-faults lab lab-slow slurm slurm-slow macos soak harness bench bench-tiny spec-map versions docs plugin-index pictures lint types clean
+.PHONY: demo test slow compat faults kills other-faults lab lab-slow slurm slurm-slow macos soak nights harness bench bench-tiny spec-map versions docs plugin-index pictures lint types clean
 
 demo: $(VENV)/.run        ## sessions ask, wake and reply, on one node and across two; a job wakes its session
 	@$(BIN)/python demo/demo.py
@@ -56,6 +56,11 @@ soak: $(VENV)/.dev        ## a million messages among three nodes with faults, t
 	@$(BIN)/python -m compileall -q sotbus plugins tests/lab tests/support  # a guest cannot cache bytecode
 	@PYTHONPATH=tests $(BIN)/python -m soak $(MESSAGES:%=--messages %) $(CUTS:%=--cuts %) $(SEED:%=--seed %) \
 		$(SURVIVOR:%=--survivor %) $(FOLDER:%=--folder %)
+
+nights: $(VENV)/.dev      ## generated nights with faults, for 30 minutes; MINUTES=, NIGHTS=, SEED=, STORY=FILE, SHORTEN=1
+	@$(BIN)/python -m compileall -q sotbus plugins
+	@PYTHONPATH=tests $(BIN)/python -m nights $(MINUTES:%=--minutes %) $(NIGHTS:%=--nights %) $(SEED:%=--seed %) \
+		$(SHORTEN:%=--shorten) $(STORY)
 
 harness: $(VENV)/.dev     ## the real agents, installed by npm and pip; PROGRAMS=DIR keeps them in DIR
 	@PROGRAMS="$(PROGRAMS)" PYTHONPATH=tests $(BIN)/python -m harness
