@@ -60,13 +60,13 @@ class Night:
             self._pass_until(at)
             with suppress(ImpossibleError):
                 self._do(name, *arguments)
-        last = self._clock.now
+        last = int(self._clock.now)
         self._pass_until(last + CALM_S)
         while True:
             note("dawn", "")
             if not Checker(self._layout, journal.read()).undecided or self._clock.now > last + LONGEST_S:
                 return
-            self._pass_until(self._clock.now + 180)
+            self._pass_until(int(self._clock.now) + 180)
 
     def _do(self, name, who, *details):
         if name in schedule.BOX_FAULTS:
