@@ -31,6 +31,9 @@ DRAIN_S = 0.5
 A short time is enough: the process reads everything that the kernel has buffered within a few passes of its event loop.
 """
 
+JUMP_S = 5.0
+"""Seconds from which a clock counts as having jumped, because it was set or the machine slept."""
+
 elapsed_s = system.elapsed_s
 """A monotonic clock, in seconds, that keeps running while the machine sleeps."""
 
@@ -38,6 +41,11 @@ elapsed_s = system.elapsed_s
 def asleep_s() -> float:
     """Return how many seconds the machine has spent suspended since it booted."""
     return elapsed_s() - time.monotonic()
+
+
+def date_offset_s() -> float:
+    """Return a value that changes only when the machine's clock is set, and then by as many seconds."""
+    return time.time() - elapsed_s()
 
 
 class Standstill:

@@ -498,6 +498,7 @@ class RecipientState(Result):
     why, and that has lasted at least ``obstacle_s`` seconds. ``successor`` is the ID of the conversation that has
     replaced it. ``asking`` lists the IDs of its own messages for whose replies it is waiting now, and ``jobs`` the
     numbers and names of the first jobs whose results it awaits. ``reported``: its person has been told of its stall.
+    ``offered``: a hook has given it the message's text, which does not count as read until the next hook confirms it.
     """
 
     id: str = ""
@@ -509,6 +510,7 @@ class RecipientState(Result):
     asking: list[str] = []
     jobs: list[str] = []
     reported: bool = False
+    offered: bool = False
     status: SessionStatus | None = None
 
 

@@ -41,7 +41,7 @@ class Night:
         self.text = '[wake]\nbudget = 30\nretry = true\n[human]\ninbox = "human"\n'
         monkeypatch.setattr(time, "time", lambda: self.began + clock.current_time() + self.slept_s)
         monkeypatch.setattr(standstill, "asleep_s", lambda: self.slept_s)
-        monkeypatch.setattr(standstill, "elapsed_s", lambda: HOUR + clock.current_time())
+        monkeypatch.setattr(standstill, "elapsed_s", lambda: HOUR + clock.current_time() + self.slept_s)
 
     async def start(self):
         """Start the node, or start it again."""

@@ -30,13 +30,21 @@ def find_ends(paths: Iterable[str]) -> dict[str, tuple[int, int]]:
     return ends
 
 
-def has_answer(expected: Expectation, paths: Iterable[str], node: str, is_question: Callable[[str], bool]) -> bool:
+def has_answer(
+    expected: Expectation,
+    paths: Iterable[str],
+    node: str,
+    is_question: Callable[[str], bool],
+    *,
+    is_unread: bool = False,
+) -> bool:
     """Check whether one of these mailboxes has received an answer, and move ``expected.ends`` past what is none.
 
     A mailbox that cannot be read is skipped, and tried again by the next call.
 
     :param node: this node's name.
     :param is_question: checks whether the message with a given ID has an expectation of its own.
+    :param is_unread: whether the recipient has yet to see the question, so that only a reply to it counts.
     """
     for path in paths:
         with suppress(OSError), open(open_regular(path), "rb", buffering=0) as file:
@@ -48,27 +56,34 @@ def has_answer(expected: Expectation, paths: Iterable[str], node: str, is_questi
                 start, earliest = 0, message.stamp(expected.at)
             for line in lines_between(file.fileno(), start, end):
                 value = message.parse(line)
-                if value and str(value.get("ts")) >= earliest and is_answer(expected, value, node, is_question):
+                if value and _fields(value).get("re") == expected.message_id:
+                    return True
+                is_later = value and not is_unread and str(value.get("ts")) >= earliest
+                if value and is_later and is_answer(expected, value, node, is_question):
                     return True
             expected.ends[path] = info.st_ino, end
     return False
 
 
 def is_answer(expected: Expectation, value: Mapping[str, Any], node: str, is_question: Callable[[str], bool]) -> bool:
-    """Check whether a stored message that arrived after a question answers it.
+    """Check whether a stored message that arrived after a question answers it, although it is no reply to it.
 
-    A reply does. So does any other message from the recipient that wakes the asker, because models often answer with a
-    plain send. The exception is a reply to another question, since each question needs its own answer.
+    Any message from the recipient that wakes the asker does, because models often answer with a plain send. But it must
+    have been written after the question was read, which for a reply to other mail must be certain. A reply to another
+    question never counts, since each question needs its own answer.
     """
-    fields = value.get("sotbus")
-    fields = fields if isinstance(fields, dict) else {}
+    fields, written = _fields(value), message.written(value) or str(value.get("ts"))
     re = fields.get("re")
-    if re == expected.message_id:
-        return True
+    if written < expected.unread_at or (re and written <= expected.read_at):
+        return False
     if fields.get("quiet") or not value.get("to") or fields.get("id") == expected.message_id:
         return False
     is_from_recipient = _is_from_recipient(expected, str(value.get("from")), fields.get("origin"), node)
     return is_from_recipient and not (isinstance(re, str) and is_question(re))
+
+
+def _fields(value: Mapping[str, Any]) -> Mapping[str, Any]:
+    return fields if isinstance(fields := value.get("sotbus"), dict) else {}
 
 
 def _is_from_recipient(expected: Expectation, sender: str, origin: object, here: str) -> bool:

@@ -6,6 +6,7 @@ does not matter what happened while no node ran.
 
 from __future__ import annotations
 
+import math
 import time
 from contextlib import suppress
 from functools import partial
@@ -16,11 +17,12 @@ import trio
 from sotbus.comm.session.status import ENDED, OBSTACLES, PRESENT_S, SETTLE_S
 from sotbus.errors import BadRequest, Refused, SotbusError
 from sotbus.label import ANONYMOUS as ANON
+from sotbus.node import standstill
 from sotbus.node.expect import wording
 from sotbus.node.expect.answers import find_ends, has_answer
 from sotbus.node.expect.recipient import CLEARED, SHARED
 from sotbus.node.expect.table import Expectation
-from sotbus.node.messages.receipts import REPLIED, UNKNOWN, message_state
+from sotbus.node.messages.receipts import ACKED, REPLIED, SHOWN, UNKNOWN, message_state
 from sotbus.node.pauses import name_of
 from sotbus.node.peers.status import link_remedy
 from sotbus.node.sessions.directory import parse_instance
@@ -30,7 +32,8 @@ from sotbus.resolve.local import INSTANCE, SERVICE, SUBAGENT
 from sotbus.runtime.threads import run_in_thread
 from sotbus.runtime.ticks import tick
 from sotbus.times import MAX_WHOLE_S
-from sotbus.wire.results import RETURNED, Receipt, RecipientState
+from sotbus.wire.message import HELD_FOR, stamp
+from sotbus.wire.results import HELD, RETURNED, Fact, Receipt, RecipientState
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -56,9 +59,6 @@ WARNED_S = 20.0
 
 SPACING_S = 0.1
 """Minimum average seconds between any two routine checks. This bounds the cost of many open expectations."""
-
-LINK_S = 15.0
-"""Seconds after the node's start during which no notice reports a peer as unreachable, since links are coming up."""
 
 THREADS = 2
 
@@ -91,7 +91,9 @@ class Expectations:
         self._on_notice = on_notice
         self._adding = trio.CapacityLimiter(THREADS)
         self._checking = trio.CapacityLimiter(THREADS)
-        self._linked_at = time.time() + LINK_S
+        self._ran_at = self._held_mail_at = -math.inf
+        self._date_offset_s = standstill.date_offset_s()
+        self._note_time()
 
     async def send(self, new: Outgoing, expect_s: int = 0) -> Dispatch:
         """Send a message through the pipeline. With ``expect_s``, expect an answer within that many seconds.
@@ -109,6 +111,8 @@ class Expectations:
             new.fields = {key: value for key, value in new.fields.items() if key != "quiet"}
         sent = await (self._send_expecting(new, expect_s) if expect_s else self._pipeline.send(new))
         self._table.end_answered(re)
+        if HELD_FOR in new.fields:
+            self._held_mail_at = trio.current_time()
         return sent
 
     async def _send_expecting(self, new: Outgoing, expect_s: int) -> Dispatch:
@@ -139,17 +143,29 @@ class Expectations:
         async with trio.open_nursery() as nursery:
             while True:
                 await tick(TICK_S if self._table.open else IDLE_TICK_S)
+                self._note_time()
                 now, due = time.time(), dict[str, list[Expectation]]()
-                for expected in (*list(self._table.open.values()), *list(self._table.warned.values())):
+                for expected in self._table.pending():
                     if expected.check_at <= now:
                         due.setdefault(expected.address.rpartition("@")[2].lower(), []).append(expected)
                 for node in due.keys() - busy:
                     busy.add(node)
                     nursery.start_soon(check_all, node, due[node])
 
+    def _note_time(self) -> None:
+        """Have all expectations checked again if the node has just started or slept, or the clock was set."""
+        ran_at, offset_s = standstill.elapsed_s(), standstill.date_offset_s()
+        has_slept = ran_at - self._ran_at > IDLE_TICK_S + standstill.JUMP_S
+        if has_slept or abs(offset_s - self._date_offset_s) > standstill.JUMP_S:
+            for expected in self._table.pending():
+                expected.check_at = 0.0
+                if has_slept:
+                    expected.contact.resume(trio.current_time())
+        self._ran_at, self._date_offset_s = ran_at, offset_s
+
     async def check(self, expected: Expectation) -> None:
         """End an expectation if it is answered or its notice is due, and otherwise schedule its next check."""
-        now = time.time()
+        has_moved, now = expected.follow_date(), time.time()
         wait_s = max(
             min((now - expected.at) / 4, SLOWEST_S), (len(self._table.open) + len(self._table.warned)) * SPACING_S
         )
@@ -158,11 +174,18 @@ class Expectations:
             if expected.message_id in self._table.warned and now < expected.due:
                 expected.check_at = min(now + max(wait_s, WARNED_S), expected.due)
             if expected.message_id in self._table.open or expected.message_id in self._table.warned:
-                await self._check(expected)
+                await self._check(expected, now)
+            if has_moved:
+                await run_in_thread(partial(self._table.save_times, expected), self._checking)
 
-    async def _check(self, expected: Expectation) -> None:
+    async def _check(self, expected: Expectation, now: float) -> None:
         snapshot = await self._pipeline.router.snapshot(trio.current_time() + FEDERATED_S)
-        crossing, filed = await run_in_thread(partial(self._look_here, expected, snapshot), self._checking)
+
+        def begin() -> tuple[dict[str, tuple[int, int]], Crossing | None, Indexed | None]:
+            ends = {} if expected.read_at else find_ends(self._mailbox_paths(expected.asker, snapshot))
+            return ends, *self._look_here(expected, snapshot)
+
+        ends, crossing, filed = await run_in_thread(begin, self._checking)
         found = await self._states.look_up(filed, FEDERATED_S) if filed is not None else RecipientState()
         receipt = None
         if crossing is not None:
@@ -174,8 +197,8 @@ class Expectations:
         if is_warned and (found.reported or not self._person.address):
             self._table.end_answered(expected.message_id)
             return
-        reason = notice_reason(expected, RecipientState() if is_warned else found, time.time())
-        if receipt is not None and receipt.state == UNKNOWN and time.time() < self._linked_at:
+        reason = notice_reason(expected, RecipientState() if is_warned else found, now)
+        if crossing is not None and receipt is not None and self._may_be_on_its_way(expected, crossing, receipt):
             reason = ""
 
         needs_person = bool(reason and crossing and link_remedy(self._pipeline.router.links, crossing.peer))
@@ -184,10 +207,19 @@ class Expectations:
             paths = self._mailbox_paths(expected.asker, snapshot)
             last = receipt or (self._build_receipt(filed, found) if reason and filed is not None else None)
             has_ended = last is not None and last.state in (REPLIED, RETURNED)  # a return has its own notice
+            is_unread, before = False, dict(expected.ends)
             # After an early notice, the asker may have asked again, and that answer counts too.
-            if has_ended or has_answer(expected, paths, self._node, lambda re: not is_warned and self._table.has(re)):
+            is_question = (lambda _: False) if is_warned else self._table.has
+            if not (is_warned or expected.read_at):
+                facts = last.facts if last is not None else self._states.facts(filed) if filed is not None else []
+                is_unread = _note_reading(expected, facts, found, now)
+            if has_ended or has_answer(expected, paths, self._node, is_question, is_unread=is_unread):
                 self._table.end_answered(expected.message_id)
                 return False
+            if is_unread:
+                expected.ends = before | ends  # what came during this check may follow the reading
+                if expected.ends != before:
+                    self._table.save_ends(expected)
             if reason and is_warned:
                 self._tell_person(expected, last)
             elif reason:
@@ -196,6 +228,13 @@ class Expectations:
 
         if await run_in_thread(conclude, self._checking):
             self._on_notice()
+
+    def _may_be_on_its_way(self, expected: Expectation, crossing: Crossing, receipt: Receipt) -> bool:
+        """Check whether another node may still be about to deliver an answer that it had to hold."""
+        now, states = trio.current_time(), {fact.state for fact in receipt.facts}
+        expected.contact.note(now, is_reached=not states & {UNKNOWN, HELD})
+        self._note_time()  # the machine may have slept while that node was asked
+        return expected.contact.must_wait(now, self._held_mail_at, is_direct=crossing.peer == crossing.node)
 
     def _tell_asker(self, expected: Expectation, receipt: Receipt | None, reason: str, *, needs_person: bool) -> None:
         now = time.time()
@@ -258,6 +297,17 @@ def notice_reason(expected: Expectation, found: RecipientState, now_s: float) ->
             return obstacle
         expected.check_at = min(expected.check_at, due)
     return wording.TIMEOUT if now_s >= expected.due else ""
+
+
+def _note_reading(expected: Expectation, facts: list[Fact], found: RecipientState, began_at: float) -> bool:
+    """Record whether a question has been read, and return whether it was certainly unread when its check began."""
+    times = [fact.at for fact in facts if fact.state in (SHOWN, ACKED)]
+    if times or found.offered:
+        expected.read_at = min(filter(None, (stamp(), *times)))
+    elif facts and all(fact.state != UNKNOWN for fact in facts):
+        expected.unread_at = stamp(began_at)
+        return True
+    return False
 
 
 def _check_request(new: Outgoing, expect_s: int) -> None:

@@ -16,7 +16,7 @@ from sotbus.node.status_fields import add_status
 from sotbus.node.values import in_thread
 from sotbus.resolve.local import HANDLE, SERVICE
 from sotbus.wire.message import stamp
-from sotbus.wire.results import RecipientState
+from sotbus.wire.results import Fact, RecipientState
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -151,6 +151,8 @@ class RecipientStates:
             found["state"] = RUNNING
         if found.obstacle:
             add_status(found, status)
+        if record is not None and self._is_offered(filed, record.offered.get(filed.mailbox, "")):
+            found["offered"] = True
         if jobs := self._awaited(session):
             found["jobs"] = jobs
         return found
@@ -161,11 +163,20 @@ class RecipientStates:
             add_status(found, self._statuses.status(session, snapshot.agents))
         return found
 
+    def _is_offered(self, filed: Indexed, position: str) -> bool:
+        """Check whether a message lies before ``position``, up to which a hook has given mail to the model."""
+        count = position.partition(" ")[0][:20]
+        indexed = count.isdecimal() and self._receipts.index.find(filed.message_id, [(filed.kind, filed.mailbox)])
+        return bool(indexed and indexed.number <= int(count))
+
+    def facts(self, filed: Indexed) -> list[Fact]:
+        """List the entries of a message's receipt, or none if it has been pruned. This blocks."""
+        indexed = self._receipts.index.find(filed.message_id, [(filed.kind, filed.mailbox)])
+        return self._receipts.of(indexed) if indexed is not None else []
+
     def _read_at(self, filed: Indexed) -> str:
         """Return a time stamp by which a message had been read, or ``""`` if it is unread."""
-        indexed = self._receipts.index.find(filed.message_id, [(filed.kind, filed.mailbox)])
-        facts = self._receipts.of(indexed) if indexed is not None else []
-        return next((fact.at for fact in facts if fact.state == SHOWN), "")
+        return next((fact.at for fact in self.facts(filed) if fact.state == SHOWN), "")
 
 
 def _gone(name: str, state: str) -> RecipientState:

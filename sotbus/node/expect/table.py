@@ -9,6 +9,8 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from sotbus.errors import Busy
+from sotbus.node import standstill
+from sotbus.node.expect.contact import Contact
 
 if TYPE_CHECKING:
     import sqlite3
@@ -35,7 +37,8 @@ class Expectation:
     :param ends: by path, the inode of each of the sender's mailboxes and the offset up to which it holds no answer.
 
     The remaining fields are not stored: the recipient's other names, the time of the next check, and the reason why
-    the recipient cannot answer, with the time since which it has applied.
+    the recipient cannot answer, with the time since which it has applied. The message was still unread at the time
+    stamp ``unread_at``, and had been read by ``read_at``. ``date_offset_s`` is the clock's setting for all these times.
     """
 
     message_id: str
@@ -51,6 +54,20 @@ class Expectation:
     check_at: float = 0.0
     obstacle: str = ""
     obstacle_at: float = 0.0
+    unread_at: str = ""
+    read_at: str = ""
+    contact: Contact = field(default_factory=Contact)
+    date_offset_s: float = field(default_factory=standstill.date_offset_s)
+
+    def follow_date(self) -> bool:
+        """Move the times by as much as the clock has been set, and return whether it has."""
+        offset_s = standstill.date_offset_s()
+        by_s = min(offset_s - self.date_offset_s, time.time() - self.at)  # it may have been set while no node ran
+        if abs(by_s) < standstill.JUMP_S:
+            return False
+        self.at, self.due, self.obstacle_at = self.at + by_s, self.due + by_s, self.obstacle_at + by_s
+        self.date_offset_s, self.unread_at, self.read_at = offset_s, "", ""
+        return True
 
 
 class ExpectationTable:
@@ -96,6 +113,20 @@ class ExpectationTable:
             if not self.has(new.message_id):
                 self._store.commit(sql, (*values, json.dumps(new.ends)))
                 self.open[new.message_id] = new
+
+    def pending(self) -> list[Expectation]:
+        """Return the open and the warned expectations. This does not block."""
+        return [*list(self.open.values()), *list(self.warned.values())]
+
+    def save_times(self, moved: Expectation) -> None:
+        """Store an expectation's times after the clock was set. *Durability*: synced when this returns."""
+        sql = "UPDATE expectations SET at = ?, due = ? WHERE message_id = ?"
+        self._store.commit(sql, (moved.at, moved.due, moved.message_id))
+
+    def save_ends(self, unread: Expectation) -> None:
+        """Store an expectation's ``ends`` with the store's next commit. This does not block."""
+        sql = "UPDATE expectations SET ends = ? WHERE message_id = ?"
+        self._store.defer(sql, (json.dumps(unread.ends), unread.message_id))
 
     def end_answered(self, message_id: str) -> None:
         """End a message's expectation, if it has an open one, without a notice.

@@ -113,7 +113,7 @@ def report(expected: Expectation, found: RecipientState, asker: str) -> tuple[st
     doing = f"{name} {status.sentence()}. " if status.obstacle else ""
     text = (
         f"{asker} has had no answer from {name} by its deadline. It asked at {time_of_day(expected.at)}: "
-        f'"{expected.excerpt}"\n{doing}{asker} knows that no answer may come, and may have stopped there. '
+        f'"{expected.excerpt}"\n{doing}{asker} was sent a notice of that, and may have stopped there. '
         f"To tell it how to go on, run 'sotbus human send {asker} TEXT' on its box."
     )
     return text, {"kind": OVERDUE, "message": expected.message_id, "to": expected.address, "name": asker}

@@ -61,13 +61,18 @@ class LateJobs:
                 await (self._wait(expected) if expected else self._changed.wait())
 
     async def _wait(self, expected: Sequence[TrackedJob]) -> None:
-        """Wait until a time passes or changes. A local job sleeps with the machine, so its time is moved then."""
-        first, asleep_s = min(job.due for job in expected), standstill.asleep_s()
+        """Wait until a time passes or changes.
+
+        All times move when the clock is set. A local job sleeps with the machine, so its time moves then too.
+        """
+        first, asleep_s, offset_s = min(job.due for job in expected), standstill.asleep_s(), standstill.date_offset_s()
         while True:
             await trio.sleep_until(next_tick(LOOK_S))
-            if (slept_s := standstill.asleep_s() - asleep_s) > LOOK_S:
-                local = [job for job in expected if job.runs_here]
-                await run_in_thread(partial(self._table.postpone, local, slept_s), self._thread)
+            slept_s, set_s = standstill.asleep_s() - asleep_s, standstill.date_offset_s() - offset_s
+            if max(slept_s, abs(set_s)) > LOOK_S:
+                for is_local in (True, False):
+                    jobs = [job for job in expected if job.runs_here == is_local]
+                    await run_in_thread(partial(self._table.postpone, jobs, set_s + slept_s * is_local), self._thread)
                 return
             if self._changed.is_set() or first <= time.time():
                 return

@@ -7,15 +7,13 @@ from typing import TYPE_CHECKING
 import trio
 
 from sotbus.node import standstill
+from sotbus.node.standstill import JUMP_S
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
 FROZEN_S = 60.0
 """Seconds between two readings from which the node counts as having been frozen."""
-
-JUMP_S = 5.0
-"""Seconds by which the wall clock may deviate between two readings. A sleep shows as a jump, too."""
 
 
 class AwakeClock:

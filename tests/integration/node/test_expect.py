@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor, as_completed
 from contextlib import closing
 
 import pytest
-from support.agent_world import conversation, desk
+from support.agent_world import conversation, desk, kill
 from support.http_node import Place
 from support.jobs import read_mail
 from support.world import until
@@ -45,6 +45,7 @@ def test_only_the_unanswered_questions_get_a_notice_even_across_a_kill(desk):
     assert replier.run("reply", "--quiet", replied, "answer")[0] == 0
     assert '"quiet"' not in asker.run("log", "--json")[1]
     desk.node.end(signal.SIGKILL)
+    assert plain.poll() == ["question"]
     assert plain.run("send", "@sender", "answered while no node runs")[0] == 0
     desk.serve()
     assert expect(asker, replier.conversation, "1s", "--key", "k") == ignored
@@ -68,6 +69,17 @@ def test_the_notice_is_early_if_the_recipient_cannot_answer(desk):
     assert [found[name]["reason"] for name in asked] == ["ended", "cleared"]
     assert conversation(4) in found[asked[1]]["text"]
     assert to_handle not in found  # the new conversation gets the handle's unread mail
+
+
+def test_other_mail_does_not_answer_a_question_that_is_unread(desk):
+    busy = desk.claude(conversation(1), lost=["wait"])
+    older = json.loads(desk.sender.run("send", "--json", busy.conversation, "older mail")[1])["id"]
+    assert busy.poll() == ["older mail"]
+    asked = expect(desk.sender, busy.conversation)
+    assert busy.run("reply", older, "done")[0] == busy.run("send", "@sender", "and more")[0] == 0
+    kill(busy.agent)
+    notice = notices(desk, desk.sender, 1)[asked]
+    assert (notice["reason"], notice["read"]) == ("ended", False)
 
 
 def test_a_service_expects_over_http_and_an_anonymous_sender_cannot(nodes):
