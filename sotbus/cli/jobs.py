@@ -12,6 +12,8 @@ from sotbus.comm.registry.entry import age_s
 from sotbus.comm.session import advice
 from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.job_identity import job_environment
+from sotbus.comm.session.other_hosts import list_other_hosts
+from sotbus.comm.session.record import load_own_record
 from sotbus.errors import SotbusError, UsageError
 from sotbus.jobs import cancellation, control, submission
 from sotbus.lean_json import dumps
@@ -103,7 +105,7 @@ def run_jobs(given: Namespace) -> int:
     client = open_client()
     if given.action is None:
         jobs = make_node_client(client).jobs()
-        for line in map(dumps, jobs) if given.json else _table(jobs):
+        for line in map(dumps, jobs) if given.json else _listing(client, jobs):
             output.out(output.shown(line))
         return 0
     watchdog.stop()  # a scheduler may be slow to answer
@@ -136,14 +138,23 @@ def _is_over(job: Job) -> bool:
     return bool(job.outcome) and not job.summary_follows
 
 
+def _listing(client: Client, jobs: Sequence[Job]) -> Iterator[str]:
+    """Yield the table of jobs, and say where else the caller may have some."""
+    if jobs:
+        yield from _table(jobs)
+    else:
+        yield f"No jobs on {client.box.declared_host}." if list_other_hosts(client) else "No jobs."
+    instance = load_own_record(client).instance if client.session.harness else ""
+    if instance and (hosts := list_other_hosts(client, instance)):
+        yield f"This conversation also ran on {', '.join(hosts)}. Jobs that it started there are listed only there."
+        yield "Do not start them again: you get their results here, or your user is told."
+
+
 def _table(jobs: Sequence[Job]) -> Iterator[str]:
     """Yield the lines that list the unfinished jobs and the recent ones, with each job's details below its row."""
     ended = sorted((job for job in jobs if _is_over(job)), key=lambda job: (job.ended, job.id))
     hidden = {job.id for job in ended[:-RECENT] if job.notice in ("", "read", "sent")}
     listed = [*(job for job in ended if job.id not in hidden), *(job for job in jobs if not _is_over(job))]
-    if not listed:
-        yield "No jobs."
-        return
     rows = [("ID", "STATE", "TIME", "OWNER")]
     rows += [(str(job.id), _state(job), _time(job), job.owner or "-") for job in listed]
     head, *cells = layout.columns(rows)

@@ -4,7 +4,8 @@ A notice is stored in the same transaction as the event that causes it, and then
 idempotency key. So it is filed exactly once, wherever the node is killed (docs/adr/0016-jobs-and-notices.md).
 
 A notice for a conversation follows that conversation. If it is still unread when another conversation has taken over
-(see :class:`~sotbus.node.sessions.successors.Successors`), it is withdrawn and sent to that one.
+(see :class:`~sotbus.node.sessions.successors.Successors`), it is withdrawn and sent to that one. To another node, it
+follows like all mail (:mod:`sotbus.node.following`).
 """
 
 from __future__ import annotations
@@ -164,6 +165,15 @@ class Notices:
         """Return where a notice for this recipient would be sent now. This does not block."""
         return self._successors.current(recipient)
 
+    def will_redirect(self, message_id: str) -> bool:
+        """Check whether a filed message is a notice that this node sends again to a successor of its recipient."""
+        found = self._select("message_id = ? AND state <> ? OR replaces = ?", message_id, SENT, message_id)
+        return any(_is_own_session(notice.recipient) for notice in found)
+
+    def note_passed(self, message_id: str) -> None:
+        """Record that a message, if it is one of these notices, has left its mailbox for its recipient's heir."""
+        self._store.commit("UPDATE notices SET state = ?, why = '' WHERE message_id = ?", (SENT, message_id))
+
     def pending_targets(self) -> set[str]:
         """Return the targets of the notices that are not filed yet."""
         rows = self._store.read("SELECT DISTINCT target FROM notices WHERE state = ?", [PENDING])
@@ -277,9 +287,10 @@ class Notices:
         return [Notice(*row) for row in self._store.read(f"SELECT {_COLUMNS} FROM notices WHERE {where}", values)]
 
     def _update(self, notice: Notice, **changes: Any) -> None:
-        """Change a stored notice, unless it has been redirected or discarded since it was read."""
+        """Change a stored notice, unless it has been redirected, passed on or discarded since it was read."""
         columns = ", ".join(f"{name} = ?" for name in changes)
-        self._store.commit(f"UPDATE notices SET {columns} WHERE message_id = ?", [*changes.values(), notice.message_id])
+        sql = f"UPDATE notices SET {columns} WHERE message_id = ? AND state <> ?"
+        self._store.commit(sql, [*changes.values(), notice.message_id, SENT])
 
 
 def _is_own_session(target: str) -> bool:

@@ -36,6 +36,7 @@ from sotbus.node.sessions.directory import LocalRecipients
 from sotbus.node.sessions.endings import Endings
 from sotbus.node.sessions.hand_over import HandOver
 from sotbus.node.sessions.instances import Instances
+from sotbus.node.sessions.moves import Moves
 from sotbus.node.sessions.reconciler import Reconciler
 from sotbus.node.sessions.services import ServiceTable
 from sotbus.node.sessions.subagents import Children
@@ -105,6 +106,7 @@ class State:
     probes: Probes
     reconciler: Reconciler
     endings: Endings
+    moves: Moves
     notices: Notices
     expected: ExpectationTable
     jobs: Jobs
@@ -187,6 +189,7 @@ def load_state(setup: Setup, store: Store, sessions: Sessions, client: Client, l
         probes=Probes(store, instances, index),
         reconciler=reconciler,
         endings=endings,
+        moves=Moves(client, instances, successors, sessions.recipients.node),
         notices=notices,
         expected=expected,
         jobs=jobs,

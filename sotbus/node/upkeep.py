@@ -41,6 +41,7 @@ class Upkeep:
 
     def read_sessions(self) -> None:
         """Make one pass of :meth:`reconcile`. This blocks."""
+        self._state.moves.update()
         self._state.reconciler.run()
         self._state.endings.update()
 
@@ -84,6 +85,8 @@ class Upkeep:
         state.receipts.index.drop_missing(SUBAGENT)
         state.pruner.expire(remember_s)
         state.sessions.successors.expire(time.time() - remember_s)
+        state.receipts.passed.expire(time.time() - remember_s)
+        state.moves.expire()
         state.notices.expire(time.time() - receipts_s)
         state.expected.expire(time.time() - 2 * KEPT_S)
         state.jobs.table.expire(time.time() - receipts_s)

@@ -131,6 +131,8 @@ class Sender(NamedTuple):
     :param is_remote: whether the sender is on another node, which has verified the sender's identity.
     :param mailboxes: the kind and key of each mailbox that the sender owns. Looking them up may need I/O, so they are
         only filled in for requests about received messages.
+    :param former: the kind and key of each mailbox whose mail it may have been shown earlier, and the time stamp up to
+        which. These are the handles that it has lost, and the IDs of the conversations that it has replaced.
     """
 
     kind: str
@@ -142,6 +144,7 @@ class Sender(NamedTuple):
     proof: str = ""
     is_remote: bool = False
     mailboxes: frozenset[tuple[str, str]] = frozenset()
+    former: tuple[tuple[str, str, str], ...] = ()
 
     def origin(self) -> dict[str, Any]:
         """Build the ``origin`` field of a stored message, which mail readers use to display the sender."""
@@ -203,8 +206,9 @@ class Sender(NamedTuple):
         return shown(self.label, str(Address(self.recipient, self.node)))
 
     def has_sent(self, message: Indexed) -> bool:
-        """Check whether this sender, or one of its subagents, sent a message."""
-        return message.node == self.node and str(self.recipient) in (message.sender, message.sender.partition("/")[0])
+        """Check whether this sender, one of its subagents, or a conversation that it has replaced sent a message."""
+        names = {str(self.recipient), *(key for kind, key, _ in self.former if kind == INSTANCE)}
+        return message.node == self.node and not names.isdisjoint((message.sender, message.sender.partition("/")[0]))
 
     def has_received(self, message: Indexed) -> bool:
         """Check whether a message is in one of this sender's ``mailboxes``."""

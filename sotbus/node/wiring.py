@@ -16,11 +16,13 @@ from sotbus.node.expect.expectations import Expectations
 from sotbus.node.expect.recipient import RecipientStates
 from sotbus.node.failed_turns import FailedTurns
 from sotbus.node.filing.writer import FolderWriter
+from sotbus.node.following import Forwarder
 from sotbus.node.handlers.agents import AgentService
 from sotbus.node.handlers.authentication import Authenticator, Callers
 from sotbus.node.handlers.held import HeldService
 from sotbus.node.handlers.inbox import InboxService
 from sotbus.node.handlers.jobs import JobService
+from sotbus.node.handlers.moved import MovedService
 from sotbus.node.handlers.overview import OverviewService
 from sotbus.node.handlers.overview_jobs import JobsBySession
 from sotbus.node.handlers.overview_rows import LocalSessions
@@ -50,7 +52,7 @@ from sotbus.node.wake.loop import WakeLoop
 from sotbus.node.wake.mail import Changes, SessionMail
 from sotbus.node.wake.status import Statuses
 from sotbus.node.wake.wakers import COMMAND, CommandWaker, Wakers
-from sotbus.resolve.local import HANDLE, SERVICE
+from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE
 from sotbus.wire.operations import PROBE
 
 if TYPE_CHECKING:
@@ -98,6 +100,7 @@ class Parts:
     held: HeldMail
     pipeline: Pipeline
     courier: Courier
+    forwarder: Forwarder
     expectations: Expectations
     stalls: StallWatch
     notes: RecipientNotes
@@ -114,6 +117,7 @@ class Parts:
             self.waking.retry_failed_turns,
             self.send_notices,
             self.courier.run,
+            self.forwarder.run,
             self.expectations.run,
             self.stalls.run,
             self.notes.run,
@@ -168,15 +172,27 @@ def build_parts(
     stalls = _build_stall_watch(state, router, waking, held, disk)
     repeats = Repeats(store, folder, receipts.is_taken)
     rates, anonymous = (Rates(most, time.monotonic) for most in (config.sender_per_min, config.anonymous_per_min))
+    forwarder = Forwarder(
+        router, successors, state.hand_over, receipts, notices, state.expected, writers[INSTANCE], wakes.filed
+    )
     pipeline = Pipeline(
         repeats,
         router,
         Admission(state.mutes, rates, anonymous),
         deliveries,
-        on_filed=(counters.filed, receipts.filed, waiters.filed, wakes.filed, overview.filed, notifications.filed),
+        on_filed=(
+            counters.filed,
+            receipts.filed,
+            waiters.filed,
+            wakes.filed,
+            overview.filed,
+            notifications.filed,
+            forwarder.filed,
+        ),
         on_failed=(counters.failed, waiters.failed, disk.failed, show_failure),
         held=held,
         on_late=(wakes.expect_backlog,),
+        find_heir=successors.heir,
     )
     returns = Returns(store, receipts.held, notices, recipients.person, log, waiters.returned)
     courier = Courier(held, pipeline, receipts, store, returns)
@@ -184,12 +200,13 @@ def build_parts(
     expectations = Expectations(state.expected, pipeline, receipts, states, mail, successors, notices.look_now)
 
     callers = Callers(sessions.instances.processes, sessions.instances, sessions.services, sessions.children)
-    auth, messages = Authenticator(callers, router, mail), MessageQueries(receipts)
+    auth, messages = Authenticator(callers, router, mail, successors), MessageQueries(receipts)
     roster = Roster(router, receipts.index.clients, listed)
     asks = OpenAsks(waking.waits, receipts, states, deliveries.remote)
-    notes = RecipientNotes(router, mail.clients[HANDLE], statuses)
+    notes = RecipientNotes(router, mail.clients[HANDLE], statuses, forwarder)
+    moved = MovedService(auth, router, state.moves, forwarder)
     handlers = Handlers(
-        AgentService(auth, pipeline, messages, waiters, expectations, asks, roster, overview, notes),
+        AgentService(auth, pipeline, messages, waiters, expectations, asks, roster, overview, notes, moved),
         SessionService(
             auth, router, wakes, notes, state.reconciler, state.hand_over, waking.pauses, state.pruner, state.probes
         ),
@@ -197,6 +214,7 @@ def build_parts(
         JobService(auth, pipeline, jobs.table, jobs.local, jobs.scheduled, jobs.late, notices),
         InboxService(auth, recipients.person, receipts.index.clients[SERVICE]),
         HeldService(auth, held, receipts, returns, router.nodes),
+        moved,
         overview,
         notifications,
     )
@@ -210,6 +228,7 @@ def build_parts(
         held,
         pipeline,
         courier,
+        forwarder,
         expectations,
         stalls,
         notes,
@@ -275,7 +294,7 @@ def _build_stall_watch(state: State, router: Router, waking: Waking, held: HeldM
     sessions = state.sessions.instances, state.sessions.successors, state.endings, waking.statuses, waking.mail
     sources = (
         disk,
-        SessionStalls(*sessions, jobs.table, state.expected, agents, version, time.time),
+        SessionStalls(*sessions, jobs.table, state.expected, state.receipts, agents, version, time.time),
         LinkStalls(router, held, state.expected, state.store, time.time),
         SchedulerStalls(jobs.table, jobs.scheduled),
     )

@@ -7,7 +7,7 @@ A request's ``sotbus`` field holds the optional message fields (:data:`sotbus.wi
 from typing import Any
 
 from sotbus.wire import results
-from sotbus.wire.fields import Request
+from sotbus.wire.fields import Request, Result
 
 NOT_LIVE = "not_live"
 """The error code with which a node refuses a ``live_only`` message that it would otherwise have queued.
@@ -59,6 +59,21 @@ class GuestFile(Request[results.Filed], op="file_for_guest", for_agents=False, i
     text: str
     sotbus: dict[str, "Any"]
     via: str = ""
+
+
+class PeerMoved(Request[Result], op="moved", for_agents=False, is_mail=True):
+    """A request between two nodes of one comm folder, about the conversation ``session`` that has moved between them.
+
+    A hub passes it on if ``node`` is another. Older nodes do not know it.
+
+    :param action: ``file``, to its new node, with a mailbox line as ``body``. Or ``send`` or ``ack``, to a former node,
+        with the session's request to respond to a message that was filed there; the result is that request's.
+    """
+
+    node: str
+    session: str
+    action: str
+    body: dict[str, "Any"]
 
 
 class PeerAck(Request[results.Acknowledged], op="ack", for_agents=False):

@@ -24,7 +24,8 @@ def serve_box(programs):
         name = request["session"]
         if name not in sessions:
             program, project = os.path.join(programs, request["program"]), os.path.expanduser(f"~/{name}")
-            os.symlink(sys.executable, program)
+            if not os.path.exists(program):
+                os.symlink(sys.executable, program)
             os.makedirs(project, exist_ok=True)
             options = {"cwd": project, "env": os.environ | request["environ"] | {"PWD": project}, **PIPES}
             sessions[name] = fork_server.Popen([program, __file__, name], start_new_session=True, **options)

@@ -32,6 +32,9 @@ class Layout(NamedTuple):
         view = [box for box in self.homes if box == sender or self.sees(sender, box)]
         return self.folder(recipient) in map(self.folder, view)
 
+    def in_pool(self, sender, recipient):
+        return {sender, recipient} <= set(self.pool)
+
     def has_inbox(self, _sender, recipient):
         return recipient == self.hub or recipient not in self.pool
 

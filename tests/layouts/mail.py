@@ -13,6 +13,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from layouts.layouts import Layout
+from layouts.sessions import Agent
 from support.world import until
 
 
@@ -110,6 +111,26 @@ def late_job(sender, recipient, target, text):
     recipient.agent.read(f'"{text}" was cancelled')
 
 
+def moved(sender, recipient, _target, text):
+    """A conversation leaves a job and a question on one box, and is resumed on the other."""
+    before = Agent(sender, f"left-{sender.name}-{recipient.name}")
+    after = Agent(recipient, f"came-{sender.name}-{recipient.name}", before.id)
+    before.hook("start")
+    started = json.loads(before.run("run", "--json", "--name", text, "--", "sleep", "600"))
+    before.run("send", "--expect", "1h", f"@{sender.terminal.handle}", text)
+    before.hook("end")
+    after.hook("start")
+    woken = after.sleep()
+    sender.terminal.run("jobs", "cancel", str(started["id"]))
+    sender.terminal.run("reply", sender.terminal.read(text).id, f"re {text}")
+    yield
+    woken()
+    after.read(f'"{text}" was cancelled')
+    after.run("reply", after.read(f"re {text}").id, f"thanks {text}", says="delivered")
+    after.hook("end")
+    sender.terminal.read(f"thanks {text}")
+
+
 def person(sender, recipient, target, text):
     sender.agent.run("send", target, text, says="delivered")
     inbox = recipient.terminal.run("human")
@@ -205,6 +226,7 @@ MAIL = (
     Mail("wake-address", wake, "{to.agent.handle}@{to.name}", batch=one_for_each_recipient),
     Mail("job", job, "{to.agent.handle}@{to.name}"),
     Mail("job-late", late_job, "{to.agent.handle}@{to.name}"),
+    Mail("moved", moved, "", applies=Layout.in_pool),
     Mail("person", person, "human@{to.name}", Layout.has_inbox),
     Mail("stall", stall, "", applies=Layout.reports_to),
     Mail("held", held, "{to.agent.handle}@{to.name}", batch=by_recipient),

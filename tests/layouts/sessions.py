@@ -114,8 +114,8 @@ class Session:
 class Agent(Session):
     """A stand-in for Claude Code, which runs the real hooks. It is in a turn except during :meth:`sleep`."""
 
-    def __init__(self, box, handle):
-        self.id = str(uuid.uuid4())
+    def __init__(self, box, handle, conversation=""):
+        self.id = conversation or str(uuid.uuid4())
         super().__init__(box, handle, "claude", {"SOT_COMM_NAME": handle, "CLAUDE_CODE_SESSION_ID": self.id})
 
     def _start_hook(self, event):

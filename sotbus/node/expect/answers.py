@@ -11,13 +11,14 @@ from typing import TYPE_CHECKING, Any
 
 from sotbus.comm.folder import open_regular
 from sotbus.comm.mailbox.blocks import end_of_last_line, lines_between
+from sotbus.node.messages.lines import AWAITED
 from sotbus.resolve.local import HANDLE
 from sotbus.wire import message
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
 
-    from sotbus.node.expect.table import Expectation
+    from sotbus.node.expect.table import Expectation, ExpectationTable
 
 
 def find_ends(paths: Iterable[str]) -> dict[str, tuple[int, int]]:
@@ -84,6 +85,28 @@ def is_answer(expected: Expectation, value: Mapping[str, Any], node: str, is_que
 
 def _fields(value: Mapping[str, Any]) -> Mapping[str, Any]:
     return fields if isinstance(fields := value.get("sotbus"), dict) else {}
+
+
+def make_awaited_check(table: ExpectationTable, node: str, session: str) -> Callable[[Mapping[str, Any]], bool]:
+    """Return a function that checks whether a session has awaited a stored message. Both block on the store.
+
+    That is a reply to a question, or other mail that its recipient sent while it was open.
+    """
+    asked = table.asked_by(session)
+
+    def is_awaited(value: Mapping[str, Any]) -> bool:
+        fields = _fields(value)
+        if fields.get(AWAITED) is True or (isinstance(re := fields.get("re"), str) and table.has(re)):
+            return True
+        ts = str(value.get("ts"))
+        return any(
+            _is_from_recipient(expected, str(value.get("from")), fields.get("origin"), node)
+            and message.stamp(expected.at) <= ts
+            and (not ended or ts <= message.stamp(ended))
+            for expected, ended in asked
+        )
+
+    return is_awaited
 
 
 def _is_from_recipient(expected: Expectation, sender: str, origin: object, here: str) -> bool:

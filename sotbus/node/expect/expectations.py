@@ -28,6 +28,7 @@ from sotbus.node.peers.status import link_remedy
 from sotbus.node.sessions.directory import parse_instance
 from sotbus.node.status_fields import read_status
 from sotbus.node.values import ANONYMOUS, FEDERATED_S, in_thread
+from sotbus.resolve.errors import Gone
 from sotbus.resolve.local import INSTANCE, SERVICE, SUBAGENT
 from sotbus.runtime.threads import run_in_thread
 from sotbus.runtime.ticks import tick
@@ -109,7 +110,16 @@ class Expectations:
         re = new.replied_to.message_id if new.replied_to is not None else ""
         if re in self._table.open:
             new.fields = {key: value for key, value in new.fields.items() if key != "quiet"}
-        sent = await (self._send_expecting(new, expect_s) if expect_s else self._pipeline.send(new))
+        try:
+            sent = await (self._send_expecting(new, expect_s) if expect_s else self._pipeline.send(new))
+        except Gone:
+            if (expected := self._table.open.get(re)) is not None:  # a notice waits, and is copied to the person
+                text = f'{new.sender.name} replied to "{expected.excerpt}" after its sender had ended:\n{new.text}'
+                notice = expected.asker.partition("/")[0], text, {"kind": "kept_reply", "message": re}
+                if _is_session(notice[0]):
+                    await run_in_thread(partial(self._table.end_unanswered, re, *notice), self._adding)
+                    self._on_notice()
+            raise
         self._table.end_answered(re)
         if HELD_FOR in new.fields:
             self._held_mail_at = trio.current_time()

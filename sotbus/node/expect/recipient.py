@@ -110,6 +110,10 @@ class RecipientStates:
         if (session := self._instances.find_live(name)) is not None:
             return self._describe_session(session, filed, snapshot)
         successor = self._successors.current(name)
+        if self._successors.moved_to(name):  # its new node reports its stalls
+            return RecipientState(id=name)
+        if self._receipts.passed.last(filed.message_id) and (session := self._instances.find_live(successor)):
+            return self._describe_session(session, filed, snapshot)
         if self._successors.is_live(successor):
             return RecipientState(**_gone(name, CLEARED), successor=successor)
         return self._describe_ended(name, snapshot)
@@ -158,6 +162,8 @@ class RecipientStates:
         return found
 
     def _describe_ended(self, instance: str, snapshot: RegistrySnapshot) -> RecipientState:
+        if self._successors.moved_to(instance):
+            return RecipientState(id=instance)
         found = _gone(instance, ENDED)
         for session in self._instances.with_id(instance)[-1:]:
             add_status(found, self._statuses.status(session, snapshot.agents))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import threading
 import time
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
 from sotbus.errors import Busy
@@ -104,6 +104,12 @@ class ExpectationTable:
     def has(self, message_id: str) -> bool:
         """Check whether a message has an expectation, open or ended."""
         return bool(self._store.read("SELECT 1 FROM expectations WHERE message_id = ?", (message_id,)))
+
+    def asked_by(self, session: str) -> list[tuple[Expectation, float]]:
+        """Return the expectations of a session and its subagents, each with the time of its end, or 0."""
+        query = f"SELECT {_COLUMNS}, ended FROM expectations WHERE asker = ? OR asker LIKE ?"
+        rows = self._store.read(query, (session, f"{session}/%"))
+        return [(replace(Expectation(*values), ends={}), ended) for *values, ended in rows]
 
     def add(self, new: Expectation) -> None:
         """Store an expectation, unless its message already has one. *Durability*: synced when this returns."""

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from sotbus.address import AtHandle
+from sotbus.address import AtHandle, parse
 from sotbus.errors import BadRequest, SotbusError
 from sotbus.node.handlers.authentication import NoSession, Unattested
 from sotbus.node.messages.crossings import Crossing
@@ -23,7 +23,7 @@ from sotbus.node.send.reply_path import why_no_reply
 from sotbus.node.store.store import FILED, NOT_FILED
 from sotbus.node.values import ANONYMOUS, GRACE_S, Outgoing, hung, in_thread
 from sotbus.resolve.errors import NotFound, Unavailable
-from sotbus.resolve.local import REMOTE, SERVICE, ResolvedTarget, ResolveResult
+from sotbus.resolve.local import INSTANCE, REMOTE, SERVICE, SUBAGENT, ResolvedTarget, ResolveResult
 from sotbus.wire import results
 from sotbus.wire.listing import Filter
 
@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from sotbus.node.expect.asks import OpenAsks
     from sotbus.node.expect.expectations import Expectations
     from sotbus.node.handlers.authentication import Authenticator
+    from sotbus.node.handlers.moved import MovedService
     from sotbus.node.handlers.overview import OverviewService
     from sotbus.node.handlers.recipient_note import RecipientNotes
     from sotbus.node.handlers.recipients import Roster
@@ -63,7 +64,9 @@ class AgentService:
         roster: Roster,
         overview: OverviewService,
         notes: RecipientNotes,
+        moved: MovedService,
     ) -> None:
+        self._moved = moved
         self._auth = auth
         self._pipeline = pipeline
         self._router = pipeline.router
@@ -86,6 +89,8 @@ class AgentService:
             try:
                 new = await self._outgoing(request, caller, bound_s, deadline)
             except SotbusError as error:  # the pipeline reports its own failures
+                if request.re and (far := await self._moved.ask_former_nodes(request, caller, error, deadline)):
+                    return far
                 if not (is_probe(caller.name) or isinstance(error, NoSession)):  # a script tries again anonymously
                     self._overview.events.refused(caller.name, request.to or f"re:{request.re}", error)
                 raise
@@ -112,10 +117,11 @@ class AgentService:
 
             async def find(recipient: Sender) -> Indexed:
                 got = partial(self._messages.got, recipient, re)
-                is_recent = re in self._receipts.recent  # if so, the lookup does no I/O and needs no thread
+                is_recent = re in self._receipts.recent and not recipient.former  # if so, the lookup does no I/O
                 return got() if is_recent else await in_thread(got, bound_s, self._searching)
 
             replied_to = await self._auth.as_recipient(sender, caller, bound_s, find)
+            sender = _as_addressed(sender, replied_to)
         return Outgoing.of_send(request, sender, deadline, replied_to)
 
     async def resolve(self, request: ops.ResolveRequest, _: Caller, bound_s: float) -> results.Resolved:
@@ -215,11 +221,20 @@ class AgentService:
         async def acknowledge(recipient: Sender) -> list[Indexed]:
             return await in_thread(partial(self._messages.ack, recipient, ids, request.note), bound_s, self._searching)
 
-        found = await self._auth.as_recipient(sender, caller, bound_s, acknowledge)
+        try:
+            found = await self._auth.as_recipient(sender, caller, bound_s, acknowledge)
+        except SotbusError as error:
+            if len(ids) > 1 and await self._moved.find_former(caller, error, deadline):  # they may be on several nodes
+                for message_id in ids:
+                    await self.ack(request.replace(ids=[message_id]), caller, deadline - trio.current_time())
+            elif not await self._moved.ask_former_nodes(request, caller, error, deadline):
+                raise
+            return results.Acknowledged(ids=ids)
         with trio.move_on_at(min(deadline, trio.current_time() + FOLLOW_UP_S)):
             for entry in (entry for entry in found if entry.node != self._receipts.node):
                 with suppress(SotbusError):  # the sender's node also learns of it when it asks for the receipt
-                    await self._pipeline.deliveries.remote.ack(entry, sender.origin(), request.note, deadline)
+                    origin = _as_addressed(sender, entry).origin()
+                    await self._pipeline.deliveries.remote.ack(entry, origin, request.note, deadline)
         return results.Acknowledged(ids=ids)
 
     async def thread(self, request: ops.ThreadRequest, caller: Caller, bound_s: float) -> results.Thread:
@@ -273,6 +288,13 @@ class AgentService:
         elif not await in_thread(partial(remove, sender), bound_s, self._threads):
             raise NotFound(f"{sender} is not muted", hint="run 'sotbus mutes' to list muted senders")
         return results.Mutes(address=sender)
+
+
+def _as_addressed(sender: Sender, got: Indexed) -> Sender:
+    """Give a successor the ID to which another node sent a message, since that accepts a response from no other."""
+    if got.node == sender.node or sender.kind != INSTANCE or got.kind not in (INSTANCE, SUBAGENT):
+        return sender
+    return sender._replace(recipient=parse(got.mailbox.partition("/")[0]).recipient)
 
 
 def _resolution(found: ResolveResult) -> results.Resolution:

@@ -22,7 +22,7 @@ import trio
 
 from sotbus.address import Name
 from sotbus.comm.session.conversation import named_above
-from sotbus.comm.session.mail import SERVICE_VARIABLE
+from sotbus.comm.session.mail import FOREVER, SERVICE_VARIABLE
 from sotbus.comm.session.session import SHARED_PID
 from sotbus.errors import BadRequest, Refused, SotbusError
 from sotbus.label import USER, clean_script_name
@@ -34,6 +34,7 @@ from sotbus.node.values import SAID, TOOL, Sender, anonymous, in_thread
 from sotbus.resolve.errors import NotFound
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
 from sotbus.text import quoted
+from sotbus.wire.message import stamp
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
@@ -44,6 +45,7 @@ if TYPE_CHECKING:
     from sotbus.node.sessions.instances import Instances
     from sotbus.node.sessions.services import ServiceTable
     from sotbus.node.sessions.subagents import Children
+    from sotbus.node.sessions.successors import Successors
     from sotbus.node.values import Caller
     from sotbus.node.wake.mail import SessionMail
     from sotbus.resolve.directory import Child, RegisteredSession
@@ -304,7 +306,8 @@ class Authenticator:
     It does not authenticate HTTP clients, which use tokens, or other nodes, which their transport authenticates.
     """
 
-    def __init__(self, callers: Callers, router: Router, mail: SessionMail) -> None:
+    def __init__(self, callers: Callers, router: Router, mail: SessionMail, successors: Successors) -> None:
+        self._successors = successors
         self._mail = mail
         self.callers = callers
         self._router = router
@@ -345,6 +348,9 @@ class Authenticator:
         The node uses that list to check whether the author of a request was the recipient of a message.
         """
         own = self._own(sender)
+        if sender.kind == INSTANCE:
+            former = await in_thread(partial(self._list_former, str(sender.recipient)), bound_s, self._threads)
+            sender = sender._replace(former=former)
         if caller.sender is not None or sender.kind == SUBAGENT:
             return sender._replace(mailboxes=frozenset(own))
         family, deadline = self.family(caller), trio.current_time() + bound_s
@@ -356,6 +362,15 @@ class Authenticator:
             return frozenset((*own, *keys, *((SERVICE, service) for service in self._services_around(family, session))))
 
         return sender._replace(mailboxes=await in_thread(list_current, bound_s, self._threads))
+
+    def _list_former(self, instance: str) -> tuple[tuple[str, str, str], ...]:
+        """Build ``Sender.former`` for a session. This blocks."""
+        instances = self._recipients.instances
+        handles = {handle: stamp(until) for handle, until in instances.former_handles(instance).items()}
+        if (session := instances.find_live(instance)) is not None:  # nothing records when it lost one in this run
+            handles |= {key: FOREVER for kind, key in self._mail.keys(session, None) if kind == HANDLE}
+        replaced = ((INSTANCE, name, FOREVER) for name in self._successors.before(instance))
+        return (*((HANDLE, handle, until) for handle, until in handles.items()), *replaced)
 
     def _services_around(self, family: ProcessChain, session: RegisteredSession | None) -> list[str]:
         """Return the names of the services whose mailboxes a calling process may use as its own.

@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from sotbus.comm.session.client import Client
+    from sotbus.node.following import Forwarder
     from sotbus.node.send.routing import Router
     from sotbus.node.values import Dispatch, Outgoing, Sender
     from sotbus.node.wake.status import Statuses
@@ -45,6 +46,9 @@ LOOK_S = 0.5
 """Seconds that the result of a send may wait for the recipient's state."""
 
 UNNAMED = "the recipient"
+
+MOVED = "on another host now, to which its mail is passed on"
+"""The state of a conversation that has moved. The sender's node, of any release, shows it after the name and "is"."""
 
 
 class _Recipient(NamedTuple):
@@ -62,7 +66,8 @@ class RecipientNotes:
     :param client: the client of the comm folder.
     """
 
-    def __init__(self, router: Router, client: Client, statuses: Statuses) -> None:
+    def __init__(self, router: Router, client: Client, statuses: Statuses, forwarder: Forwarder) -> None:
+        self._forwarder = forwarder
         self._router = router
         self._instances = router.recipients.instances
         self._client = client
@@ -86,7 +91,13 @@ class RecipientNotes:
         found, where = None, ""
         if sent.is_local:
             with suppress(SotbusError, OSError), trio.move_on_at(min(new.deadline, trio.current_time() + LOOK_S)):
-                found = await self._local(sent, (await self._router.snapshot(new.deadline)).agents)
+                agents = (await self._router.snapshot(new.deadline)).agents
+                if (heir := await self._forwarder.find_reader(new, sent)) is None:
+                    found = await self._local(sent, agents)
+                elif heir[1]:
+                    found = _Recipient("", Status(MOVED))
+                else:
+                    found = await self._local(sent._replace(mailbox=heir[0]), agents)
         elif new.recipient is not None:
             found = _from_peer(new.recipient)
             where = f" on {self._router.nodes.selector(sent.address.rpartition('@')[2])}"

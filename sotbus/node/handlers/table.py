@@ -55,6 +55,7 @@ if TYPE_CHECKING:
 
     from sotbus.node.handlers.held import HeldService
     from sotbus.node.handlers.inbox import InboxService
+    from sotbus.node.handlers.moved import MovedService
     from sotbus.node.handlers.overview import OverviewService
     from sotbus.node.log.log import EventLog
     from sotbus.node.notify.notifications import Notifications
@@ -91,6 +92,7 @@ class Handlers:
     jobs: JobService
     inbox: InboxService
     held: HeldService
+    moved: MovedService
     overview: OverviewService
     notifications: Notifications
 
@@ -294,6 +296,11 @@ class NodeService:
         """Send a message as the person."""
         return await self.handlers.inbox.send(request, caller, bound_s, self.handlers.agents.send)
 
+    async def moved(self, request: peer_ops.PeerMoved, caller: Caller, bound_s: float) -> dict[str, Any]:
+        """Act for a conversation that has moved to or from this node."""
+        agents = self.handlers.agents
+        return await self.handlers.moved.serve(request, caller, bound_s, agents.send, agents.ack)
+
     async def node(self, _: ops.NodeRequest, __: Caller, ___: float) -> results.Node:
         """Return this node's name, version, links and problems, for an agent's diagnostics."""
         await trio.lowlevel.checkpoint()
@@ -395,6 +402,7 @@ PEER_OPERATIONS: dict[str, Operation[NodeService, Any]] = {
     for operation in (
         _of_peers(peer_ops.PeerSend, PeerService.send),
         _of_peers(peer_ops.GuestFile, PeerService.file_for_guest, frozenset([GUEST])),
+        _own(peer_ops.PeerMoved, BOXES, NodeService.moved),
         _of_peers(peer_ops.PeerRecipients, PeerService.recipients),
         _of_peers(peer_ops.PeerSpokes, PeerService.spokes),
         _of_boxes(PeerBox, NODES, BoxService.box),

@@ -34,6 +34,9 @@ MARK = b'"origin":{'
 They begin the ``origin`` field, in which a node names the sender. Only such messages can be replied to.
 """
 
+PASSED, AWAITED = "passed", "awaited"
+"""The fields of a message that has followed a conversation: the token of that step, and whether it is an answer."""
+
 
 def new_ulid(now_s: float, node: str) -> str:
     """Generate a 26-character message ID for a node. ``now_s`` is the time in seconds since the epoch."""
@@ -96,12 +99,13 @@ def index_rows(kind: str, stem: str, block: bytes, number: int, at: int) -> list
 def _row(kind: str, stem: str, line: bytes, number: int, offset: int) -> Iterator[Sequence[object]]:
     """Yield the index row for a mailbox line.
 
-    Yield nothing unless the line is a message with an ID and an ``origin`` field (the sender's ID and node).
+    Yield nothing unless the line is a message with an ID and an ``origin`` field (the sender's ID and node), and
+    is not a copy that was passed on.
     """
     value: dict[str, Any] = message.parse(line) or {}
     more = value.get("sotbus")
     origin = more.get("origin") if isinstance(more, dict) else None
-    if not isinstance(more, dict) or not isinstance(origin, dict):
+    if not isinstance(more, dict) or not isinstance(origin, dict) or PASSED in more:
         return
     keys = ("id", "thread", "re", "exp", "via")
     text = {key: found if isinstance(found := more.get(key), str) else "" for key in keys}

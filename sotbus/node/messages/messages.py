@@ -12,7 +12,7 @@ from sotbus.comm.registry.handles import is_handle
 from sotbus.comm.session.mail import filed_at
 from sotbus.errors import Refused
 from sotbus.node.messages.lines import canonical_id
-from sotbus.node.messages.receipts import FILED, message_state
+from sotbus.node.messages.receipts import FILED, SHOWN, message_state
 from sotbus.resolve.errors import NotFound
 from sotbus.resolve.local import HANDLE
 from sotbus.text import bounded
@@ -77,7 +77,7 @@ class MessageQueries:
             entry = sent.indexed()
         if entry is None:
             raise unknown(message_id)
-        if not sender.has_received(entry):
+        if not (sender.has_received(entry) or self._was_shown(sender, entry)):
             whose = (
                 "it was sent to your subagent"
                 if sender.may_see(entry) and not sender.has_sent(entry)
@@ -86,6 +86,18 @@ class MessageQueries:
             hint = f"respond as the subagent with --as {entry.mailbox.partition('/')[2]}" if "subagent" in whose else ""
             raise Refused(f"cannot respond to {bounded(message_id)}: {whose}", "not_recipient", hint=hint)
         return recent or self._index.first_of(entry)
+
+    def _was_shown(self, sender: Sender, entry: Indexed) -> bool:
+        """Check whether a message was read under a handle that the caller then had, or was passed on to the caller."""
+        if not any((kind, key) == (entry.kind, entry.mailbox) and entry.ts <= to for kind, key, to in sender.former):
+            return False
+        if entry.kind != HANDLE:
+            return self.receipts.passed.last(entry.message_id) is not None
+        indexed = self._index.find(entry.message_id, [(entry.kind, entry.mailbox)])
+        return indexed is not None and any(fact.state == SHOWN for fact in self.receipts.of(indexed))
+
+    def _may_see(self, sender: Sender, entry: Indexed) -> bool:
+        return sender.may_see(entry) or self._was_shown(sender, entry)
 
     def ack(self, sender: Sender, message_ids: Iterable[str], note: str) -> list[Indexed]:
         """Acknowledge these messages and return their index entries. If one is refused, none is acknowledged.
@@ -108,7 +120,7 @@ class MessageQueries:
         self._index.update(*FOLDERS)  # replies are in no handle's mailbox
         if entry.kind == HANDLE:
             self._index.update_mailbox(HANDLE, entry.mailbox)
-        if not sender.may_see(entry):
+        if not self._may_see(sender, entry):
             raise Refused(f"you are not the sender or recipient of {bounded(message_id)}", "not_recipient")
         entry = self._index.first_of(entry)
         facts = self.receipts.of(entry)
@@ -184,7 +196,7 @@ class MessageQueries:
             entries = _in_order([entry for entry in entries if entry.message_id not in away], away.values())
         if not entries:
             raise unknown(message_id)
-        if not any(map(sender.may_see, entries)):
+        if not any(self._may_see(sender, each) for each in entries):
             raise Refused(f"you are not a participant in the thread of {bounded(message_id)}", "not_recipient")
         lines: list[str] = []
         kept = self.receipts.kept(thread)

@@ -8,11 +8,13 @@ from typing import TYPE_CHECKING
 
 from sotbus.comm.folder import open_regular
 from sotbus.comm.mailbox import cursor, shown_replies
+from sotbus.comm.mailbox.reader import look_at
 from sotbus.comm.mailbox.state_folder import FOLDERS
-from sotbus.errors import BadRequest
+from sotbus.errors import BadRequest, SotbusError
 from sotbus.label import ANONYMOUS
 from sotbus.node.messages.crossings import Crossings
 from sotbus.node.messages.held_table import HeldTable
+from sotbus.node.messages.passed import PassedTable, Passing
 from sotbus.node.values import CLAIMED, Indexed
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE
 from sotbus.wire import message
@@ -67,6 +69,7 @@ class Receipts:
         self.node = node
         self.crossings = Crossings(store, node)
         self.held = HeldTable(store)
+        self.passed = PassedTable(store)
         self.recent: OrderedDict[str, Indexed] = OrderedDict()
         self._store = store
         self._mutes = mutes
@@ -177,6 +180,10 @@ class Receipts:
             facts.append(_fact(HANDED_OVER, moved.ts if moved is not None else "", place))
         later = self.responses(entry)
         seen = None if is_moving else self._seen(moved or entry, [fact.at for fact in later])
+        if (last := moved or entry).kind == INSTANCE and (passing := self.passed.last(last.message_id)) is not None:
+            facts.append(_fact(HANDED_OVER, message.stamp(passing.at), f"{passing.target}@{passing.node or self.node}"))
+            has_moved = passing.target == last.mailbox  # the node has then advanced the cursor
+            seen = (None if has_moved else seen) or self._seen_copy(last, passing, [fact.at for fact in later])
         facts += [seen, *later] if seen is not None else later
         if (seen is None or seen.state != SHOWN) and entry.exp and entry.exp <= message.stamp(self._clock()):
             facts.append(_fact(EXPIRED, entry.exp, "not read before it expired"))
@@ -207,6 +214,18 @@ class Receipts:
 
     def _place(self, entry: Indexed) -> str:
         return f"line {entry.number} of {self._folder(entry).inbox(entry.mailbox)}"
+
+    def _seen_copy(self, entry: Indexed, passing: Passing, later: list[str]) -> Fact | None:
+        """Work out whether a message that was passed on has been shown there, like :meth:`_seen`."""
+        if passing.node:
+            return None if later else _fact(UNKNOWN, "", f"it has followed its recipient to {passing.node}")
+        try:
+            for line in look_at(self.index.clients[INSTANCE], passing.target, lambda _: None).each_line():
+                if (message.parse(line) or {}).get("sotbus", {}).get("id") == entry.message_id:
+                    return None
+        except SotbusError as error:
+            return _fact(UNKNOWN, "", str(error))
+        return _fact(SHOWN, min([message.stamp(self._clock()), *later]), f"to {passing.target}")
 
     def _seen(self, entry: Indexed, later: list[str]) -> Fact | None:
         """Work out from the mailbox's cursor (read position) whether the recipient has been shown a message.

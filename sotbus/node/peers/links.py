@@ -21,7 +21,7 @@ from sotbus.plugin.protocols import Destination, Filing, NotSentError, OutcomeUn
 from sotbus.wire.boxes import PeerBox, PeerSpokeBoxes
 from sotbus.wire.message import with_time_left
 from sotbus.wire.operations import FileRequest, HelloRequest
-from sotbus.wire.peer_operations import GuestFile, PeerAck, PeerMessage, PeerRecipients, PeerSend, PeerSpokes
+from sotbus.wire.peer_operations import GuestFile, PeerAck, PeerMessage, PeerMoved, PeerRecipients, PeerSend, PeerSpokes
 from sotbus.wire.response import Response, read_response, refusal_payload
 
 if TYPE_CHECKING:
@@ -41,6 +41,7 @@ DEADLINES_S = {
     FileRequest.op: FILE_S,
     GuestFile.op: FILE_S,
     PeerSend.op: 5.0,
+    PeerMoved.op: 5.0,
     PeerRecipients.op: LIST_S,
     PeerSpokes.op: LIST_S,
     PeerBox.op: LIST_S,

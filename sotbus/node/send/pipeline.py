@@ -167,6 +167,7 @@ class Pipeline:
         ``on_late`` run on the trio thread, and must neither block nor raise.
     :param held: holds mail for unreachable nodes. Without it, such mail fails.
     :param on_late: called before a message that another node had held is filed here.
+    :param find_heir: see :meth:`Successors.heir`. The heir gets a reply that cannot be queued for the asker.
     """
 
     repeats: Repeats
@@ -177,6 +178,7 @@ class Pipeline:
     on_failed: Sequence[Callable[[Outgoing, SotbusError], object]]
     held: HeldMail | None = None
     on_late: Sequence[Callable[[Dispatch], object]] = ()
+    find_heir: Callable[[str], tuple[str, str] | None] = lambda _: None
 
     async def send(self, new: Outgoing) -> Dispatch:
         """Send a message: file it on this node, pass it to another node, or hold it until that node is reachable.
@@ -301,6 +303,8 @@ class Pipeline:
 
     async def _resolve_reply(self, new: Outgoing, replied_to: Indexed) -> ResolveResult:
         found = await self.router.resolve_reply(replied_to, new.deadline)
+        if isinstance(found.outcome, Gone) and (heir := self.find_heir(replied_to.sender.partition("/")[0])):
+            found = await self.router.resolve_reply(replied_to._replace(sender=heir[0]), new.deadline)
         if isinstance(found.outcome, Gone | NotFound) and await self.deliveries.keep(new):
             raise Gone(f"{found.outcome}. Your reply was saved; run 'sotbus thread {replied_to.thread}' to see it")
         return found

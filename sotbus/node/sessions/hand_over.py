@@ -56,6 +56,7 @@ class HandOver:
 
     def __init__(self, client: Client, targets: Mapping[str, WriteTarget], children: Children) -> None:
         self.waiting: set[str] = set()
+        self.version = 0  # rises after mail has moved
         self._folder = targets[SUBAGENT].folder
         self._client = client.with_folder(self._folder)
         # This mail has already been accepted, so it must not be refused because the parent's mailbox is full.
@@ -85,6 +86,7 @@ class HandOver:
             if seen.has_lines:
                 for block in seen.new_blocks():
                     self._file(child, mailbox, block)
+                self.version += 1
                 reader.advance(self._client, mailbox, seen)
             self.waiting.discard(mailbox)
 

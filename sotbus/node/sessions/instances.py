@@ -120,6 +120,10 @@ class Instances:
         """Return when a session last called the node, in seconds since the epoch."""
         return max(session.seen, self._called.get(session.key, 0.0))
 
+    def former_handles(self, instance: str) -> dict[str, float]:
+        """Return the handles that a session has had, each with the time by which it had stopped reading under it."""
+        return dict(self._store.read("SELECT handle, until FROM former_handles WHERE instance = ?", (instance,)))
+
     def run_by(self, process: ProcessId) -> tuple[RegisteredSession, ...]:
         """Return the open sessions that a process runs."""
         several = self._by_process.get(process[:2], ())
@@ -289,8 +293,14 @@ class Instances:
     def _drop(self, gone: list[RegisteredSession]) -> int:
         keys = [(session.instance.uuid, session.instance.fork, session.harness) for session in gone]
         sql = "DELETE FROM instances WHERE uuid = ? AND fork = ? AND harness = ?"
+
+        def write(database: sqlite3.Connection) -> None:
+            database.executemany(sql, keys)
+            names = [(str(session.instance),) for session in gone]
+            database.executemany("DELETE FROM former_handles WHERE instance = ?", names)
+
         if keys:
-            self._store.change(lambda database: database.executemany(sql, keys))
+            self._store.change(write)
         for session in gone:
             self._put(session, None)
         return len(gone)
@@ -352,6 +362,11 @@ class Instances:
                 f"INSERT OR REPLACE INTO instances ({_COLUMNS}) VALUES ({marks})", map(_to_row, several)
             )
             _note_forks(database, (session.instance for session in several))
+            for new in several:
+                old = self._newest(*new.key)
+                if old is not None and old.handle and (old.handle, old.process) != (new.handle, new.process):
+                    sql = f"INSERT OR {'REPLACE' if old.process else 'IGNORE'} INTO former_handles VALUES (?, ?, ?)"
+                    database.execute(sql, (str(old.instance), old.handle, self._clock()))
 
         if several:
             self._store.change(write)

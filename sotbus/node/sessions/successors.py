@@ -1,4 +1,4 @@
-"""The links from a conversation to the one that replaced it in the same process, after ``/clear`` or ``/new``."""
+"""The links from a conversation to the one that replaced it after ``/clear``, or to the node that resumed it."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from itertools import filterfalse, pairwise
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Mapping, Sequence
 
     from sotbus.node.sessions.instances import Instances
     from sotbus.node.store.store import Store
@@ -25,6 +25,7 @@ class Successors:
         self._store = store
         self._mutex = threading.Lock()
         self._next: dict[str, tuple[str, float]] = {}
+        self._moved: Mapping[str, str] = {}
         self._changes = 0
 
     @property
@@ -52,12 +53,51 @@ class Successors:
                 known.update({old: (after, at) for old, after, _ in new})
                 self._changes += 1
 
+    def note_moved(self, nodes: Mapping[str, str]) -> None:
+        """Set the node of each conversation that last started on another one. This is not stored."""
+        if nodes != self._moved:
+            self._moved = nodes
+            self._changes += 1
+
+    def moved_to(self, instance: str) -> str:
+        """Return the node on which a conversation was resumed, or ``""`` if it runs here or ran here last."""
+        node = self._moved.get(instance, "")
+        return node if node and not self.is_live(instance) else ""
+
+    def has_link(self, instance: str) -> bool:
+        """Check whether a conversation was ever replaced, or has moved."""
+        return instance in self._next or instance in self._moved
+
+    def linked(self) -> set[str]:
+        """Return the IDs of all such conversations."""
+        return {*list(self._next), *self._moved}
+
+    def before(self, instance: str) -> list[str]:
+        """Return the IDs of the conversations that one has replaced, directly or not."""
+        earlier: dict[str, list[str]] = {}
+        for old, (after, _) in list(self._next.items()):
+            earlier.setdefault(after, []).append(old)
+        found = [instance]
+        for name in found:
+            found += earlier.pop(name, ())
+        return [name for name in found if name != instance]
+
+    def heir(self, instance: str) -> tuple[str, str] | None:
+        """Return who reads in place of a conversation that is not running: an ID, and its node if that is another.
+
+        Return None if the conversation runs, or nobody does so now.
+        """
+        if not self.has_link(instance) or self.is_live(instance):
+            return None
+        name = instance if instance in self._moved else self.current(instance)
+        return (name, self.moved_to(name)) if name in self._moved or self.is_live(name) else None
+
     def current(self, instance: str) -> str:
         """Return the ID of the conversation that now stands for ``instance``, which may be ``instance`` itself.
 
         That is the first live one among it and its successors, passing over those that only linger. If none is live, it
-        is the one that was used last, because the user is most likely to resume that. Text that is not a known session
-        ID is returned unchanged.
+        is one that has moved, or else the one that was used last, because the user is most likely to resume that. Text
+        that is not a known session ID is returned unchanged.
         """
         chain = [instance]
         while (after := self._next.get(chain[-1])) is not None and after[0] not in chain:
@@ -65,7 +105,8 @@ class Successors:
         known = [session for name in chain for session in self._instances.with_id(name)]
         live = list(filter(self._instances.is_live, known))
         chosen = next(iter([*filterfalse(self._lingers, live), *reversed(live)]), None)
-        chosen = chosen or max(known, key=self._instances.seen, default=None)
+        moved = [session for session in known if str(session.instance) in self._moved]
+        chosen = chosen or max(moved or known, key=self._instances.seen, default=None)
         if chosen is not None and not live and chosen.instance.fork > 1:  # its conversation is resumed without "~2"
             return chosen.instance.uuid
         return str(chosen.instance) if chosen is not None else instance

@@ -41,6 +41,9 @@ MAIL_S = OBSTACLES[UNREAD].patience_s
 MAIL, GONE, RETRIED, FINAL = "mail", "gone", "retried", "final"
 """The families of obstacles. One that turns into another of its family is not reported again."""
 
+MOVED = "moved"
+"""The cause of a stall whose session runs on another node now."""
+
 
 def running_stalls(
     session: RegisteredSession, facts: Facts, now: float, unread: int, mail_at: float, clear_at: float
@@ -114,6 +117,28 @@ def ended_stalls(
         yield stall
     elif mail_at := unread.since(RESULT, REPLY, PERSONS) if status.obstacle == CLOSED else unread.since():
         yield replace(stall, patience_s=MAIL_S, since=status.since or mail_at, counts_from=max(status.since, mail_at))
+
+
+def replaced_stalls(session: RegisteredSession, status: Status, unread: Unread) -> Iterator[Stall]:
+    """Yield a stall if mail waits for a conversation that was cleared, and no successor has been given it."""
+    if at := unread.since(RESULT, REPLY, PERSONS):
+        stall = _stall(session, status, list_counts(unread.counts))
+        why = "was replaced by a new conversation, which has not got its mail"
+        yield replace(stall, why=why, patience_s=MAIL_S, counts_from=max(status.since, at), family=GONE, mark=at)
+
+
+def moved_stalls(session: RegisteredSession, node: str, unread: Unread, handle: str) -> Iterator[Stall]:
+    """Yield a stall if mail has not followed a conversation to another node.
+
+    :param handle: the handle that it has left behind, if the mail is for that.
+    """
+    if at := unread.since():
+        why, waits = f"was resumed on {node}, and its mail has not followed it", list_counts(unread.counts)
+        remedy = "run 'sotbus doctor --all' to check the way there"
+        if handle:
+            remedy = f"run 'sotbus join --name {handle}' and 'sotbus poll' to read it"
+        stall = Stall(str(session.instance), MOVED, name_of(session), why, remedy, MAIL_S)
+        yield replace(stall, waits=waits, since=at, counts_from=at, mark=at)
 
 
 def unread_reply(session: RegisteredSession, status: Status, unread: Unread) -> Iterator[Stall]:

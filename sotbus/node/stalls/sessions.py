@@ -16,9 +16,11 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
+from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session.status import IN_TURN, NEVER, PAUSED, judge
 from sotbus.errors import SotbusError
 from sotbus.files import file_version
+from sotbus.node.expect.answers import make_awaited_check
 from sotbus.node.stalls import rules
 from sotbus.node.stalls.stall import Stall
 from sotbus.node.stalls.unread import Unread, filed_at, read_unread
@@ -27,9 +29,11 @@ from sotbus.runtime.threads import run_in_thread
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 
+    from sotbus.comm.session.mail import Mailbox
     from sotbus.comm.session.record import Record
     from sotbus.node.expect.table import ExpectationTable
     from sotbus.node.jobs.table import JobTable
+    from sotbus.node.messages.receipts import Receipts
     from sotbus.node.sessions.endings import Endings
     from sotbus.node.sessions.instances import Instances
     from sotbus.node.sessions.successors import Successors
@@ -85,6 +89,7 @@ class SessionStalls:
         mail: SessionMail,
         jobs: JobTable,
         expected: ExpectationTable,
+        receipts: Receipts,
         agents: Callable[[], Awaitable[Mapping[str, Any]]],
         sessions_version: Callable[[], object],
         clock: Callable[[], float] = time.time,
@@ -95,6 +100,7 @@ class SessionStalls:
         self._mail = mail
         self._jobs = jobs
         self._expected = expected
+        self._receipts = receipts
         self._agents = agents
         self._endings = endings
         self._sessions_version = sessions_version
@@ -110,7 +116,7 @@ class SessionStalls:
     async def find(self, urgent: Collection[str]) -> list[Stall]:
         if self._thread.borrowed_tokens:
             raise SotbusError("the last look at the sessions has not ended")
-        version = self._instances.version, self._sessions_version()
+        version = self._successors.version, self._sessions_version()
         now = trio.current_time()
         if version != self._version or now >= min(self._check_at, self._sweep_at) or self._watched.keys() & urgent:
             agents = await self._agents()
@@ -143,7 +149,7 @@ class SessionStalls:
 
     def _follow_sessions(self, now: float) -> None:
         """Schedule a look at each session that has come, gone or done something. No I/O."""
-        if self._listed != (version := (self._instances.version, self._endings.version)):
+        if self._listed != (version := (self._successors.version, self._endings.version)):
             by_use = sorted(self._instances, key=lambda session: (bool(session.process), session.seen))
             sessions = {str(session.instance): session for session in by_use}
             self._watched = {name: self._follow(name, session, now) for name, session in sessions.items()}
@@ -157,7 +163,9 @@ class SessionStalls:
     def _follow(self, name: str, session: RegisteredSession, now: float) -> _Watched:
         watched = self._watched.get(name) or _Watched(session, (Stall(name),))
         ending = self._endings.get(session)
-        if watched.run != (run := (session.process, ending and (ending.how, ending.at))):
+        if watched.run != (
+            run := (session.process, ending and (ending.how, ending.at), self._successors.moved_to(name))
+        ):
             watched.check_at = now
         watched.session, watched.run = session, run
         return watched
@@ -170,8 +178,12 @@ class SessionStalls:
         facts = self._statuses.facts(session, agents, checks_mail=True)
         status, record = judge(facts, now), facts.record
         stalls: list[Stall] = []
-        if self._is_replaced(session):
-            pass
+        if node := self._successors.moved_to(str(session.instance)):
+            stalls += self._left_behind(session, node, agents)
+        elif self._is_replaced(session):
+            watched.unread = None  # passing mail on does not change its mailbox
+            if not facts.is_alive:
+                stalls += rules.replaced_stalls(session, status, self._unread(watched, agents))
         elif not facts.is_alive and session.harness:
             stalls += rules.ended_stalls(session, facts, now, self._unread(watched, agents), open_work)
         elif not facts.is_alive or status.obstacle == PAUSED:
@@ -186,6 +198,16 @@ class SessionStalls:
         is_active = is_in_turn or status.doing in IN_TURN or facts.is_stopped
         recheck_s = min(RECHECK_S * max(1, len(self._stalls) / RECHECKS), SWEEP_S)
         return recheck_s if stalls or (session.harness and is_active) else NEVER
+
+    def _left_behind(self, session: RegisteredSession, node: str, agents: Mapping[str, Any]) -> list[Stall]:
+        """Return the stall of a conversation that has moved. A handle that it holds there is not this node's."""
+        for box in reversed(self._mail.mailboxes(session, agents)):
+            is_here = not box.owner or Entry.find_or_empty(agents, box.owner).is_on(self._instances.processes.host)
+            if is_here and (
+                stalls := [*rules.moved_stalls(session, node, self._read(session, [box]), box.owner or "")]
+            ):
+                return stalls
+        return []
 
     def _is_replaced(self, session: RegisteredSession) -> bool:
         """Check whether another conversation stands for this one, as after ``/clear``."""
@@ -202,9 +224,13 @@ class SessionStalls:
 
     def _unread(self, watched: _Watched, agents: Mapping[str, Any]) -> Unread:
         if watched.unread is None and watched.boxes:
-            boxes = self._mail.mailboxes(watched.session, agents)
-            watched.unread = read_unread(boxes, self._expected.has, self._clock())
+            watched.unread = self._read(watched.session, self._mail.mailboxes(watched.session, agents))
         return watched.unread or Unread()
+
+    def _read(self, session: RegisteredSession, boxes: list[Mailbox]) -> Unread:
+        name, receipts = str(session.instance), self._receipts
+        was_passed = receipts.passed.has if self._successors.has_link(name) else None
+        return read_unread(boxes, make_awaited_check(self._expected, receipts.node, name), was_passed, self._clock())
 
     def _waiting(self, session: RegisteredSession, agents: Mapping[str, Any]) -> tuple[int, float]:
         """Return the number of a running agent's unread messages, and the time of the first that would wake it."""

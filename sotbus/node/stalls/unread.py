@@ -12,6 +12,7 @@ from sotbus.comm.mailbox import cursor, shown_replies
 from sotbus.comm.mailbox.reader import take_snapshot
 from sotbus.comm.session.mail import attention_deadline
 from sotbus.node.jobs.wording import KINDS as JOB_KINDS
+from sotbus.node.messages.passed import make_token
 from sotbus.node.notices import TURN_FAILED
 from sotbus.node.stalls.wording import REPLY
 from sotbus.wire import message
@@ -44,21 +45,27 @@ class Unread:
         return min((at for kind, at in self.first.items() if kind in kinds or not kinds), default=0.0)
 
 
-def read_unread(boxes: Iterable[Mailbox], is_awaited: Callable[[str], bool], now_s: float) -> Unread:
+def read_unread(
+    boxes: Iterable[Mailbox],
+    is_awaited: Callable[[Mapping[str, Any]], bool],
+    was_passed: Callable[[str], bool] | None,
+    now_s: float,
+) -> Unread:
     """Summarize the unread mail in a session's mailboxes, without locking them.
 
-    :param is_awaited: checks whether the message with an ID was sent with an expectation.
+    :param is_awaited: checks whether a stored message answers one of the session's expectations.
+    :param was_passed: checks by its token whether a successor has been given a line, which is then left out.
 
     *Errors*: OSError, SotbusError.
     """
     found = Unread()
-    for value in (value for box in boxes for value in _waking(box, message.stamp(now_s))):
+    for value in (value for box in boxes for value in _waking(box, message.stamp(now_s), was_passed)):
         fields = more if isinstance(more := value.get("sotbus"), dict) else {}
         notice = fields["notice"] if message.is_from_node(fields) and isinstance(fields.get("notice"), dict) else {}
         if notice.get("kind") == TURN_FAILED:
             continue
         kind = RESULT if notice.get("kind") in JOB_KINDS else PERSONS if message.is_from_person(fields) else OTHER
-        if isinstance(re := fields.get("re"), str) and not notice and is_awaited(re):
+        if not notice and is_awaited(value):
             kind, found.reply = REPLY, found.reply or str(value.get("msg", ""))
         at = filed_at(str(value.get("ts")))
         found.counts[kind] += 1
@@ -76,10 +83,12 @@ def filed_at(stamp: str) -> float:
         return 1.0
 
 
-def _waking(box: Mailbox, now: str) -> Iterator[Mapping[str, Any]]:
+def _waking(box: Mailbox, now: str, was_passed: Callable[[str], bool] | None) -> Iterator[Mapping[str, Any]]:
     folder = box.client.folder
     seen = take_snapshot(box.path, cursor.of(folder, box.key), cursor.read_hint(folder, box.key))
     seen.marks = shown_replies.read(folder, box.key)
     for line in seen.each_line():
+        if was_passed is not None and was_passed(make_token(line, is_move=False)):
+            continue
         if attention_deadline(line, box.key) > now and not seen.was_shown(line):
             yield message.parse(line) or {}

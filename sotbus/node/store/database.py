@@ -192,6 +192,15 @@ MIGRATIONS: tuple[tuple[str, ...], ...] = (
         "ALTER TABLE jobs ADD COLUMN search TEXT NOT NULL DEFAULT ''",
         "CREATE INDEX jobs_parent ON jobs (parent)",
     ),
+    (
+        "CREATE TABLE former_handles ("
+        " instance TEXT NOT NULL, handle TEXT NOT NULL, until REAL NOT NULL,"
+        " PRIMARY KEY (instance, handle)) WITHOUT ROWID",
+        "CREATE TABLE passed ("
+        " token TEXT NOT NULL UNIQUE, message_id TEXT NOT NULL, target TEXT NOT NULL, node TEXT NOT NULL,"
+        " at REAL NOT NULL)",
+        "CREATE INDEX passed_message ON passed (message_id)",
+    ),
 )
 """The SQL statements that upgrade the schema, one tuple per version. Append only; never edit a released one."""
 

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 
     from sotbus.node.log.log import EventLog
     from sotbus.node.sessions.instances import Instances
-    from sotbus.node.values import Dispatch, Outgoing
+    from sotbus.node.values import Dispatch
     from sotbus.node.wake.history import WakeHistory
     from sotbus.node.wake.mail import Changes, SessionMail, Waiting
     from sotbus.node.wake.status import Statuses
@@ -167,7 +167,7 @@ class WakeLoop:
         self._unreported: set[str] = set()  # the sessions in _refusals whose reason has not been logged
         self._backlogs: dict[str, tuple[float, float]] = {}  # by path, when held mail began to arrive and the wait ends
 
-    def filed(self, _: Outgoing, sent: Dispatch) -> None:
+    def filed(self, _: object, sent: Dispatch) -> None:
         """Schedule a check of the mailbox that a message was just written to, in case its session must be woken."""
         client = self._mail.clients.get(sent.kind) if sent.is_local else None
         if client is not None and self._changes.is_read(path := client.folder.inbox(sent.mailbox)):

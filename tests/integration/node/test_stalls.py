@@ -156,6 +156,36 @@ async def test_twenty_sessions_that_hit_one_limit_give_one_notification(night, m
     assert await night.wait(12 * MINUTE) == [("s0", "limit")]
 
 
+@pytest.mark.parametrize("is_cleared", [False, True])
+@pytest.mark.parametrize(
+    "fields",
+    [{"re": "old"}, {}, {"origin": PERSON}, {"origin": {}, "awaited": True}],
+    ids=["reply", "plain answer", "person", "answer that was passed on"],
+)
+async def test_an_answer_that_no_conversation_reads_is_reported(night, mock_clock, fields, is_cleared):
+    expect(old := night.agent("old"))
+    await night.wait(MINUTE)
+    last = night.agent("new", process=old.process) if is_cleared else old
+    last.hook(follows=old.id * is_cleared)
+    await night.wait(MINUTE)
+    last.exit(closed=True)
+    old.mail(**fields)
+    assert await night.wait(20 * MINUTE) == [("old", "closed")]
+
+
+async def test_a_conversation_that_moved_is_reported_only_for_mail_that_does_not_follow(night, mock_clock):
+    agent = night.agent("api")
+    agent.start_job()
+    await night.wait(MINUTE)
+    agent.kill()
+    os.mkdir(folder := f"{night.client.folder.state}/sotbus-moved")
+    with open(f"{folder}/{agent.id}", "w") as file:
+        file.write("u.login1")
+    assert await night.wait(20 * MINUTE) == []
+    agent.mail()
+    assert await night.wait(20 * MINUTE) == [("api", "moved")]
+
+
 async def test_a_healthy_night_gives_no_report(night, mock_clock):
     worker, trainer, old = night.agent("worker"), night.agent("trainer"), night.agent("old")
     night.agent("idle").mail(quiet=True)

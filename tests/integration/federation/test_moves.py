@@ -1,0 +1,82 @@
+"""Mail follows a conversation to another host of its comm folder, and its answers find their way back."""
+
+import pytest
+from support import held
+from support.agents import U, V
+from support.federation import NFS4, TALK, Member
+from support.jobs import gated, until_notice
+from support.world import until
+
+__all__ = ["gated"]
+
+pytestmark = pytest.mark.slow
+
+
+def resume(site, conversation=U):
+    site.agents.append(agent := Member(site, "claude", "project"))
+    switch(agent, conversation)
+    return agent
+
+
+def switch(agent, conversation):
+    agent.hook("start", "claude", {"session_id": conversation}, CLAUDE_CODE_SESSION_ID=conversation)
+
+
+def collect(agent, count):
+    mail = []
+    until(lambda: mail.extend(agent.mail()) or len(mail) >= count)
+    return [line["sotbus"].get("notice", {}).get("kind", line["msg"]) for line in mail]
+
+
+def test_what_waits_follows_from_guest_to_guest_and_back(federation, gated):
+    hub, one, two = (federation.site(f"ann.{host}") for host in ("hub", "one", "two"))
+    federation.star(hub, one, two, role="guest", hold="7d")
+    federation.share_folder(hub, {one: NFS4, two: NFS4})
+    federation.start()
+    boss, beside, agent = hub.agent("boss"), two.agent("beside"), resume(two)
+    job, asked = gated(agent), agent.send(boss.address, "question", "--expect", "1h")["id"]
+    read = boss.send(f"{U}@two", "read")["id"]
+    assert collect(agent, 1) == ["read"]
+    agent.end()
+    queued = boss.send(f"{U}@two", "queued")["id"]
+
+    agent = resume(one)
+    assert "also ran on two" in "".join(agent.run("jobs")[1:])
+    assert collect(agent, 1) == ["queued"]
+    assert "another host" in boss.run("reply", asked, "answer")[2]
+    job.finish()
+    assert collect(agent, 2) == ["answer", "job"]
+    until_notice(beside, job.id, "sent")
+    for message_id in (read, queued):
+        agent.ok("ack", message_id)
+        agent.ok("reply", message_id, "done")
+        assert boss.json("message", message_id)["state"] == "replied"
+    assert agent.json("reply", "unknown", "done")["error"] == "not_found"
+
+    unread = boss.send(f"{U}@two", "there and back")["id"]
+    until(lambda: "there and back" in one.texts())
+    agent.end()
+    agent = resume(two)
+    assert collect(agent, 1) == ["there and back"]
+    agent.ok("reply", unread, "done")
+    assert collect(boss, 4) == ["question", "done", "done", "done"]
+
+    two.trust(hub, role="hub", allow=(*TALK, "relayed"), default_route=True)  # no longer the same user
+    agent.end()
+    assert resume(one).json("reply", read, "refused")["error"] == "op_denied"
+
+
+def test_a_held_reply_from_another_node_reaches_the_successor_which_answers_it(federation):
+    desk, laptop = held.linked(federation, '[human]\ninbox = "human"\n')
+    replier, agent = desk.agent("replier"), resume(laptop)
+    asked = agent.send(replier.address, "question", "--expect", "1h")["id"]
+    held.stop(laptop, desk)
+    switch(agent, V)
+    reply = replier.json("reply", asked, "answer")
+    assert reply["outcome"] == "held"
+    held.start(laptop)
+    assert collect(agent, 1) == ["answer"]
+    agent.ok("message", agent.json("reply", reply["id"], "thanks")["id"])
+    assert collect(replier, 2) == ["question", "thanks"]
+    assert desk.command("human", "send", f"{U}@laptop", "stop at six").returncode == 0
+    assert collect(agent, 1) == ["stop at six"]
