@@ -13,7 +13,8 @@ The command is not among its own arguments, so ``pkill -f train.py`` does not ki
 command may have started, and is locked while anything can write to it. The status file first names the command's
 process, and then holds its result. After writing that, the script writes the job's ID to the bell, a FIFO that a
 running node reads. If none does, it runs the command that the caller has named for starting one. ``CANCEL`` ends all of
-the job's processes. ``SNAPSHOT`` adds the output so far to the status file, and rings the bell too.
+the job's processes. ``SNAPSHOT`` adds the output so far to the status file, and rings the bell too. While the
+result cannot be written, the script rings with ``ID:RETURNCODE:CANCELLED``, which an older node ignores.
 """
 
 from __future__ import annotations
@@ -153,6 +154,7 @@ class Supervisor:
         result["output"] = self._last_output().decode("latin-1")
         result["submitted"] = [line.decode("latin-1") for line in self._submitted_lines()]
         while not self._report(result):
+            self._ring(b":%d:%d" % (self._command.returncode, self._is_cancelled))
             time.sleep(RETRY_S)
         if not self._has_rung and (start_node := self._order.get("start_node")):
             with suppress(OSError, subprocess.TimeoutExpired):
@@ -284,11 +286,11 @@ class Supervisor:
             file.write(json.dumps(status).encode())
         os.rename(temporary, self._order["status"])
 
-    def _ring(self) -> bool:
+    def _ring(self, result: bytes = b"") -> bool:
         """Tell the node to read the status file. Return False if none is running; the next one reads it unasked."""
         try:
             with open(os.open(self._order["bell"], os.O_WRONLY | os.O_NONBLOCK), "wb", buffering=0) as bell:
-                return bool(bell.write(b"%d\n" % self._order["id"]))
+                return bool(bell.write(b"%d%s\n" % (self._order["id"], result)))
         except OSError:
             return False
 

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import json
 import time
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -280,7 +281,8 @@ class Notices:
         filed = self._receipts.index.find(notice.message_id, [(INSTANCE, notice.target)])
         if filed is not None and all(fact.state != SHOWN for fact in self._receipts.of(filed)):
             return notice
-        self._update(notice, state=READ, why="")  # a notice that is in no mailbox has been pruned
+        with suppress(SotbusError):  # on a full disk, the next check finds the same
+            self._update(notice, state=READ, why="")  # a notice that is in no mailbox has been pruned
         return notice._replace(state=READ, why="")
 
     def _select(self, where: str, *values: object) -> list[Notice]:

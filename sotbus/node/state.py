@@ -29,6 +29,7 @@ from sotbus.node.messages.index import MessageIndex, Writes
 from sotbus.node.messages.mutes import MuteLists
 from sotbus.node.messages.receipts import Receipts
 from sotbus.node.notices import Notices
+from sotbus.node.notify.table import AlertTable
 from sotbus.node.pruning.job_logs import JobLogs
 from sotbus.node.pruning.probes import Probes
 from sotbus.node.pruning.pruner import Pruner
@@ -112,6 +113,7 @@ class State:
     jobs: Jobs
     pruner: Pruner
     stalls: StallTable
+    alerts: AlertTable
 
 
 def build_sessions(setup: Setup, store: Store) -> Sessions:
@@ -195,6 +197,7 @@ def load_state(setup: Setup, store: Store, sessions: Sessions, client: Client, l
         jobs=jobs,
         pruner=pruner,
         stalls=StallTable(store, notices, person.address),
+        alerts=AlertTable(store),
     )
 
 

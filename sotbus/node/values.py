@@ -327,6 +327,7 @@ class Outgoing:
     :param taken_by: the peer that has taken this message for an ``@handle``.
     :param no_reply: the next node's reason why no reply can return; see :mod:`sotbus.node.send.reply_path`.
     :param is_awaited: a request was waiting for this reply when it was filed.
+    :param is_announced: the node that filed this message notifies the person of it.
     :param may_hold: the message may wait on this node if its destination is unreachable.
     :param is_first: no earlier attempt can have filed this message, although it has an ID for later ones.
     :param written_at: when a message that has waited on this node was written, in seconds since the epoch; else 0.
@@ -353,6 +354,7 @@ class Outgoing:
     taken_by: str = ""
     no_reply: str = ""
     is_awaited: bool = False
+    is_announced: bool = False
 
     @property
     def is_repeatable(self) -> bool:

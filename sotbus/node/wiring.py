@@ -34,6 +34,7 @@ from sotbus.node.handlers.table import Handlers
 from sotbus.node.held.courier import Courier
 from sotbus.node.held.returns import Returns
 from sotbus.node.messages.messages import MessageQueries
+from sotbus.node.notify.mail import MailAlerts
 from sotbus.node.notify.notifications import Notifications
 from sotbus.node.pauses import Pauses
 from sotbus.node.send.admission import Admission, Rates
@@ -168,31 +169,25 @@ def build_parts(
     deliveries = Deliveries(recipients.node, router.links, writers, receipts, state.hand_over)
     held = HeldMail(router, deliveries.remote, receipts, config.max_held, config.max_held_bytes)
     held.restore(state.held_before)
-    disk = DiskStalls(store, folder.target.folder.root, folder_trouble)
+    disk = DiskStalls(store, jobs.table, folder.target.folder.root, folder_trouble)
     stalls = _build_stall_watch(state, router, waking, held, disk)
     repeats = Repeats(store, folder, receipts.is_taken)
     rates, anonymous = (Rates(most, time.monotonic) for most in (config.sender_per_min, config.anonymous_per_min))
     forwarder = Forwarder(
         router, successors, state.hand_over, receipts, notices, state.expected, writers[INSTANCE], wakes.filed
     )
+    alerts = MailAlerts(notifications, router, store, with_text=config.notify_text)
     pipeline = Pipeline(
         repeats,
         router,
         Admission(state.mutes, rates, anonymous),
         deliveries,
-        on_filed=(
-            counters.filed,
-            receipts.filed,
-            waiters.filed,
-            wakes.filed,
-            overview.filed,
-            notifications.filed,
-            forwarder.filed,
-        ),
+        on_filed=(counters.filed, receipts.filed, waiters.filed, wakes.filed, overview.filed, forwarder.filed),
         on_failed=(counters.failed, waiters.failed, disk.failed, show_failure),
         held=held,
         on_late=(wakes.expect_backlog,),
         find_heir=successors.heir,
+        announcer=alerts if notifications.is_on else None,
     )
     returns = Returns(store, receipts.held, notices, recipients.person, log, waiters.returned)
     courier = Courier(held, pipeline, receipts, store, returns)
@@ -278,7 +273,7 @@ def _build_notifications(
     wakers: list[tuple[str, NotifyingWaker]] = [(name, waker) for name, waker in plugin_wakers if waker.notifies]
     if not wakers and config.wake_command is not None and (config.human_inbox or config.wake_budget):
         wakers.append((COMMAND, _command_waker(config.wake_command, log)))
-    return Notifications(wakers, recipients.node, recipients.person.has_received, log, with_text=config.notify_text)
+    return Notifications(wakers, state.alerts, recipients.node, log)
 
 
 def _build_stall_watch(state: State, router: Router, waking: Waking, held: HeldMail, disk: DiskStalls) -> StallWatch:

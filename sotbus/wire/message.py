@@ -183,7 +183,11 @@ def is_from_person(fields: Mapping[str, object]) -> bool:
     return isinstance(origin, dict) and origin.get("proof") == PERSON and is_from_own_user(fields)
 
 
-def _same_user(given: object) -> bool:
+NOTIFIED = "notified"
+"""The field of a message or a notice whose sender's node notifies the person of it."""
+
+
+def _is_true(given: object) -> bool:
     return given is True
 
 
@@ -232,7 +236,8 @@ FIELDS: Mapping[str, Callable[[object], object]] = {
     "exp": _expiry,
     "quiet": _quiet,
     "notice": _notice,
-    "same_user": _same_user,
+    "same_user": _is_true,
+    NOTIFIED: _is_true,
     HELD_FOR: _held_for,
 }
 """The optional fields of a message, which are stored in its ``sotbus`` object, each with its validator.

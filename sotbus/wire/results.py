@@ -351,7 +351,10 @@ class Filed(Result):
 
 
 class SendResult(Result):
-    """The result of a send. ``no_reply`` says why no reply can return, if that is certain."""
+    """The result of a send. ``no_reply`` says why no reply can return, if that is certain.
+
+    ``notified`` tells another node of the same user that the filing node notifies the person.
+    """
 
     outcome: str
     id: str
@@ -360,6 +363,7 @@ class SendResult(Result):
     unreachable: list[str] = []
     recipient: RecipientNote | None = None
     no_reply: str = ""
+    notified: bool = False
 
 
 class Listed(Addressed):

@@ -29,6 +29,7 @@ from support.jobs import gated as gated
 from support.jobs import listed, only_notice, read_mail, until_notice
 from support.node_world import NodeWorld
 from support.paths import TESTS
+from support.phone import with_phone
 from support.world import ENTRY, WAIT_S, World, until
 
 from sotbus.jobs.supervisor import Supervisor
@@ -266,19 +267,22 @@ def test_a_killed_run_starts_no_command_or_one_with_a_notice(bench: Bench) -> No
 def test_jobs_that_end_on_a_full_disk_get_their_true_notices_once_there_is_room(
     small_tmpfs: Path, nodes: NodeWorld, gated, request: pytest.FixtureRequest
 ) -> None:
-    disk, node = FullDisk(small_tmpfs), nodes.serve(env={"XDG_STATE_HOME": str(small_tmpfs)})
+    disk, phone = FullDisk(small_tmpfs), with_phone(nodes)
+    nodes.serve(env={"XDG_STATE_HOME": str(small_tmpfs)})
     agent = Agent(nodes, "pi", "project")
     request.addfinalizer(agent.end)
     agent.join("trainer")
-    not_stored, not_written = gated(agent), gated(agent)
+    earlier, not_stored, not_written = gated(agent), gated(agent), gated(agent)
+    earlier.finish()
+    only_notice(agent, earlier.id)  # the next listing finds it read, and cannot store that
 
-    disk.fill(leave=4096)  # room for the status file, but not for the node's commit
-    not_stored.finish("exit 3")
-    until(lambda: node.events("task ended"))
     disk.fill(leave=0)
     not_written.finish("exit 4")
-    until(not_written.log.with_suffix(".json.new").exists)
-    assert [job["outcome"] for job in listed(agent).values()] == ["", ""]
+    phone.until_told("cannot write (No space left on device)")
+    assert listed(agent)[not_written.id]["exit_status"] == 4
+    disk.fill(leave=4096)  # room for a status file, but not for the node's commit
+    not_stored.finish("exit 3")
+    until(lambda: listed(agent)[not_stored.id]["exit_status"] == 3)
 
     disk.free()
     for job in (not_stored, not_written):
@@ -288,3 +292,4 @@ def test_jobs_that_end_on_a_full_disk_get_their_true_notices_once_there_is_room(
         (not_stored.id, 3),
         (not_written.id, 4),
     ]
+    assert len(phone.lines()) == 1

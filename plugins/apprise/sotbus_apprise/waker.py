@@ -20,6 +20,12 @@ PUSH_S = 25
 """Seconds after which a push is killed. It is below the node's limit, so that the error can name the URL's line."""
 
 
+class PartlySent(SotbusError):
+    """A notification has reached only some of the URLs."""
+
+    code = "partly_sent"
+
+
 class AppriseWaker:
     """A waker that wakes no session, and sends notifications to the URLs in a file.
 
@@ -67,7 +73,8 @@ class AppriseWaker:
         if failures:
             lines = "; ".join(f"{place}: {failures[url]}" for url, place in urls.items() if url in failures)
             others = f"; {len(urls) - len(failures)} of {len(urls)} URLs worked" if len(failures) < len(urls) else ""
-            raise SotbusError(f"{self._path}, {lines}{others}", hint="check that URL, then run 'sotbus notify'")
+            error = PartlySent if others else SotbusError
+            raise error(f"{self._path}, {lines}{others}", hint="check that URL, then run 'sotbus notify'")
 
     def _read_urls(self) -> dict[str, str]:
         if find_spec("apprise") is None:

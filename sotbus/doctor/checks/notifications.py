@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import os
 from typing import TYPE_CHECKING
 
+from sotbus.comm.session.autostart import start_hint
 from sotbus.doctor.check import Check, NotChecked, fault, ok, warning
-from sotbus.errors import NeedsNode, Refused
+from sotbus.errors import NeedsNode, Refused, SotbusError
+from sotbus.node.store.store import FILE
+from sotbus.text import counted
 from sotbus.wire.message import shown
 from sotbus.wire.operations import NotifyRequest
 
@@ -18,6 +22,11 @@ def notifications(place: Place) -> Check:
     if place.node.problem:
         raise NotChecked("the node gives no valid response (see node)")
     if place.node.status is None or not place.node.serves(place.folder.root):
+        if place.node.status is None and (count := _count_stored(place)):
+            return warning(
+                f"no node is running to send {counted(count, 'notification')}",
+                start_hint(place.client.settings.setup_record),
+            )
         return ok("no node is sending notifications")
     try:
         notifiers = place.node_client.call(NotifyRequest()).notifiers
@@ -34,3 +43,15 @@ def notifications(place: Place) -> Check:
     remedy = "; ".join(each.hint for each in notifiers if each.hint) or "run 'sotbus notify' to try again"
     report = fault if any(each.problem for each in notifiers) else warning
     return report(shown("; ".join(found)), shown(remedy))
+
+
+def _count_stored(place: Place) -> int:
+    """Count the unsent notifications in the store of a node that is not running."""
+    if place.state_folder is None or not os.path.isfile(path := f"{place.state_folder}/{FILE}"):
+        return 0
+    from sotbus.node.notify.table import count_unsent
+
+    try:
+        return count_unsent(path)
+    except SotbusError as error:
+        raise NotChecked("the node's store cannot be read (see state-folder)") from error

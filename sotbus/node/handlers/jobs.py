@@ -298,7 +298,7 @@ class JobService:
         return target.mailbox if target.kind == INSTANCE else str(target.address)
 
     def _entry(self, job: TrackedJob) -> results.Job:
-        entry = describe(job)
+        entry = describe(self._table.as_known(job))
         searched = job.search.unasked if job.search and job.search.has_grounds else ()
         for kind in searched if job.ended or job.kind in (RUN, PID) else [job.kind]:
             entry["trouble"] = self._scheduled.trouble(kind)

@@ -27,7 +27,7 @@ from sotbus.resolve.local import REMOTE
 from sotbus.text import bounded
 from sotbus.wire import results
 from sotbus.wire.listing import Filter
-from sotbus.wire.message import HELD_FOR, check_fields, check_sender
+from sotbus.wire.message import HELD_FOR, NOTIFIED, check_fields, check_sender
 
 if TYPE_CHECKING:
     from sotbus.config.peers import Peer
@@ -112,7 +112,8 @@ class PeerService:
                 )
             if not request.once and message_id in self._receipts.recent:
                 raise Conflict.of(message_id)
-            options = {key: given[key] for key in ("exp", "quiet", "notice", "same_user", HELD_FOR) if key in given}
+            kept = ("exp", "quiet", "notice", "same_user", HELD_FOR, NOTIFIED)
+            options = {key: given[key] for key in kept if key in given}
             fields = Outgoing.fields_of(sender, replied_to) | options
             hop = Hop(peer.name, forwarded=sender.node != peer.name, live_only=request.live_only)
             new = Outgoing(sender, to, request.text, fields, deadline, replied_to=replied_to, hop=hop)
@@ -123,6 +124,8 @@ class PeerService:
             result = sent.result()
             if peer.same_user and (why := why_no_reply(self._router, new, sent)):
                 result["no_reply"] = why
+            if peer.same_user and new.is_announced:
+                result["notified"] = True
             if new.describe:
                 await self._notes.add_to(result, new, sent, private=peer.same_user)
             return result

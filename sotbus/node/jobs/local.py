@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import time
 from contextlib import suppress
 from dataclasses import replace
@@ -26,6 +27,7 @@ from sotbus.machine.process_watch import send_signal
 from sotbus.machine.processes import DEAD_STATES, arguments_of, is_alive, stat_fields
 from sotbus.node.jobs import wording
 from sotbus.node.jobs.job import PID, RUN
+from sotbus.node.store.database import StoreError
 from sotbus.plugin.protocols import JobOutcome, JobStatus
 from sotbus.resolve.errors import NotFound
 from sotbus.runtime.threads import run_in_thread
@@ -51,6 +53,9 @@ PF_KTHREAD = 0x00200000
 
 EXITED = "exited"
 """The reason that a process is over if it has simply exited."""
+
+UNWRITTEN = re.compile(r"(\d{1,15}):(-?\d{1,3}):([01])")
+"""A ring for a result that cannot be written: the job's ID, the return code, and whether it was cancelled."""
 
 SNAPSHOT_S, SNAPSHOT_LOOK_S = 3.0, 0.05
 """Seconds to wait for a supervisor to pass on its command's output, and between two looks. An older one never does."""
@@ -151,7 +156,8 @@ class LocalJobs:
         return [] if age_s is None else [f"Its log last grew {duration(age_s)} ago."], output
 
     async def run(self) -> None:
-        """Record the ends of local jobs until cancelled. *Errors*: StoreError, FolderError."""
+        """Record the ends of local jobs until cancelled. *Errors*: FolderError."""
+        self._held.clear()  # a failure of the last run has cancelled their searches
         bell = await run_in_thread(self._open_bell, self._thread)
         try:
             async with trio.open_nursery() as nursery:
@@ -175,8 +181,15 @@ class LocalJobs:
         while True:
             await trio.lowlevel.wait_readable(bell)
             rung = os.read(bell, 1 << 16).decode(errors="replace").split()
+            for found in filter(None, map(UNWRITTEN.fullmatch, rung)):
+                await run_in_thread(partial(self._note_unwritten, *map(int, found.groups())), self._thread)
             jobs = [job for job in self._table.unfinished(RUN) if str(job.id) in rung]
             await self._check(jobs, nursery, has_rung=True)
+
+    def _note_unwritten(self, job_id: int, code: int, cancelled: int) -> None:
+        for job in self._table.unfinished(RUN):
+            if job.id == job_id:
+                self._table.note_unsaved(job_id, _exited(job.status, code, is_cancelled=bool(cancelled)))
 
     async def _check_periodically(self, nursery: trio.Nursery) -> None:
         while True:
@@ -202,7 +215,7 @@ class LocalJobs:
         has_ended = False
         for job in jobs:
             assert job.process is not None
-            with suppress(OSError):  # a failed check is not an end; the next pass repeats it
+            with suppress(OSError, StoreError):  # a failed check is not an end; the next pass repeats it
                 if job.id not in self._held and ((why := self._why_over(job.process)) or has_rung):
                     has_ended = True
                     if job.kind == PID:
@@ -215,7 +228,11 @@ class LocalJobs:
 
     async def _search(self, ending: Ending) -> None:
         found = await self._submitted.ask(ending.search)
-        await run_in_thread(partial(self._store_end, ending, found), self._thread)
+        while True:
+            with suppress(StoreError):  # the scheduler's answer is kept until there is room
+                await run_in_thread(partial(self._store_end, ending, found), self._thread)
+                break
+            await trio.sleep(CHECK_S)
         self._on_end()
 
     def _store_end(self, ending: Ending, found: Mapping[str, Sequence[JobStatus]]) -> None:
@@ -312,12 +329,17 @@ def _text(written: str) -> str:
 
 
 def _ended(before: JobStatus, written: dict[str, Any], search: Search) -> JobStatus:
-    """Convert the result in a supervisor's status file. A negative ``returncode`` is the number of a signal."""
-    code = written["returncode"]
-    outcome = JobOutcome.CANCELLED if written["cancelled"] else JobOutcome.FAILED if code else JobOutcome.SUCCEEDED
+    """Convert the result in a supervisor's status file."""
     left = [(pid, _text(name)) for pid, name in written.get("left", ())]
     running = wording.left_running(left, written["left_count"]) if left else ""
     remarks = [wording.IN_DOUBT * search.is_in_doubt, wording.ENDED_SSH * written.get("ended_ssh", False), running]
     detail = "; ".join(filter(None, remarks))
-    status = replace(before, outcome=outcome, duration_s=written["duration_s"], detail=detail)
+    status = replace(before, duration_s=written["duration_s"], detail=detail)
+    return _exited(status, written["returncode"], is_cancelled=written["cancelled"])
+
+
+def _exited(before: JobStatus, code: int, *, is_cancelled: bool) -> JobStatus:
+    """Add a command's outcome to its status. A negative ``code`` is the number of a signal."""
+    outcome = JobOutcome.CANCELLED if is_cancelled else JobOutcome.FAILED if code else JobOutcome.SUCCEEDED
+    status = replace(before, outcome=outcome)
     return replace(status, signal=-code) if code < 0 else replace(status, exit_status=code)

@@ -12,7 +12,7 @@ from sotbus.errors import BadRequest, Refused
 from sotbus.machine.processes import ProcessId
 from sotbus.node.jobs import wording
 from sotbus.node.jobs.job import RUN, Search, TrackedJob
-from sotbus.node.store.database import read_only
+from sotbus.node.store.database import StoreError, read_only
 from sotbus.plugin.protocols import JobOutcome, JobStatus, Submitter
 from sotbus.resolve.errors import NotFound
 
@@ -35,6 +35,8 @@ _COLUMNS = (
     "hears_more, due, expect_s, parent, search"
 )
 
+UNSAVED = "the node cannot write; the notice follows when it can"
+
 _IS_OPEN = "(ended = 0 OR search <> '')"
 
 
@@ -43,6 +45,8 @@ class JobTable:
 
     A job is *open* while a notice about it is still to come: it has not ended, or it is a command whose submitted jobs
     have yet to be summed up.
+
+    ``unsaved`` has the jobs whose end is known but could not be stored, by ID. They stay open until it has been.
 
     :param person: returns the address of the person's inbox, or ``""``.
 
@@ -60,6 +64,7 @@ class JobTable:
         self._mutex = threading.Lock()
         self._open: dict[int, TrackedJob] = {}
         self._last_id = 0
+        self.unsaved: dict[int, TrackedJob] = {}
 
     def load(self) -> None:
         """Load the open jobs. *Errors*: StoreError, FolderError."""
@@ -78,7 +83,7 @@ class JobTable:
 
     def expected(self) -> list[TrackedJob]:
         """Return the open jobs that have a time by which they should end. No I/O."""
-        return [job for job in list(self._open.values()) if job.due]
+        return [job for job in list(self._open.values()) if job.due and job.id not in self.unsaved]
 
     def searches(self, kind: str = "") -> dict[int, Search]:
         """Return the searches that wait for this scheduler, or for any, by the ID of their command. No I/O."""
@@ -108,6 +113,19 @@ class JobTable:
     def page(self, skip: int, count: int) -> list[TrackedJob]:
         """Return up to ``count`` jobs, oldest first, leaving out the first ``skip``. A count of -1 means all."""
         return self._select("1 ORDER BY id LIMIT ? OFFSET ?", count, skip)
+
+    def as_known(self, job: TrackedJob) -> TrackedJob:
+        """Return a stored job for display, with its end even if that could not be stored. No I/O."""
+        if job.ended or (ended := self.unsaved.get(job.id)) is None:
+            return job
+        detail = "; ".join(filter(None, (ended.status.detail, UNSAVED)))
+        return replace(ended, status=replace(ended.status, detail=detail))
+
+    def note_unsaved(self, job_id: int, status: JobStatus) -> None:
+        """Remember the end of a command whose supervisor cannot write its result."""
+        with self._mutex:
+            if (job := self._open.get(job_id)) is not None and not job.ended:
+                self.unsaved.setdefault(job_id, _with_status(job, status))
 
     def get(self, job_id: int) -> TrackedJob:
         """Return a job. *Errors*: NotFound."""
@@ -161,9 +179,13 @@ class JobTable:
             self._commit([replace(job, due=due + by_s) for job, due in known if job and job.due == due])
 
     def update(self, statuses: Iterable[tuple[int, JobStatus]]) -> None:
-        """Store the new status of each job, by ID. A job that has already ended or was forgotten is skipped."""
+        """Store the new status of each job, by ID. A job that has already ended or was forgotten is skipped.
+
+        An end that could not be stored earlier wins, since a scheduler may have purged the job meanwhile.
+        """
         with self._mutex:
-            known = ((self._open.get(job_id), status) for job_id, status in statuses)
+            ends = {job.id: job.status for job in self.unsaved.values()}
+            known = ((self._open.get(job_id), ends.get(job_id, status)) for job_id, status in statuses)
             self._commit([_with_status(job, new) for job, new in known if job and not job.ended and new != job.status])
 
     def end_command(
@@ -244,6 +266,7 @@ class JobTable:
             self._remember(self._store.change(delete))
             for each in (job, *self.left_by(job_id)):
                 self._open.pop(each.id, None)
+                self.unsaved.pop(each.id, None)
             return job
 
     def expire(self, before_s: float) -> None:
@@ -286,7 +309,13 @@ class JobTable:
                 written[job_id] = self._sum_up(database, written.get(job_id) or self._open[job_id], is_stuck)
             return list(written.values())
 
-        return self._remember(self._store.change(write)) if changed else []
+        try:
+            return self._remember(self._store.change(write)) if changed else []
+        except StoreError:
+            for job in changed:
+                if job.ended and job.id in self._open and not self._open[job.id].ended:
+                    self.unsaved.setdefault(job.id, job)
+            raise
 
     def _sum_up(self, database: sqlite3.Connection, command: TrackedJob, is_newly_stuck: bool) -> TrackedJob:
         """Add the notice that a command's submitted jobs call for now, if any. Return the command."""
@@ -312,6 +341,8 @@ class JobTable:
     def _remember(self, jobs: list[TrackedJob]) -> list[TrackedJob]:
         for job in jobs:
             self._last_id = max(self._last_id, job.id)
+            if job.ended:
+                self.unsaved.pop(job.id, None)
             if job.ended and not job.search:
                 self._open.pop(job.id, None)
             else:

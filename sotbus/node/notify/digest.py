@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from collections import Counter
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.plugin.protocols import Notification
 from sotbus.text import counted
-from sotbus.wire.message import shown
+from sotbus.wire.message import shown, to_valid_unicode
+
+if TYPE_CHECKING:
+    from collections.abc import Collection
 
 BLOCKED, PAUSED, STALLED, MAIL = "blocked", "paused", "stalled", "mail"
 
@@ -17,51 +20,39 @@ NOUNS = {BLOCKED: "blocked session", PAUSED: "paused session", STALLED: "stall",
 MAX_LINES = 5
 """Maximum number of lines for each kind of event. Further events are only counted."""
 
-MAX_NAME, MAX_TEXT = 120, 300
+MAX_NAME, MAX_TEXT = 200, 300
 """Maximum length of a name and of a message's text, in characters."""
 
 
 class Alert(NamedTuple):
-    """An event of which the person is notified.
+    """An event of which the person is notified, with its line in a notification."""
 
-    :param who: the sender or the session. Like ``text``, it is untrusted.
+    kind: str
+    line: str
+
+
+def make_alert(kind: str, who: str, why: str, text: str = "") -> Alert:
+    """Build an alert.
+
+    :param who: the sender, the session or the job. Like ``text``, it is untrusted.
     :param why: the rest of the sentence that begins with ``who``.
     :param text: the message's text, or ``""`` to leave it out.
     """
-
-    kind: str
-    who: str
-    why: str
-    text: str = ""
+    line = f"{_one_line(who, MAX_NAME)} {why}" + (f": {_one_line(text, MAX_TEXT)}" if text else "")
+    return Alert(kind, to_valid_unicode(line))
 
 
-class Digest:
-    """The events for one notification. Its size is bounded, however many are added."""
-
-    def __init__(self) -> None:
-        self._totals: Counter[str] = Counter()
-        self._lines: dict[str, Counter[str]] = {kind: Counter() for kind in NOUNS}
-
-    def add(self, alert: Alert) -> None:
-        line = f"{_one_line(alert.who, MAX_NAME)} {alert.why}"
-        if alert.text:
-            line += f": {_one_line(alert.text, MAX_TEXT)}"
-        self._totals[alert.kind] += 1
-        lines = self._lines[alert.kind]
-        if line in lines or len(lines) < MAX_LINES:
-            lines[line] += 1
-
-    def notification(self, node: str) -> Notification:
-        """Build the notification. Its title has no untrusted text, because services use it as a header."""
-        kinds = tuple(kind for kind in NOUNS if self._totals[kind])
-        body = []
-        for kind in kinds:
-            lines = self._lines[kind]
-            body += [f"({count} times) {line}" if count > 1 else line for line, count in lines.items()]
-            if more := self._totals[kind] - lines.total():
-                body.append(f"and {counted(more, f'more {NOUNS[kind]}')}")
-        summary = ", ".join(counted(self._totals[kind], NOUNS[kind]) for kind in kinds)
-        return Notification(f"sotbus on {node}: {summary}", "\n".join(body), kinds)
+def merge(alerts: Collection[Alert], node: str) -> Notification:
+    """Build a notification of bounded size. Its title has no untrusted text, because services use it as a header."""
+    totals, body = Counter(alert.kind for alert in alerts), []
+    kinds = tuple(kind for kind in NOUNS if totals[kind])
+    for kind in kinds:
+        lines = list(Counter(alert.line for alert in alerts if alert.kind == kind).items())
+        body += [f"({count} times) {line}" if count > 1 else line for line, count in lines[:MAX_LINES]]
+        if more := sum(count for _, count in lines[MAX_LINES:]):
+            body.append(f"and {counted(more, f'more {NOUNS[kind]}')}")
+    summary = ", ".join(counted(totals[kind], NOUNS[kind]) for kind in kinds)
+    return Notification(f"sotbus on {node}: {summary}", "\n".join(body), kinds)
 
 
 def _one_line(text: str, limit: int) -> str:

@@ -1,30 +1,32 @@
 """The sending of notifications through the wakers that can notify the person.
 
-Nothing here is stored. A notification only points to mail or to a state that the person can also see in ``sotbus top``.
+An alert is stored until each waker has sent it, so it outlasts a restart and an outage (docs/adr/0018-apprise.md).
 """
 
 from __future__ import annotations
 
+import math
 import time
-from collections import deque
 from typing import TYPE_CHECKING, Protocol
 
 import trio
 
-from sotbus.comm.session.budget import PAUSE_REASONS, SPENT
 from sotbus.errors import SotbusError
-from sotbus.node.notices import OVERDUE
-from sotbus.node.notify.digest import BLOCKED, MAIL, PAUSED, STALLED, Alert, Digest
+from sotbus.node.messages.lines import new_ulid
+from sotbus.node.notify import wording
+from sotbus.node.notify.digest import merge
+from sotbus.node.notify.table import Failure
 from sotbus.plugin.protocols import Notification
-from sotbus.text import ago, bounded
-from sotbus.wire.message import is_from_node, shown
+from sotbus.text import ago, counted
+from sotbus.wire.message import to_valid_unicode
 from sotbus.wire.results import NotifierStatus
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Collection, Mapping, Sequence
 
     from sotbus.node.log.log import EventLog
-    from sotbus.node.values import Dispatch, Outgoing
+    from sotbus.node.notify.digest import Alert
+    from sotbus.node.notify.table import AlertTable
 
 GATHER_S = 2.0
 """Seconds that the first event of a burst waits for the others."""
@@ -32,22 +34,22 @@ GATHER_S = 2.0
 GAP_S = 30.0
 """Minimum time between two notifications, in seconds. The events in between are merged."""
 
-RETRY_S = (10.0, 60.0, 300.0)
-"""The delay before each retry of a failed notification, in seconds."""
+RETRY_S = (10.0, 30.0, *[60.0] * 60, 300.0)
+"""The delay before each retry of a notification that has reached nobody, in seconds. The last one repeats."""
+
+COMPLETE_S = (10.0, 60.0, 300.0)
+"""The delay before each retry of a notification that has missed only some destinations, in seconds."""
 
 CHECK_S = 3.0
 """Timeout for one call of a waker's ``check_notify``, in seconds."""
 
-REMEMBERED = 256
-"""The number of message IDs that are kept, so that a sender's retry causes no second notification."""
+FINISH_S = 3.0
+"""Seconds that a stopping node waits for a notification under way. The next node would send it again."""
+
+PARTLY_SENT = "partly_sent"
+"""The error code with which a waker says that a notification has reached some of its destinations."""
 
 TEST = "test"
-
-MAX_WHY = 200
-"""Maximum length of the words in which another node describes a stall, in characters."""
-
-EVENTS = {BLOCKED: BLOCKED, SPENT: PAUSED}
-"""The causes of a stall that have their own kind of event."""
 
 
 class NotifyingWaker(Protocol):
@@ -59,20 +61,24 @@ class NotifyingWaker(Protocol):
 
 
 class NotifierQueue:
-    """The events that wait for one waker, and the outcome of its last notification. Trio thread only."""
+    """The sender of one waker's notifications. Trio thread only.
 
-    def __init__(self, name: str, waker: NotifyingWaker, node: str, log: EventLog) -> None:
+    While the waker fails, only its last notification is retried. The earlier alerts follow the first success, merged.
+    """
+
+    def __init__(self, name: str, waker: NotifyingWaker, table: AlertTable, node: str, log: EventLog) -> None:
         self._name = name
         self._waker = waker
+        self._table = table
         self._node = node
         self._log = log
-        self._digest = Digest()
         self._due = trio.Event()
         self._sent = 0
-        self._failure: tuple[float, SotbusError] | None = None
+        self._inherited = set(table.unsent(name))
+        self._failed: set[str] = set()  # the alerts that have been tried since the last success
 
-    def add(self, alert: Alert) -> None:
-        self._digest.add(alert)
+    def look_now(self) -> None:
+        """Send the new alerts soon."""
         self._due.set()
 
     async def run(self) -> None:
@@ -81,36 +87,79 @@ class NotifierQueue:
         if status.problem or status.warning:
             why = status.problem or status.warning
             self._log.warning("check notifications", plugin=self._name, error=why, hint=status.hint)
+        alerts: Mapping[str, Alert] = {}
+        self._failed, retries, free_at = set(), 0, -math.inf
         async with trio.open_nursery() as nursery:
             while True:
-                await self._due.wait()
-                await trio.sleep(GATHER_S)
-                notification = self._digest.notification(self._node)
-                self._digest, self._due = Digest(), trio.Event()
-                if await self.send(notification):
-                    nursery.start_soon(self._retry, notification)
-                await trio.sleep(GAP_S - GATHER_S)
+                self._due = trio.Event()
+                if self._table.unsent(self._name).keys() - self._failed:
+                    self._due.set()
+                with trio.move_on_after(RETRY_S[min(retries, len(RETRY_S) - 1)] if self._failed else math.inf):
+                    await self._due.wait()
+                if self._due.is_set():
+                    await trio.sleep_until(max(trio.current_time() + GATHER_S, free_at))
+                if not (unsent := self._table.unsent(self._name)):
+                    self._failed.clear()
+                    continue
+                new = {key: alert for key, alert in unsent.items() if key not in self._failed}
+                if new or not alerts.keys() <= unsent.keys():  # the inbox's node may have taken one over
+                    alerts, retries = new or unsent, 0
+                    notification = merge(alerts.values(), self._node)
+                else:
+                    retries += 1
+                failure = await self.send(notification, alerts)
+                if failure is None or not retries:
+                    free_at = trio.current_time() + GAP_S
+                if failure is not None and failure.code == PARTLY_SENT:
+                    nursery.start_soon(self._complete, notification)
 
-    async def _retry(self, notification: Notification) -> None:
-        """Retry a failed notification. Later ones do not wait for this, since other destinations may work."""
-        for delay_s in RETRY_S:
+    async def _complete(self, notification: Notification) -> None:
+        """Retry a notification that has missed some destinations. The person has it, so this may give up."""
+        for delay_s in COMPLETE_S:
             await trio.sleep(delay_s)
             if await self.send(notification) is None:
                 return
 
-    async def send(self, notification: Notification) -> SotbusError | None:
-        """Try once to send a notification. Return the error if that fails."""
-        try:
-            await self._waker.notify(notification)
-        except SotbusError as error:
-            failure = error
-        else:
-            self._sent, self._failure = self._sent + 1, None
-            self._log.info("notified", plugin=self._name)
-            return None
-        self._failure = time.time(), failure
-        self._log.warning("notification failed", plugin=self._name, error=str(failure))
+    async def send(self, notification: Notification, keys: Collection[str] = ()) -> SotbusError | None:
+        """Try once to send a notification of the alerts with these keys. Return the error if that fails.
+
+        *Cancellation*: the attempt goes on for ``FINISH_S``.
+        """
+        attempt, failure = trio.CancelScope(shield=True), None
+
+        async def limit() -> None:
+            try:
+                await trio.sleep_forever()
+            finally:
+                attempt.deadline = trio.current_time() + FINISH_S
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(limit)
+            with attempt:
+                try:
+                    await self._waker.notify(notification)
+                except SotbusError as error:
+                    failure = error
+                self._record(keys, failure)
+            nursery.cancel_scope.cancel()
+        await self._table.save()
         return failure
+
+    def _record(self, keys: Collection[str], failure: SotbusError | None) -> None:
+        if failure is None or failure.code == PARTLY_SENT:
+            self._table.finish(keys, self._name)
+            self._failed.clear()
+            self.look_now()
+        else:
+            self._failed.update(keys)
+        if failure is None:
+            self._sent += 1
+            self._table.set_failure(self._name, None)
+            self._log.info("notified", plugin=self._name)
+        else:
+            error, hint = to_valid_unicode(str(failure)), to_valid_unicode(failure.hint)
+            self._table.set_failure(self._name, Failure(time.time(), error, hint))
+            self._log.warning("notification failed", plugin=self._name, error=error)
 
     async def status(self) -> NotifierStatus:
         """Report what is wrong with the waker's settings, or else why its last notification failed."""
@@ -123,12 +172,17 @@ class NotifierQueue:
         except SotbusError as error:
             status.update(problem=str(error), hint=error.hint)
             return status
+        if count := len(self._inherited.intersection(self._table.unsent(self._name))):
+            warnings = [
+                *warnings,
+                SotbusError(f"{counted(count, 'notification')} from before the restart not sent yet"),
+            ]
         hints = [warning.hint for warning in warnings]
         if warnings:
             status.update(warning="; ".join(map(str, warnings)))
-        if self._failure is not None:
-            at, failure = self._failure
-            status.update(problem=f"the last notification failed {ago(int(time.time() - at))}: {failure}")
+        if (failure := self._table.failures.get(self._name)) is not None:
+            age = ago(max(0, int(time.time() - failure.at)))
+            status.update(problem=f"the last notification failed {age}: {failure.error}")
             hints.insert(0, failure.hint)
         status.update(hint="; ".join(filter(None, hints)))
         return status
@@ -140,56 +194,40 @@ class Notifications:
     Each waker has its own queue, so one that fails delays no other.
 
     :param wakers: pairs of name and waker.
-    :param is_for_person: returns whether a message was filed in the person's inbox on this node.
-    :param with_text: the config's ``notify.text``.
     """
 
     def __init__(
-        self,
-        wakers: Sequence[tuple[str, NotifyingWaker]],
-        node: str,
-        is_for_person: Callable[[Dispatch], bool],
-        log: EventLog,
-        *,
-        with_text: bool,
+        self, wakers: Sequence[tuple[str, NotifyingWaker]], table: AlertTable, node: str, log: EventLog
     ) -> None:
-        self._queues = [NotifierQueue(name, waker, node, log) for name, waker in wakers]
+        self.table = table
+        self._names = [name for name, _ in wakers]
+        table.keep_wakers(self._names)
+        self._queues = [NotifierQueue(name, waker, table, node, log) for name, waker in wakers]
         self._node = node
-        self._is_for_person = is_for_person
-        self._with_text = with_text
-        self._recent: deque[str] = deque(maxlen=REMEMBERED)
 
     @property
     def is_on(self) -> bool:
         """Whether any waker notifies the person."""
         return bool(self._queues)
 
-    def filed(self, new: Outgoing, sent: Dispatch) -> None:
-        """Notify the person of a message in their inbox, unless it is quiet or its sender's node has done so."""
-        if not self._queues or not self._is_for_person(sent) or new.fields.get("quiet"):
-            return
-        if sent.message_id and sent.message_id in self._recent:
-            return
-        self._recent.append(sent.message_id)
-        notice, text = new.fields.get("notice"), new.text if self._with_text else ""
-        if not (is_from_node(new.fields) and isinstance(notice, dict)):
-            self._add(Alert(MAIL, sent.name, "sent you a message", text))
-        elif notice.get("notified") is True:
-            return
-        elif notice.get("kind") == PAUSED:
-            self.stalled(SPENT, f"{notice.get('name')} on {new.sender.node}", f"is {PAUSE_REASONS[SPENT]}")
-        elif notice.get("kind") == STALLED:
-            count, why = notice.get("count"), shown(str(notice.get("why"))[:MAX_WHY])
-            others = f" (and {count - 1} more)" if isinstance(count, int) and count > 1 else ""
-            self.stalled(str(notice.get("cause")), f"{notice.get('name')} on {new.sender.node}", why + others)
-        elif notice.get("kind") == OVERDUE:
-            self.stalled(OVERDUE, f"{notice.get('name')} on {new.sender.node}", "has had no answer by its deadline")
-        else:
-            self._add(Alert(MAIL, sent.name, f"sent you a notice ({bounded(str(notice.get('kind')))})", text))
+    def add(self, key: str, alert: Alert) -> None:
+        """Notify the person of an event. The caller has it stored; see :class:`AlertTable`."""
+        if self._queues:
+            self.table.add(key, alert, self._names)
+        for queue in self._queues:
+            queue.look_now()
 
     def stalled(self, cause: str, name: str, why: str) -> None:
         """Notify the person of a stall. ``why`` follows the name, and is shown whatever ``notify.text`` says."""
-        self._add(Alert(EVENTS.get(cause, STALLED), name, why))
+        self.add(new_ulid(time.time(), self._node), wording.stall(cause, name, why))
+
+    def covers(self, key: str) -> bool:
+        """Check whether an alert has been sent, or waits for a waker that works."""
+        return key in self.table.added_at and not all(self.table.is_stuck(key, name) for name in self._names)
+
+    def withdraw(self, key: str) -> None:
+        """Drop an alert if it has not been sent, because another node sends it."""
+        self.table.finish([key], *self._names)
 
     async def run(self) -> None:
         """Send notifications until cancelled."""
@@ -216,7 +254,3 @@ class Notifications:
             for queue in self._queues:
                 nursery.start_soon(ask, queue)
         return [found[queue] for queue in self._queues]
-
-    def _add(self, alert: Alert) -> None:
-        for queue in self._queues:
-            queue.add(alert)

@@ -11,7 +11,7 @@ import time
 from collections import Counter
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Protocol, TypeVar
 from weakref import WeakSet, WeakValueDictionary
 
 import trio
@@ -159,6 +159,19 @@ class Waiters:
                 return found
 
 
+class Announcer(Protocol):
+    """The part that notifies the person of their mail. It never raises, and waits for the disk only for such mail."""
+
+    def mark(self, new: Outgoing, message_id: str) -> None:
+        """Add the field ``notified`` to a message that has waited here, if this node has notified the person."""
+
+    async def sent(self, new: Outgoing, sent: Dispatch) -> None:
+        """Note a message that was filed or held, before its sender learns that."""
+
+    async def failed(self, new: Outgoing) -> None:
+        """Note a message that could not be sent."""
+
+
 @dataclass
 class Pipeline:
     """The stages that every sent message passes through.
@@ -179,6 +192,7 @@ class Pipeline:
     held: HeldMail | None = None
     on_late: Sequence[Callable[[Dispatch], object]] = ()
     find_heir: Callable[[str], tuple[str, str] | None] = lambda _: None
+    announcer: Announcer | None = None
 
     async def send(self, new: Outgoing) -> Dispatch:
         """Send a message: file it on this node, pass it to another node, or hold it until that node is reachable.
@@ -189,6 +203,8 @@ class Pipeline:
         *Errors*: SotbusError: nothing was filed, unless ``outcome_unknown``.
         *Cancellation*: the message may be filed; ``on_failed`` gets the code ``cancelled``.
         """
+        if self.announcer and new.assigned_id:
+            self.announcer.mark(new, new.assigned_id)
         try:
             check_text(new.text, self.router.view.client.settings.max_text_bytes)
             if (once := IdempotencyKey.of(new)) is None:
@@ -203,19 +219,25 @@ class Pipeline:
             failure = error if isinstance(error, SotbusError) else Refused(CANCELLED, "cancelled", outcome_unknown=True)
             for listener in self.on_failed:
                 listener(new, failure)
+            if self.announcer and failure is error:
+                await self.announcer.failed(new)
             raise
-        return sent if sent.is_held else self._filed(new, sent)
+        return await self._publish(new, sent)
 
     async def send_held(self, new: Outgoing, sent: Dispatch, crossing: Crossing) -> Dispatch:
         """Deliver a held message, which passed the earlier stages when it was written. Its node admits it now.
 
         *Errors*: those of :meth:`Remote.send`. ``on_failed`` is not called, since the message is still held.
         """
-        return self._filed(new, await self.deliveries.remote.send(new, sent, once=True, recorded=crossing))
+        if self.announcer:
+            self.announcer.mark(new, sent.message_id)
+        return await self._publish(new, await self.deliveries.remote.send(new, sent, once=True, recorded=crossing))
 
-    def _filed(self, new: Outgoing, sent: Dispatch) -> Dispatch:
-        for subscriber in self.on_filed:
+    async def _publish(self, new: Outgoing, sent: Dispatch) -> Dispatch:
+        for subscriber in () if sent.is_held else self.on_filed:
             subscriber(new, sent)
+        if self.announcer:
+            await self.announcer.sent(new, sent)
         return sent
 
     async def _send_new(self, new: Outgoing, message_id: str | None, once: IdempotencyKey | None) -> Dispatch:

@@ -265,6 +265,7 @@ class Remote:
                 raise OutcomeUnknownError(f"{sent.node} sent an invalid response; the outcome is unknown")
             waits = "" if result.to.live else result.waits[:MAX_WAITS] or "it will be read later"
             new.recipient, new.no_reply = result.recipient, _why(result.no_reply)
+            new.is_announced = result.notified and self._is_own(sent.node)
             filed_on = node if node == sent.node else address.node
             return crossing._replace(kind=kind, recipient=str(address.recipient), node=filed_on, waits=waits)
 
@@ -273,6 +274,9 @@ class Remote:
         else:
             self._crossings.confirm(done := await ask(recorded))
         return sent._replace(kind=done.kind, mailbox="", address=f"{done.recipient}@{done.node}", waits=done.waits)
+
+    def _is_own(self, peer: str) -> bool:
+        return peer in self._links.peers and self._links.peers[peer].same_user
 
     async def file(self, new: Outgoing, sent: Dispatch) -> None:
         """Send a message for an ``@handle`` to another box.

@@ -88,7 +88,10 @@ class NoticeCopies:
             text = f"Copy of a notice for {name or address}, {why}{detail}:\n{notice.text}"
             fields = {key: value for key, value in json.loads(notice.fields).items() if key != "own"}
             peer = peer_for(self._router, address)
-            if (link_subject(peer) if peer else notice.target) in covered:
+            has_alert = database.execute("SELECT 1 FROM alerts WHERE key = ?", (notice.message_id,)).fetchone()
+            if name:
+                fields["copy_for_name"] = name
+            if has_alert or (link_subject(peer) if peer else notice.target) in covered:
                 fields["notified"] = True
             copy = self._notices.add(database, self._person.address, text, {**fields, "copy_for": address})
             database.execute("UPDATE notices SET copied = 1 WHERE id IN (?, ?)", (notice.id, copy))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import os
 import tempfile
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import trio
@@ -13,11 +14,13 @@ from sotbus.errors import FilingFailed
 from sotbus.node.stalls.stall import Stall
 from sotbus.node.store.database import StoreError
 from sotbus.runtime.threads import DISK_S, run_in_thread
+from sotbus.text import counted
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
     from sotbus.errors import SotbusError
+    from sotbus.node.jobs.table import JobTable
     from sotbus.node.store.store import Store
     from sotbus.node.values import Outgoing
 
@@ -29,6 +32,9 @@ HANG_S = 600.0
 CALM_S = 600.0
 """Seconds without a failure after which an episode is over. A disk that is nearly full fails on and off."""
 
+UNSAVED_S = 180.0
+"""Seconds for which a job's end may stay unstored although small writes work. It covers a scheduler's next query."""
+
 PROBE_BYTES = 4096
 
 
@@ -39,8 +45,9 @@ class DiskStalls:
     :param folder_trouble: returns why the heartbeat cannot use the comm folder, or ``""``.
     """
 
-    def __init__(self, store: Store, comm_folder: str, folder_trouble: Callable[[], str]) -> None:
+    def __init__(self, store: Store, jobs: JobTable, comm_folder: str, folder_trouble: Callable[[], str]) -> None:
         self._store = store
+        self._jobs = jobs
         self._folders = os.path.dirname(store.path), comm_folder
         self._folder_trouble = folder_trouble
         self._is_suspect = False
@@ -52,11 +59,18 @@ class DiskStalls:
         self._is_suspect |= error.code == FilingFailed.code
 
     async def find(self, _urgent: Collection[str]) -> list[Stall]:
-        if self._is_suspect or self._store.has_failed or self._folder_trouble():
+        if self._is_suspect or self._store.has_failed or self._jobs.unsaved or self._folder_trouble():
             self._is_suspect = False
             stall = _stall("its disk does not respond", "check the disk, or the file server", HANG_S)
             with trio.move_on_after(DISK_S):
                 stall = await run_in_thread(self._probe, self._thread)
+            if count := len(self._jobs.unsaved):
+                waits = f"the end of {counted(count, 'job')}"
+                if stall.cause:
+                    stall = replace(stall, why=f"{stall.why}, and {waits} cannot be reported", waits=waits)
+                else:
+                    stall = _stall("", f"free space in {self._folders[0]}", UNSAVED_S)
+                    stall = replace(stall, why=f"cannot write {waits} to its disk", waits=waits)
             if stall.cause:
                 self._is_suspect, self._failed_at = True, trio.current_time()
                 return [stall]

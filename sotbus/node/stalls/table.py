@@ -1,4 +1,4 @@
-"""The stored episodes that have been reported. An episode and its notice are committed together."""
+"""The stored episodes that have been reported. An episode, its notice and its alert are committed together."""
 
 from __future__ import annotations
 
@@ -52,5 +52,5 @@ class StallTable:
                 # Like a copy, a report is for the person already, and is no work that waits on a link.
                 database.execute("UPDATE notices SET copied = 1 WHERE id = ?", (number,))
 
-        self._store.change(write)
+        self._store.change_with_deferred(write)
         self.saved = reported

@@ -200,6 +200,11 @@ MIGRATIONS: tuple[tuple[str, ...], ...] = (
         " token TEXT NOT NULL UNIQUE, message_id TEXT NOT NULL, target TEXT NOT NULL, node TEXT NOT NULL,"
         " at REAL NOT NULL)",
         "CREATE INDEX passed_message ON passed (message_id)",
+        # "unsent" lists the wakers that have yet to send the alert, as JSON. After the last one, "line" is empty.
+        "CREATE TABLE alerts ("
+        " key TEXT NOT NULL UNIQUE, at REAL NOT NULL, kind TEXT NOT NULL, line TEXT NOT NULL, unsent TEXT NOT NULL)",
+        "CREATE TABLE notifier_failures ("
+        " waker TEXT PRIMARY KEY, at REAL NOT NULL, error TEXT NOT NULL, hint TEXT NOT NULL) WITHOUT ROWID",
     ),
 )
 """The SQL statements that upgrade the schema, one tuple per version. Append only; never edit a released one."""

@@ -301,9 +301,22 @@ class Store:
         with self._writing, self._transaction():
             return work(self._writer)
 
+    def change_with_deferred(self, work: Callable[[sqlite3.Connection], object]) -> None:
+        """Call ``work`` as :meth:`change` does, in one transaction with the statements queued by :meth:`defer`."""
+        with self._writing:
+            with self._mutex:
+                deferred = self._next.deferred[:]
+            with self._transaction():
+                for statement in deferred:
+                    self._writer.execute(*statement)
+                work(self._writer)
+            with self._mutex:
+                del self._next.deferred[: len(deferred)]
+                self._has_deferred = bool(self._next.deferred)
+
     def try_write(self) -> None:
-        """Write to the database without changing its content. *Errors*: StoreError."""
-        self.change(lambda database: database.execute(f"PRAGMA application_id = {APPLICATION_ID}"))
+        """Write to the database without adding to the queued changes. *Errors*: StoreError."""
+        self.change_with_deferred(lambda database: database.execute(f"PRAGMA application_id = {APPLICATION_ID}"))
 
     def commit(self, sql: str, values: Sequence[object]) -> None:
         """Execute one SQL statement and wait for its commit. Concurrent callers share one transaction.

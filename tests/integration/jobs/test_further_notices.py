@@ -201,6 +201,16 @@ async def test_a_command_that_waited_for_its_jobs_gets_one_notice_which_names_th
         assert (own["detail"], "follows" in own["text"]) == ("", False)
 
 
+async def test_a_command_whose_search_ends_on_a_full_disk_gets_its_notice_once_there_is_room(lab, mock_clock):
+    lab.local.new(SESSION)
+    async with lab.running():
+        lab.command_ends()
+        lab.night.store._writer.execute("PRAGMA query_only = 1")
+        assert await lab.wait(3) == []
+        lab.night.store._writer.execute("PRAGMA query_only = 0")
+        assert [notice["detail"] for notice in await lab.wait(3)] == ["it left 1 batch job unfinished: fake:1"]
+
+
 async def test_a_program_gets_exactly_one_notice_and_the_person_hears_that_its_job_is_stuck(lab, mock_clock):
     left = lab.local.new(SESSION)
     async with lab.running():

@@ -24,6 +24,7 @@ from sotbus.node.jobs.scheduled import ScheduledJobs
 from sotbus.node.jobs.table import MAX_JOBS, JobTable
 from sotbus.node.notices import Notices
 from sotbus.node.sessions.successors import Successors
+from sotbus.node.store.database import StoreError
 from sotbus.plugin.guards import GuardedScheduler
 from sotbus.plugin.protocols import JobOutcome, JobStatus
 from sotbus.testing import FakeScheduler
@@ -103,6 +104,17 @@ def test_schedulers_memo_survives_a_restart(node):
     restarted = JobTable(node.store, node.notices, JobFolder(node.state))
     restarted.load()
     assert [job.status for job in restarted.unfinished()] == [JobStatus("7", "RUNNING", memo="tasks 1-3 failed")]
+
+
+def test_an_end_that_cannot_be_stored_is_shown_is_not_late_and_outlasts_the_schedulers_memory(node):
+    job = node.jobs.add(replace(job_for(JobStatus("7")), due=1.0))
+    node.store._writer.execute("PRAGMA query_only = 1")
+    with pytest.raises(StoreError):
+        node.jobs.update([(job.id, JobStatus("7", outcome=JobOutcome.FAILED))])
+    assert (node.jobs.as_known(job).status.outcome, node.jobs.expected()) == (JobOutcome.FAILED, [])
+    node.store._writer.execute("PRAGMA query_only = 0")
+    node.jobs.update([(job.id, JobStatus("7", outcome=JobOutcome.UNKNOWN))])
+    assert (node.jobs.get(job.id).status.outcome, node.jobs.unsaved) == (JobOutcome.FAILED, {})
 
 
 def test_job_ends_only_once(node):

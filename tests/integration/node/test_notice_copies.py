@@ -74,7 +74,11 @@ def test_a_notice_is_copied_once_after_waiting_for_a_parked_or_paused_session(no
     node.paused.add(U)
     assert copied(node, OVERDUE_S) == ["Copy of a notice for api, which is paused:\nunread"]
     assert copied(node, 10 * OVERDUE_S) == []
-    assert node.mail("service", "human")[-1]["sotbus"]["notice"] == {"kind": "job", "copy_for": f"{U}@u.vm"}
+    assert node.mail("service", "human")[-1]["sotbus"]["notice"] == {
+        "kind": "job",
+        "copy_for": f"{U}@u.vm",
+        "copy_for_name": "api",
+    }
     assert [line["msg"] for line in node.mail("instance", V)] == ["parked"]
 
 
@@ -95,3 +99,10 @@ def test_a_notice_for_an_unreachable_inbox_is_not_copied_to_that_inbox(node):
     for to, copies in (("human@laptop", 0), ("human@u.laptop", 0), ("human@bob.pc", 1)):
         node.store.change(lambda database, to=to: node.notices.add(database, to, "done", {"kind": "job"}))
         assert node.copies.copy_due(time.time() + OVERDUE_S, OVERDUE_S, ()) == copies
+
+
+def test_the_copy_of_a_notice_that_had_its_notification_gives_no_second_one(node):
+    notify(node, "human@u.laptop", "done")
+    node.store.commit("INSERT INTO alerts SELECT message_id, 0, 'mail', '', '[]' FROM notices", ())
+    copied(node, OVERDUE_S)
+    assert node.mail("service", "human")[-1]["sotbus"]["notice"]["notified"]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import signal
 import time
 from contextlib import contextmanager
 from types import SimpleNamespace
@@ -11,6 +12,7 @@ import pytest
 from support.agent_world import Claude, conversation, kill
 from support.agents import Agent
 from support.node_world import NodeWorld
+from support.phone import with_phone
 from support.push_server import SECRET
 from support.tools import require_module
 from support.world import until
@@ -149,3 +151,26 @@ def test_mail_is_pushed_through_apprise_and_the_url_is_never_shown(nodes, push_s
     shown = [failed.stderr, found, nodes.command("config", "show").stdout, nodes.state(), node.text()]
     assert SECRET not in str(shown)
     assert push_server.address not in str(shown)
+
+
+@pytest.mark.slow
+def test_a_notification_outlives_its_node_and_doctor_reports_it_until_it_is_sent(nodes):
+    phone, send = with_phone(nodes), ("send", "--from", "ci", "--key", "k", "human", "ready")
+    phone.offline.touch()
+    node = nodes.serve()
+    assert nodes.command(*send).returncode == 0
+    node.end(signal.SIGKILL)
+    assert diagnosis(nodes)["text"] == "no node is running to send 1 notification"
+    node = nodes.serve()
+    until(lambda: node.events("notification failed"))
+    node.end()
+
+    phone.offline.unlink()
+    node = nodes.serve()
+    phone.until_told("ci")
+    node.end()
+    nodes.serve()
+    nodes.command(*send)
+    nodes.command("send", "--from", "last", "human", "ready")
+    assert [line.split()[0] for line in phone.until_told("last")] == ["ci", "last"]
+    assert diagnosis(nodes)["status"] == "ok"

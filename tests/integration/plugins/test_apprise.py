@@ -18,6 +18,7 @@ from support.world import until
 
 from sotbus.api import Notification, SotbusError, WakeOutcome
 from sotbus.machine.processes import is_alive, start_ticks
+from sotbus.node.notify.notifications import PARTLY_SENT
 
 MARKUP = "<!channel> @everyone <b>&</b> *x* [a](http://b) :smile: web@ann.vm é"
 
@@ -54,6 +55,7 @@ async def test_urls_travel_through_a_pipe_and_a_retry_skips_those_that_worked(wa
             await waker.notify(notification)
     sent = sorted(json.loads(line)["url"] for line in (urls.parent / "requests").read_text().splitlines())
     assert sent == [f"fails://{SECRET}", f"fails://{SECRET}", f"works://{SECRET}"]
+    assert raised.value.code == PARTLY_SENT
     assert SECRET not in f"{raised.value} {raised.value.hint} {waker} {(urls.parent / 'visible').read_text()}"
 
 
