@@ -13,6 +13,7 @@ from sotbus.comm.session.record import BLOCKED, WORKING
 from sotbus.comm.session.status import judge, time_of_day
 from sotbus.errors import SotbusError
 from sotbus.node.notices import TURN_FAILED, OwnWords
+from sotbus.node.standstill import JUMP_S
 from sotbus.node.wake.attempts import CAUSES, STAGGER_S, Attempts, Run
 from sotbus.node.wake.wakers import wake_key
 from sotbus.runtime.threads import run_in_thread
@@ -153,6 +154,8 @@ class FailedTurns:
         run = self._attempts.find(key, failure)
         if run is not known:
             self._end(key)
+        if max(run.failed_at, run.attempted_at) > now + JUMP_S:  # the clock was set back
+            run = self._save(key, run._replace(failed_at=failure.at, attempted_at=0.0))
         if failure.at > run.failed_at:
             was_answered = failure.had_output and failure.at == failure.since
             if not was_answered and run.failed_at < facts.woken_at <= failure.at:

@@ -1,7 +1,8 @@
 """The detection of standstills: periods when this process was stopped, frozen or starved, or the machine slept.
 
 A request that is read just after a standstill may have waited throughout it, and its sender may have given up. Requests
-carry no timestamp, so such a request is assumed to be as old as the standstill.
+carry no timestamp, so such a request is assumed to be as old as the standstill. A clock that is set is no standstill,
+and this module tells the two apart.
 """
 
 from __future__ import annotations
@@ -34,6 +35,9 @@ A short time is enough: the process reads everything that the kernel has buffere
 JUMP_S = 5.0
 """Seconds from which a clock counts as having jumped, because it was set or the machine slept."""
 
+MAX_CORRECTED = 10_000
+"""Number of corrected times at which all are forgotten. Mail from a box whose clock is ahead keeps adding some."""
+
 elapsed_s = system.elapsed_s
 """A monotonic clock, in seconds, that keeps running while the machine sleeps."""
 
@@ -46,6 +50,22 @@ def asleep_s() -> float:
 def date_offset_s() -> float:
     """Return a value that changes only when the machine's clock is set, and then by as many seconds."""
     return time.time() - elapsed_s()
+
+
+class PastTimes:
+    """A corrector of the times of past events, which lie in the future after the clock was set back. Thread-safe."""
+
+    def __init__(self) -> None:
+        self._noticed_at: dict[float, float] = {}
+
+    def correct(self, at: float, now: float) -> float:
+        """Return ``at``, or the moment at which it was first found to be in the future."""
+        if (known := self._noticed_at.get(at, at)) <= now + JUMP_S:
+            return known
+        if len(self._noticed_at) >= MAX_CORRECTED:
+            self._noticed_at = {}
+        self._noticed_at[at] = now
+        return now
 
 
 class Standstill:

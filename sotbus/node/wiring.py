@@ -10,6 +10,8 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from sotbus.comm.session.budget import pause_reason
+from sotbus.comm.session.pool import members
+from sotbus.config.loader import config_folder
 from sotbus.errors import SotbusError
 from sotbus.node.expect.asks import OpenAsks, Waits
 from sotbus.node.expect.expectations import Expectations
@@ -169,7 +171,7 @@ def build_parts(
     deliveries = Deliveries(recipients.node, router.links, writers, receipts, state.hand_over)
     held = HeldMail(router, deliveries.remote, receipts, config.max_held, config.max_held_bytes)
     held.restore(state.held_before)
-    disk = DiskStalls(store, jobs.table, folder.target.folder.root, folder_trouble)
+    disk = DiskStalls(store, jobs.table, folder.target.folder.root, folder_trouble, wakes.wake_again)
     stalls = _build_stall_watch(state, router, waking, held, disk)
     repeats = Repeats(store, folder, receipts.is_taken)
     rates, anonymous = (Rates(most, time.monotonic) for most in (config.sender_per_min, config.anonymous_per_min))
@@ -290,7 +292,9 @@ def _build_stall_watch(state: State, router: Router, waking: Waking, held: HeldM
     sources = (
         disk,
         SessionStalls(*sessions, jobs.table, state.expected, state.receipts, agents, version, time.time),
-        LinkStalls(router, held, state.expected, state.store, time.time),
+        LinkStalls(
+            router, held, state.expected, state.store, partial(members, config_folder(state.setup.environ)), time.time
+        ),
         SchedulerStalls(jobs.table, jobs.scheduled),
     )
     copies = NoticeCopies(state.store, state.notices, router, is_paused)

@@ -115,8 +115,10 @@ def add_event(record: Record, event: TurnEvent) -> None:
     if event.kind in (OUTPUT, ENDED):
         record.end_failure(event.at, has_work=event.kind == OUTPUT)
     elif event.kind in ERRORS:
-        record.failed_since = min(record.failed_since, event.at) if record.failure else event.at
-        record.failure, record.failed_at = ERRORS[event.kind], event.at
+        # If the clock was set back, the run must keep its beginning, and each failure still needs a time of its own.
+        at = max(event.at, record.failed_at + 0.001) if record.failure else event.at
+        record.failed_since = min(record.failed_since, at) if record.failure else at
+        record.failure, record.failed_at = ERRORS[event.kind], at
         record.resets_at = event.resets_at if record.failure == LIMIT else 0.0
         if record.own_retry == WAITING and not record.resets_at:  # at another limit it goes on waiting, silently
             record.own_retry = ""

@@ -407,7 +407,8 @@ def _obstacle(facts: Facts, status: Status, now: float) -> tuple[str, float]:
         return facts.failure.kind, facts.failure.since
     if not facts.is_agent or facts.is_asking or (record is not None and not record.interactive):
         return "", 0.0
-    quiet_since = max(active_at, facts.mail_since)
+    # A time far in the future is from before the clock was set back.
+    quiet_since = max(active_at if active_at < now + READ_S else 0.0, facts.mail_since)
     if _is_in_turn(facts):
         return (SILENT, quiet_since) if facts.mail_since and now - quiet_since >= SILENT_S else ("", 0.0)
     if status.unwakeable:

@@ -12,6 +12,7 @@ from sotbus.comm.session.budget import MANUAL
 from sotbus.comm.session.record import BLOCKED, IDLE
 from sotbus.comm.session.status import BUDGET, ENDED, PARKED, PAUSED, SUSPENDED, judge
 from sotbus.node.messages.receipts import SHOWN
+from sotbus.node.standstill import PastTimes
 from sotbus.node.status_fields import add_status
 from sotbus.node.values import in_thread
 from sotbus.resolve.local import HANDLE, SERVICE
@@ -71,6 +72,7 @@ class RecipientStates:
         self._awaited = awaited
         self._is_reported = is_reported
         self._successors = successors
+        self._past = PastTimes()
         self._threads = trio.CapacityLimiter(THREADS)
 
     async def look_up(self, filed: Indexed, bound_s: float, *, private: bool = True) -> RecipientState:
@@ -123,8 +125,8 @@ class RecipientStates:
         if (entry := Entry.find(snapshot.agents, filed.mailbox)) is None:
             return RecipientState() if snapshot.trouble else _gone("", ENDED)
         if (session := self._instances.find_live(entry.instance)) is not None:
-            began = stamp(session.since)
-            if filed.ts < began and "" < self._read_at(filed) < began:
+            began, is_dated = stamp(session.since), self._past.correct(session.since, time.time()) == session.since
+            if is_dated and filed.ts < began and "" < self._read_at(filed) < began:
                 return _gone(entry.instance, CLEARED)
             return self._describe_session(session, filed, snapshot)
         is_here = entry.is_on(self._router.host) and self._instances.knows(entry.instance)

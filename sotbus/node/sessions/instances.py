@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 from sotbus.address import UUID, Instance
 from sotbus.comm.session.conversation import conversation_uuid
 from sotbus.label import clean
-from sotbus.machine.processes import ProcessId, start_ticks
+from sotbus.machine.processes import DEAD_STATES, ProcessId, stat_fields
 from sotbus.resolve.directory import RegisteredSession
 
 if TYPE_CHECKING:
@@ -229,7 +229,8 @@ class Instances:
         if processes.runs(process):
             return False
         try:
-            return start_ticks(process.pid, processes.proc) != str(process.start)
+            fields = stat_fields(process.pid, processes.proc)  # its parent may not have collected it yet
+            return not fields or fields[0] in DEAD_STATES or fields[19:20] != [str(process.start)]
         except OSError:
             return False
 

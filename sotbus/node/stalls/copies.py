@@ -15,6 +15,7 @@ if TYPE_CHECKING:
 
     from sotbus.node.notices import Notice, Notices
     from sotbus.node.send.routing import Router
+    from sotbus.node.stalls.awake import AwakeClock
     from sotbus.node.store.store import Store
     from sotbus.resolve.directory import RegisteredSession
 
@@ -47,13 +48,13 @@ class NoticeCopies:
         self._person = router.recipients.person
         self._instances = router.recipients.instances
         self._is_paused = is_paused
+        self._added_at: dict[int, float] = {}  # by notice, on the AwakeClock
 
-    def copy_due(self, now_s: float, awake_s: float, covered: Collection[str], stuck_ids: Collection[str] = ()) -> int:
+    def copy_due(self, clock: AwakeClock, covered: Collection[str], stuck_ids: Collection[str] = ()) -> int:
         """Store a copy of each notice that is stuck at this time, and return their number. This blocks.
 
         A notice that is for the person already is not copied, nor one of a failed turn, which has its own report.
 
-        :param awake_s: for how long the machine has been awake. No notice counts as older.
         :param covered: the subjects that have a stall. Its report is the alarm, so a copy that it explains is none.
         :param stuck_ids: the running sessions that have been reported for not reading their mail.
 
@@ -61,15 +62,16 @@ class NoticeCopies:
         *Errors*: StoreError.
         """
         query = (
-            "SELECT id, state, target, fields FROM notices WHERE NOT copied AND recipient NOT IN (?, ?) "
-            "AND (state IN (?, ?) AND at <= ? OR state IN (?, ?) AND at <= ?) ORDER BY id"
+            "SELECT id, at, state, target, fields FROM notices WHERE NOT copied AND recipient NOT IN (?, ?) "
+            "AND state IN (?, ?, ?, ?) ORDER BY id"
         )
-        overdue_at = now_s - OVERDUE_S if awake_s >= OVERDUE_S else 0.0
-        ages = (UNDELIVERED, GONE, now_s - SETTLED_S, PENDING, UNREAD, overdue_at)
-        rows = self._store.read(query, (self._person.address, self._router.full_inbox_address(), *ages))
+        inboxes = self._person.address, self._router.full_inbox_address()
+        rows = self._store.read(query, (*inboxes, UNDELIVERED, GONE, PENDING, UNREAD))
+        self._added_at = {number: self._added_at.get(number, clock.now - clock.since(at)) for number, at, *_ in rows}
         due = [
             number
-            for number, state, target, fields in rows
+            for number, _, state, target, fields in rows
+            if clock.now - self._added_at[number] >= (OVERDUE_S if state in (PENDING, UNREAD) else SETTLED_S)
             if self._why(state, target, stuck_ids) and json.loads(fields).get("kind") != TURN_FAILED
         ]
         count = 0

@@ -43,9 +43,19 @@ class DiskStalls:
 
     :param comm_folder: the folder with the handles' inboxes. The store's folder has the other mailboxes.
     :param folder_trouble: returns why the heartbeat cannot use the comm folder, or ``""``.
+    :param on_room: called when the node can write again.
     """
 
-    def __init__(self, store: Store, jobs: JobTable, comm_folder: str, folder_trouble: Callable[[], str]) -> None:
+    def __init__(
+        self,
+        store: Store,
+        jobs: JobTable,
+        comm_folder: str,
+        folder_trouble: Callable[[], str],
+        on_room: Callable[[], None],
+    ) -> None:
+        self._on_room = on_room
+        self._is_stalled = False
         self._store = store
         self._jobs = jobs
         self._folders = os.path.dirname(store.path), comm_folder
@@ -59,7 +69,13 @@ class DiskStalls:
         self._is_suspect |= error.code == FilingFailed.code
 
     async def find(self, _urgent: Collection[str]) -> list[Stall]:
-        if self._is_suspect or self._store.has_failed or self._jobs.unsaved or self._folder_trouble():
+        if (
+            self._is_suspect
+            or self._is_stalled
+            or self._store.has_failed
+            or self._jobs.unsaved
+            or self._folder_trouble()
+        ):
             self._is_suspect = False
             stall = _stall("its disk does not respond", "check the disk, or the file server", HANG_S)
             with trio.move_on_after(DISK_S):
@@ -72,8 +88,11 @@ class DiskStalls:
                     stall = _stall("", f"free space in {self._folders[0]}", UNSAVED_S)
                     stall = replace(stall, why=f"cannot write {waits} to its disk", waits=waits)
             if stall.cause:
-                self._is_suspect, self._failed_at = True, trio.current_time()
+                self._is_stalled, self._failed_at = True, trio.current_time()
                 return [stall]
+            if self._is_stalled:
+                self._is_stalled = False
+                self._on_room()
         return [Stall(SUBJECT)] if trio.current_time() < self._failed_at + CALM_S else []
 
     def _probe(self) -> Stall:

@@ -43,7 +43,10 @@ def peer_for(router: Router, address: str) -> str:
 
 
 class LinkStalls:
-    """The source of the stalls of the links to this node's peers."""
+    """The source of the stalls of the links to this node's peers.
+
+    :param list_pool: returns the hosts of the login pool, which are outside each other's view but do not roam.
+    """
 
     def __init__(
         self,
@@ -51,6 +54,7 @@ class LinkStalls:
         held: HeldMail,
         expected: ExpectationTable,
         store: Store,
+        list_pool: Callable[[], Collection[str]],
         clock: Callable[[], float] = time.time,
         is_online: Callable[[], bool] = is_online,
     ) -> None:
@@ -58,6 +62,7 @@ class LinkStalls:
         self._held = held
         self._expected = expected
         self._store = store
+        self._list_pool = list_pool
         self._clock = clock
         self._is_online = is_online
         self._down_since: dict[str, float] = {}
@@ -70,16 +75,17 @@ class LinkStalls:
         found = {name: Stall(link_subject(name)) for name in down}
         if down and (waits := await self._waits()).keys() & found.keys():
             is_online = await run_in_thread(self._is_online, self._thread)
+            pool = await run_in_thread(self._list_pool, self._thread) if links.awaits_peers else ()
             for link in link_statuses(links):
                 if link.node in found and link.node in waits and not link.up:
-                    found[link.node] = self._stall(link, waits[link.node], is_online=is_online)
+                    found[link.node] = self._stall(link, waits[link.node], pool, is_online=is_online)
         return list(found.values())
 
-    def _stall(self, link: LinkStatus, waits: str, *, is_online: bool) -> Stall:
+    def _stall(self, link: LinkStatus, waits: str, pool: Collection[str], *, is_online: bool) -> Stall:
         peer = self._router.links.peers.get(link.node)
         if link.hint:
             cause, why, patience_s = LINK_LOGIN, "stays down until you log in or act", LOGIN_S
-        elif is_online and peer is not None and peer.view:
+        elif is_online and peer is not None and (peer.view or peer.host in pool):
             cause, why, patience_s = LINK_DOWN, "is down", DOWN_S
         else:
             return Stall(link_subject(link.node))

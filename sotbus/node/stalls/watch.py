@@ -244,7 +244,7 @@ class StallWatch:
             # A pause has its own notification, which says nothing of the notices that wait.
             covered = {key[0] for key, episode in self._episodes.items() if episode.stall.notice is None}
             deaf = {key[0] for key, episode in self._episodes.items() if key[1] == MAIL and self._was_reported(episode)}
-            copy = partial(self._copies.copy_due, self._clock.wall, self._clock.since(0.0), covered, deaf)
+            copy = partial(self._copies.copy_due, self._clock, covered, deaf)
             if await run_in_thread(copy, self._thread):
                 self._on_notice()
 

@@ -14,6 +14,7 @@ import time
 from collections import Counter
 from collections.abc import Mapping
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -22,6 +23,7 @@ import trio
 from sotbus.comm.session.budget import MANUAL
 from sotbus.comm.session.status import PAUSED, judge
 from sotbus.errors import PluginError, SotbusError
+from sotbus.node.standstill import JUMP_S
 from sotbus.node.wake.history import NO_WAKER, PID, START, Wake
 from sotbus.node.wake.mail import holds, request_announcement
 from sotbus.node.wake.retries import SELDOM_S, SOON_S, Retries, Retry
@@ -191,6 +193,14 @@ class WakeLoop:
         self._touched.update(map(wake_key, sessions))
         self._due.cancel()
 
+    def wake_again(self) -> None:
+        """Wake the sessions that still have unread mail, because a full disk may have kept them from acting on it."""
+        for key in list(self._retries.waiting):
+            if (last := self._records.of(key)) is not None and not last.by:
+                self._records.forget(key)
+                self._touched.add(key)
+        self._due.cancel()
+
     def not_woken(self) -> dict[str, str]:
         """Return why each live session with unread mail has not been woken, by its ID."""
         return {
@@ -264,6 +274,8 @@ class WakeLoop:
         last = self._records.of(wake_key(session))
         if last is not None and any(last.totals.get(name, own) != own for name, own in _process(session).items()):
             last = None  # the conversation was resumed
+        if last is not None and last.at > self._clock() + JUMP_S:  # the clock was set back
+            self._records.put_unsaved(wake_key(session), last := replace(last, at=self._clock()))
         return Check(last, agents, self._jobs.add(partial(self._decide, session, last, agents)))
 
     async def _consider(self, session: RegisteredSession, check: Check | None) -> None:

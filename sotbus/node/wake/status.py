@@ -15,6 +15,7 @@ from sotbus.errors import SotbusError
 from sotbus.machine import harnesses
 from sotbus.machine.processes import environ_at_start, is_stopped
 from sotbus.node.sessions.directory import own_entry
+from sotbus.node.standstill import PastTimes
 from sotbus.node.wake.history import NO_WAKER
 from sotbus.node.wake.mail import holds
 from sotbus.node.wake.wakers import HOOK, RETURN_S, wake_key, watcher_key
@@ -87,6 +88,7 @@ class Statuses:
         self._attempts = attempts
         self._clock = clock
         self._began_at = clock()
+        self._past = PastTimes()
         self._answers: dict[str, _Answer] = {}
         self._threads = trio.CapacityLimiter(THREADS)
 
@@ -174,6 +176,8 @@ class Statuses:
         if record is not None and (record.failure or record.activity in IN_TURN):
             events = harness.turn_events(record.transcript) if harness and record.transcript else ()
             facts.failure = find_failure(record, events, self._clock(), is_busy=facts.is_busy)
+        if facts.failure is not None:
+            facts.failure.at = self._past.correct(facts.failure.at, self._clock())
 
     def _find_own(self, harness: BaseHarness, session: RegisteredSession) -> HarnessSession | None:
         pid = session.process.pid if session.process else 0
@@ -228,4 +232,5 @@ class Statuses:
             return
         if waiting is not None:
             now = self._clock()
-            facts.mail_since = now - max(0, age_s(waiting.since, now) or 0)
+            whole = now // 1  # so that one time stamp always gives the same time
+            facts.mail_since = min(now, self._past.correct(whole - (age_s(waiting.since, whole) or 0), now))

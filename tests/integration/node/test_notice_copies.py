@@ -2,7 +2,7 @@
 
 import os
 import subprocess
-import time
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -51,10 +51,14 @@ def notify(node, recipient, text):
     send(node)
 
 
+def awake_for(length_s):
+    return SimpleNamespace(now=length_s, since=lambda _: length_s)
+
+
 def copied(node, after_s):
     """Return the texts that are new in the inbox once this much time has passed."""
     before = len(node.mail("service", "human"))
-    node.copies.copy_due(time.time() + after_s, after_s, ())
+    node.copies.copy_due(awake_for(after_s), ())
     send(node)
     return [line["msg"] for line in node.mail("service", "human")[before:]]
 
@@ -98,7 +102,7 @@ def test_a_refused_notice_is_copied_soon_and_one_that_is_retried_after_ten_minut
 def test_a_notice_for_an_unreachable_inbox_is_not_copied_to_that_inbox(node):
     for to, copies in (("human@laptop", 0), ("human@u.laptop", 0), ("human@bob.pc", 1)):
         node.store.change(lambda database, to=to: node.notices.add(database, to, "done", {"kind": "job"}))
-        assert node.copies.copy_due(time.time() + OVERDUE_S, OVERDUE_S, ()) == copies
+        assert node.copies.copy_due(awake_for(OVERDUE_S), ()) == copies
 
 
 def test_the_copy_of_a_notice_that_had_its_notification_gives_no_second_one(node):
