@@ -1097,6 +1097,8 @@ def _service(parser: Parser) -> None:
 
 @command(ADMINISTRATION, "node", "show, stop or restart the node")
 def _node(parser: Parser) -> None:
+    from argparse import SUPPRESS
+
     parser.describe(
         "Show the status of this box's node: its links with their state and round-trip time, message rates, filings "
         "by outcome, and queue depths. With an action, stop or restart the node.",
@@ -1107,6 +1109,7 @@ def _node(parser: Parser) -> None:
     )
     parser.add("action", "stop or restart the node", nargs="?", choices=("stop", "restart"))
     parser.flag("--json", "print one JSON object")
+    parser.flag("--revive", SUPPRESS)  # for sotbus.setup.keeper, also that of an earlier release
 
 
 @command(ADMINISTRATION, "notify", "send a test notification")

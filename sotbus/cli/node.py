@@ -13,7 +13,7 @@ from sotbus.client.node import SOCKET
 from sotbus.comm.session.autostart import caller_refusal, start_hint, uses_host_node
 from sotbus.comm.session.node_presence import why_out_of_reach
 from sotbus.config.loader import load_own, setup_record
-from sotbus.errors import NeedsNode, SotbusError, UsageError
+from sotbus.errors import EX_FAILED, NeedsNode, SotbusError, UsageError
 from sotbus.machine import NO_NODE, system
 from sotbus.plugin.entry_points import skipped_among
 from sotbus.wire.operations import StatusRequest
@@ -29,6 +29,8 @@ if TYPE_CHECKING:
 
 def run_node(given: Namespace) -> int:
     """Print the node's status, or stop or restart the node. Exit with 1 if no node responds."""
+    if given.revive:
+        return _revive()
     box = this_box()
     if given.action:
         if given.json:
@@ -57,6 +59,12 @@ def run_node(given: Namespace) -> int:
     if problem := version_problem(response.version):
         output.report(SotbusError(problem, hint=RESTART_HINT), "warning: ")
     return 0
+
+
+def _revive() -> int:
+    from sotbus.setup.keeper import revive
+
+    return 0 if revive(open_client()) else EX_FAILED
 
 
 def _control(action: str, box: Box) -> int:

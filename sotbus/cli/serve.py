@@ -51,13 +51,17 @@ def run_serve(given: Namespace) -> int:
             output.report(error)
             return FINAL_STATUS
     from sotbus.setup.detached import RotatingLog, StartLock
+    from sotbus.setup.keeper import Keeper
 
-    lock, status = StartLock(), EX_FAILED
+    keeper = Keeper(_record_path(), os.path.dirname(given.detached))
+    lock, status = StartLock(keeper.start), EX_FAILED
     try:
         status = _serve(setup, RotatingLog(given.detached), given.log_level, lock)
     finally:
         if status:
             lock.note_failure()
+        else:
+            keeper.dismiss()
     return status
 
 

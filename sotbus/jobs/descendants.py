@@ -26,8 +26,8 @@ if TYPE_CHECKING:
 JOB_VARIABLE, SUPERVISOR_SCRIPT = "SOTBUS_JOB", "/sotbus/jobs/supervisor.py"
 """The signs of a job, as in :mod:`sotbus.machine.processes`."""
 
-NODE_ARGUMENTS = {("serve", "--detached"), ("setup", "--enrol")}
-"""The arguments with which :mod:`sotbus.comm.session.autostart` starts a node."""
+NODE_ARGUMENTS = {("serve", "--detached"), ("setup", "--enrol"), ("node", "--revive")}
+"""The arguments with which :mod:`sotbus.comm.session.autostart` and :mod:`sotbus.setup.keeper` start a node."""
 
 SERVICES = {"gpg-agent", "dirmngr", "keyboxd", "git-credential-cache--daemon", "credential-cache--daemon"}
 """The daemons that their first client starts for all of a user's programs. git runs its own as a subcommand."""

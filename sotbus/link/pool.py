@@ -16,6 +16,7 @@ import tomlkit
 from sotbus.comm.folder import remove_quietly
 from sotbus.comm.lock import gate
 from sotbus.comm.lock.managers import is_fallback
+from sotbus.comm.mailbox.state_folder import open_work_path
 from sotbus.comm.session import autostart
 from sotbus.comm.session.pool import LoginPool, card_path, cards_folder, members, read_pool
 from sotbus.comm.settings import GUEST, HUB
@@ -299,6 +300,7 @@ def dismiss(node: NodeControl, hosts: Collection[str]) -> None:
             record = node.record if is_here else local.node.record
             if host in hosts and record.enrolled and not is_here:
                 _delete_setup(host, record.unit)
+                remove_quietly(open_work_path(node.client.folder, host))
                 continue
             if host in hosts:
                 if record.enrolled:

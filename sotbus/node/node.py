@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from sotbus.comm.lock.gate import WriterGate
+from sotbus.comm.mailbox.state_folder import open_work_path
 from sotbus.config.loader import setup_record
 from sotbus.errors import FilingFailed, NoThread, SotbusError
 from sotbus.node import config, preflight
@@ -41,6 +42,7 @@ from sotbus.node.sessions.rows import Heartbeat, Rows
 from sotbus.node.sockets.connection import Clients, SocketServer
 from sotbus.node.sockets.listener import AgentListening, Listening
 from sotbus.node.sockets.node_lock import NodeLock
+from sotbus.node.stalls.lost_work import note_loss
 from sotbus.node.standstill import Standstill
 from sotbus.node.state import State, build_sessions, load_state
 from sotbus.node.store.store import Store
@@ -71,6 +73,9 @@ CLOSE_S = 2.0
 
 If the outcome of a write is left unrecorded, the next start finds it out.
 """
+
+SUM_UP_S = 0.5
+"""Seconds that a stopping node waits for the last summary of its open work. The comm folder may hang."""
 
 EXPIRE_S = 3600.0
 """Seconds between removals of expired message IDs."""
@@ -151,6 +156,7 @@ class Node:
             await steps.run(hangs.start)
             self.listening = Listening(setup, lock, self.log)
             self.agent_listening = AgentListening(setup, lock, self.log, self.listening)
+            await steps.run(lambda: note_loss(open_work_path(client.folder, host), setup.store))
             self.store = await steps.run(lambda: Store(setup.store))
             try:
                 sessions = build_sessions(setup, self.store)
@@ -204,7 +210,9 @@ class Node:
             for writer in self.parts.writers.values():
                 await background.start(writer.run)
             standstill = Standstill(noticed=self._stood_still)
-            self.service = NodeService(self.parts.pipeline, self.parts.handlers, self.rows, self.log, self.status)
+            self.service = NodeService(
+                self.parts.pipeline, self.parts.handlers, self.rows, self.log, self.status, state.open_work.look_now
+            )
             self.inbound = NodeInbound(
                 self.service,
                 self.log.info,
@@ -225,6 +233,7 @@ class Node:
                 for task in (
                     self._forget_old_ids,
                     self._sign_of_life,
+                    self._sum_up_open_work,
                     self.heartbeat.run,
                     self.heartbeat.watch,
                     standstill.run,
@@ -254,6 +263,8 @@ class Node:
                         await self.notifier.tell(self.notifier.stopping, "draining")
                         while self.service.under_way:
                             await trio.sleep(0.02)
+                    with trio.move_on_after(SUM_UP_S, shield=True):
+                        await state.open_work.update(self.parts.held)
                     await self.heartbeat.withdraw()
                     front.cancel_scope.cancel()
             background.cancel_scope.cancel()
@@ -417,6 +428,9 @@ class Node:
                 await self.links.daemons.expire()
             except SotbusError as error:
                 self.log.warning("message IDs kept", reason="cannot delete expired message IDs", error=str(error))
+
+    async def _sum_up_open_work(self) -> None:
+        await self.parts.state.open_work.run(self.parts.held)
 
     async def _sign_of_life(self) -> None:
         watchdog_s = self.notifier.watchdog_s

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING
 
-from sotbus.comm.mailbox.state_folder import FOLDERS, StateMail, announce_state, find_state_folder
+from sotbus.comm.mailbox.state_folder import FOLDERS, StateMail, announce_state, find_state_folder, open_work_path
 from sotbus.comm.session import node_presence
 from sotbus.comm.settings import Settings
 from sotbus.errors import SotbusError
@@ -42,6 +42,7 @@ from sotbus.node.sessions.reconciler import Reconciler
 from sotbus.node.sessions.services import ServiceTable
 from sotbus.node.sessions.subagents import Children
 from sotbus.node.sessions.successors import Successors
+from sotbus.node.stalls.lost_work import LossStalls, OpenWork
 from sotbus.node.stalls.table import StallTable
 from sotbus.node.store.database import LOST
 from sotbus.node.wake.attempts import Attempts
@@ -114,6 +115,7 @@ class State:
     pruner: Pruner
     stalls: StallTable
     alerts: AlertTable
+    open_work: OpenWork
 
 
 def build_sessions(setup: Setup, store: Store) -> Sessions:
@@ -177,6 +179,8 @@ def load_state(setup: Setup, store: Store, sessions: Sessions, client: Client, l
     person.open(sessions.services)
     if config.human_inbox and person.trouble:
         log.warning("no inbox for the person", error=str(person.trouble))
+    stalls = StallTable(store, notices, person.address)
+    summary = open_work_path(client.folder, client.box.declared_host)
     return State(
         setup=setup,
         store=store,
@@ -196,8 +200,9 @@ def load_state(setup: Setup, store: Store, sessions: Sessions, client: Client, l
         expected=expected,
         jobs=jobs,
         pruner=pruner,
-        stalls=StallTable(store, notices, person.address),
         alerts=AlertTable(store),
+        stalls=stalls,
+        open_work=OpenWork(summary, store, receipts, instances, jobs.table, expected, LossStalls(folder, stalls)),
     )
 
 

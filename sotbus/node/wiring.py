@@ -184,7 +184,15 @@ def build_parts(
         router,
         Admission(state.mutes, rates, anonymous),
         deliveries,
-        on_filed=(counters.filed, receipts.filed, waiters.filed, wakes.filed, overview.filed, forwarder.filed),
+        on_filed=(
+            counters.filed,
+            receipts.filed,
+            waiters.filed,
+            wakes.filed,
+            overview.filed,
+            forwarder.filed,
+            state.open_work.filed,
+        ),
         on_failed=(counters.failed, waiters.failed, disk.failed, show_failure),
         held=held,
         on_late=(wakes.expect_backlog,),
@@ -295,6 +303,7 @@ def _build_stall_watch(state: State, router: Router, waking: Waking, held: HeldM
         LinkStalls(
             router, held, state.expected, state.store, partial(members, config_folder(state.setup.environ)), time.time
         ),
+        state.open_work.loss,
         SchedulerStalls(jobs.table, jobs.scheduled),
     )
     copies = NoticeCopies(state.store, state.notices, router, is_paused)

@@ -21,10 +21,13 @@ class StartLock(Notifier):
     The starting command locks a file and passes it to the node as standard input. The node moves the file to another
     descriptor, so that its child processes do not inherit the lock. When the node is ready, it tells the command by
     truncating the file to zero bytes.
+
+    :param on_ready: called then too, and after each reload. An OSError is ignored.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, on_ready: Callable[[], None]) -> None:
         super().__init__({})
+        self._on_ready = on_ready
         self._lock = os.dup(0)
         with open(os.devnull, "rb") as null:
             os.dup2(null.fileno(), 0)
@@ -34,6 +37,8 @@ class StartLock(Notifier):
         if state == self.ready:
             with suppress(OSError):
                 os.ftruncate(self._lock, 0)
+            with suppress(OSError):
+                self._on_ready()
 
     def note_failure(self) -> None:
         """Record in the lock file that the node failed, which delays the next automatic start.

@@ -9,8 +9,8 @@ from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
 
-from sotbus.comm.folder import remove_quietly
-from sotbus.comm.mailbox.state_folder import state_path
+from sotbus.comm.folder import Folder, remove_quietly
+from sotbus.comm.mailbox.state_folder import open_work_path, state_path
 from sotbus.comm.session.autostart import stop_marker
 from sotbus.config import common_file, editing, loader, variables
 from sotbus.config.node_name import own_user
@@ -132,6 +132,7 @@ def remove(plan: SetupPlan, node: NodeControl) -> None:
         if record.unit:
             systemd.remove(record.unit)
         variables.write(record.path, {})
+        remove_quietly(open_work_path(Folder(record.node["environ"]["SOT_COMM_HOME"]), node.box.declared_host))
         return "stopped"
 
     def restore(settings: editing.ConfigEdit) -> str:

@@ -16,6 +16,7 @@ from pathlib import Path
 from harness.agents import unique
 from harness.programs import bin_folders
 from harness.terminal import BOUND_S, Terminal, wait_until
+from support.keeper import kill_keeper
 
 
 class Box:
@@ -165,6 +166,7 @@ class Box:
 
     def kill_node(self):
         pid = self.json("node")["pid"]
+        kill_keeper(pid)
         os.kill(pid, signal.SIGKILL)
         wait_until(lambda: not os.path.exists(f"/proc/{pid}"), "the node exits")
 

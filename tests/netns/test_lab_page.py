@@ -5,6 +5,7 @@ import json
 import pytest
 from netns.boxes import wait_until
 from support.doc_examples import check_output, code_blocks, page_section, transcript
+from support.keeper import kill_both
 
 pytestmark = pytest.mark.lab
 
@@ -66,7 +67,7 @@ class Lab(dict):
     def reinstall(self, name):
         """End the node, and give the box a new machine ID. Only the shared home survives."""
         shell = self[name]
-        shell.run(f"kill -KILL {self.pid(name)}; rm -rf /var/tmp/sotbus* /tmp/sotbus*")
+        shell.run(f"{kill_both(self.pid(name))}; rm -rf /var/tmp/sotbus* /tmp/sotbus*")
         if name not in HOMES:
             shell.run("rm -r ~/.config/sotbus ~/.sot-comm ~/.local/state $PWD/*", None)
         machine_id = shell.box.base / "machine-id"

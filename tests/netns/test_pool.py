@@ -8,6 +8,7 @@ import sys
 import pytest
 from netns.boxes import wait_until
 from support.config_files import load_config, supplement_of
+from support.keeper import kill_both
 from support.pool_agent import agent_command
 
 pytestmark = pytest.mark.lab
@@ -52,7 +53,7 @@ def node_pid(shell):
 
 
 def crash(shell):
-    shell.run(f"kill -KILL {node_pid(shell)}")
+    shell.run(kill_both(node_pid(shell)))
     wait_until(lambda: not node_pid(shell), "the end of the node")
 
 

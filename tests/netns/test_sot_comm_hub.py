@@ -6,6 +6,7 @@ import pytest
 from layouts.sessions import SotCommBox
 from netns.boxes import wait_until
 from netns.ssh_boxes import Network
+from support.keeper import kill_both
 
 pytestmark = [pytest.mark.lab, pytest.mark.usefixtures("tools")]
 
@@ -41,7 +42,7 @@ def test_the_box_links_by_itself_and_outages_give_true_answers(tmp_path):
 
         # After a crash, the box's next login starts the node. After a stop, it does not.
         pid = json.loads(hub.run("sotbus node --json"))["pid"]
-        hub.run(f"kill -9 {pid}")
+        hub.run(kill_both(pid))
         wait_until(lambda: int(far.shell.run("grep -c ^linked ~/sotd.log")) > 1, "a second link")
         cross("second")
         hub.run("sotbus node stop")

@@ -9,6 +9,7 @@ from netns.boxes import wait_until
 from netns.ssh_boxes import PASSWORD
 from netns.test_link import exchange_mail
 from support.config_files import load_config
+from support.keeper import kill_both
 from support.macos import MacPython
 from support.paths import ROOT
 
@@ -127,7 +128,7 @@ def test_link_offers_ssh_and_the_link_survives_a_cut_and_a_reboot(site):
     wait_until(lambda: mail.append(laptop.run("sotbus poll")) or "were away" in "".join(mail), "the held message")
 
     pid = json.loads(login.run("sotbus node --json"))["pid"]
-    login.run(f"kill -KILL {pid}; rm -r /tmp/sotbus-1000")
+    login.run(f"{kill_both(pid)}; rm -r /tmp/sotbus-1000")
     wait_until(
         lambda: f'"pid": {pid},' not in (found := login.run("sotbus node --json", None)) and "pid" in found, "a node"
     )

@@ -16,6 +16,7 @@ from sotbus.machine.processes import environ_at_start
 from sotbus.plugin.assembly import assemble
 from support import fork_server
 from support.config_files import load_config, supplement_of
+from support.keeper import is_keeper, kill_keeper
 from support.system import pidfd_open
 from support.world import WAIT_S
 
@@ -64,7 +65,7 @@ class SetupHome:
             text=True,
             timeout=120,
         )
-        assert done.returncode == status, done
+        assert status in (None, done.returncode), done
         return done.stdout + done.stderr
 
     def write(self, name, text):
@@ -82,26 +83,35 @@ class SetupHome:
         return next(one for one in json.loads(self.run("doctor", "--json", status=1)) if one["name"] == name)
 
     def nodes(self):
-        """The processes with this home; between commands these are its nodes."""
+        """The processes with this home, except keepers; between commands these are its nodes."""
+        return [pid for pid in self.processes() if not is_keeper(pid)]
+
+    def keepers(self):
+        """The shells that start a killed node again."""
+        return [pid for pid in self.processes() if is_keeper(pid)]
+
+    def processes(self):
         pids = [int(path.name) for path in Path("/proc").glob("[0-9]*")]
         return [pid for pid in pids if environ_at_start(pid, "/proc").get("HOME") == str(self.path)]
 
-    def kill(self, pid):
+    def kill(self, pid, with_keeper=True):
         """Kill a node, and wait for its last thread. It leaves ``nodes`` earlier, while its sockets are still open."""
+        if with_keeper:
+            kill_keeper(pid)
         with open(pidfd_open(pid), "rb") as exited:
             os.kill(pid, signal.SIGKILL)
             assert select.select([exited], [], [], WAIT_S)[0]
 
 
 @contextmanager
-def setup_home(tmp_path):
-    path = tmp_path / "a 'b\" $(c) %h é"
-    path.mkdir()
+def setup_home(tmp_path, name="a 'b\" $(c) %h é"):
+    path = tmp_path / name
+    path.mkdir(parents=True)
     with tempfile.TemporaryDirectory(dir="/tmp", ignore_cleanup_errors=True) as runtime:  # socket paths must be short
         home = SetupHome(path, runtime)
         try:
             yield home
         finally:
-            for pid in home.nodes():
+            for pid in home.processes():
                 with suppress(ProcessLookupError):
                     os.kill(pid, signal.SIGKILL)

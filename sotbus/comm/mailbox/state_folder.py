@@ -76,6 +76,11 @@ def find_state_folder(client: Located) -> tuple[str, bool]:
     return state_path(client.environ, client.settings.node_state), False
 
 
+def open_work_path(folder: Folder, host: str) -> str:
+    """Return the path in the comm folder at which a host's node sums up the open work in its state folder."""
+    return f"{folder.state}/open-work.{host}"
+
+
 def _announcement(client: Located) -> str:
     return f"{client.folder.state}/state-folder.{client.box.declared_host}"
 

@@ -240,9 +240,23 @@ class Spawned:
 
 
 def _is_vacant(client: Client, entry: Entry, *, is_resume: bool) -> bool:
-    """Check whether a spawn may replace a registry entry: a dead agent's, or for a resume, any that is not live."""
-    is_alive = entry.is_alive(client.session)
-    return (bool(entry.harness) and is_alive is False) or (is_resume and not is_alive and not entry.is_live())
+    """Check whether a spawn may replace a registry entry, because its session has died.
+
+    If the process is out of sight, an entry that is no longer live will do: an agent's, or for a resume, any.
+    """
+    if (is_alive := entry.is_alive(client.session)) is False or _is_of_earlier_boot(client, entry):
+        return True
+    return is_alive is None and not entry.is_live() and (is_resume or bool(entry.harness))
+
+
+def _is_of_earlier_boot(client: Client, entry: Entry) -> bool:
+    """Check whether an entry's process ran before this box was restarted. Only the session's record names the boot."""
+    if not (client.box.boot_id and entry.process and entry.is_on(client.session.host)):
+        return False
+    record = records.read(records.Records(client.folder, client.box).path_of_id(entry.instance))
+    if record is None or (record.pid, record.start) != (entry.process.pid, entry.process.start):
+        return False
+    return record.boot not in ("", client.box.boot_id)
 
 
 def _release(client: Client, handle: str, slot: str, own_file: str, replaced: Entry | None = None) -> None:

@@ -20,7 +20,7 @@ from sotbus.files import open_regular
 from sotbus.machine import confinement, system
 from sotbus.machine.processes import pid_namespace
 from sotbus.machine.runtime_folder import peer_credentials
-from sotbus.setup import systemd
+from sotbus.setup import keeper, systemd
 from sotbus.setup.record import SetupRecord
 
 PROGRAM_WAIT_S = 10.0
@@ -108,6 +108,12 @@ def _last_failure(place: Place, record: SetupRecord) -> Check | None:
     from sotbus.node.sockets.node_lock import is_locked
 
     lock, log = autostart.lock_path(record.node), autostart.log_path(record.node)
+    if os.path.exists(keeper.given_up_marker(record.node["state"])):
+        return fault(
+            f"the node keeps being killed or failing, and stays down: it was started again {keeper.MAX_REVIVALS} times "
+            f"in {keeper.PERIOD_S // 60} minutes",
+            f"see {log}, check this host's limits on memory and processes, {RESTART}",
+        )
     if not os.path.isfile(lock) or not os.path.getsize(lock) or is_locked(lock):
         return None
     return fault(f"the node's last start failed: {_last_lines(log) or 'it logged nothing'}", f"see {log}, {RESTART}")

@@ -104,6 +104,7 @@ class NodeService:
     ``outcomes`` counts requests by operation and by result: ``ok`` or the error code.
 
     :param status: returns the data for ``sotbus node``.
+    :param on_done: called after each request that has succeeded.
     """
 
     def __init__(
@@ -113,6 +114,7 @@ class NodeService:
         rows: Rows,
         log: EventLog,
         status: Callable[[], results.NodeStatus],
+        on_done: Callable[[], object] = lambda: None,
     ) -> None:
         self.pipeline = pipeline
         self.handlers = handlers
@@ -125,6 +127,7 @@ class NodeService:
         self.outcomes: Counter[tuple[str, str]] = Counter()
         self._rows = rows
         self._log = log
+        self._on_done = on_done
         self.status_now = status
         self._saving = trio.CapacityLimiter(1)
 
@@ -163,6 +166,7 @@ class NodeService:
             drop_tracebacks(error)
             raise
         self.outcomes[known, "ok"] += 1
+        self._on_done()
         return result or {}
 
     async def file(self, request: ops.FileRequest, caller: Caller, bound_s: float) -> results.Filed:

@@ -26,6 +26,7 @@ __all__ = ["desk"]
 
 ONE, TWO = conversation(1), conversation(2)
 RUNNING = {"pid": os.getpid(), "start": int(start_ticks(os.getpid()))}
+STALE = {"last_seen": "2001-01-01T00:00:00Z"}
 
 
 @pytest.fixture
@@ -111,6 +112,24 @@ def test_a_spawn_takes_a_dead_agents_handle_and_a_failed_one_gives_it_back(world
     assert entries(world)["api"]["status"] == "spawning"
     spawn.undo()
     assert entries(world)["api"] == dead
+
+
+@pytest.mark.parametrize(
+    ("fields", "boot", "is_free"),
+    [
+        pytest.param({"harness": ""}, None, True, id="killed program"),
+        pytest.param(RUNNING, "earlier", True, id="same pid and tick after a reboot"),
+        pytest.param({"pidns": "12345", **STALE}, None, True, id="restarted container"),
+        pytest.param({"host": "login2", **STALE}, None, True, id="silent on another host"),
+        pytest.param({"host": "login2"}, "earlier", False, id="live on another host"),
+        pytest.param({"host": "login2", "harness": "", **STALE}, None, False, id="terminal on another host"),
+        pytest.param(RUNNING | STALE, None, False, id="silent but running"),
+    ],
+)
+def test_a_spawn_takes_a_handle_only_if_its_holder_is_gone(client, fields, boot, is_free):
+    hold_handle(client, **fields)
+    ran(client, **RUNNING, **({"boot": boot} if boot else {}))
+    assert Spawn(client, client.project).announce("api", is_exact=False) == ("api" if is_free else "api-2")
 
 
 def test_a_sender_without_a_node_learns_of_a_death_from_the_lasting_record(client):

@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 from sotbus_codex.spawn import WAIT_FOR_TOOLS
+from support.agents import Agent, U
 from support.tmux import end_server
 from support.tools import require_tool
 from support.world import ENTRY, World, entries, files, until
@@ -109,6 +110,17 @@ def test_a_session_whose_window_was_closed_gives_its_handle_back(boss: Spawner) 
     boss.tmux("kill-window", "-t", "helper")
     assert boss("despawn", "helper").returncode == 0
     assert list(entries(boss.world)) == ["boss"]
+
+
+def test_a_spawn_joins_under_the_handle_of_a_killed_agent(served_boss):
+    boss, killed = served_boss, Agent(served_boss.world, "claude", "other")
+    killed.join("helper", CLAUDE_CODE_SESSION_ID=U)
+    killed.end()
+    done = boss("spawn", str(boss.api), "--name", "helper", "--task", "go on", "--", *CHILD)
+    assert done.returncode == 0, done.stderr
+    until((boss.api / "ready").exists)
+    assert "Joined sot-comm as @helper " in (boss.api / "joined").read_text()
+    assert "go on" in (boss.api / "polled").read_text()
 
 
 def test_only_one_of_two_concurrent_spawns_gets_a_name(boss: Spawner) -> None:
