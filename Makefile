@@ -38,7 +38,7 @@ other-faults: $(VENV)/.dev  ## the remaining fault tests, in one process
 	$(PYTEST) -m "faults and not lab" -q -s $(addprefix --ignore=,$(KILL_TESTS)) tests
 
 lab: $(VENV)/.dev         ## many boxes, in namespaces and in a guest kernel; they often wait for leases and links
-	$(PYTEST) -m "lab and not slow" -q -n 3 --dist loadfile tests/lab tests/netns tests/faults tests/soak
+	$(PYTEST) -m "lab and not slow" -q -n 3 --dist loadfile tests/lab tests/netns tests/faults tests/soak tests/nights
 
 lab-slow: $(VENV)/.dev    ## the lab's long runs, such as seven boxes with each kind of hub; ONLY=hub-fs selects by name
 	$(PYTEST) -m "lab and slow" -q -n 2 --dist loadgroup $(ONLY:%=-k %) tests/lab tests/netns tests/faults
@@ -57,10 +57,10 @@ soak: $(VENV)/.dev        ## a million messages among three nodes with faults, t
 	@PYTHONPATH=tests $(BIN)/python -m soak $(MESSAGES:%=--messages %) $(CUTS:%=--cuts %) $(SEED:%=--seed %) \
 		$(SURVIVOR:%=--survivor %) $(FOLDER:%=--folder %)
 
-nights: $(VENV)/.dev      ## generated nights with faults, for 30 minutes; MINUTES=, NIGHTS=, SEED=, STORY=FILE, SHORTEN=1
+nights: $(VENV)/.dev      ## generated nights with faults, for 30 minutes; MINUTES=, NIGHTS=, SEED=, STORY=FILE, SHORTEN=1, PLANT=
 	@$(BIN)/python -m compileall -q sotbus plugins
 	@PYTHONPATH=tests $(BIN)/python -m nights $(MINUTES:%=--minutes %) $(NIGHTS:%=--nights %) $(SEED:%=--seed %) \
-		$(SHORTEN:%=--shorten) $(STORY)
+		$(SHORTEN:%=--shorten) $(PLANT:%=--plant %) $(STORY)
 
 harness: $(VENV)/.dev     ## the real agents, installed by npm and pip; PROGRAMS=DIR keeps them in DIR
 	@PROGRAMS="$(PROGRAMS)" PYTHONPATH=tests $(BIN)/python -m harness

@@ -39,6 +39,14 @@ def note_unreported(call: HookCall, record: Record, now: float) -> None:
         record.end_failure(now, has_work=False)
 
 
+def note_missed(call: HookCall, record: Record, since: float) -> None:
+    """Add the turns since about a given time to a record that no hook could write then."""
+    record.transcript = record.transcript or call.text("transcript_path")
+    record.turns_at = max(record.turns_at, since - SAME_TURN_S)
+    if record.transcript:
+        catch_up(record, call.harness.turn_events(record.transcript))
+
+
 def note_wait_stopped(call: HookCall, record: Record, now: float) -> None:
     """Note in the record that the agent program will not continue by itself after all."""
     if record.transcript:

@@ -64,11 +64,12 @@ def wait(call: HookCall, client: Client, note: Callable[[str], None]) -> int:
     call.restart()
     pin_code(*UNUSED)
     is_recorded, noted, stamp_at, register_at = False, "", 0.0, 0.0
+    began_at = time.time()
     while is_alive(harnesses[0].pid, harnesses[0].start):
         if is_recorded and ((record := load_own_record(client)).ended or record.watcher not in (0, os.getpid())):
             return 0
         try:
-            is_recorded = is_recorded or _take_over(call, client)
+            is_recorded = is_recorded or _take_over(call, client, began_at if noted else 0.0)
         except (SotbusError, OSError) as error:
             if isinstance(error, GateRefused):
                 raise
@@ -113,14 +114,22 @@ def _announce(call: HookCall, client: Client, note: Callable[[str], None]) -> No
         os.write(1, f"{output}\n".encode())
 
 
-def _take_over(call: HookCall, client: Client) -> bool:
+def _take_over(call: HookCall, client: Client, failing_since: float) -> bool:
     """Record this process as the session's only ``wait`` hook, which makes any earlier one exit.
 
-    Join the bus first if the ``start`` hook has not done so yet. *Errors*: SotbusError, OSError.
+    Join the bus first if the ``start`` hook has not done so yet.
+
+    :param failing_since: when the first attempt at this failed, as on a full disk, or 0. The other hooks have failed too.
+
+    *Errors*: SotbusError, OSError.
     """
     session.report("wait", call, client)
     with OwnRecordEditor(client) as record:
         record.watcher = os.getpid()
+        if failing_since and not record.activity:
+            from sotbus.hook.failure import note_missed
+
+            note_missed(call, record, failing_since)
     return True
 
 

@@ -15,6 +15,7 @@ from pathlib import Path
 from textwrap import indent
 
 from nights import schedule
+from nights.planted import PLANTED
 from nights.runner import Runner
 
 NEAR_S = 300
@@ -54,15 +55,19 @@ def main():
     parser.add_argument("--minutes", type=float, default=30, help="start no night after this time")
     parser.add_argument("--workers", type=int, default=(os.cpu_count() or 1) + 1)
     parser.add_argument("--shorten", action="store_true", help="reduce a failing night to the events that matter")
+    parser.add_argument("--plant", choices=PLANTED, help="put this fault into the product, and stop when it is found")
     parser.add_argument("stories", nargs="*", type=Path, help="replay these files instead")
     given = parser.parse_args()
     work, began = Path(tempfile.mkdtemp(prefix="nights-")), time.monotonic()
-    runner, played, failed, met, excused = Runner(work), [], [], set(), []
+    runner, played, failed, met, excused = Runner(work, PLANTED.get(given.plant)), [], [], set(), []
     sources = iter(given.stories or islice(count(given.seed), given.nights))
     print(f"The nights' files are in {work}." + f" The first seed is {given.seed}." * (not given.stories), flush=True)
 
+    def is_over():
+        return time.monotonic() > began + given.minutes * 60 or (given.plant and failed)
+
     def play_some():
-        while time.monotonic() < began + given.minutes * 60 and (source := next(sources, None)) is not None:
+        while not is_over() and (source := next(sources, None)) is not None:
             plan = schedule.parse(source.read_text()) if given.stories else schedule.generate(source)
             name = f"night-{source.stem if given.stories else source}"
             try:

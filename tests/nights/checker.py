@@ -19,6 +19,7 @@ REPORTS = {
     "has died": (["died"], MINUTE),
     "is no longer running": (GONE, MINUTE),
     "was closed": (["closed"], 10 * MINUTE),
+    "was replaced by a new conversation": (GONE, MINUTE),
     "is suspended": (["suspended"], 30),
     "has waited at a dialog": (["blocked"], 5 * MINUTE),
     "has hit a usage limit": (["limit"], 30),
@@ -235,7 +236,8 @@ class Checker(Timeline):
         free = there - self.when(name, *OBSTACLES, "busy")
         is_moving = (there | path & waiting) - self.when(name, *OBSTACLES)
         self._require(work.seen_at, after_unbroken(free, SOON_S), is_moving, f"{name} did not get {work.what}")
-        stuck = there - self.when(name, "paused")
+        resumed_at = max((max(pause) for pause in self.episodes(name, "paused") if max(pause) + 1 in there), default=0)
+        stuck = there & self.between(resumed_at) - self.when(name, "paused")
         for episode in self.episodes(name, "died", "suspended", *["closed"] * work.is_awaited):
             self._check_told(name, episode & stuck, 10 * MINUTE, f"did not get {work.what}")
         for episode in self.episodes(name, "deaf"):

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 from sotbus.comm.folder import open_regular
 from sotbus.comm.mailbox.blocks import end_of_last_line, lines_between
 from sotbus.node.messages.lines import AWAITED
+from sotbus.node.messages.receipts import ACKED, SHOWN, UNKNOWN
 from sotbus.resolve.local import HANDLE
 from sotbus.wire import message
 
@@ -19,9 +20,26 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
 
     from sotbus.node.expect.table import Expectation, ExpectationTable
+    from sotbus.wire.results import Fact
+
+Ends = dict[str, tuple[int, int]]
 
 
-def find_ends(paths: Iterable[str]) -> dict[str, tuple[int, int]]:
+def note_reading(expected: Expectation, facts: list[Fact], asked_at: float, *, is_offered: bool) -> bool:
+    """Record whether a question has been read, given its receipt. Return whether it was certainly unread.
+
+    :param asked_at: a time before the receipt was built.
+    """
+    times = [fact.at for fact in facts if fact.state in (SHOWN, ACKED)]
+    if times or is_offered:
+        expected.read_at = min(filter(None, (message.stamp(), expected.read_at, *times)))
+    elif facts and all(fact.state != UNKNOWN for fact in facts):
+        expected.unread_at = message.stamp(asked_at)
+        return True
+    return False
+
+
+def find_ends(paths: Iterable[str]) -> Ends:
     """Return the inode and the current end of each of these mailboxes that can be read, by path."""
     ends = {}
     for path in paths:

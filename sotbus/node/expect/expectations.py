@@ -19,10 +19,10 @@ from sotbus.errors import BadRequest, Refused, SotbusError
 from sotbus.label import ANONYMOUS as ANON
 from sotbus.node import standstill
 from sotbus.node.expect import wording
-from sotbus.node.expect.answers import find_ends, has_answer
+from sotbus.node.expect.answers import Ends, find_ends, has_answer, note_reading
 from sotbus.node.expect.recipient import CLEARED, SHARED
 from sotbus.node.expect.table import Expectation
-from sotbus.node.messages.receipts import ACKED, REPLIED, SHOWN, UNKNOWN, message_state
+from sotbus.node.messages.receipts import REPLIED, UNKNOWN, message_state
 from sotbus.node.pauses import name_of
 from sotbus.node.peers.status import link_remedy
 from sotbus.node.sessions.directory import parse_instance
@@ -34,7 +34,7 @@ from sotbus.runtime.threads import run_in_thread
 from sotbus.runtime.ticks import tick
 from sotbus.times import MAX_WHOLE_S
 from sotbus.wire.message import HELD_FOR, stamp
-from sotbus.wire.results import HELD, RETURNED, Fact, Receipt, RecipientState
+from sotbus.wire.results import HELD, RETURNED, Receipt, RecipientState
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -191,7 +191,7 @@ class Expectations:
     async def _check(self, expected: Expectation, now: float) -> None:
         snapshot = await self._pipeline.router.snapshot(trio.current_time() + FEDERATED_S)
 
-        def begin() -> tuple[dict[str, tuple[int, int]], Crossing | None, Indexed | None]:
+        def begin() -> tuple[Ends, Crossing | None, Indexed | None]:
             ends = {} if expected.read_at else find_ends(self._mailbox_paths(expected.asker, snapshot))
             return ends, *self._look_here(expected, snapshot)
 
@@ -217,19 +217,11 @@ class Expectations:
             paths = self._mailbox_paths(expected.asker, snapshot)
             last = receipt or (self._build_receipt(filed, found) if reason and filed is not None else None)
             has_ended = last is not None and last.state in (REPLIED, RETURNED)  # a return has its own notice
-            is_unread, before = False, dict(expected.ends)
-            # After an early notice, the asker may have asked again, and that answer counts too.
-            is_question = (lambda _: False) if is_warned else self._table.has
-            if not (is_warned or expected.read_at):
-                facts = last.facts if last is not None else self._states.facts(filed) if filed is not None else []
-                is_unread = _note_reading(expected, facts, found, now)
-            if has_ended or has_answer(expected, paths, self._node, is_question, is_unread=is_unread):
+            facts = [] if expected.read_at else last.facts if last else self._states.facts(filed) if filed else []
+            is_unread = note_reading(expected, facts, now, is_offered=found.offered)
+            if has_ended or self._find_answer(expected, paths, ends if is_unread else None, found):
                 self._table.end_answered(expected.message_id)
                 return False
-            if is_unread:
-                expected.ends = before | ends  # what came during this check may follow the reading
-                if expected.ends != before:
-                    self._table.save_ends(expected)
             if reason and is_warned:
                 self._tell_person(expected, last)
             elif reason:
@@ -238,6 +230,24 @@ class Expectations:
 
         if await run_in_thread(conclude, self._checking):
             self._on_notice()
+
+    def _find_answer(
+        self, expected: Expectation, paths: list[str], unread_to: Ends | None, found: RecipientState
+    ) -> bool:
+        """Search the asker's mailboxes for an answer. This blocks.
+
+        :param unread_to: for a question that is unread, the ends that they had before that was found out.
+        """
+        if is_warned := expected.message_id in self._table.warned:  # the asker may have asked again, or a successor
+            expected.read_at = expected.read_at and stamp(expected.at - 1)
+            unread_to = None if found.state in (CLEARED, ENDED) else unread_to
+        before, is_question = dict(expected.ends), (lambda _: False) if is_warned else self._table.has
+        is_answered = has_answer(expected, paths, self._node, is_question, is_unread=unread_to is not None)
+        if unread_to is not None:
+            expected.ends = before | unread_to  # later lines may follow the reading
+            if expected.ends != before:
+                self._table.save_ends(expected)
+        return is_answered
 
     def _may_be_on_its_way(self, expected: Expectation, crossing: Crossing, receipt: Receipt) -> bool:
         """Check whether another node may still be about to deliver an answer that it had to hold."""
@@ -307,17 +317,6 @@ def notice_reason(expected: Expectation, found: RecipientState, now_s: float) ->
             return obstacle
         expected.check_at = min(expected.check_at, due)
     return wording.TIMEOUT if now_s >= expected.due else ""
-
-
-def _note_reading(expected: Expectation, facts: list[Fact], found: RecipientState, began_at: float) -> bool:
-    """Record whether a question has been read, and return whether it was certainly unread when its check began."""
-    times = [fact.at for fact in facts if fact.state in (SHOWN, ACKED)]
-    if times or found.offered:
-        expected.read_at = min(filter(None, (stamp(), *times)))
-    elif facts and all(fact.state != UNKNOWN for fact in facts):
-        expected.unread_at = stamp(began_at)
-        return True
-    return False
 
 
 def _check_request(new: Outgoing, expect_s: int) -> None:

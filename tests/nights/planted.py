@@ -1,0 +1,12 @@
+"""Faults that ``make nights PLANT=NAME`` puts into its copy of the product, to show that generated nights find them.
+
+Each is a file, a text in it, and the text to put in its place.
+"""
+
+PLANTED = {
+    "dropped-retry": ("sotbus/node/failed_turns.py", "if known is not None and 0 < due_at <= now:", "if False:"),
+    "report-twice": ("sotbus/node/stalls/table.py", "for text, fields in reports:", "for text, fields in reports * 2:"),
+    "silent-phone": ("sotbus/node/stalls/watch.py", "if not covered_at and (", "if covered_at and ("),
+    "early-deadline": ("sotbus/node/expect/expectations.py", "at + expect_s", "at + expect_s / 2"),
+    "forgotten-questions": ("sotbus/node/state.py", "    expected.load()\n", ""),
+}
