@@ -119,7 +119,7 @@ def _take_over(call: HookCall, client: Client, failing_since: float) -> bool:
 
     Join the bus first if the ``start`` hook has not done so yet.
 
-    :param failing_since: when the first attempt at this failed, as on a full disk, or 0. The other hooks have failed too.
+    :param failing_since: the time since which this has failed, as all hooks do on a full disk; or 0.
 
     *Errors*: SotbusError, OSError.
     """

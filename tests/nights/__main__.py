@@ -1,4 +1,4 @@
-"""``make nights``: generate nights from seeds, play them, and check them. See docs/testing.md."""
+"""``make nights``: generate nights from seeds, play them, and check them. See docs/CONTRIBUTING.md."""
 
 import argparse
 import os
@@ -92,7 +92,8 @@ def main():
     for reason, number in sum(excused, Counter()).most_common():
         print(f"Excused {number}: {reason}")
     missing = [" + ".join(pair) for pair in product(schedule.ACTIONS, schedule.FAULTS) if pair not in met]
-    print(f"Pairs of an action and a fault that never occurred: {', '.join(missing) or 'none'}")
+    if not (given.stories or given.plant):
+        print(f"Pairs of an action and a fault that never occurred: {', '.join(missing) or 'none'}")
     if failed:
         sys.exit(f"To replay a night: make nights STORY={work}/{failed[0]}/story")
     shutil.rmtree(work)

@@ -2,6 +2,7 @@
 
 import re
 from collections import Counter, defaultdict
+from itertools import pairwise
 from typing import NamedTuple
 
 from nights.journal import time_of
@@ -303,7 +304,7 @@ class Checker(Timeline):
     # Nothing is false or repeated
 
     def _check_once(self, entries, what):
-        for earlier, later in zip(entries, entries[1:], strict=False):
+        for earlier, later in pairwise(entries):
             is_unconfirmed = self.when(later.who, "died") | self._full(later.who)
             if self.between(earlier.at, later.at) & is_unconfirmed:
                 self.excused["shown twice, since a death or a full disk kept it from being marked as read"] += 1

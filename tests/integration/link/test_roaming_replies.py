@@ -17,11 +17,11 @@ from support.world import until
 
 pytestmark = pytest.mark.slow
 
-DEADLINE_S, NETWORK_S = 4, 3
+DEADLINE_S, NETWORK_S = 8, 3
 """Seconds until a reply is overdue, and from the wake until the network is back."""
 
-STARTED_S = 15
-"""Seconds after its start in which a node waits for its links anyway."""
+ASLEEP_S = 9
+"""Seconds of sleep. A node takes a stop of up to seven for a busy machine."""
 
 SSH = """\
 #!/bin/sh
@@ -124,10 +124,9 @@ def test_a_reply_after_clear_reaches_the_new_conversation(boxes):
 
 def test_a_laptop_that_wakes_after_the_deadline_gets_only_the_held_reply(boxes):
     laptop, cluster = boxes
-    settled_at = time.monotonic() + STARTED_S - laptop.status()["up_s"]
     asker, answerer, question = ask(boxes, 20, f"{DEADLINE_S}s")
-    wake_at = max(settled_at, time.monotonic() + DEADLINE_S + 2)
     with laptop.asleep():
+        wake_at = time.monotonic() + ASLEEP_S
         until(lambda: not cluster.is_linked())
         assert call(answerer, "reply", question, "step 4200")["outcome"] == "held"
         time.sleep(max(0, wake_at - time.monotonic()))

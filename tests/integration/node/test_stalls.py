@@ -362,6 +362,24 @@ async def test_links_and_schedulers_that_are_down_are_reported_after_an_hour_onl
     assert await night.wait(62 * MINUTE, 50) == []
 
 
+async def test_a_host_of_the_pool_is_outside_the_view_but_does_not_roam(night, mock_clock):
+    night.peers = [Peer("u", host, allow=("send",), view=False) for host in ("login1", "laptop")]
+    await night.start()
+    (cards := night.nodes.config / "sotbus/pool").mkdir()
+    (cards / "login1.toml").touch()
+    night.links.awaits_peers = True
+    night.parts.held.restore([(peer.name, peer.name, f"a@{peer.name}", 1, 9, time.time()) for peer in night.peers])
+    assert await night.wait(62 * MINUTE, 50) == [("the link to u.login1", "link-down")]
+
+
+async def test_a_death_is_reported_before_the_parent_collects_the_process(night, mock_clock):
+    (api := night.agent("api")).start_job()
+    await night.wait(MINUTE)
+    api.process.kill()
+    os.waitid(os.P_PID, api.process.pid, os.WEXITED | os.WNOWAIT)
+    assert await night.wait(2 * MINUTE) == [("api", "died")]
+
+
 async def test_a_node_that_cannot_write_notifies_at_once_and_files_its_reports_later(night, mock_clock, monkeypatch):
     api, failed = night.agent("api"), night.parts.pipeline.on_failed
     new = SimpleNamespace(to="api", has_failed=True, sender=SimpleNamespace(label=""))

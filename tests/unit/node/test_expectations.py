@@ -9,6 +9,7 @@ from sotbus.comm.session.foreground import Foreground
 from sotbus.comm.session.record import Record
 from sotbus.comm.session.status import Facts
 from sotbus.node.expect.answers import find_ends, has_answer, is_answer
+from sotbus.node.expect.contact import Contact
 from sotbus.node.expect.expectations import notice_reason
 from sotbus.node.expect.recipient import RecipientStates
 from sotbus.node.expect.table import Expectation
@@ -66,6 +67,31 @@ def test_earlier_mail_is_no_answer_even_after_the_mailbox_was_rewritten(tmp_path
     assert not has_answer(expected, paths, "u.vm", bool)
     path.write_bytes(earlier + same_second)
     assert has_answer(expected, paths, "u.vm", bool)
+
+
+@pytest.mark.parametrize(
+    ("at", "fields", "counts"),
+    [
+        (1110, {}, True),
+        (1110, {"re": "older mail"}, False),
+        (1111, {"re": "older mail"}, True),
+        (1200, {"held_s": 150}, False),
+    ],
+)
+def test_other_mail_answers_only_if_it_was_written_after_the_reading(at, fields, counts):
+    expected = question(unread_at=stamp(1100), read_at=stamp(1110))
+    assert is_answer(expected, line(origin={"id": ID}, **fields) | {"ts": stamp(at)}, "u.vm", "".__eq__) == counts
+
+
+def test_the_wait_for_a_link_and_its_held_mail_is_bounded():
+    contact = Contact()
+    contact.note(0, is_reached=False)
+    assert not contact.must_wait(0, 0, is_direct=True)  # this node has not slept
+    contact.resume(0)
+    assert [contact.must_wait(now, 0, is_direct=True) for now in (119, 120)] == [True, False]
+    contact.note(100, is_reached=True)
+    assert [contact.must_wait(110, 0, is_direct=is_direct) for is_direct in (True, False)] == [False, True]
+    assert [contact.must_wait(now, now, is_direct=True) for now in (700, 710)] == [True, False]
 
 
 def test_a_dialog_must_last_a_minute():
