@@ -108,7 +108,8 @@ class Checker(Timeline):
         if results and results[0].status == 0:
             return True
         recent = self.between(max(0, sent.at - SOON_S), min(first(results), sent.at + 1))
-        is_troubled = not recent <= self.connected(*self.layout.boxes) or self.find("event", name="set_date")
+        is_skewed = self.layout.shares_home and first(self.find("event", name="set_date")) < sent.at
+        is_troubled = is_skewed or not recent <= self.connected(*self.layout.boxes)
         if results and not is_troubled and not (sent.to and recent & self.when(to, *GONE)):
             self._fail(sent.at, f"{sent.token} was refused: {results[0].output.strip()}")
         self.excused["the sender got an error, or was killed while it sent"] += 1
