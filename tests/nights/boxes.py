@@ -50,6 +50,7 @@ mount --bind $2 /run/home
 mount --bind /run/night/disks/$1/var /var/tmp
 mount -t tmpfs -o mode=700 tmpfs /run/user/0
 mount --bind /run/night/etc/$1/boot_id /proc/sys/kernel/random/boot_id
+mount --bind /run/night/etc/$1/stat /proc/stat
 mount --bind /run/night/etc/$1 /etc
 echo $$
 read -r never
@@ -126,6 +127,7 @@ class Box:
     def boot(self):
         (self.etc / "boot_id").write_text(f"{uuid.uuid4()}\n")
         self._offsets.boot = self._offsets.monotonic = int(30 - self._clock.now) * SECOND
+        self.set_date(0)
         words = ["unshare", "-m", "-u", "sh", "-c", BOOT, "init", self.name, self.home.parent]
         self._init = subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=ENVIRON)
         (self.etc / "pid").write_text(f"{int(self._init.stdout.readline())}\n")
@@ -171,6 +173,7 @@ class Box:
     def set_date(self, by_s):
         self._offsets.wall += by_s * SECOND
         self._clock.note_step()
+        (self.etc / "stat").write_text(f"btime {(self._offsets.wall - self._offsets.boot) // SECOND}\n")
 
     def fill_disk(self):
         with suppress(OSError), open(self.disk / "filler", "ab", 0) as file:

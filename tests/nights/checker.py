@@ -355,10 +355,17 @@ class Checker(Timeline):
                     self._fail(entry.at, f"a false or repeated report: {text}")
             elif "cannot write" in text:
                 counts[entry.who] += 1
-                if counts[entry.who] > sum(min(full) <= entry.at for full in self.episodes(entry.who, "full")):
-                    self._fail(entry.at, f"a false or repeated report: {text}")
+                self._check_full_disk(entry, counts[entry.who])
             elif not _is_mail(entry):
                 self._fail(entry.at, f"the {channel} got something unexpected: {text}")
+
+    def _check_full_disk(self, entry, count):
+        episodes = sum(min(full) <= entry.at for full in self.episodes(entry.who, "full"))
+        starts = {int(event.at) for event in self.find("event", entry.who) if event.name in ("kill_node", "boot")}
+        if count > episodes + len(starts & self.when(entry.who, "full")):
+            self._fail(entry.at, f"a false or repeated report: {entry.text}")
+        elif count > episodes:
+            self.excused["a node that restarted on a full disk announced it again"] += 1
 
     def _check_stall(self, entry, name, words, count):
         conditions, least_s = REPORTS[words]

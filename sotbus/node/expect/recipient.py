@@ -124,7 +124,8 @@ class RecipientStates:
         """Describe the session that holds a handle. A new holder gets the handle's unread mail, but no other."""
         if (entry := Entry.find(snapshot.agents, filed.mailbox)) is None:
             return RecipientState() if snapshot.trouble else _gone("", ENDED)
-        if (session := self._instances.find_live(entry.instance)) is not None:
+        find = self._instances.find_live  # after /clear on a full disk, the entry still names the old conversation
+        if (session := find(entry.instance) or find(self._successors.current(entry.instance))) is not None:
             began, is_dated = stamp(session.since), self._past.correct(session.since, time.time()) == session.since
             if is_dated and filed.ts < began and "" < self._read_at(filed) < began:
                 return _gone(entry.instance, CLEARED)
@@ -141,6 +142,8 @@ class RecipientStates:
         handle, facts.entry = session.handle if facts.entry else "", None  # the "blocked" declared there is no dialog
         now, record = time.time(), facts.record
         status = judge(facts, now)
+        if status.doing == PARKED and record is not None and not record.ended and self._instances.is_live(session):
+            return RecipientState(id=str(session.instance))  # its process has a new conversation, not yet registered
         if status.doing == PARKED:
             return self._describe_ended(str(session.instance), snapshot)
         found = RecipientState(id=str(session.instance), handle=handle, state=status.doing)

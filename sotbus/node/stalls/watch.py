@@ -19,7 +19,8 @@ from sotbus.comm.session.status import BUDGET, NEVER
 from sotbus.errors import SotbusError
 from sotbus.node.stalls import wording
 from sotbus.node.stalls.awake import AwakeClock
-from sotbus.node.stalls.rules import MAIL
+from sotbus.node.stalls.disk import CANNOT_WRITE
+from sotbus.node.stalls.rules import GONE, MAIL
 from sotbus.node.stalls.table import FIRST_LOOK, Reported
 from sotbus.runtime.threads import run_in_thread
 from sotbus.runtime.ticks import tick
@@ -139,6 +140,10 @@ class StallWatch:
             for episode in self._episodes.values():
                 episode.seen_at = self._clock.now
         await self._gather()
+        if any(episode.stall.cause == CANNOT_WRITE for episode in self._episodes.values()):
+            for episode in self._episodes.values():
+                if episode.stall.family == GONE:  # it may have been resumed, and be unable to register
+                    episode.seen_at = self._clock.now
         self._report_backlog()
         self._report_due()
         with suppress(SotbusError), trio.move_on_after(WAIT_S):  # the next pass tries again
