@@ -297,6 +297,7 @@ def test_the_person_hears_of_a_question_that_outlives_its_early_notice(nodes):
         until(lambda: notices.extend(read_mail(desk.sender)) or len(notices) == 2)
         assert [notice["sotbus"]["notice"]["reason"] for notice in notices] == ["paused"] * 2
         desk.node.end()
+        answering.poll()
         answering.run("send", "@sender", "the answer")
         desk.serve()
         told = until(lambda: nodes.command("human", "--json").stdout)
