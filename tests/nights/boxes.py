@@ -126,7 +126,7 @@ class Box:
 
     def boot(self):
         (self.etc / "boot_id").write_text(f"{uuid.uuid4()}\n")
-        self._offsets.boot = self._offsets.monotonic = int(30 - self._clock.now) * SECOND
+        self._offsets.boot = self._offsets.monotonic = int(2 - self._clock.now) * SECOND
         self.set_date(0)
         words = ["unshare", "-m", "-u", "sh", "-c", BOOT, "init", self.name, self.home.parent]
         self._init = subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=ENVIRON)

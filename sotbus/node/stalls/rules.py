@@ -41,6 +41,9 @@ MAIL_S = OBSTACLES[UNREAD].patience_s
 MAIL, GONE, RETRIED, FINAL = "mail", "gone", "retried", "final"
 """The families of obstacles. One that turns into another of its family is not reported again."""
 
+NOTICED_S = 5.0
+"""Seconds by which a death may be dated after mail that followed it. It is noticed late, and mail has whole seconds."""
+
 MOVED = "moved"
 """The cause of a stall whose session runs on another node now."""
 
@@ -112,7 +115,7 @@ def ended_stalls(
     cut_short = ending is not None and ending.was_in_turn and (ending.how == DIED or ending.was_woken)
     waits = ", ".join(filter(None, ["the turn that it was in" * cut_short, list_counts(open_work + unread.counts)]))
     stall = replace(_stall(session, status, waits), family=GONE, mark=status.since)
-    had_work = cut_short or open_work.total() or unread.outcome_at >= status.since > 0
+    had_work = cut_short or open_work.total() or unread.outcome_at >= status.since - NOTICED_S > 0
     if status.obstacle != CLOSED and ending is not None and had_work:
         yield stall
     elif mail_at := unread.since(RESULT, REPLY, PERSONS) if status.obstacle == CLOSED else unread.since():
