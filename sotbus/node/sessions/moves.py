@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from sotbus.address import NODE, UUID
 from sotbus.comm.folder import make_folders, read_file, refresh_folder, remove_quietly, replace_file
+from sotbus.comm.session import record as records
 from sotbus.comm.session.other_hosts import list_other_hosts
 from sotbus.files import file_version
 
@@ -65,11 +66,16 @@ class Moves:
             return
         agents = (session for session in self._instances.running() if session.harness and session.instance.fork == 1)
         runs: set[tuple[str, object]] = {(session.instance.uuid, session.process) for session in agents}
-        for name, _ in runs - self._runs:
-            if list_other_hosts(self._client, name) and self._successors.is_live(name):
+        for name, process in runs - self._runs:
+            if list_other_hosts(self._client, name) and self._still_runs(name, process):
                 make_folders(self._folder)
                 replace_file(f"{self._folder}/{name}", self._node.encode())
         self._runs, self._announced_at = runs, version
+
+    def _still_runs(self, name: str, process: object) -> bool:
+        """Check that a run is not over. One that has just ended here may already run on another node."""
+        record = records.read(records.Records(self._client.folder, self._client.box).path_of_id(name))
+        return self._successors.is_live(name) and not (record and record.ended and record.process == process)
 
     def _read(self) -> None:
         refresh_folder(self._folder)
