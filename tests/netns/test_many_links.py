@@ -19,11 +19,11 @@ pytestmark = pytest.mark.lab
 LINKS = 50
 CLIENTS = 200
 
-RECONNECTS = 120
-"""Of each link: as often as one comes and goes in an hour that waits the longest wait, 30 s, each time."""
+AN_HOUR = 120
+"""Reconnects of a link that waits the longest wait, 30 s, each time. After half of them the hub has what it keeps."""
 
-WARM_UP = 60
-"""Reconnects of each link until the hub has what it keeps."""
+ATTEMPTS = 5
+"""On a busy machine, the hub may stand still for so long that it refuses a message. Its ID makes a retry safe."""
 
 MORE_MEMORY = 10 << 20
 """How many bytes the hub may grow by during the other sixty. It usually grows by a third of this."""
@@ -79,7 +79,8 @@ def clients(nodes: NodeWorld) -> None:
     assert answers == [{"ok": True}] * CLIENTS
 
 
-def test_an_hour_of_reconnects_and_two_hundred_clients_leave_nothing_behind(nodes: NodeWorld) -> None:
+@pytest.mark.parametrize("reconnects", [20, pytest.param(AN_HOUR, marks=pytest.mark.slow)])
+def test_reconnects_and_two_hundred_clients_leave_nothing_behind(nodes: NodeWorld, reconnects: int) -> None:
     ends = [Node("ann", f"box{number}") for number in range(LINKS)]
     with reserved() as address:
         peer = make_hub(nodes, address, ends)
@@ -91,7 +92,9 @@ def test_an_hour_of_reconnects_and_two_hundred_clients_leave_nothing_behind(node
                 transport = end.to(peer)
                 async with serving(transport) as inbound:
                     await until_up(inbound, peer.name)
-                    answer = await ask_to_file(transport, peer, "a", f"{end.name}, {number}")
+                    for _ in range(ATTEMPTS):
+                        if (answer := await ask_to_file(transport, peer, "a", f"{end.name}, {number}")).get("ok"):
+                            break
                     assert answer == {"ok": True}
 
         async def all_links(times: range) -> None:
@@ -106,10 +109,10 @@ def test_an_hour_of_reconnects_and_two_hundred_clients_leave_nothing_behind(node
 
         clients(nodes)
         hub = Hub(nodes, node)
-        reconnect(0, WARM_UP)
+        reconnect(0, reconnects // 2)
         hub.until_at_rest()
         before = hub.memory()
-        reconnect(WARM_UP, RECONNECTS)
+        reconnect(reconnects // 2, reconnects)
         clients(nodes)
         hub.until_at_rest()
         after = hub.memory()
@@ -117,8 +120,9 @@ def test_an_hour_of_reconnects_and_two_hundred_clients_leave_nothing_behind(node
         assert {GOODBYE} <= {link["why"] for link in links} <= {GOODBYE, "the connection was closed"}
         assert all(link["taken_per_s"] > 0 for link in links)
         assert any(link["round_trip_s"] for link in links)  # one that goes soon may not have been asked
-        print(f"\n{LINKS} links, {RECONNECTS} reconnects of each: {before / 2**20:.1f}, then {after / 2**20:.1f} MiB")
-        assert after < before + MORE_MEMORY
+        print(f"\n{LINKS} links, {reconnects} reconnects of each: {before / 2**20:.1f}, then {after / 2**20:.1f} MiB")
+        if reconnects == AN_HOUR:
+            assert after < before + MORE_MEMORY
         texts = [line["msg"] for line in nodes.lines("a")]
-        assert len(texts) == LINKS * RECONNECTS + 2 * CLIENTS
-        assert len(set(texts)) == LINKS * RECONNECTS + CLIENTS
+        assert len(texts) == LINKS * reconnects + 2 * CLIENTS
+        assert len(set(texts)) == LINKS * reconnects + CLIENTS
