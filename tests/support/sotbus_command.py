@@ -33,7 +33,7 @@ if __name__ == "__main__":
     use_test_machine()
     if ahead_s := float(os.environ.get("TEST_CLOCK_AHEAD_S", 0)):
         time.time = lambda real=time.time: real() + ahead_s
-    if {"TEST_HANGS", "TEST_NO_THREADS", "TEST_LOOK_S"} & os.environ.keys():
+    if {"TEST_HANGS", "TEST_NO_THREADS", "TEST_LOOK_S", "TEST_NOTE_S"} & os.environ.keys():
         import node_trouble
 
         node_trouble.begin()
