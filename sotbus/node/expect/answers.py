@@ -13,6 +13,7 @@ from sotbus.comm.folder import open_regular
 from sotbus.comm.mailbox.blocks import end_of_last_line, lines_between
 from sotbus.node.messages.lines import AWAITED
 from sotbus.node.messages.receipts import ACKED, SHOWN, UNKNOWN
+from sotbus.node.sessions.directory import parse_instance
 from sotbus.resolve.local import HANDLE
 from sotbus.wire import message
 
@@ -97,7 +98,7 @@ def is_answer(expected: Expectation, value: Mapping[str, Any], node: str, is_que
         return False
     if fields.get("quiet") or not value.get("to") or fields.get("id") == expected.message_id:
         return False
-    is_from_recipient = _is_from_recipient(expected, str(value.get("from")), fields.get("origin"), node)
+    is_from_recipient = _is_from_recipient(expected, value, node)
     return is_from_recipient and not (isinstance(re, str) and is_question(re))
 
 
@@ -118,7 +119,7 @@ def make_awaited_check(table: ExpectationTable, node: str, session: str) -> Call
             return True
         ts = str(value.get("ts"))
         return any(
-            _is_from_recipient(expected, str(value.get("from")), fields.get("origin"), node)
+            _is_from_recipient(expected, value, node)
             and message.stamp(expected.at) <= ts
             and (not ended or ts <= message.stamp(ended))
             for expected, ended in asked
@@ -127,8 +128,9 @@ def make_awaited_check(table: ExpectationTable, node: str, session: str) -> Call
     return is_awaited
 
 
-def _is_from_recipient(expected: Expectation, sender: str, origin: object, here: str) -> bool:
+def _is_from_recipient(expected: Expectation, value: Mapping[str, Any], here: str) -> bool:
     """Check a message's ``from`` and ``origin`` against the names that a question's recipient is known by."""
+    sender, origin = str(value.get("from")), _fields(value).get("origin")
     name, _, node = expected.address.rpartition("@")
     name, node = (name.partition("/")[0], node) if name else (node, "")  # an @handle may be on any box
     names = {name, *expected.aliases}
@@ -139,5 +141,8 @@ def _is_from_recipient(expected: Expectation, sender: str, origin: object, here:
     is_handle = expected.kind == HANDLE
     if is_handle and node in ("", here) and sender == name:
         return True
-    is_named = str(origin.get("id")).partition("/")[0].lower() in map(str.lower, names)
+    author = str(origin.get("id")).partition("/")[0]
+    is_named = author.lower() in map(str.lower, names)
+    if is_named and parse_instance(author) and _fields(value).get("same_user") is True:
+        return True  # on a shared home, it need not run on the node that filed the question
     return node in ("", origin.get("node")) and (is_named or (is_handle and origin.get("label") == name))
