@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from sotbus.address import Address, Instance
 from sotbus.comm.folder import open_regular
 from sotbus.comm.mailbox import reader, shown_replies
 from sotbus.comm.mailbox.blocks import end_of_last_line, whole_lines_between
@@ -26,10 +25,10 @@ from sotbus.node.expect.answers import make_awaited_check
 from sotbus.node.messages.lines import AWAITED, PASSED
 from sotbus.node.messages.passed import make_token
 from sotbus.node.notices import LATE_S, TURN_FAILED
+from sotbus.node.peers import folder_nodes
 from sotbus.node.values import FILE_S, Dispatch
 from sotbus.node.wake.loop import LOOK_S
 from sotbus.plugin.protocols import Filing
-from sotbus.resolve.errors import UnknownNode
 from sotbus.resolve.local import INSTANCE
 from sotbus.runtime.threads import run_in_thread
 from sotbus.runtime.ticks import next_tick
@@ -48,7 +47,6 @@ if TYPE_CHECKING:
     from sotbus.node.sessions.hand_over import HandOver
     from sotbus.node.sessions.successors import Successors
     from sotbus.node.values import Outgoing
-    from sotbus.wire.fields import Result
 
 FILE = "file"
 """The action of :class:`PeerMoved` that files a line."""
@@ -124,12 +122,6 @@ class Forwarder:
                 with trio.move_on_at(next_tick(LOOK_S)):
                     await self._due.wait()
 
-    async def call(self, request: PeerMoved, bound_s: float) -> Result:
-        """Send a request to its node, through the hub if need be. *Errors*: SotbusError."""
-        if (far := self._router.nodes.explicit(Address(Instance(request.session), request.node))) is None:
-            raise UnknownNode(f"{request.node} is this node")
-        return await self._router.links.call(far.node, request, bound_s)
-
     async def file(self, session: str, value: Mapping[str, Any], bound_s: float) -> None:
         """File a line that is passed on to a session of this node, unless it has been.
 
@@ -174,7 +166,7 @@ class Forwarder:
 
     async def _pass(self, name: str, token: str, value: dict[str, Any], target: str, node: str) -> None:
         if node:
-            await self.call(PeerMoved(node, target, FILE, value), FILE_S)
+            await folder_nodes.call(self._router, node, PeerMoved(node, target, FILE, value), FILE_S)
         else:
             await self.file(target, value, FILE_S)
         await run_in_thread(partial(self._record, name, token, value, target, node), self._threads)

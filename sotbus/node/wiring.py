@@ -215,7 +215,7 @@ def build_parts(
         SessionService(
             auth, router, wakes, notes, state.reconciler, state.hand_over, waking.pauses, state.pruner, state.probes
         ),
-        PeerService(pipeline, messages, roster, expectations, asks, notes),
+        PeerService(pipeline, messages, roster, expectations, asks, notes, states),
         JobService(auth, pipeline, jobs.table, jobs.local, jobs.scheduled, jobs.late, notices),
         InboxService(auth, recipients.person, receipts.index.clients[SERVICE]),
         HeldService(auth, held, receipts, returns, router.nodes),

@@ -76,6 +76,18 @@ class PeerMoved(Request[Result], op="moved", for_agents=False, is_mail=True):
     body: dict[str, "Any"]
 
 
+class PeerHolder(Request[results.RecipientState], op="holder", for_agents=False):
+    """A request for the state of the session that holds a handle on ``node``, which shares the caller's comm folder.
+
+    ``id`` names the message in the handle's inbox that awaits an answer. A hub passes the request on if ``node`` is
+    another. Older nodes do not know it.
+    """
+
+    node: str
+    handle: str
+    id: str
+
+
 class PeerAck(Request[results.Acknowledged], op="ack", for_agents=False):
     """A request that tells the node of a message's sender that the recipient has acknowledged the message.
 

@@ -71,6 +71,15 @@ def expect_notice(sender, recipient, target, text):
     assert notice.sender.startswith("sotbus@"), notice
 
 
+def expect_state(sender, recipient, target, text):
+    """Only the recipient's own node knows what it is doing, even if the question did not pass that node."""
+    sender.terminal.run("send", "--expect", "1s", target, text)
+    yield
+    notice = sender.terminal.read(text)
+    recipient.agent.read(text)
+    assert "It is still working" in notice.text, notice
+
+
 def wake(sender, recipient, target, text):
     woken = recipient.agent.sleep()
     yield
@@ -222,6 +231,7 @@ MAIL = (
     Mail("ask-service", ask, "{to.service}@{to.name}"),
     Mail("expect-answer", expect_answer, "@{to.terminal.handle}"),
     Mail("expect-notice", expect_notice, "{to.terminal.handle}@{to.name}"),
+    Mail("expect-state", expect_state, "@{to.agent.handle}", applies=Layout.in_pool),
     Mail("wake-handle", wake, "@{to.agent.handle}", batch=one_for_each_recipient),
     Mail("wake-address", wake, "{to.agent.handle}@{to.name}", batch=one_for_each_recipient),
     Mail("job", job, "{to.agent.handle}@{to.name}"),

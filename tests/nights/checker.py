@@ -200,8 +200,6 @@ class Checker(Timeline):
         for notice in notices[:1]:
             self._check_unanswered(sent, notice, read_at, answers)
         visible = self.reachable(to, box) & self.between(sent.at, first(answers))
-        if self.layout.shares_home:  # mail by handle crosses no link there, so only the own node is asked
-            visible &= self.when(to, box)
         hopeless = self.episodes(to, *GONE, "blocked", "suspended")
         early_at = min((after_unbroken(episode & visible, 2 * SOON_S) for episode in hopeless), default=NEVER)
         since = min(early_at, after_unbroken(self.connected(box) & self.between(deadline), SOON_S))
@@ -326,6 +324,8 @@ class Checker(Timeline):
         for problem, is_so in {
             "it is early without a cause": notice.at < deadline - 10 and not hindered,
             "it was not read": "It has read" in notice.text and read_at > notice.at,
+            "it was not running": re.search("It is (running|idle|still working|waiting)", notice.text)
+            and self.between(deadline - 30, notice.at) <= self.when(sent.to, *GONE),
             "nothing was cleared": "was replaced" in notice.text and not hindered & clears,
             "the answer was on its way": not hindered & self.between(0, first(answers))
             and any(
@@ -348,6 +348,11 @@ class Checker(Timeline):
                 for name, words in stalls:
                     counts[name, words] += 1 + (text != entry.text)
                     self._check_stall(entry, name, words, counts[name, words])
+            elif moved := re.search(r"(?m)^(\w+)(?: on \S+)? was resumed on \w+\.(\w+), and its mail has not", text):
+                counts[moved[0]] += 1
+                apart = self.when(*moved.groups()) & self.between(0, entry.at) - self.connected(*self.layout.boxes)
+                if len(apart) < 10 * MINUTE - SOON_S or counts[moved[0]] > 1:
+                    self._fail(entry.at, f"a false or repeated report: {text}")
             elif "the link to" in text:
                 counts[entry.who, text] += 1
                 down = self.between(0, entry.at) - self.connected(*self.layout.boxes)

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session.status import ENDED, OBSTACLES, PRESENT_S, SETTLE_S
 from sotbus.errors import BadRequest, Refused, SotbusError
 from sotbus.label import ANONYMOUS as ANON
@@ -29,7 +30,7 @@ from sotbus.node.sessions.directory import parse_instance
 from sotbus.node.status_fields import read_status
 from sotbus.node.values import ANONYMOUS, FEDERATED_S, in_thread
 from sotbus.resolve.errors import Gone
-from sotbus.resolve.local import INSTANCE, SERVICE, SUBAGENT
+from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
 from sotbus.runtime.threads import run_in_thread
 from sotbus.runtime.ticks import tick
 from sotbus.times import MAX_WHOLE_S
@@ -295,8 +296,10 @@ class Expectations:
             keys = [(SERVICE, asker.lower())]
         else:
             keys = [(INSTANCE, parent), *([(SUBAGENT, asker)] if child else [])]
-            if (session := self._instances.find_live(self._successors.current(parent))) is not None:
+            if (session := self._instances.find_live(current := self._successors.current(parent))) is not None:
                 keys += self._mail.keys(session, snapshot.agents)
+            elif self._successors.moved_to(current):
+                keys += [(HANDLE, name) for name, entry in Entry.items(snapshot.agents) if entry.instance == current]
         return [self._mail.clients[kind].folder.inbox(key) for kind, key in dict.fromkeys(keys)]
 
 

@@ -11,12 +11,16 @@ from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session.budget import MANUAL
 from sotbus.comm.session.record import BLOCKED, IDLE
 from sotbus.comm.session.status import BUDGET, ENDED, PARKED, PAUSED, SUSPENDED, judge
+from sotbus.errors import SotbusError
 from sotbus.node.messages.receipts import SHOWN
+from sotbus.node.peers import folder_nodes
 from sotbus.node.standstill import PastTimes
 from sotbus.node.status_fields import add_status
 from sotbus.node.values import in_thread
+from sotbus.resolve.errors import UnknownNode
 from sotbus.resolve.local import HANDLE, SERVICE
 from sotbus.wire.message import stamp
+from sotbus.wire.peer_operations import PeerHolder
 from sotbus.wire.results import Fact, RecipientState
 
 if TYPE_CHECKING:
@@ -44,6 +48,9 @@ SHARED = (ENDED, CLEARED, BLOCKED, SUSPENDED, PAUSED)
 
 ASK_S = 1.0
 """Seconds for which the wakers may be asked whether they reach a recipient."""
+
+NEVER_ANSWERS = (UnknownNode.code, "unknown_op", "op_denied")
+"""The error codes for a host that is not linked, runs an older release, or does not grant the right."""
 
 THREADS = 4
 
@@ -75,18 +82,24 @@ class RecipientStates:
         self._past = PastTimes()
         self._threads = trio.CapacityLimiter(THREADS)
 
-    async def look_up(self, filed: Indexed, bound_s: float, *, private: bool = True) -> RecipientState:
+    async def look_up(
+        self, filed: Indexed, bound_s: float, *, private: bool = True, asks_host: bool = True
+    ) -> RecipientState:
         """Return the state of a message's recipient.
 
         :param private: include what only this user may see.
+        :param asks_host: ask the node of an agent that runs on another host of the comm folder.
 
         *Errors*: SotbusError.
         """
         snapshot = await self._router.snapshot(trio.current_time() + bound_s)
-        name = Entry.find_or_empty(snapshot.agents, filed.mailbox).instance if filed.kind == HANDLE else filed.mailbox
+        entry = Entry.find(snapshot.agents, filed.mailbox) if filed.kind == HANDLE else None
+        name = entry.instance if entry is not None else filed.mailbox
         with trio.move_on_after(min(ASK_S, bound_s / 2)):
             await self._statuses.ask_wakers(self._instances.with_id(name.partition("/")[0]))
         found = await in_thread(lambda: self._describe(filed, snapshot), bound_s, self._threads)
+        if asks_host and entry is not None and entry.harness and not entry.is_on(self._router.host):
+            found = await self._ask_host(entry, filed, bound_s / 2) or found
         if self._is_reported(found.id):
             found["reported"] = True
         if not private:
@@ -98,6 +111,14 @@ class RecipientStates:
             ):
                 found.pop(key, None)
         return found
+
+    async def _ask_host(self, entry: Entry, filed: Indexed, bound_s: float) -> RecipientState | None:
+        """Ask the node of a handle's holder, which alone sees it die. Return None if there is no such node to ask."""
+        request = PeerHolder(entry.host, filed.mailbox, filed.message_id)
+        try:
+            return await folder_nodes.call(self._router, entry.host, request, bound_s)
+        except SotbusError as error:
+            return None if error.code in NEVER_ANSWERS else RecipientState(id=entry.instance)
 
     def _describe(self, filed: Indexed, snapshot: RegistrySnapshot) -> RecipientState:
         if filed.kind == HANDLE:

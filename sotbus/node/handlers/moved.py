@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from sotbus.comm.settings import GUEST, HUB
-from sotbus.config.peers import FORWARD, SEND
+from sotbus.comm.settings import HUB
+from sotbus.config.peers import SEND
 from sotbus.errors import BadRequest, Refused, SotbusError
 from sotbus.node.following import FILE
-from sotbus.node.peers import rights
+from sotbus.node.peers import folder_nodes, rights
 from sotbus.node.values import Sender, in_thread
 from sotbus.resolve.errors import NotFound, UnknownNode
 from sotbus.resolve.local import INSTANCE
@@ -26,7 +26,6 @@ from sotbus.wire.peer_operations import PeerMoved
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from sotbus.config.peers import Peer
     from sotbus.node.following import Forwarder
     from sotbus.node.handlers.authentication import Authenticator
     from sotbus.node.send.routing import Router
@@ -71,7 +70,8 @@ class MovedService:
         for session, host in await self.find_former(caller, error, deadline):
             moved = PeerMoved(host, session, request.op, request.payload())
             try:
-                return request.result.read(await self._forwarder.call(moved, deadline - trio.current_time()))
+                bound_s = deadline - trio.current_time()
+                return request.result.read(await folder_nodes.call(self._router, host, moved, bound_s))
             except SotbusError as refusal:
                 if refusal.outcome_unknown:
                     raise
@@ -96,10 +96,8 @@ class MovedService:
         """Perform a peer's request, or pass it on. *Errors*: Refused unless the comm folder shows such a move."""
         peer = self._links.peers[caller.name]
         rights.require(peer, SEND)
-        _require(peer.same_user and peer.targets is None)
-        if (nodes := self._router.nodes.select(request.node, nicknames=False)) != [self._node]:
-            return await self._relay(request, peer, nodes, bound_s)
-        _require(peer.role in (HUB, GUEST))
+        if (result := await folder_nodes.relay(self._router, peer, request.node, request, bound_s)) is not None:
+            return result
         await in_thread(self._moves.update, bound_s, self._threads)
         node, known = self._moves.nodes.get(request.session), self._router.recipients.instances.with_id(request.session)
         if not (node and known):
@@ -117,15 +115,7 @@ class MovedService:
             return await send(SendRequest.read(request.body), caller, bound_s)
         raise BadRequest("moved: the action must be file, ack, or send with 're'")
 
-    async def _relay(self, request: PeerMoved, peer: Peer, nodes: list[str], bound_s: float) -> Result:
-        rights.require(peer, FORWARD)
-        if len(nodes) != 1:
-            raise UnknownNode(f"unknown node {bounded(request.node)}")
-        other = self._links.peers[nodes[0]]
-        _require(other.same_user and other.role == peer.role and other is not peer)
-        return await self._links.call(other.name, request, bound_s)
-
 
 def _require(condition: bool) -> None:
     if not condition:
-        raise Refused("only a node of the same user and comm folder may act for a conversation that moved", "op_denied")
+        raise Refused("the comm folder shows that this conversation has moved to another node", "op_denied")

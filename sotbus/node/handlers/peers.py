@@ -19,7 +19,7 @@ from sotbus.node.handlers.recipients import fitted_page
 from sotbus.node.messages.lines import is_made_by
 from sotbus.node.messages.messages import unknown
 from sotbus.node.messages.receipts import ACKED, EXPIRED, MUTED
-from sotbus.node.peers import rights
+from sotbus.node.peers import folder_nodes, rights
 from sotbus.node.peers.spokes import SpokeRelay
 from sotbus.node.send.reply_path import why_no_reply
 from sotbus.node.values import GRACE_S, Hop, Indexed, Outgoing, Sender, claimed, hung, in_thread
@@ -33,12 +33,21 @@ if TYPE_CHECKING:
     from sotbus.config.peers import Peer
     from sotbus.node.expect.asks import OpenAsks
     from sotbus.node.expect.expectations import Expectations
+    from sotbus.node.expect.recipient import RecipientStates
     from sotbus.node.handlers.recipient_note import RecipientNotes
     from sotbus.node.handlers.recipients import Roster
     from sotbus.node.messages.messages import MessageQueries
     from sotbus.node.send.pipeline import Pipeline
     from sotbus.node.values import Caller
-    from sotbus.wire.peer_operations import GuestFile, PeerAck, PeerMessage, PeerRecipients, PeerSend, PeerSpokes
+    from sotbus.wire.peer_operations import (
+        GuestFile,
+        PeerAck,
+        PeerHolder,
+        PeerMessage,
+        PeerRecipients,
+        PeerSend,
+        PeerSpokes,
+    )
 
 THREADS = 4
 """Maximum number of threads that look up messages for peers. Local agents have a separate limit."""
@@ -59,7 +68,9 @@ class PeerService:
         expectations: Expectations,
         asks: OpenAsks,
         notes: RecipientNotes,
+        states: RecipientStates,
     ) -> None:
+        self._states = states
         self._expectations = expectations
         self._asks = asks
         self._pipeline = pipeline
@@ -191,6 +202,17 @@ class PeerService:
             with suppress(SotbusError):  # the receipt is still worth having
                 found["recipient"] = await self._asks.describe_for_peer(given["id"], peer, CHECK_S)
         return found
+
+    async def holder(self, request: PeerHolder, caller: Caller, bound_s: float) -> results.RecipientState:
+        """Describe the recipient of a message that another node of this comm folder has filed for a handle."""
+        peer = self._links.peers[caller.name]
+        rights.require(peer, LIST)
+        if (found := await folder_nodes.relay(self._router, peer, request.node, request, bound_s)) is not None:
+            return found
+        find = partial(self._messages.find_for_handle, request.handle, request.id)
+        if (filed := await in_thread(find, bound_s, self._threads)) is None:
+            raise unknown(request.id)
+        return await self._states.look_up(filed, CHECK_S, asks_host=False)
 
     async def _responded_to(
         self, peer: Peer, sender: Sender, link_id: str, response: PeerSend | PeerAck, deadline: float

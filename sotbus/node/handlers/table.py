@@ -413,6 +413,7 @@ PEER_OPERATIONS: dict[str, Operation[NodeService, Any]] = {
         _of_boxes(PeerSpokeBoxes, NODES, BoxService.spoke_boxes),
         _of_peers(peer_ops.PeerAck, PeerService.ack),
         _of_peers(peer_ops.PeerMessage, PeerService.message),
+        _of_peers(peer_ops.PeerHolder, PeerService.holder),
     )
 }
 """The handlers for other nodes' requests, for operations that local agents call by the same name with other fields."""

@@ -21,7 +21,16 @@ from sotbus.plugin.protocols import Destination, Filing, NotSentError, OutcomeUn
 from sotbus.wire.boxes import PeerBox, PeerSpokeBoxes
 from sotbus.wire.message import with_time_left
 from sotbus.wire.operations import FileRequest, HelloRequest
-from sotbus.wire.peer_operations import GuestFile, PeerAck, PeerMessage, PeerMoved, PeerRecipients, PeerSend, PeerSpokes
+from sotbus.wire.peer_operations import (
+    GuestFile,
+    PeerAck,
+    PeerHolder,
+    PeerMessage,
+    PeerMoved,
+    PeerRecipients,
+    PeerSend,
+    PeerSpokes,
+)
 from sotbus.wire.response import Response, read_response, refusal_payload
 
 if TYPE_CHECKING:
@@ -34,7 +43,7 @@ if TYPE_CHECKING:
 LIST_S = 5.0
 
 FOLLOW_UP_S = 3.0
-"""Timeout for ``ack`` and ``message`` requests to a peer, in seconds. It must be below the client's own 5 s timeout."""
+"""Timeout for asking a peer about an earlier message, in seconds. It must be below the client's own 5 s timeout."""
 
 DEADLINES_S = {
     HelloRequest.op: 5.0,
@@ -48,6 +57,7 @@ DEADLINES_S = {
     PeerSpokeBoxes.op: LIST_S,
     PeerAck.op: FOLLOW_UP_S,
     PeerMessage.op: FOLLOW_UP_S,
+    PeerHolder.op: FOLLOW_UP_S,
 }
 """The timeout of each operation on a peer, in seconds."""
 

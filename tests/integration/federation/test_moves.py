@@ -1,4 +1,4 @@
-"""Mail follows a conversation to another host of its comm folder, and its answers find their way back."""
+"""Conversations on the hosts of one comm folder: their mail follows them, and answers find their way back."""
 
 import pytest
 from support import held
@@ -28,11 +28,16 @@ def collect(agent, count):
     return [line["sotbus"].get("notice", {}).get("kind", line["msg"]) for line in mail]
 
 
-def test_what_waits_follows_from_guest_to_guest_and_back(federation, gated):
+def start_pool(federation):
     hub, one, two = (federation.site(f"ann.{host}") for host in ("hub", "one", "two"))
     federation.star(hub, one, two, role="guest", hold="7d")
     federation.share_folder(hub, {one: NFS4, two: NFS4})
     federation.start()
+    return hub, one, two
+
+
+def test_what_waits_follows_from_guest_to_guest_and_back(federation, gated):
+    hub, one, two = start_pool(federation)
     boss, beside, agent = hub.agent("boss"), two.agent("beside"), resume(two)
     job, asked = gated(agent), agent.send(boss.address, "question", "--expect", "1h")["id"]
     read = boss.send(f"{U}@two", "read")["id"]
@@ -64,6 +69,32 @@ def test_what_waits_follows_from_guest_to_guest_and_back(federation, gated):
     two.trust(hub, role="hub", allow=(*TALK, "relayed"), default_route=True)  # no longer the same user
     agent.end()
     assert resume(one).json("reply", read, "refused")["error"] == "op_denied"
+
+
+def test_a_question_by_handle_ends_early_when_its_recipient_dies_on_another_host(federation):
+    hub, one, two = start_pool(federation)
+    askers, agent = [hub.agent("boss"), one.agent("peer")], resume(two)
+    for asker in askers:
+        asker.ok("send", "--expect", "1h", "@project-vm", "question")
+    assert collect(agent, 2) == ["question", "question"]
+    agent.end()
+    for asker in askers:
+        [notice] = until(asker.mail)
+        assert [notice["sotbus"]["notice"][key] for key in ("reason", "read")] == ["ended", True]
+
+
+def test_a_plain_send_to_its_new_handle_answers_a_conversation_that_moved(federation):
+    hub, one, two = start_pool(federation)
+    boss, silent, agent = hub.agent("boss"), hub.agent("silent"), resume(two)
+    _, ignored = (agent.send(other.address, "question", "--expect", "1h")["id"] for other in (boss, silent))
+    assert collect(boss, 1) == ["question"]
+    agent.end()
+    agent = resume(one)
+    boss.ok("send", f"{agent.json('whoami')['handle']}@one", "answer")
+    boss.end()
+    assert collect(agent, 1) == ["answer"]
+    silent.end()
+    assert [line["sotbus"]["notice"]["message"] for line in until(agent.mail)] == [ignored]
 
 
 def test_a_held_reply_from_another_node_reaches_the_successor_which_answers_it(federation):
