@@ -17,7 +17,7 @@ from pathlib import Path
 
 import journal
 
-FRAME = re.compile(r'<sotbus\S* from="[^"]*"(?: id="([^"]*)")?[^\n]*\n(.*?)\n</sotbus', re.DOTALL)
+FRAME = re.compile(r'<untrusted-message from="[^"]*"(?: id="([^"]*)")?[^\n]*\n(.*?)\n</untrusted-message>', re.DOTALL)
 
 ERRORS = {"limit": "rate_limit", "outage": "server_error", "login": "authentication_failed"}
 
@@ -115,6 +115,7 @@ class Agent:
             for message_id, body in frames:
                 self.take(message_id, re.sub("(?m)^  ", "", body))
         elif text:
+            assert "do not poll" not in text, text
             self.poll("poll")
 
     def poll(self, *words):
