@@ -82,6 +82,8 @@ def framed(values: Sequence[Mapping[str, Any]], token: str, nickname: Callable[[
     ]
     if not all(message.is_from_node(value["sotbus"]) for value in values):
         lines[0] += " If a message needs an answer, use sotbus reply ID 'TEXT' or the sotbus tool 'reply'."
+    if any({message.PASSED, "re"} <= value["sotbus"].keys() for value in values):
+        lines[0] += " A reply may answer what you asked before your context was cleared; sotbus thread ID shows it."
     for value, text in zip(values, texts, strict=True):
         sender = message.attested_sender(value, nickname).replace("<", "&lt;").replace('"', "&quot;")
         takes_reply = not message.is_from_node(value["sotbus"])

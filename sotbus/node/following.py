@@ -22,7 +22,6 @@ from sotbus.comm.registry.entry import age_s
 from sotbus.errors import BadRequest, FilingFailed, SotbusError
 from sotbus.files import error_reason, file_version
 from sotbus.node.expect.answers import make_awaited_check
-from sotbus.node.messages.lines import AWAITED, PASSED
 from sotbus.node.messages.passed import make_token
 from sotbus.node.notices import LATE_S, TURN_FAILED
 from sotbus.node.peers import folder_nodes
@@ -33,6 +32,7 @@ from sotbus.resolve.local import INSTANCE
 from sotbus.runtime.threads import run_in_thread
 from sotbus.runtime.ticks import next_tick
 from sotbus.wire import message
+from sotbus.wire.message import AWAITED, PASSED
 from sotbus.wire.peer_operations import PeerMoved
 
 if TYPE_CHECKING:

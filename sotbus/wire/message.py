@@ -183,6 +183,9 @@ def is_from_person(fields: Mapping[str, object]) -> bool:
     return isinstance(origin, dict) and origin.get("proof") == PERSON and is_from_own_user(fields)
 
 
+PASSED, AWAITED = "passed", "awaited"
+"""The fields of a message that has followed a conversation: the token of that step, and whether it is an answer."""
+
 NOTIFIED = "notified"
 """The field of a message or a notice whose sender's node notifies the person of it."""
 

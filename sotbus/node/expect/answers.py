@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any
 
 from sotbus.comm.folder import open_regular
 from sotbus.comm.mailbox.blocks import end_of_last_line, lines_between
-from sotbus.node.messages.lines import AWAITED
 from sotbus.node.messages.receipts import ACKED, SHOWN, UNKNOWN
 from sotbus.node.sessions.directory import parse_instance
 from sotbus.resolve.local import HANDLE
@@ -115,7 +114,7 @@ def make_awaited_check(table: ExpectationTable, node: str, session: str) -> Call
 
     def is_awaited(value: Mapping[str, Any]) -> bool:
         fields = _fields(value)
-        if fields.get(AWAITED) is True or (isinstance(re := fields.get("re"), str) and table.has(re)):
+        if fields.get(message.AWAITED) is True or (isinstance(re := fields.get("re"), str) and table.has(re)):
             return True
         ts = str(value.get("ts"))
         return any(

@@ -115,7 +115,7 @@ class Expectations:
             sent = await (self._send_expecting(new, expect_s) if expect_s else self._pipeline.send(new))
         except Gone:
             if (expected := self._table.open.get(re)) is not None:  # a notice waits, and is copied to the person
-                text = f'{new.sender.name} replied to "{expected.excerpt}" after its sender had ended:\n{new.text}'
+                text = wording.kept_reply(expected, new.sender.name, new.text)
                 notice = expected.asker.partition("/")[0], text, {"kind": "kept_reply", "message": re}
                 if _is_session(notice[0]):
                     await run_in_thread(partial(self._table.end_unanswered, re, *notice), self._adding)

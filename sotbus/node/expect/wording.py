@@ -119,6 +119,12 @@ def report(expected: Expectation, found: RecipientState, asker: str) -> tuple[st
     return text, {"kind": OVERDUE, "message": expected.message_id, "to": expected.address, "name": asker}
 
 
+def kept_reply(expected: Expectation, author: str, reply: str) -> str:
+    """Return the text of the notice that carries a reply for an asker which had ended."""
+    question = f'your message {shown(expected.message_id)}: "{expected.excerpt}"'
+    return f"While you were not running, {author} replied to {question}\nThe reply:\n{reply}"
+
+
 def _name(expected: Expectation, found: RecipientState) -> str:
     node = expected.address.rpartition("@")[2]
     return shown(expected.name) or (f"{found.handle}@{node}" if is_handle(found.handle) else expected.address)

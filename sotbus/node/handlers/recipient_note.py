@@ -98,6 +98,7 @@ class RecipientNotes:
                     found = _Recipient("", Status(MOVED))
                 else:
                     found = await self._local(sent._replace(mailbox=heir[0]), agents)
+                    where = " (its new conversation, which gets this message too)"
         elif new.recipient is not None:
             found = _from_peer(new.recipient)
             where = f" on {self._router.nodes.selector(sent.address.rpartition('@')[2])}"

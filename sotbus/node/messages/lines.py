@@ -34,9 +34,6 @@ MARK = b'"origin":{'
 They begin the ``origin`` field, in which a node names the sender. Only such messages can be replied to.
 """
 
-PASSED, AWAITED = "passed", "awaited"
-"""The fields of a message that has followed a conversation: the token of that step, and whether it is an answer."""
-
 
 def new_ulid(now_s: float, node: str) -> str:
     """Generate a 26-character message ID for a node. ``now_s`` is the time in seconds since the epoch."""
@@ -105,7 +102,7 @@ def _row(kind: str, stem: str, line: bytes, number: int, offset: int) -> Iterato
     value: dict[str, Any] = message.parse(line) or {}
     more = value.get("sotbus")
     origin = more.get("origin") if isinstance(more, dict) else None
-    if not isinstance(more, dict) or not isinstance(origin, dict) or PASSED in more:
+    if not isinstance(more, dict) or not isinstance(origin, dict) or message.PASSED in more:
         return
     keys = ("id", "thread", "re", "exp", "via")
     text = {key: found if isinstance(found := more.get(key), str) else "" for key in keys}

@@ -27,6 +27,11 @@ def framed(*values):
     return frame.framed(values, "token", str)
 
 
+def test_only_a_reply_that_was_passed_on_says_how_to_see_its_question():
+    values = mail(re="q", passed="t"), mail(re="q"), mail(passed="t")
+    assert ["sotbus thread ID" in framed(value) for value in values] == [True, False, False]
+
+
 def test_held_mail_says_when_it_was_written():
     text = framed(mail(held_s=7200) | {"ts": "2027-01-05T17:00:00Z"})
     assert ' written="2027-01-05T15:00:00Z, 2h 0m before it arrived">' in text
