@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from sotbus.comm.session.record import BLOCKED
-from sotbus.comm.session.status import BUDGET, NEVER
+from sotbus.comm.session.status import BUDGET, NEVER, UNREAD
 from sotbus.errors import SotbusError
 from sotbus.node.stalls import wording
 from sotbus.node.stalls.awake import AwakeClock
@@ -142,7 +142,8 @@ class StallWatch:
         await self._gather()
         if any(episode.stall.cause == CANNOT_WRITE for episode in self._episodes.values()):
             for episode in self._episodes.values():
-                if episode.stall.family == GONE:  # it may have been resumed, and be unable to register
+                # An agent can then record neither that it was resumed, nor that it has read its mail.
+                if episode.stall.family == GONE or episode.stall.cause == UNREAD:
                     episode.seen_at = self._clock.now
         self._report_backlog()
         self._report_due()
