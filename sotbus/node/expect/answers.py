@@ -72,7 +72,7 @@ def has_answer(
             inode, start = expected.ends.get(path, (0, 0))
             earliest = ""
             if inode != info.st_ino or start > end:  # it is new, or a prune has rewritten it
-                start, earliest = 0, message.stamp(expected.at)
+                start, earliest = 0, max(message.stamp(expected.at), expected.unread_at)
             for line in lines_between(file.fileno(), start, end):
                 value = message.parse(line)
                 if value and _fields(value).get("re") == expected.message_id:
@@ -93,7 +93,8 @@ def is_answer(expected: Expectation, value: Mapping[str, Any], node: str, is_que
     """
     fields, written = _fields(value), message.written(value) or str(value.get("ts"))
     re = fields.get("re")
-    if written < expected.unread_at or (re and written <= expected.read_at):
+    # Unless it was held, its place in the mailbox shows that it came later, whatever its host's clock says.
+    if (message.HELD_FOR in fields and written < expected.unread_at) or (re and written <= expected.read_at):
         return False
     if fields.get("quiet") or not value.get("to") or fields.get("id") == expected.message_id:
         return False

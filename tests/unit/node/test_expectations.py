@@ -76,6 +76,7 @@ def test_earlier_mail_is_no_answer_even_after_the_mailbox_was_rewritten(tmp_path
     ("at", "fields", "counts"),
     [
         (1110, {}, True),
+        (900, {}, True),  # from a host whose clock is behind
         (1110, {"re": "older mail"}, False),
         (1111, {"re": "older mail"}, True),
         (1200, {"held_s": 150}, False),
