@@ -36,7 +36,7 @@ from sotbus.times import DAY_S
 from sotbus.wire import message
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Sequence
+    from collections.abc import Collection, Iterable, Sequence
 
     from sotbus.comm.context import Context
     from sotbus.node.expect.table import ExpectationTable
@@ -65,8 +65,8 @@ MAX_NAME = 40
 """Maximum length of each name, so that the whole list fits into a report."""
 
 REMEDY = (
-    "check that work, and follow batch jobs again with 'sotbus track'; if a reboot empties the state folder, choose "
-    "another with 'sotbus setup --state DIR'"
+    "tell the agents that wait for it, and follow batch jobs again with 'sotbus track'; if a reboot empties the state "
+    "folder, choose another with 'sotbus setup --state DIR'"
 )
 
 MailboxKey = tuple[str, str]
@@ -121,7 +121,7 @@ class LossStalls:
         self._path, self._table = f"{state}/{LOSS_FILE}", table
         self._stalls: list[Stall] = []
         if lost := Summary.read(self._path).text():
-            why, since = "has lost its state, and the work that was open", os.path.getmtime(self._path)
+            why, since = "has lost its state, and with it its open work", os.path.getmtime(self._path)
             self._stalls = [Stall("state", STATE_LOST, "the node", why, REMEDY, 0.0, lost, since=since)]
 
     @property
@@ -200,9 +200,15 @@ class OpenWork:
     def _list_stored(self, held: HeldMail) -> str:
         jobs = self._jobs.outstanding()
         names = _some([job.name or job.status.name or job.status.id for job in jobs])
-        counts = {REPLY: len(self._expected.open), "held message": sum(each.addresses.total() for each in held.queues)}
-        parts = f"{counted(len(jobs), 'unfinished job')} ({names})" if jobs else "", list_counts(counts)
-        return ", ".join(filter(None, parts))
+        counts = {"held message": sum(each.addresses.total() for each in held.queues), REPLY: len(self._expected.open)}
+        parts = list_counts(counts), f"{counted(len(jobs), 'unfinished job')} ({names})" if jobs else ""
+        return ", ".join(filter(None, parts)) + self._name_waiters(job.recipient for job in jobs)
+
+    def _name_waiters(self, recipients: Iterable[str]) -> str:
+        """Name the sessions that would wait in vain for these jobs' results, or for an answer."""
+        keys = {*recipients, *(each.asker.partition("/")[0] for each in list(self._expected.open.values()))}
+        names = sorted({self._name(INSTANCE, key) for key in keys if self._instances.knows(key)})
+        return f" for {_some(names)}" if names else ""
 
     def _write(self, stored: str) -> bool:
         """Do the blocking part of :meth:`update`. *Errors*: SotbusError, OSError."""

@@ -127,3 +127,10 @@ def test_the_reply_stays_unread_if_the_turn_ended_while_ask_waited(desk, tmp_pat
     assert until(lambda: ended.exists() and ended.read_text()) == "0"
     agent.expect_wake()
     assert agent.poll() == ["the answer"]
+
+
+def test_the_summary_that_outlasts_the_state_folder_names_who_waits(desk):
+    session = desk.claude(conversation(1))
+    expect(session, "sender", "1h")
+    path = desk.nodes.home / "state/open-work.vm"
+    until(lambda: path.exists() and "1 awaited reply for project-vm" in path.read_text())
