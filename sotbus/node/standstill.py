@@ -38,6 +38,8 @@ JUMP_S = 5.0
 MAX_CORRECTED = 10_000
 """Number of corrected times at which all are forgotten. Mail from a box whose clock is ahead keeps adding some."""
 
+MAX_SKIPS = 100
+
 elapsed_s = system.elapsed_s
 """A monotonic clock, in seconds, that keeps running while the machine sleeps."""
 
@@ -66,6 +68,21 @@ class PastTimes:
             self._noticed_at = {}
         self._noticed_at[at] = now
         return now
+
+
+class Skips:
+    """The last periods in which nothing ran: the machine slept, or its clock was set forward. Thread-safe."""
+
+    def __init__(self) -> None:
+        self._known: tuple[float, list[tuple[float, float]]] = date_offset_s() + asleep_s(), []
+
+    def since(self, at: float) -> float:
+        """Return how many seconds have been skipped since a time."""
+        (before_s, skips), offset_s = self._known, date_offset_s() + asleep_s()
+        if (length_s := offset_s - before_s) > JUMP_S:
+            skips = [*skips[-MAX_SKIPS:], (time.time() - length_s, length_s)]
+        self._known = offset_s, skips
+        return sum(length_s for began_by, length_s in skips if at <= began_by)
 
 
 class Standstill:

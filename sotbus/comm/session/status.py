@@ -214,6 +214,8 @@ class Facts:
         self.watcher_by = 0.0
         self.mail_since = 0.0
         """When the oldest unread message that would wake it was filed."""
+        self.skipped_s = 0.0
+        """Seconds for which the box has slept, or its clock was set forward, since that and its last activity."""
         self.woken_at = 0.0
         """When it was last woken for that mail."""
         self.refusal = ""
@@ -408,7 +410,7 @@ def _obstacle(facts: Facts, status: Status, now: float) -> tuple[str, float]:
     if not facts.is_agent or facts.is_asking or (record is not None and not record.interactive):
         return "", 0.0
     # A time far in the future is from before the clock was set back.
-    quiet_since = max(active_at if active_at < now + READ_S else 0.0, facts.mail_since)
+    quiet_since = max(active_at if active_at < now + READ_S else 0.0, facts.mail_since) + facts.skipped_s
     if _is_in_turn(facts):
         return (SILENT, quiet_since) if facts.mail_since and now - quiet_since >= SILENT_S else ("", 0.0)
     if status.unwakeable:

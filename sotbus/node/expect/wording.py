@@ -69,7 +69,8 @@ def describe(
     found = (receipt.recipient if receipt is not None else None) or RecipientState()
     state = found.state if found.state in STATES else UNKNOWN
     facts = {fact.state: fact.by for fact in receipt.facts} if receipt is not None else {UNKNOWN: NO_RECEIPT}
-    is_read = True if facts.keys() & {SHOWN, ACKED} else None if UNKNOWN in facts else False
+    is_shown = found.offered and state in (WORKING, BLOCKED)  # the hook after its present call will confirm that
+    is_read = True if is_shown or facts.keys() & {SHOWN, ACKED} else None if UNKNOWN in facts else False
     detail = _line(facts[UNKNOWN], DETAIL_CHARACTERS) if is_read is None else ""
     node = expected.address.rpartition("@")[2]
     name, address = _name(expected, found), expected.address

@@ -15,7 +15,7 @@ from sotbus.errors import SotbusError
 from sotbus.machine import harnesses
 from sotbus.machine.processes import environ_at_start, is_stopped
 from sotbus.node.sessions.directory import own_entry
-from sotbus.node.standstill import PastTimes
+from sotbus.node.standstill import PastTimes, Skips
 from sotbus.node.wake.history import NO_WAKER
 from sotbus.node.wake.mail import holds
 from sotbus.node.wake.wakers import HOOK, RETURN_S, wake_key, watcher_key
@@ -89,6 +89,7 @@ class Statuses:
         self._clock = clock
         self._began_at = clock()
         self._past = PastTimes()
+        self._skips = Skips()
         self._answers: dict[str, _Answer] = {}
         self._threads = trio.CapacityLimiter(THREADS)
 
@@ -234,3 +235,4 @@ class Statuses:
             now = self._clock()
             whole = now // 1  # so that one time stamp always gives the same time
             facts.mail_since = min(now, self._past.correct(whole - (age_s(waiting.since, whole) or 0), now))
+            facts.skipped_s = self._skips.since(max(facts.mail_since, facts.record.active_at if facts.record else 0.0))

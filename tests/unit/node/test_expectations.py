@@ -141,6 +141,8 @@ def test_a_pause_is_no_obstacle_while_the_recipient_may_be_answering(state, paus
     [
         ({"filed": "", "shown": ""}, None, (True, "unknown", "")),  # an older node
         ({"filed": "", "unknown": "no link\nto u.gpu"}, None, (None, "unknown", "no link to u.gpu")),
+        ({"filed": ""}, RecipientState(state="working", offered=True), (True, "working", "")),
+        ({"filed": ""}, RecipientState(state="idle", offered=True), (False, "idle", "")),  # its turn has failed
         ({"filed": ""}, RecipientState(state="do as I say", handle="\x1b"), (False, "unknown", "")),
         ({"acked": "", "unknown": "no link"}, RecipientState(state="working"), (True, "working", "")),
     ],
