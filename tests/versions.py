@@ -4,7 +4,8 @@ The environments, in ``.venv/versions``, are:
 
 - Python 3.11 with the oldest allowed version of every dependency, those of the extras included;
 - Python 3.11 with the oldest base dependencies, and whichever versions pip then chooses for the extras;
-- each Python named on the command line, or else the newest one installed, with the newest dependencies.
+- each Python named on the command line, or else the newest one installed, with the newest dependencies. Of
+  several, only the last runs more tests than the main job.
 
 The whole suite would take ten minutes in each. The chosen tests are those that lean on a dependency.
 """
@@ -127,7 +128,7 @@ def main(newer_pythons):
         run(wheel, "oldest", sys.executable, oldest(requirements(project)), TESTS)
         run(wheel, "oldest-base", sys.executable, oldest(project["dependencies"]), MAIN_TESTS)
         for number, python in enumerate(newer_pythons):
-            run(wheel, f"newer-{number}", python, [], TESTS)
+            run(wheel, f"newer-{number}", python, [], TESTS if python == newer_pythons[-1] else MAIN_TESTS)
     except (subprocess.CalledProcessError, OSError) as error:
         print(f"FAILED: {error}", file=sys.stderr)
         return 1

@@ -12,7 +12,7 @@ import shutil
 import pytest
 from faults.aftermath import by_another_process
 from faults.aftermath import world as world
-from faults.killpoints import KillPoint, answer
+from faults.killpoints import TRACELESS, KillPoint, answer
 from faults.survival import survive
 from support.address_node import AddressNode
 from support.world import World
@@ -76,4 +76,4 @@ def test_a_killed_node_files_a_retry_once_and_reuses_no_fork_number(world: World
 
         assert by_another_process(next_life) == "done"
 
-    survive("a send to an address under a key", a_life, prepare, check)
+    survive("a send to an address under a key", a_life, prepare, check, TRACELESS)

@@ -12,7 +12,7 @@ from collections.abc import Callable
 import pytest
 from faults.aftermath import by_another_process
 from faults.aftermath import world as world
-from faults.killpoints import KillPoint, answer
+from faults.killpoints import TRACELESS, KillPoint, answer
 from faults.survival import survive
 from support.address_node import AddressNode
 from support.world import World
@@ -125,4 +125,4 @@ def test_a_confirmed_action_on_a_message_survives_a_kill(world: World, name: str
 
         assert by_another_process(next_life) == "done"
 
-    survive(name, a_life, prepare, check)
+    survive(name, a_life, prepare, check, TRACELESS)

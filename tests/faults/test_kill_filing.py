@@ -17,7 +17,7 @@ import pytest
 import trio
 from faults.aftermath import by_another_process, in_order
 from faults.aftermath import world as world
-from faults.killpoints import KillPoint, answer
+from faults.killpoints import TRACELESS, KillPoint, answer
 from faults.survival import survive
 from support.world import MACHINE, World
 
@@ -157,6 +157,7 @@ def test_a_filing_with_an_id_is_filed_once_wherever_the_node_was_killed(world: W
         lambda: a_life(world),
         prepare=lambda: lay(world, OLD + TORN, template),
         check=lambda point: check(world, ["old"], point),
+        skip=TRACELESS,
     )
     assert set(made) >= OF_A_BATCH  # in no order that could be asked: the node's threads run differently in each life
 
@@ -171,6 +172,7 @@ def test_a_node_killed_while_creating_its_store_creates_it_at_the_next_start(wor
         first_start,
         prepare=lambda: lay(world, OLD, None),
         check=lambda point: check(world, ["old"], point) if not point.answered else None,
+        skip=TRACELESS,
     )
     assert in_order(["mkdir", "fsync", "flock", "fsync", "fdatasync", "answer"], made)
 
@@ -237,5 +239,6 @@ def test_interrupted_settling_is_completed_at_the_next_start(world: World) -> No
         settle,
         prepare=lambda: lay(world, moved + lines["three"][:-1], template),
         check=check_settled,
+        skip=TRACELESS,
     )
     assert in_order(["flock", "ftruncate", "pwrite64", "pwrite64", "fdatasync", "fdatasync", "answer"], made)

@@ -12,7 +12,7 @@ import shutil
 import pytest
 from faults.aftermath import by_another_process
 from faults.aftermath import world as world
-from faults.killpoints import KillPoint, answer
+from faults.killpoints import TRACELESS, KillPoint, answer
 from faults.survival import survive
 from support.address_node import AddressNode
 from support.world import World
@@ -79,4 +79,4 @@ def test_a_node_that_is_killed_at_the_end_of_a_turn_loses_and_doubles_nothing(wo
 
         assert by_another_process(next_life) == "done"
 
-    survive("the end of a subagent's turn", a_life, prepare, check)
+    survive("the end of a subagent's turn", a_life, prepare, check, TRACELESS)

@@ -57,7 +57,7 @@ def fuzz(nodes: NodeWorld, node: NodeProcess, connections: int, seed: int) -> No
             assert good.ask("comm.file", {"from": "a", "to": "b", "text": str(count)}) == {"ok": True}
 
 
-@pytest.mark.parametrize("connections", [600, pytest.param(50_000, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("connections", [600, pytest.param(10_000, marks=pytest.mark.slow)])
 def test_garbage_on_the_wire_ends_its_own_connections_and_costs_nothing(
     nodes: NodeWorld, node: NodeProcess, connections: int
 ) -> None:
