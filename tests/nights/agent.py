@@ -32,7 +32,8 @@ class ModelError(Exception):
 class Agent:
     def __init__(self, name, conversation):
         self.name, self.conversation, self.profile = name, conversation, Path.home() / ".claude"
-        self.watchers, self.wakes, self.orders, self.tasks, self.known = {}, [], [], [], set()
+        self.watchers, self.wakes, self.orders, self.tasks = {}, [], [], []
+        self.known = {entry.re for entry in journal.read() if entry.who == name}  # answered before a resume
 
     @property
     def transcript(self):

@@ -48,6 +48,7 @@ class Night:
         self._clock, self._boxes = boxes.build(self._layout, work, days_ahead=4)
         self._agents, self._read, self._faults, self._numbers = {}, {}, set(), count(1)
         shell(f"cp -a {work}/{plan.layout}/. {NIGHT}/disks; mkdir -p {NIGHT}/profile/sessions")
+        (NIGHT / "journal").touch()
 
     def play(self):
         for name, box in self._boxes.items():

@@ -85,7 +85,7 @@ class NoticeCopies:
 
     def _copy(self, stuck: list[tuple[Notice, str]], covered: Collection[str], database: sqlite3.Connection) -> None:
         for notice, why in stuck:
-            name, address = self._name(notice.target), self._notices.address(notice)
+            name, address = self._name(_reader(notice.target)), self._notices.address(notice)
             detail = f" ({notice.why})" if notice.why and notice.state != UNREAD else ""
             text = f"Copy of a notice for {name or address}, {why}{detail}:\n{notice.text}"
             fields = {key: value for key, value in json.loads(notice.fields).items() if key != "own"}
@@ -93,7 +93,7 @@ class NoticeCopies:
             has_alert = database.execute("SELECT 1 FROM alerts WHERE key = ?", (notice.message_id,)).fetchone()
             if name:
                 fields["copy_for_name"] = name
-            if has_alert or (link_subject(peer) if peer else notice.target) in covered:
+            if has_alert or (link_subject(peer) if peer else _reader(notice.target)) in covered:
                 fields["notified"] = True
             copy = self._notices.add(database, self._person.address, text, {**fields, "copy_for": address})
             database.execute("UPDATE notices SET copied = 1 WHERE id IN (?, ?)", (notice.id, copy))
@@ -102,14 +102,19 @@ class NoticeCopies:
         """Say why a notice in this state does not reach its target, or return ``""`` if it does."""
         if state in (UNDELIVERED, GONE, PENDING):
             return "which could not be delivered" + " yet" * (state == PENDING)
-        if state != UNREAD or not (sessions := self._instances.with_id(target)):
+        if state != UNREAD or not (sessions := self._instances.with_id(_reader(target))):
             return ""
         live = list(filter(self._instances.is_live, sessions))
         if not live:
             return "which is not running"
-        if target in stuck_ids:
+        if _reader(target) in stuck_ids:
             return "which has not read it"
         return "which is paused" if all(map(self._is_paused, live)) else ""
 
     def _name(self, target: str) -> str:
         return next((session.label or session.handle for session in reversed(self._instances.with_id(target))), "")
+
+
+def _reader(target: str) -> str:
+    """Return a notice's target, or for a subagent its session, which gets what the subagent leaves unread."""
+    return target.partition("/")[0]
