@@ -162,6 +162,9 @@ class Expectations:
                 for node in due.keys() - busy:
                     busy.add(node)
                     nursery.start_soon(check_all, node, due[node])
+                if self._table.has_unsaved:
+                    with suppress(SotbusError):  # they stay queued for the store's next commit
+                        await run_in_thread(self._table.save, self._checking)
 
     def _note_time(self) -> None:
         """Have all expectations checked again if the node has just started or slept, or the clock was set."""

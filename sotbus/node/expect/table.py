@@ -82,6 +82,7 @@ class ExpectationTable:
     def __init__(self, store: Store, notices: Notices) -> None:
         self.open: dict[str, Expectation] = {}
         self.warned: dict[str, Expectation] = {}
+        self.has_unsaved = False
         self._store = store
         self._notices = notices
         self._mutex = threading.Lock()
@@ -141,6 +142,12 @@ class ExpectationTable:
         """
         if self.open.pop(message_id, None) or self.warned.pop(message_id, None):
             self._store.defer(_END, (time.time(), False, message_id))
+            self.has_unsaved = True
+
+    def save(self) -> None:
+        """Store those ends now. Later, an answer may be pruned, or no longer be known to follow the reading."""
+        self.has_unsaved = False
+        self._store.flush_deferred()
 
     def end_unanswered(
         self, message_id: str, recipient: str, text: str, fields: Mapping[str, object], *, is_early: bool = False

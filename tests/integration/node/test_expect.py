@@ -55,8 +55,7 @@ def test_only_the_unanswered_questions_get_a_notice_even_across_a_kill(desk):
         ignored: ("timeout", False, "idle"),
         last: ("timeout", False, "idle"),
     }
-    desk.node.end()  # which stores the ends of the answered ones
-    assert query(desk.nodes, "SELECT message_id FROM expectations WHERE ended = 0") == []
+    until(lambda: not query(desk.nodes, "SELECT message_id FROM expectations WHERE ended = 0"))
 
 
 def test_the_notice_is_early_if_the_recipient_cannot_answer(desk):
