@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from sotbus.comm.registry.entry import Entry
+from sotbus.comm.session.mail import Mailbox
 from sotbus.comm.session.status import IN_TURN, NEVER, PAUSED, judge
 from sotbus.errors import SotbusError
 from sotbus.files import file_version
@@ -24,12 +25,12 @@ from sotbus.node.expect.answers import make_awaited_check
 from sotbus.node.stalls import rules
 from sotbus.node.stalls.stall import Stall
 from sotbus.node.stalls.unread import Unread, filed_at, read_unread
+from sotbus.resolve.local import HANDLE
 from sotbus.runtime.threads import run_in_thread
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 
-    from sotbus.comm.session.mail import Mailbox
     from sotbus.comm.session.record import Record
     from sotbus.node.expect.table import ExpectationTable
     from sotbus.node.jobs.table import JobTable
@@ -109,6 +110,7 @@ class SessionStalls:
         self._version: object = None
         self._listed: object = None
         self._check_at = self._sweep_at = -NEVER
+        self._last_holders: dict[str, RegisteredSession] = {}  # by handle
         self._stalls: list[Stall] = []
         self._unread_by: list[RegisteredSession] = []
         self._thread = trio.CapacityLimiter(1)
@@ -153,6 +155,7 @@ class SessionStalls:
             by_use = sorted(self._instances, key=lambda session: (bool(session.process), session.seen))
             sessions = {str(session.instance): session for session in by_use}
             self._watched = {name: self._follow(name, session, now) for name, session in sessions.items()}
+            self._last_holders = {session.handle: session for session in by_use if session.handle}
             self._listed = version
         for watched in self._watched.values():
             if watched.session.process and (record := self._mail.last_record(watched.session)) is not watched.record:
@@ -214,17 +217,23 @@ class SessionStalls:
         current = self._successors.current(name := str(session.instance))
         return current != name and (current != session.instance.uuid or self._successors.is_live(current))
 
+    def _mailboxes(self, session: RegisteredSession, agents: Mapping[str, Any]) -> list[Mailbox]:
+        """Return a session's mailboxes, with that of a handle which its end released and nobody has taken since."""
+        boxes, handle = self._mail.mailboxes(session, agents), session.handle
+        is_released = not session.process and handle not in agents and self._last_holders.get(handle) is session
+        return [*boxes, Mailbox(self._mail.clients[HANDLE], handle)] if is_released else boxes
+
     def _boxes(self, session: RegisteredSession, agents: Mapping[str, Any]) -> object:
         """Return a value that changes when one of a session's mailboxes is written or read."""
         return tuple(
             (version, file_version(box.client.folder.cursor(box.key)))
-            for box in self._mail.mailboxes(session, agents)
+            for box in self._mailboxes(session, agents)
             if (version := file_version(box.path))
         )
 
     def _unread(self, watched: _Watched, agents: Mapping[str, Any]) -> Unread:
         if watched.unread is None and watched.boxes:
-            watched.unread = self._read(watched.session, self._mail.mailboxes(watched.session, agents))
+            watched.unread = self._read(watched.session, self._mailboxes(watched.session, agents))
         return watched.unread or Unread()
 
     def _read(self, session: RegisteredSession, boxes: list[Mailbox]) -> Unread:
