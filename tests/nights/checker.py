@@ -125,9 +125,13 @@ class Checker(Timeline):
             return
         seen = self._copies("saw", to, sent.token)
         self._check_once(seen, sent.token)
-        is_awaited = sent.who == "human" or bool(question and question.expect_s)
+        is_awaited = sent.who == "human" or bool(question in self._sent and question.expect_s)
         is_for_conversation = question or int(sent.at) in self.when(to, *GONE)
-        was_cleared = any(entry.at > (question or sent).at for entry in self.find("clear", to))
+        # A question still carries the old conversation's ID if a full disk has kept the new one from registering.
+        was_cleared = any(
+            self.between(entry.at, (question or sent).at) <= self._full(to) or entry.at > (question or sent).at
+            for entry in self.find("clear", to)
+        )
         if is_for_conversation and was_cleared and not (is_awaited or seen):
             self.excused["ordinary mail for a conversation that was cleared"] += 1
             self._grounds[to] |= self.between(sent.at)
@@ -144,7 +148,7 @@ class Checker(Timeline):
         return [entry for entry in found if "was not delivered" in entry.text]
 
     def _arrival(self, sent, box):
-        if '"held"' not in self.find("sent", token=sent.token)[0].output:
+        if not any('"held"' in result.output for result in self.find("sent", token=sent.token)):
             return sent.at
         return after_unbroken(self.connected(self._box(sent), box) & self.between(sent.at), SOON_S)
 
@@ -189,7 +193,8 @@ class Checker(Timeline):
         notices = [entry for entry in self.find("saw", asker, sent.token) if "No reply from" in entry.text]
         answers = [
             other
-            for other in self._sent
+            for other in self.find("sending")
+            if other in self._sent or self._copies("saw", asker, other.token)  # it may be filed despite an error
             if (other.who, self._recipient(other)) == (to, asker) and other.at > read_at
             if other.re in ("", sent.token) or not self._question(other).expect_s or first(notices) < other.at
         ]
