@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import threading
 import time
+from contextlib import suppress
 from dataclasses import asdict, replace
 from typing import TYPE_CHECKING, Any
 
@@ -176,7 +177,9 @@ class JobTable:
         """Move the time by which these jobs should end, unless it has changed since they were read."""
         with self._mutex:
             known = ((self._open.get(job.id), job.due) for job in jobs)
-            self._commit([replace(job, due=due + by_s) for job, due in known if job and job.due == due])
+            moved = self._remember([replace(job, due=due + by_s) for job, due in known if job and job.due == due])
+            with suppress(StoreError):  # on a full disk, the new times last only while this node runs
+                self._commit(moved)
 
     def update(self, statuses: Iterable[tuple[int, JobStatus]]) -> None:
         """Store the new status of each job, by ID. A job that has already ended or was forgotten is skipped.
