@@ -212,7 +212,8 @@ class Expectations:
             self._table.end_answered(expected.message_id)
             return
         reason = notice_reason(expected, RecipientState() if is_warned else found, now)
-        if crossing is not None and receipt is not None and self._may_be_on_its_way(expected, crossing, receipt):
+        is_far = crossing is not None or (filed is not None and self._states.is_elsewhere(filed, snapshot))
+        if is_far and self._may_be_on_its_way(expected, crossing, receipt, found):
             reason = ""
 
         needs_person = bool(reason and crossing and link_remedy(self._pipeline.router.links, crossing.peer))
@@ -253,12 +254,18 @@ class Expectations:
                 self._table.save_ends(expected)
         return is_answered
 
-    def _may_be_on_its_way(self, expected: Expectation, crossing: Crossing, receipt: Receipt) -> bool:
-        """Check whether another node may still be about to deliver an answer that it had to hold."""
-        now, states = trio.current_time(), {fact.state for fact in receipt.facts}
-        expected.contact.note(now, is_reached=not states & {UNKNOWN, HELD})
+    def _may_be_on_its_way(
+        self, expected: Expectation, crossing: Crossing | None, receipt: Receipt | None, found: RecipientState
+    ) -> bool:
+        """Check whether another node may still be about to deliver an answer that it had to hold.
+
+        A question that was filed in a shared comm folder has no crossing and no receipt, but its reply crosses a link.
+        """
+        now, is_direct = trio.current_time(), crossing is not None and crossing.peer == crossing.node
+        is_reached = all(fact.state not in (UNKNOWN, HELD) for fact in receipt.facts) if receipt else bool(found.state)
+        expected.contact.note(now, is_reached=is_reached)
         self._note_time()  # the machine may have slept while that node was asked
-        return expected.contact.must_wait(now, self._held_mail_at, is_direct=crossing.peer == crossing.node)
+        return expected.contact.must_wait(now, self._held_mail_at, is_direct=is_direct)
 
     def _tell_asker(self, expected: Expectation, receipt: Receipt | None, reason: str, *, needs_person: bool) -> None:
         now = time.time()

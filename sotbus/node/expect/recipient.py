@@ -9,6 +9,7 @@ import trio
 
 from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session.budget import MANUAL
+from sotbus.comm.session.other_hosts import list_other_hosts
 from sotbus.comm.session.record import BLOCKED, IDLE
 from sotbus.comm.session.status import BUDGET, ENDED, PARKED, PAUSED, SUSPENDED, judge
 from sotbus.errors import SotbusError
@@ -98,7 +99,7 @@ class RecipientStates:
         with trio.move_on_after(min(ASK_S, bound_s / 2)):
             await self._statuses.ask_wakers(self._instances.with_id(name.partition("/")[0]))
         found = await in_thread(lambda: self._describe(filed, snapshot), bound_s, self._threads)
-        if asks_host and entry is not None and entry.harness and not entry.is_on(self._router.host):
+        if asks_host and entry is not None and self.is_elsewhere(filed, snapshot):
             found = await self._ask_host(entry, filed, bound_s / 2) or found
         if self._is_reported(found.id):
             found["reported"] = True
@@ -111,6 +112,11 @@ class RecipientStates:
             ):
                 found.pop(key, None)
         return found
+
+    def is_elsewhere(self, filed: Indexed, snapshot: RegistrySnapshot) -> bool:
+        """Check whether a message's recipient is an agent on another host of the comm folder. No I/O."""
+        entry = Entry.find_or_empty(snapshot.agents, filed.mailbox)
+        return filed.kind == HANDLE and bool(entry.harness) and not entry.is_on(self._router.host)
 
     async def _ask_host(self, entry: Entry, filed: Indexed, bound_s: float) -> RecipientState | None:
         """Ask the node of a handle's holder, which alone sees it die. Return None if there is no such node to ask."""
@@ -147,14 +153,19 @@ class RecipientStates:
             return RecipientState() if snapshot.trouble else _gone("", ENDED)
         find = self._instances.find_live  # after /clear on a full disk, the entry still names the old conversation
         if (session := find(entry.instance) or find(self._successors.current(entry.instance))) is not None:
-            began, is_dated = stamp(session.since), self._past.correct(session.since, time.time()) == session.since
-            if is_dated and filed.ts < began and "" < self._read_at(filed) < began:
+            if self._began_after_reading(session, filed):
                 return _gone(entry.instance, CLEARED)
             return self._describe_session(session, filed, snapshot)
         is_here = entry.is_on(self._router.host) and self._instances.knows(entry.instance)
         if is_here or entry.is_alive(self._instances.processes) is False:
             return self._describe_ended(entry.instance, snapshot)
         return RecipientState(id=entry.instance, state=RUNNING if self._router.is_live(filed.mailbox, entry) else "")
+
+    def _began_after_reading(self, session: RegisteredSession, filed: Indexed) -> bool:
+        """Check that a conversation began after a message was read. One from another host is older than it seems."""
+        began, is_dated = stamp(session.since), self._past.correct(session.since, time.time()) == session.since
+        is_later = is_dated and filed.ts < began and "" < self._read_at(filed) < began
+        return is_later and not list_other_hosts(self._receipts.index.clients[HANDLE], str(session.instance))
 
     def _describe_session(
         self, session: RegisteredSession, filed: Indexed, snapshot: RegistrySnapshot
