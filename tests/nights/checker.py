@@ -323,6 +323,11 @@ class Checker(Timeline):
     def _check_unanswered(self, sent, notice, read_at, answers):
         box, deadline = self._box(sent), sent.at + sent.expect_s
         self._check_claims(notice, sent.to, sent.at, notice.text)
+        there = self.place(sent.to, notice.at)
+        set_at, kills = first(self.find("event", there, name="set_date")), self.find("event", there, name="kill_node")
+        if "no sign of progress" in notice.text and any(set_at < kill.at < notice.at for kill in kills):
+            self.excused["a restarted node took a change of the date for an agent's silence"] += 1
+            return
         clears = {int(entry.at) for entry in self.find("clear", sent.to)}
         hindered = (self.when(sent.to, *OBSTACLES) | clears) & self.between(sent.at, notice.at)
         awake_at = after_total(self.connected(box) & self.between(deadline), 0)
