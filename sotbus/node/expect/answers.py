@@ -143,6 +143,6 @@ def _is_from_recipient(expected: Expectation, value: Mapping[str, Any], here: st
         return True
     author = str(origin.get("id")).partition("/")[0]
     is_named = author.lower() in map(str.lower, names)
-    if is_named and parse_instance(author) and _fields(value).get("same_user") is True:
+    if is_named and parse_instance(author) and message.is_from_own_user(_fields(value)):
         return True  # on a shared home, it need not run on the node that filed the question
     return node in ("", origin.get("node")) and (is_named or (is_handle and origin.get("label") == name))
