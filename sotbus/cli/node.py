@@ -14,6 +14,7 @@ from sotbus.comm.session.autostart import caller_refusal, start_hint, uses_host_
 from sotbus.comm.session.node_presence import why_out_of_reach
 from sotbus.config.loader import load_own, setup_record
 from sotbus.errors import EX_FAILED, NeedsNode, SotbusError, UsageError
+from sotbus.files import error_reason
 from sotbus.machine import NO_NODE, system
 from sotbus.plugin.entry_points import skipped_among
 from sotbus.wire.operations import StatusRequest
@@ -98,7 +99,11 @@ def _control(action: str, box: Box) -> int:
     output.out(f"Stopped the node (pid {pid})." if pid else "No node was running.")
     if action == "restart":
         if node_steps.plugin_variables(node.config):
-            node_steps.record_config(node)
+            try:
+                node_steps.record_config(node)
+            except OSError as error:
+                why = f"cannot save this shell's variables for the node: {error_reason(error)}"
+                output.report(SotbusError(why, hint="if they have changed, fix that and restart it again"), "warning: ")
         node.start()
         output.out(f"Started the node (pid {node.pid()}).")
     elif node.is_recorded:

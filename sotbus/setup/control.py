@@ -171,8 +171,10 @@ class NodeControl:
 def _mark_stopped(marker: Path, to_restart: bool) -> None:
     marker.write_text("")
     if to_restart:
-        with suppress(OSError):  # on a full disk, the marker stays empty
+        try:
             marker.write_text(autostart.restarter())
+        except OSError:  # the disk is full, and an empty marker would keep the node down if the restart fails
+            remove_quietly(str(marker))
 
 
 def _stop_manual_unit(pid: int) -> None:
