@@ -69,7 +69,7 @@ def read_unread(
             kind, found.reply = REPLY, found.reply or str(value.get("msg", ""))
         at = filed_at(str(value.get("ts")))
         found.counts[kind] += 1
-        found.first.setdefault(kind, at)
+        found.first[kind] = min(found.first.get(kind, at), at)
         if kind == REPLY or notice.get("own") is True or notice.get("kind") == "unanswered":
             found.outcome_at = max(found.outcome_at, at)
     return found
