@@ -39,6 +39,7 @@ MAX_CORRECTED = 10_000
 """Number of corrected times at which all are forgotten. Mail from a box whose clock is ahead keeps adding some."""
 
 MAX_SKIPS = 100
+"""Number of sleeps and changes of the date that are remembered."""
 
 elapsed_s = system.elapsed_s
 """A monotonic clock, in seconds, that keeps running while the machine sleeps."""

@@ -110,7 +110,6 @@ class SessionStalls:
         self._version: object = None
         self._listed: object = None
         self._check_at = self._sweep_at = -NEVER
-        self._last_holders: dict[str, RegisteredSession] = {}  # by handle
         self._stalls: list[Stall] = []
         self._unread_by: list[RegisteredSession] = []
         self._thread = trio.CapacityLimiter(1)
@@ -155,7 +154,6 @@ class SessionStalls:
             by_use = sorted(self._instances, key=lambda session: (bool(session.process), session.seen))
             sessions = {str(session.instance): session for session in by_use}
             self._watched = {name: self._follow(name, session, now) for name, session in sessions.items()}
-            self._last_holders = {session.handle: session for session in by_use if session.handle}
             self._listed = version
         for watched in self._watched.values():
             if watched.session.process and (record := self._mail.last_record(watched.session)) is not watched.record:
@@ -220,8 +218,10 @@ class SessionStalls:
     def _mailboxes(self, session: RegisteredSession, agents: Mapping[str, Any]) -> list[Mailbox]:
         """Return a session's mailboxes, with that of a handle which its end released and nobody has taken since."""
         boxes, handle = self._mail.mailboxes(session, agents), session.handle
-        is_released = not session.process and handle not in agents and self._last_holders.get(handle) is session
-        return [*boxes, Mailbox(self._mail.clients[HANDLE], handle)] if is_released else boxes
+        is_released = handle and handle not in agents and not session.process and self._endings.get(session)
+        if is_released and not self._endings.has_lost_name(session):
+            boxes.append(Mailbox(self._mail.clients[HANDLE], handle))
+        return boxes
 
     def _boxes(self, session: RegisteredSession, agents: Mapping[str, Any]) -> object:
         """Return a value that changes when one of a session's mailboxes is written or read."""
