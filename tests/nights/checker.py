@@ -370,17 +370,18 @@ class Checker(Timeline):
                     self._fail(entry.at, f"a false or repeated report: {text}")
             elif "cannot write" in text:
                 counts[entry.who] += 1
-                self._check_full_disk(entry, counts[entry.who])
+                episodes = sum(min(full) <= entry.at for full in self.episodes(entry.who, "full"))
+                self._check_count(entry, counts[entry.who], episodes)
             elif not _is_mail(entry):
                 self._fail(entry.at, f"the {channel} got something unexpected: {text}")
 
-    def _check_full_disk(self, entry, count):
-        episodes = sum(min(full) <= entry.at for full in self.episodes(entry.who, "full"))
+    def _check_count(self, entry, count, episodes):
+        """Allow one report for each episode, and a notification for each node that could not know of the last."""
         starts = {int(event.at) for event in self.find("event", entry.who) if event.name in ("kill_node", "boot")}
-        if count > episodes + len(starts & self.when(entry.who, "full")):
-            self._fail(entry.at, f"a false or repeated report: {entry.text}")
+        if count > episodes + len(starts & self.when(entry.who, "full")) * (entry.kind == "phone"):
+            self._fail(entry.at, f"a false or repeated report on the {entry.kind}: {entry.text}")
         elif count > episodes:
-            self.excused["a node that restarted on a full disk announced it again"] += 1
+            self.excused["a node that restarted on a full disk repeated a notification"] += 1
 
     def _check_stall(self, entry, name, words, count):
         conditions, least_s = REPORTS[words]
@@ -390,7 +391,7 @@ class Checker(Timeline):
         if not episodes:
             self._fail(entry.at, f"a false report on the {entry.kind}: {entry.text}")
         elif count > len(episodes):
-            self._fail(entry.at, f"a repeated report on the {entry.kind}: {entry.text}")
+            self._check_count(entry, count, len(episodes))
         elif (
             entry.kind == "phone"
             and len(self.between(max(map(max, episodes)), entry.at) & self.online(entry.who)) > SOON_S
