@@ -24,7 +24,7 @@ from sotbus.files import error_reason, file_version
 from sotbus.node.expect.answers import make_awaited_check
 from sotbus.node.messages.passed import make_token
 from sotbus.node.notices import LATE_S, TURN_FAILED
-from sotbus.node.peers import folder_nodes
+from sotbus.node.send import folder_nodes
 from sotbus.node.values import FILE_S, Dispatch
 from sotbus.node.wake.loop import LOOK_S
 from sotbus.plugin.protocols import Filing

@@ -379,7 +379,7 @@ class Checker(Timeline):
         """Allow one report for each episode, and a notification for each node that could not know of the last."""
         starts = {int(event.at) for event in self.find("event", entry.who) if event.name in ("kill_node", "boot")}
         if count > episodes + len(starts & self.when(entry.who, "full")) * (entry.kind == "phone"):
-            self._fail(entry.at, f"a false or repeated report on the {entry.kind}: {entry.text}")
+            self._fail(entry.at, f"a false or a repeated report on the {entry.kind}: {entry.text}")
         elif count > episodes:
             self.excused["a node that restarted on a full disk repeated a notification"] += 1
 

@@ -14,7 +14,7 @@ from sotbus.comm.session.record import BLOCKED, IDLE
 from sotbus.comm.session.status import BUDGET, ENDED, PARKED, PAUSED, SUSPENDED, judge
 from sotbus.errors import SotbusError
 from sotbus.node.messages.receipts import SHOWN
-from sotbus.node.peers import folder_nodes
+from sotbus.node.send import folder_nodes
 from sotbus.node.standstill import PastTimes
 from sotbus.node.status_fields import add_status
 from sotbus.node.values import in_thread

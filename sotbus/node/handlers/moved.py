@@ -15,7 +15,8 @@ from sotbus.comm.settings import HUB
 from sotbus.config.peers import SEND
 from sotbus.errors import BadRequest, Refused, SotbusError
 from sotbus.node.following import FILE
-from sotbus.node.peers import folder_nodes, rights
+from sotbus.node.peers import rights
+from sotbus.node.send import folder_nodes
 from sotbus.node.values import Sender, in_thread
 from sotbus.resolve.errors import NotFound, UnknownNode
 from sotbus.resolve.local import INSTANCE
