@@ -16,6 +16,8 @@ from layouts.layouts import Layout
 from layouts.sessions import Agent
 from support.world import until
 
+from sotbus.node.expect.contact import FORWARDED_S
+
 
 def answer(session, asker, text):
     """Read a message, check its sender, and reply to its ID."""
@@ -73,9 +75,9 @@ def expect_notice(sender, recipient, target, text):
 
 def expect_state(sender, recipient, target, text):
     """Only the recipient's own node knows what it is doing, even if the question did not pass that node."""
-    sender.terminal.run("send", "--expect", "1s", target, text)
+    sender.terminal.run("send", "--expect", "5s", target, text)
     yield
-    notice = sender.terminal.read(text)
+    notice = sender.terminal.read(text, FORWARDED_S)  # after one failed lookup, the node waits for held mail
     recipient.agent.read(text)
     assert "It is still working" in notice.text, notice
 

@@ -97,9 +97,9 @@ class Session:
         assert not says or f"{says} -> " in output, output
         return output
 
-    def read(self, text):
+    def read(self, text, more_s=0):
         """Poll until a message with this text has been shown, and return it. It must be the only one."""
-        deadline, wait = time.monotonic() + self.box.timeout_s, ()
+        deadline, wait = time.monotonic() + self.box.timeout_s + more_s, ()
         while not (found := [message for message in self._shown if text in message.text]):
             assert not wait or time.monotonic() < deadline, f"{self.handle} was not shown {text}"
             output = self.run("poll", *wait, status=None)
