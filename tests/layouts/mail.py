@@ -75,7 +75,7 @@ def expect_notice(sender, recipient, target, text):
 
 def expect_state(sender, recipient, target, text):
     """Only the recipient's own node knows what it is doing, even if the question did not pass that node."""
-    sender.terminal.run("send", "--expect", "5s", target, text)
+    sender.terminal.run("send", "--expect", "2s", target, text)
     yield
     notice = sender.terminal.read(text, FORWARDED_S)  # after one failed lookup, the node waits for held mail
     recipient.agent.read(text)

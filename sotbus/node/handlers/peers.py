@@ -24,11 +24,11 @@ from sotbus.node.peers.spokes import SpokeRelay
 from sotbus.node.send import folder_nodes
 from sotbus.node.send.reply_path import why_no_reply
 from sotbus.node.values import GRACE_S, Hop, Indexed, Outgoing, Sender, claimed, hung, in_thread
-from sotbus.resolve.local import REMOTE
+from sotbus.resolve.local import HANDLE, REMOTE
 from sotbus.text import bounded
 from sotbus.wire import results
 from sotbus.wire.listing import Filter
-from sotbus.wire.message import HELD_FOR, NOTIFIED, check_fields, check_sender
+from sotbus.wire.message import HELD_FOR, NOTIFIED, check_fields, check_sender, stamp
 
 if TYPE_CHECKING:
     from sotbus.config.peers import Peer
@@ -212,7 +212,8 @@ class PeerService:
             return found
         find = partial(self._messages.find_for_handle, request.handle, request.id)
         if (filed := await in_thread(find, bound_s, self._threads)) is None:
-            raise unknown(request.id)
+            # This host's mount may not show the message yet. It is then new and unread.
+            filed = Indexed(request.id, HANDLE, request.handle, 0, 0, "", "", "", "", "", "", "")._replace(ts=stamp())
         return await self._states.look_up(filed, CHECK_S, asks_host=False)
 
     async def _responded_to(
