@@ -281,6 +281,8 @@ def test_a_laptop_reaches_every_host_and_gets_an_answer_after_its_sleep(network,
     targets = ("trainer@node1", "trainer@gpu")  # the hub also answers for every handle of the pool
     for to in targets:
         assert laptop.run(f"sotbus send {to} train").startswith("delivered")
+        # The second message arrives in the middle of a turn.
+        wait_until(lambda: "train" in second.run("cat ~/trainer/mail 2>/dev/null", None), "the poll", 60)
 
     laptop.run("sotbus node stop")
     second.run("touch ~/gate; sotbus run --to human@laptop -- echo 'loss 0.1'")

@@ -11,12 +11,14 @@ hook start
 echo "started $SOT_COMM_NAME"
 while hook wait; [ $? = 2 ]; do
     hook prompt
-    sotbus poll >mail
-    for id in $(sed -n 's/.*, id \([0-9A-Z]*\)\].*/\1/p' mail); do
-        eval "$3"
-        sotbus reply "$id" "answer of $SOT_COMM_NAME"
+    while :; do
+        sotbus poll >mail
+        for id in $(sed -n 's/.*, id \([0-9A-Z]*\)\].*/\1/p' mail); do
+            eval "$3"
+            sotbus reply "$id" "answer of $SOT_COMM_NAME"
+        done
+        hook turn-end | grep '"block"' || break  # mail that came during the turn continues it
     done
-    hook turn-end
 done
 echo "the watcher ended"
 """
