@@ -19,6 +19,7 @@ from sotbus_nats.guest_loop import GuestLoop
 from sotbus_nats.subjects import Subjects
 
 if TYPE_CHECKING:
+    import asyncio
     from collections.abc import Awaitable, Callable, Coroutine
 
     from nats.aio.msg import Msg
@@ -46,6 +47,18 @@ def is_no_responder(message: Msg) -> bool:
     return message.headers is not None and message.headers.get("Status") == "503"
 
 
+class OrderedClient(Client):
+    """nats-py writes a ping ahead of the commands that it has buffered, so the pong would not confirm them.
+
+    A drained subscription would then be forgotten before the server has ended it, and lose the requests in between.
+    """
+
+    async def _send_ping(self, future: asyncio.Future[Any] | None = None) -> None:
+        if self.pending_data_size:
+            await self._flush_pending(force_flush=True)
+        await super()._send_ping(future)
+
+
 class ServerConnection:
     """A connection to a server. ``lame_duck`` is set once the server has announced its shutdown.
 
@@ -65,7 +78,7 @@ class ServerConnection:
         self._settings = settings
         self._subjects = subjects
         self._receive = receive
-        self._client = Client()
+        self._client = OrderedClient()
         self._loop: GuestLoop
         self._scope = trio.CancelScope()
         self.why = ""

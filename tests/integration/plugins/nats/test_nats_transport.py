@@ -449,6 +449,18 @@ async def test_nodes_finish_their_requests_before_the_only_server_shuts_down(sin
     assert sorted(request for _, request in at_ann.requests + at_bob.requests) == sorted(answered)
 
 
+async def test_a_ping_does_not_overtake_the_end_of_a_subscription(single, monkeypatch):
+    monkeypatch.setattr("sotbus_nats.cluster.MOVE_S", 0)
+    (server,) = single.start(ALL, lambda text: logging_clients(text) + "trace: true\n").servers
+    ann = node(single, ANN, BOB, heartbeat_s=PATIENT_S - 1)
+    async with serving(ann):
+        await eventually(lambda: ann.statistics()["server"])
+        server.tell(signal.SIGUSR2)
+        await eventually(lambda: has_left(server))
+    leaving = server.log.read_text().partition("Entering lame duck mode")[2]
+    assert re.findall(r"<<- \[(UNSUB|PING)", leaving)[:2] == ["UNSUB", "PING"]
+
+
 # ---- outcomes
 
 
