@@ -299,7 +299,7 @@ def _build_stall_watch(state: State, router: Router, waking: Waking, held: HeldM
     sessions = state.sessions.instances, state.sessions.successors, state.endings, waking.statuses, waking.mail
     sources = (
         disk,
-        SessionStalls(*sessions, jobs.table, state.expected, state.receipts, agents, version, time.time),
+        SessionStalls(*sessions, jobs.table, state.expected, state.notices, state.receipts, agents, version, time.time),
         LinkStalls(
             router, held, state.expected, state.store, partial(members, config_folder(state.setup.environ)), time.time
         ),

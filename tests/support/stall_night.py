@@ -58,6 +58,7 @@ class Night:
         router = Router(Folder(), self.links, state.sessions.recipients, lambda _handle: False)
         folder = SimpleNamespace(target=SimpleNamespace(folder=self.client.folder))
         self.parts = parts = build_parts(state, router, folder, lambda: Workers(trio.CapacityLimiter(1)), str, log)
+        parts.writers["instance"].target.clock = time.time
         parts.waking.notifications.stalled = lambda cause, name, why: self.alerts.append(
             (name, cause, why, time.time())
         )

@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from sotbus.node.expect.table import ExpectationTable
     from sotbus.node.jobs.table import JobTable
     from sotbus.node.messages.receipts import Receipts
+    from sotbus.node.notices import Notices
     from sotbus.node.sessions.endings import Endings
     from sotbus.node.sessions.instances import Instances
     from sotbus.node.sessions.successors import Successors
@@ -50,6 +51,9 @@ RECHECKS = 100
 
 SWEEP_S = 300.0
 """Seconds between two checks of the other sessions' mailboxes. Mail is reported only when it is twice as old."""
+
+FILING_S = 10.0
+"""Seconds between looks at an ended session for which a notice, such as its job's result, is not filed yet."""
 
 ASK_S = 3.0
 """Seconds that a pass spends on asking the wakers why they do not reach a session."""
@@ -90,6 +94,7 @@ class SessionStalls:
         mail: SessionMail,
         jobs: JobTable,
         expected: ExpectationTable,
+        notices: Notices,
         receipts: Receipts,
         agents: Callable[[], Awaitable[Mapping[str, Any]]],
         sessions_version: Callable[[], object],
@@ -101,6 +106,7 @@ class SessionStalls:
         self._mail = mail
         self._jobs = jobs
         self._expected = expected
+        self._notices = notices
         self._receipts = receipts
         self._agents = agents
         self._endings = endings
@@ -131,7 +137,7 @@ class SessionStalls:
         """Look at the sessions that are due. This blocks on file I/O."""
         is_sweep = now >= self._sweep_at
         self._follow_sessions(now)
-        open_work = None
+        open_work = unfiled = None
         for name, watched in self._watched.items():
             if is_sweep and now < watched.check_at and self._boxes(watched.session, agents) != watched.boxes:
                 watched.check_at = now
@@ -140,7 +146,9 @@ class SessionStalls:
                 watched.check_at = now + RECHECK_S
                 with suppress(SotbusError, OSError):  # the next look tries again
                     watched.unread = None if name in urgent else watched.unread  # mail may have expired
-                    watched.check_at = now + self._look(watched, agents, open_work[name])
+                    unfiled = self._notices.pending_targets() if unfiled is None else unfiled
+                    wait_s = self._look(watched, agents, open_work[name])
+                    watched.check_at = now + (FILING_S if name in unfiled and not watched.session.process else wait_s)
         troubled = [watched for watched in self._watched.values() if watched.stalls]
         self._stalls = [stall for watched in troubled for stall in watched.stalls]
         self._unread_by = [watched.session for watched in troubled if watched.stalls[-1].family == rules.MAIL]

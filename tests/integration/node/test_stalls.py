@@ -134,6 +134,18 @@ async def test_a_report_has_the_name_the_cause_the_time_what_waits_and_one_comma
     assert (check.status, "api has died" in check.text, "spawn --resume api" in check.remedy) == ("ok", True, True)
 
 
+async def test_a_death_is_reported_soon_if_its_job_has_ended_but_the_result_is_filed_late(night, mock_clock):
+    api = night.agent("api")
+    job = api.start_job()
+    await night.wait(MINUTE)
+    api.kill()
+    night.parts.state.jobs.table.update([(job.id, JobStatus(job.status.id, outcome=JobOutcome.SUCCEEDED))])
+    assert await night.wait(30) == []
+    async with night.sending():
+        pass
+    assert await night.wait(2 * MINUTE) == [("api", "died")]
+
+
 async def test_twenty_sessions_that_hit_one_limit_give_one_notification(night, mock_clock):
     agents = [night.agent(f"s{number}") for number in range(20)]
     for agent in agents:  # the last ones fail after the first have been reported
