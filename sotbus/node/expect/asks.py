@@ -116,7 +116,7 @@ class OpenAsks:
             found = (await self._remote.receipt(crossing, trio.current_time() + CHECK_S, with_recipient=True)).recipient
             asked = list(filter(ULID.fullmatch, found.asking[:MAX_LISTED])) if found is not None else []
         elif len(self.waits) > 1 and (own := await in_thread(partial(self._find, message_id), CHECK_S, self._threads)):
-            asked = self.waits.asked_by((await self._states.look_up(own, CHECK_S, asks_host=False)).id)
+            asked = self.waits.asked_by((await self._states.look_up(own, CHECK_S, host="")).id)
         else:
             return None
         if not asked or own is None:

@@ -20,8 +20,12 @@ BACKLOG_S = 600.0
 
 @dataclass
 class Contact:
-    """The contact with the node of one question's recipient. Times are on trio's clock."""
+    """The contact with the node of one question's recipient. Times are on trio's clock.
 
+    :param host: that node's host, if the question was filed in a comm folder that it shares.
+    """
+
+    host: str = ""
     is_lost: bool = False
     link_by: float = -math.inf
     regained_at: float = -math.inf

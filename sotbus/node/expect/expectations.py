@@ -200,8 +200,10 @@ class Expectations:
             return ends, *self._look_here(expected, snapshot)
 
         ends, crossing, filed = await run_in_thread(begin, self._checking)
-        found = await self._states.look_up(filed, FEDERATED_S) if filed is not None else RecipientState()
-        receipt = None
+        found, receipt, host = RecipientState(), None, ""
+        if filed is not None:
+            host = expected.contact.host = self._states.other_host(filed, snapshot, expected.contact.host)
+            found = await self._states.look_up(filed, FEDERATED_S, host=host)
         if crossing is not None:
             remote = self._pipeline.deliveries.remote
             receipt = await remote.receipt(crossing, trio.current_time() + FEDERATED_S, with_recipient=True)
@@ -212,8 +214,7 @@ class Expectations:
             self._table.end_answered(expected.message_id)
             return
         reason = notice_reason(expected, RecipientState() if is_warned else found, now)
-        is_far = crossing is not None or (filed is not None and self._states.is_elsewhere(filed, snapshot))
-        if is_far and self._may_be_on_its_way(expected, crossing, receipt, found):
+        if (crossing is not None or host) and self._may_be_on_its_way(expected, crossing, receipt, found):
             reason = ""
 
         needs_person = bool(reason and crossing and link_remedy(self._pipeline.router.links, crossing.peer))

@@ -84,12 +84,12 @@ class RecipientStates:
         self._threads = trio.CapacityLimiter(THREADS)
 
     async def look_up(
-        self, filed: Indexed, bound_s: float, *, private: bool = True, asks_host: bool = True
+        self, filed: Indexed, bound_s: float, *, private: bool = True, host: str | None = None
     ) -> RecipientState:
         """Return the state of a message's recipient.
 
         :param private: include what only this user may see.
-        :param asks_host: ask the node of an agent that runs on another host of the comm folder.
+        :param host: the other host whose node is asked, or ``""`` for none. The default is :meth:`other_host`.
 
         *Errors*: SotbusError.
         """
@@ -99,8 +99,8 @@ class RecipientStates:
         with trio.move_on_after(min(ASK_S, bound_s / 2)):
             await self._statuses.ask_wakers(self._instances.with_id(name.partition("/")[0]))
         found = await in_thread(lambda: self._describe(filed, snapshot), bound_s, self._threads)
-        if asks_host and entry is not None and self.is_elsewhere(filed, snapshot):
-            found = await self._ask_host(entry, filed, bound_s / 2) or found
+        if host := self.other_host(filed, snapshot) if host is None else host:
+            found = await self._ask_host(host, filed, found, bound_s / 2)
         if self._is_reported(found.id):
             found["reported"] = True
         if not private:
@@ -113,18 +113,22 @@ class RecipientStates:
                 found.pop(key, None)
         return found
 
-    def is_elsewhere(self, filed: Indexed, snapshot: RegistrySnapshot) -> bool:
-        """Check whether a message's recipient is an agent on another host of the comm folder. No I/O."""
-        entry = Entry.find_or_empty(snapshot.agents, filed.mailbox)
-        return filed.kind == HANDLE and bool(entry.harness) and not entry.is_on(self._router.host)
+    def other_host(self, filed: Indexed, snapshot: RegistrySnapshot, last: str = "") -> str:
+        """Return the host of a recipient that is an agent on another host of the comm folder, or ``""``. No I/O.
 
-    async def _ask_host(self, entry: Entry, filed: Indexed, bound_s: float) -> RecipientState | None:
-        """Ask the node of a handle's holder, which alone sees it die. Return None if there is no such node to ask."""
-        request = PeerHolder(entry.host, filed.mailbox, filed.message_id)
+        :param last: the previous result. It stands once the agent has left, since that host may still hold its answer.
+        """
+        if filed.kind != HANDLE or (entry := Entry.find(snapshot.agents, filed.mailbox)) is None:
+            return last
+        return entry.host if entry.harness and not entry.is_on(self._router.host) else ""
+
+    async def _ask_host(self, host: str, filed: Indexed, local: RecipientState, bound_s: float) -> RecipientState:
+        """Ask the node of a handle's holder, which alone sees it die. Return ``local`` if there is no such node."""
+        request = PeerHolder(host, filed.mailbox, filed.message_id)
         try:
-            return await folder_nodes.call(self._router, entry.host, request, bound_s)
+            return await folder_nodes.call(self._router, host, request, bound_s) or local
         except SotbusError as error:
-            return None if error.code in NEVER_ANSWERS else RecipientState(id=entry.instance)
+            return local if error.code in NEVER_ANSWERS else RecipientState(id=local.id)
 
     def _describe(self, filed: Indexed, snapshot: RegistrySnapshot) -> RecipientState:
         if filed.kind == HANDLE:

@@ -214,7 +214,7 @@ class PeerService:
         if (filed := await in_thread(find, bound_s, self._threads)) is None:
             # This host's mount may not show the message yet. It is then new and unread.
             filed = Indexed(request.id, HANDLE, request.handle, 0, 0, "", "", "", "", "", "", "")._replace(ts=stamp())
-        return await self._states.look_up(filed, CHECK_S, asks_host=False)
+        return await self._states.look_up(filed, CHECK_S, host="")
 
     async def _responded_to(
         self, peer: Peer, sender: Sender, link_id: str, response: PeerSend | PeerAck, deadline: float

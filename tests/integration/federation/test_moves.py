@@ -83,6 +83,17 @@ def test_a_question_by_handle_ends_early_when_its_recipient_dies_on_another_host
         assert [notice["sotbus"]["notice"][key] for key in ("reason", "read")] == ["ended", True]
 
 
+@pytest.mark.parametrize("trust", [{"allow": TALK}, {"allow": ("send",), "same_user": True}], ids=["user", "right"])
+def test_a_host_that_refuses_to_describe_its_dead_agent_leaves_the_notice_to_the_deadline(federation, trust):
+    hub, _, two = start_pool(federation)
+    asker, agent = hub.agent("boss"), resume(two)
+    two.trust(hub, role="hub", default_route=True, **trust)
+    agent.end()
+    asker.ok("send", "--expect", "1s", "@project-vm", "question")
+    [notice] = until(asker.mail)
+    assert [notice["sotbus"]["notice"][key] for key in ("reason", "state")] == ["timeout", "running"]
+
+
 def test_a_plain_send_to_its_new_handle_answers_a_conversation_that_moved(federation):
     hub, one, two = start_pool(federation)
     boss, silent, agent = hub.agent("boss"), hub.agent("silent"), resume(two)
