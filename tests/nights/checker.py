@@ -392,11 +392,18 @@ class Checker(Timeline):
             self._fail(entry.at, f"a false report on the {entry.kind}: {entry.text}")
         elif count > len(episodes):
             self._check_count(entry, count, len(episodes))
+        elif self._has_moved_unrecorded(name, entry):
+            self.excused["a full disk hid from an agent's old host that it was resumed"] += 1
         elif (
             entry.kind == "phone"
             and len(self.between(max(map(max, episodes)), entry.at) & self.online(entry.who)) > SOON_S
         ):
             self._fail(entry.at, f"a report of what was long over: {entry.text}")
+
+    def _has_moved_unrecorded(self, name, report):
+        start = self.last_start(name, report.at)
+        is_from_old_host = report.kind == "phone" and start.source == "resume" and start.box != report.who
+        return is_from_old_host and self.between(start.at, max(start.at, report.at - SOON_S)) <= self._full(name)
 
     def _check_forwarded(self, entry, counts):
         """Check a copy of an agent's notice, or a report of its unanswered question."""
