@@ -234,6 +234,9 @@ class Checker(Timeline):
     def _check_work(self, work):
         name, waiting = work.to, self.between(work.since, work.seen_at)
         self._grounds[name] |= waiting
+        if work.seen_at == NEVER and any(self._is_of_lost_clear(name, entry) for entry in self.find("inbox")):
+            self.excused["reported instead of passed on, since a full disk hid both a resume and a /clear"] += 1
+            return
         path = self.reachable(name, work.box)
         is_quick = self.between(max(0, work.since - SOON_S), work.since + 5) <= path
         arrived_at = work.since if is_quick else after_unbroken(path & waiting, SOON_S)
@@ -251,6 +254,14 @@ class Checker(Timeline):
             self._check_told(name, episode & there, 10 * MINUTE, f"was paused, and did not get {work.what}")
         if work.seen_at == NEVER:
             self._excuse(work, waiting - path if arrived_at == NEVER else set(), there)
+
+    def _is_of_lost_clear(self, name, report):
+        """Check whether a report is of a conversation that was resumed and cleared while nothing could be written."""
+        return f"{name} was closed" in report.text and any(
+            start.at < clear.at < report.at and self.between(start.at, clear.at) <= self._full(name)
+            for start in self.find("started", name, source="resume")
+            for clear in self.find("clear", name)
+        )
 
     def _excuse(self, work, held, there):
         """Account for work that was never seen. ``held`` is the period in which a link kept it back."""
@@ -384,6 +395,8 @@ class Checker(Timeline):
             self.excused["a node that restarted on a full disk repeated a notification"] += 1
 
     def _check_stall(self, entry, name, words, count):
+        if count == 1 and self._is_of_lost_clear(name, entry):
+            return
         conditions, least_s = REPORTS[words]
         before = self.between(0, entry.at)
         episodes = [episode & before for episode in self.episodes(name, *conditions) if episode & self._grounds[name]]
