@@ -353,6 +353,7 @@ class Checker(Timeline):
                 answer.at < awake_at - 10
                 and self._arrival(answer, box) <= awake_at + (SOON_S + 45) * (awake_at > deadline)
                 for answer in answers
+                if answer.re in ("", sent.token)  # after a reply to other mail, "No reply" is still true
             ),
         }.items():
             if is_so:
