@@ -132,7 +132,8 @@ class Checker(Timeline):
             self.between(entry.at, (question or sent).at) <= self._full(to) or entry.at > (question or sent).at
             for entry in self.find("clear", to)
         )
-        if is_for_conversation and was_cleared and not (is_awaited or seen):
+        was_passed_on = seen and not self.between(sent.at, first(seen)) & self.when(to, *GONE)
+        if is_for_conversation and was_cleared and not (is_awaited or was_passed_on):
             self.excused["ordinary mail for a conversation that was cleared"] += 1
             self._grounds[to] |= self.between(sent.at)
         elif not self._returns(sent):
