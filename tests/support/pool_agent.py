@@ -17,7 +17,8 @@ while hook wait; [ $? = 2 ]; do
             eval "$3"
             sotbus reply "$id" "answer of $SOT_COMM_NAME"
         done
-        hook turn-end | grep '"block"' || break  # mail that came during the turn continues it
+        hook turn-end >decision  # a pipe's subshell would look like a nested agent
+        grep '"block"' decision || break  # mail that came during the turn continues it
     done
 done
 echo "the watcher ended"
