@@ -11,7 +11,7 @@ import time
 from collections import Counter, defaultdict
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
+from functools import cache, partial
 from typing import TYPE_CHECKING, Any
 
 import trio
@@ -137,7 +137,7 @@ class SessionStalls:
         """Look at the sessions that are due. This blocks on file I/O."""
         is_sweep = now >= self._sweep_at
         self._follow_sessions(now)
-        open_work = unfiled = None
+        open_work, unfiled = None, cache(self._notices.pending_targets)
         for name, watched in self._watched.items():
             if is_sweep and now < watched.check_at and self._boxes(watched.session, agents) != watched.boxes:
                 watched.check_at = now
@@ -146,9 +146,9 @@ class SessionStalls:
                 watched.check_at = now + RECHECK_S
                 with suppress(SotbusError, OSError):  # the next look tries again
                     watched.unread = None if name in urgent else watched.unread  # mail may have expired
-                    unfiled = self._notices.pending_targets() if unfiled is None else unfiled
+                    is_filing = not watched.session.process and name in unfiled()  # before its mailboxes are read
                     wait_s = self._look(watched, agents, open_work[name])
-                    watched.check_at = now + (FILING_S if name in unfiled and not watched.session.process else wait_s)
+                    watched.check_at = now + (FILING_S if is_filing else wait_s)
         troubled = [watched for watched in self._watched.values() if watched.stalls]
         self._stalls = [stall for watched in troubled for stall in watched.stalls]
         self._unread_by = [watched.session for watched in troubled if watched.stalls[-1].family == rules.MAIL]
