@@ -11,12 +11,12 @@ import subprocess
 import sys
 import tempfile
 import uuid
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from pathlib import Path
 
-from sotbus.machine.processes import environ_at_start
 from support.agent_program import install_program
 from support.doc_examples import check_output, transcript
+from support.home_processes import kill_processes_with_home
 from support.tools import require_tool
 from support.world import WAIT_S
 
@@ -76,10 +76,7 @@ class PageBox(ExitStack):
 
     def _kill_processes(self):
         """Kill every process with this home: the node, and any job or hook that still runs."""
-        for pid in (int(path.name) for path in Path("/proc").glob("[0-9]*")):
-            if environ_at_start(pid, "/proc").get("HOME") == str(self.home):
-                with suppress(ProcessLookupError):
-                    os.kill(pid, signal.SIGKILL)
+        kill_processes_with_home(self.home)
 
 
 class PageTerminal:

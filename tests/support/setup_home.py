@@ -7,15 +7,15 @@ import signal
 import subprocess
 import sys
 import tempfile
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 
 from sotbus.comm.session.client import Client
 from sotbus.machine.box import Box
-from sotbus.machine.processes import environ_at_start
 from sotbus.plugin.assembly import assemble
 from support import fork_server
 from support.config_files import load_config, supplement_of
+from support.home_processes import kill_processes_with_home, processes_with_home
 from support.keeper import is_keeper, kill_keeper
 from support.system import pidfd_open
 from support.world import WAIT_S
@@ -91,8 +91,7 @@ class SetupHome:
         return [pid for pid in self.processes() if is_keeper(pid)]
 
     def processes(self):
-        pids = [int(path.name) for path in Path("/proc").glob("[0-9]*")]
-        return [pid for pid in pids if environ_at_start(pid, "/proc").get("HOME") == str(self.path)]
+        return list(processes_with_home(self.path))
 
     def kill(self, pid, with_keeper=True):
         """Kill a node, and wait for its last thread. It leaves ``nodes`` earlier, while its sockets are still open."""
@@ -112,6 +111,4 @@ def setup_home(tmp_path, name="a 'b\" $(c) %h é"):
         try:
             yield home
         finally:
-            for pid in home.processes():
-                with suppress(ProcessLookupError):
-                    os.kill(pid, signal.SIGKILL)
+            kill_processes_with_home(path)

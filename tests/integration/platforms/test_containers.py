@@ -5,11 +5,9 @@ import json
 import os
 import re
 import shutil
-import signal
 import subprocess
 import sys
 import tempfile
-from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -17,11 +15,12 @@ from support import containers
 from support.agent_program import install_program
 from support.agents import ASK, Agent, U, V
 from support.containers import Recipe
+from support.home_processes import kill_processes_with_home
 from support.tools import require_tool
 from support.world import until
 
 from sotbus.comm.session import record as records
-from sotbus.machine.processes import environ_at_start, pid_namespace, start_ticks
+from sotbus.machine.processes import pid_namespace, start_ticks
 
 HOST = os.uname().nodename.partition(".")[0].lower()
 NODE = f"{getpass.getuser()}.{HOST}"
@@ -105,11 +104,7 @@ class Host:
         for session in self.sessions:
             if session.process.returncode is None:
                 session.end()
-        for path in Path("/proc").glob("[0-9]*"):
-            found = environ_at_start(int(path.name))
-            if str(self.base) in (found.get("HOME"), found.get("TEST_OWNER")):
-                with suppress(ProcessLookupError):
-                    os.kill(int(path.name), signal.SIGKILL)
+        kill_processes_with_home(self.base, ("HOME", "TEST_OWNER"))
 
 
 @pytest.fixture
