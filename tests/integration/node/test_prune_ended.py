@@ -14,6 +14,7 @@ from uuid import UUID
 import pytest
 from support.address_node import AddressNode
 from support.agents import Agent, Bench, U, V
+from support.world import until
 
 from sotbus.comm.folder import Folder
 from sotbus.comm.mailbox import reader
@@ -161,6 +162,15 @@ def test_a_locked_mailbox_is_skipped(past: Past) -> None:
         assert past.prune() == ({}, [(U, 0, False, "it is in use")])
 
 
+def test_a_lock_file_that_a_late_reader_creates_again_goes_with_the_next_prune(past: Past) -> None:
+    past.ended(U)
+    past.prune()
+    with past.folder.manager.hold(past.folder.inbox_lock(U), False, 0):
+        assert past.files() == [f"{U}.lock"]
+    past.prune()
+    assert past.files() == []
+
+
 def test_pages_reach_every_session(past: Past, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pruner, "PAGE", 3)
     monkeypatch.setattr(pruner, "BATCH", 2)
@@ -288,8 +298,10 @@ def test_the_command_clears_up_after_real_sessions(bench: Bench, node_runs: bool
     found = prune("--yes", "--json")
     assert [(one["key"], one["unread"], one["removed"]) for one in found["mailboxes"]] == [(U, 1, False)]
     assert list(bench.nodes.registry()["agents"]) == ["live-vm"]
-    assert f"{U}: 1 unread message removed" in prune("--yes", "--unread")
-    assert remains() == set()
+    # The node may be reading the mailbox. That delays its removal, or creates the lock file again for the next prune.
+    until(lambda: f"{U}: 1 unread message removed" in prune("--yes", "--unread"))
+    assert {path.name for path in remains()} <= ({f"{U}.lock"} if node_runs else set())
+    until(lambda: prune("--yes") and not remains())
     assert prune("--json") == {"done": False, "counts": {}, "mailboxes": []}
 
     if not node_runs:
