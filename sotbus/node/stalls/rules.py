@@ -76,7 +76,7 @@ def running_stalls(
         began = max(status.since or clear_at, mail_at, record.since if record is not None else 0.0)
         patience_s = max(status.patience_s, MAIL_S)
         since = status.since or mail_at
-        yield replace(stall, patience_s=patience_s, since=since, counts_from=began, family=MAIL, mark=mail_at)
+        yield replace(_with_mail(stall, mail_at), patience_s=patience_s, since=since, counts_from=began, family=MAIL)
     elif mail_at or facts.failure is not None:
         yield Stall(stall.subject)
 
@@ -127,7 +127,7 @@ def replaced_stalls(session: RegisteredSession, status: Status, unread: Unread) 
     if at := unread.since(RESULT, REPLY, PERSONS):
         stall = _stall(session, status, list_counts(unread.counts))
         why = "was replaced by a new conversation, which has not got its mail"
-        yield replace(stall, why=why, patience_s=MAIL_S, counts_from=max(status.since, at), family=GONE, mark=at)
+        yield replace(_with_mail(stall, at), why=why, patience_s=MAIL_S, counts_from=max(status.since, at), family=GONE)
 
 
 def moved_stalls(session: RegisteredSession, node: str, unread: Unread, handle: str) -> Iterator[Stall]:
@@ -141,7 +141,7 @@ def moved_stalls(session: RegisteredSession, node: str, unread: Unread, handle: 
         if handle:
             remedy = f"run 'sotbus join --name {handle}' and 'sotbus poll' to read it"
         stall = Stall(str(session.instance), MOVED, name_of(session), why, remedy, MAIL_S)
-        yield replace(stall, waits=waits, since=at, counts_from=at, mark=at)
+        yield replace(_with_mail(stall, at), waits=waits, since=at, counts_from=at)
 
 
 def unread_reply(session: RegisteredSession, status: Status, unread: Unread) -> Iterator[Stall]:
@@ -149,7 +149,7 @@ def unread_reply(session: RegisteredSession, status: Status, unread: Unread) -> 
     if at := unread.since(REPLY):
         stall = _stall(session, status, list_counts({REPLY: unread.counts[REPLY]}))
         yield replace(
-            stall,
+            _with_mail(stall, at),
             why=f"{stall.why}, and has not read a reply that it awaited",
             detail=unread.reply,
             remedy=stall.remedy if session.harness else "act on the reply yourself",
@@ -157,8 +157,11 @@ def unread_reply(session: RegisteredSession, status: Status, unread: Unread) -> 
             since=at,
             counts_from=at,
             family=REPLY,
-            mark=at,
         )
+
+
+def _with_mail(stall: Stall, oldest_at: float) -> Stall:
+    return replace(stall, mark=oldest_at, is_marked_by_mail=True)
 
 
 def _stall(session: RegisteredSession, status: Status, waits: str) -> Stall:

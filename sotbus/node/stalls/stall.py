@@ -33,6 +33,7 @@ class Stall:
     :param counts_from: the same for ``patience_s``, which may begin later, as when work began to wait.
     :param family: a name for the causes that count as one obstacle; by default, ``cause``.
     :param mark: a value that tells one episode of that obstacle from the next, if nobody saw the time between.
+    :param is_marked_by_mail: whether ``mark`` is the date of the oldest mail that waits.
     :param group: a name for a cause that many subjects meet at different times, such as one account's usage limit.
     :param notice: the text and fields of a notice of its own. It is then never merged with another stall.
     :param is_filed: false if the report is only a notification.
@@ -53,10 +54,18 @@ class Stall:
     group: str = ""
     notice: tuple[str, Mapping[str, object]] | None = None
     is_filed: bool = True
+    is_marked_by_mail: bool = False
 
     @property
     def key(self) -> tuple[str, str]:
         return self.subject, self.family or self.cause
+
+    def continues(self, mark: float) -> bool:
+        """Check whether this is still the episode that had ``mark``.
+
+        Reading makes the oldest mail newer. If it becomes older, more has come, dated by a clock that is behind.
+        """
+        return self.mark <= mark if self.is_marked_by_mail else self.mark == mark
 
 
 class StallSource(Protocol):

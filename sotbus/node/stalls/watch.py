@@ -167,7 +167,9 @@ class StallWatch:
                 if stall.patience_s == NEVER:
                     continue
                 episode = before.get(stall.key)
-                if episode is None or (episode.stall.mark, episode.stall.patience_s) != (stall.mark, stall.patience_s):
+                if not (
+                    episode and stall.continues(episode.stall.mark) and stall.patience_s == episode.stall.patience_s
+                ):
                     served_s = self._clock.since(stall.counts_from) if stall.counts_from else 0.0
                     episode = _Episode(replace(stall, since=self._clock.wall), now, now + stall.patience_s - served_s)
                     episode.is_backlog = self._is_backlog(stall)
@@ -194,7 +196,7 @@ class StallWatch:
 
     def _was_reported(self, episode: _Episode) -> bool:
         row = self._reported.get(episode.stall.key)
-        return row is not None and row.mark == episode.stall.mark
+        return row is not None and episode.stall.continues(row.mark)
 
     def _unreported(self) -> list[_Episode]:
         return [episode for episode in self._episodes.values() if not self._was_reported(episode)]

@@ -185,6 +185,20 @@ async def test_an_answer_that_no_conversation_reads_is_reported(night, mock_cloc
     assert await night.wait(20 * MINUTE) == [("old", "closed")]
 
 
+@pytest.mark.parametrize("minutes", [6, 14])
+async def test_mail_with_an_earlier_date_neither_delays_a_report_nor_repeats_it(night, mock_clock, minutes):
+    pause(api := night.agent("api"), "manual")
+    await night.wait(MINUTE)
+    api.mail(origin={}, awaited=True)
+    await night.wait(minutes * MINUTE)
+    night.began -= HOUR
+    api.mail(origin={}, awaited=True)
+    await night.wait(6 * MINUTE)
+    assert [alert[:2] for alert in night.alerts] == [("api", "paused")]
+    await night.start()
+    assert await night.wait(20 * MINUTE) == []
+
+
 async def test_a_conversation_that_moved_is_reported_only_for_mail_that_does_not_follow(night, mock_clock):
     agent = night.agent("api")
     agent.start_job()
