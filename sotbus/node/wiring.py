@@ -201,7 +201,7 @@ def build_parts(
     )
     returns = Returns(store, receipts.held, notices, recipients.person, log, waiters.returned)
     courier = Courier(held, pipeline, receipts, store, returns)
-    states = RecipientStates(router, receipts, statuses, successors, awaited_jobs, stalls.is_reported)
+    states = RecipientStates(router, receipts, statuses, successors, awaited_jobs, stalls.is_reported, disk.can_write)
     expectations = Expectations(state.expected, pipeline, receipts, states, mail, successors, notices.look_now)
 
     callers = Callers(sessions.instances.processes, sessions.instances, sessions.services, sessions.children)

@@ -11,7 +11,7 @@ from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session.budget import MANUAL
 from sotbus.comm.session.other_hosts import list_other_hosts
 from sotbus.comm.session.record import BLOCKED, IDLE
-from sotbus.comm.session.status import BUDGET, ENDED, PARKED, PAUSED, SUSPENDED, judge
+from sotbus.comm.session.status import BUDGET, ENDED, PARKED, PAUSED, SUSPENDED, UNREAD, judge
 from sotbus.errors import SotbusError
 from sotbus.node.messages.receipts import SHOWN
 from sotbus.node.send import folder_nodes
@@ -61,6 +61,7 @@ class RecipientStates:
 
     :param awaited: describes the unfinished jobs whose results a session will get.
     :param is_reported: checks whether the person has been told of the stall of the session with an ID.
+    :param can_write: checks whether this box can write. Otherwise mail that has been read still looks unread.
     """
 
     def __init__(
@@ -71,6 +72,7 @@ class RecipientStates:
         successors: Successors,
         awaited: Callable[[RegisteredSession], list[str]],
         is_reported: Callable[[str], bool],
+        can_write: Callable[[], bool],
     ) -> None:
         self._router = router
         self._recipients = router.recipients
@@ -79,6 +81,7 @@ class RecipientStates:
         self._statuses = statuses
         self._awaited = awaited
         self._is_reported = is_reported
+        self._can_write = can_write
         self._successors = successors
         self._past = PastTimes()
         self._threads = trio.CapacityLimiter(THREADS)
@@ -188,7 +191,7 @@ class RecipientStates:
             came_later = status.pause == MANUAL or filed.ts > stamp(status.since)
             if status.doing == IDLE or (came_later and not self._read_at(filed)):
                 found.update(state=PAUSED, obstacle=PAUSED)
-        elif status.obstacle:
+        elif status.obstacle and (status.obstacle != UNREAD or self._can_write()):
             found["obstacle"] = status.obstacle
             if status.since:
                 found["obstacle_s"] = max(0.0, now - status.since)

@@ -68,6 +68,10 @@ class DiskStalls:
         """Note a failed send. Most such failures have other causes, which the next pass rules out."""
         self._is_suspect |= error.code == FilingFailed.code
 
+    def can_write(self) -> bool:
+        """Check that the last pass found no fault. Unlike the other methods, any thread may call this."""
+        return not self._is_stalled
+
     async def find(self, _urgent: Collection[str]) -> list[Stall]:
         if (
             self._is_suspect

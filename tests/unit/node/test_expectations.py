@@ -133,6 +133,7 @@ def test_a_pause_is_no_obstacle_while_the_recipient_may_be_answering(state, paus
         None,
         lambda _: [],
         lambda _: False,
+        lambda: True,
     )
     assert states._describe(filed, SimpleNamespace(agents={})).obstacle == obstacle
 
