@@ -16,6 +16,9 @@ SOON_S = 100
 LATE_S = 180
 """Seconds by which a report may be late: it is confirmed, merged with others, and sent."""
 
+CROSSING_S = 12
+"""Seconds within which a node cannot tell whether a question was read before or after its recipient's next message."""
+
 REPORTS = {
     "has died": (["died"], MINUTE),
     "is no longer running": (GONE, MINUTE),
@@ -214,7 +217,9 @@ class Checker(Timeline):
             asker, is_certainly_open - self.between(min(self.when(to, *OBSTACLES) | {NEVER})), sent.token
         )
         self._grounds[asker] |= self.between(sent.at, ended_at)
-        if since < answered_at:
+        if since < answered_at and not notices and self._was_crossed(sent, read_at):
+            self.excused["mail sent in the seconds before a question was read counted as its answer"] += 1
+        elif since < answered_at:
             self._check_work(Work(f"an answer or a notice for {sent.token}", asker, box, since, ended_at, True))
         elif min(answered_at, ended_at) == NEVER and self.dawn in self.connected(box):
             self.undecided.append(sent.token)
@@ -224,6 +229,14 @@ class Checker(Timeline):
             self._require(
                 told_at, after_unbroken(period, 2 * LATE_S), period, f"nobody heard of {sent.token}'s deadline"
             )
+
+    def _was_crossed(self, question, read_at):
+        """Check whether a question's recipient wrote to the asker just before reading it."""
+        return any(
+            (other.who, other.to) == (question.to, question.who)
+            and max(question.at, read_at - CROSSING_S) <= other.at <= read_at
+            for other in self._sent
+        )
 
     def _check_open_work(self, name, period, what):
         """Require a report if an agent dies while it has a job or a question open."""
