@@ -296,7 +296,8 @@ def _build_stall_watch(state: State, router: Router, waking: Waking, held: HeldM
     def is_paused(session: RegisteredSession) -> bool:
         return bool(pause_reason(waking.mail.last_record(session), budget))
 
-    sessions = state.sessions.instances, state.sessions.successors, state.endings, waking.statuses, waking.mail
+    known = state.sessions
+    sessions = known.instances, known.children, known.successors, state.endings, waking.statuses, waking.mail
     sources = (
         disk,
         SessionStalls(*sessions, jobs.table, state.expected, state.notices, state.receipts, agents, version, time.time),

@@ -25,7 +25,7 @@ from sotbus.node.expect.answers import make_awaited_check
 from sotbus.node.stalls import rules
 from sotbus.node.stalls.stall import Stall
 from sotbus.node.stalls.unread import Unread, filed_at, read_unread
-from sotbus.resolve.local import HANDLE
+from sotbus.resolve.local import HANDLE, SUBAGENT
 from sotbus.runtime.threads import run_in_thread
 
 if TYPE_CHECKING:
@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from sotbus.node.notices import Notices
     from sotbus.node.sessions.endings import Endings
     from sotbus.node.sessions.instances import Instances
+    from sotbus.node.sessions.subagents import Children
     from sotbus.node.sessions.successors import Successors
     from sotbus.node.wake.mail import SessionMail
     from sotbus.node.wake.status import Statuses
@@ -88,6 +89,7 @@ class SessionStalls:
     def __init__(
         self,
         instances: Instances,
+        children: Children,
         successors: Successors,
         endings: Endings,
         statuses: Statuses,
@@ -101,6 +103,7 @@ class SessionStalls:
         clock: Callable[[], float] = time.time,
     ) -> None:
         self._instances = instances
+        self._children = children
         self._successors = successors
         self._statuses = statuses
         self._mail = mail
@@ -198,7 +201,10 @@ class SessionStalls:
         elif not facts.is_alive or status.obstacle == PAUSED:
             stalls += rules.unread_reply(session, status, self._unread(watched, agents))
         elif session.harness:
-            stalls += rules.running_stalls(session, facts, now, *self._waiting(session, agents), watched.looked_at)
+            count, mail_at = self._waiting(session, agents)
+            if facts.is_stopped and (more := self._read(session, self._subagent_mailboxes(session))).counts:
+                count, mail_at = count + more.counts.total(), min(mail_at or NEVER, more.since())
+            stalls += rules.running_stalls(session, facts, now, count, mail_at, watched.looked_at)
         watched.stalls, watched.looked_at = tuple(stalls), now
         if not facts.is_alive:
             return SWEEP_S if stalls else NEVER
@@ -230,6 +236,11 @@ class SessionStalls:
         if is_released and not self._endings.has_lost_name(session):
             boxes.append(Mailbox(self._mail.clients[HANDLE], handle))
         return boxes
+
+    def _subagent_mailboxes(self, session: RegisteredSession) -> list[Mailbox]:
+        """Return the mailboxes of the subagents that are in a turn. The others' mail moves to the session."""
+        active = (child for child in self._children.get(session.instance, ()) if child.active)
+        return [Mailbox(self._mail.clients[SUBAGENT], f"{child.parent}/{child.agent_id}") for child in active]
 
     def _boxes(self, session: RegisteredSession, agents: Mapping[str, Any]) -> object:
         """Return a value that changes when one of a session's mailboxes is written or read."""
