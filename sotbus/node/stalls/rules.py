@@ -130,7 +130,9 @@ def replaced_stalls(session: RegisteredSession, status: Status, unread: Unread) 
         yield replace(_with_mail(stall, at), why=why, patience_s=MAIL_S, counts_from=max(status.since, at), family=GONE)
 
 
-def moved_stalls(session: RegisteredSession, node: str, unread: Unread, handle: str) -> Iterator[Stall]:
+def moved_stalls(
+    session: RegisteredSession, node: str, moved_at: float, unread: Unread, handle: str
+) -> Iterator[Stall]:
     """Yield a stall if mail has not followed a conversation to another node.
 
     :param handle: the handle that it has left behind, if the mail is for that.
@@ -141,7 +143,7 @@ def moved_stalls(session: RegisteredSession, node: str, unread: Unread, handle: 
         if handle:
             remedy = f"run 'sotbus join --name {handle}' and 'sotbus poll' to read it"
         stall = Stall(str(session.instance), MOVED, name_of(session), why, remedy, MAIL_S)
-        yield replace(_with_mail(stall, at), waits=waits, since=at, counts_from=at)
+        yield replace(_with_mail(stall, at), waits=waits, since=at, counts_from=max(at, moved_at))
 
 
 def unread_reply(session: RegisteredSession, status: Status, unread: Unread) -> Iterator[Stall]:

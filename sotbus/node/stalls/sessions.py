@@ -64,7 +64,7 @@ ASK_S = 3.0
 class _Watched:
     """The watch's state for one session. ``check_at`` is on trio's clock, and ``looked_at`` on the wall clock.
 
-    :param run: its process, or how that has ended.
+    :param run: its process, or how that has ended. ``changed_at`` is the date at which that was seen to change.
     :param boxes: the versions of its mailboxes and cursors at the last look. ``unread`` was read from those.
     :param stalls: at first one without a cause, so that an episode from before a restart is not taken to be over.
     """
@@ -74,6 +74,7 @@ class _Watched:
     check_at: float = -NEVER
     looked_at: float = 0.0
     run: object = None
+    changed_at: float = 0.0
     record: Record | None = None
     boxes: object = ()
     unread: Unread | None = None
@@ -178,7 +179,7 @@ class SessionStalls:
         if watched.run != (
             run := (session.process, ending and (ending.how, ending.at), self._successors.moved_to(name))
         ):
-            watched.check_at = now
+            watched.check_at, watched.changed_at = now, self._clock() if watched.run else 0.0
         watched.session, watched.run = session, run
         return watched
 
@@ -191,7 +192,7 @@ class SessionStalls:
         status, record = judge(facts, now), facts.record
         stalls: list[Stall] = []
         if node := self._successors.moved_to(str(session.instance)):
-            stalls += self._left_behind(session, node, agents)
+            stalls += self._left_behind(watched, node, agents)
         elif self._is_replaced(session):
             watched.unread = None  # passing mail on does not change its mailbox
             if not facts.is_alive:
@@ -214,12 +215,13 @@ class SessionStalls:
         recheck_s = min(RECHECK_S * max(1, len(self._stalls) / RECHECKS), SWEEP_S)
         return recheck_s if stalls or (session.harness and is_active) else NEVER
 
-    def _left_behind(self, session: RegisteredSession, node: str, agents: Mapping[str, Any]) -> list[Stall]:
+    def _left_behind(self, watched: _Watched, node: str, agents: Mapping[str, Any]) -> list[Stall]:
         """Return the stall of a conversation that has moved. A handle that it holds there is not this node's."""
+        session, moved_at = watched.session, watched.changed_at
         for box in reversed(self._mail.mailboxes(session, agents)):
             is_here = not box.owner or Entry.find_or_empty(agents, box.owner).is_on(self._instances.processes.host)
             if is_here and (
-                stalls := [*rules.moved_stalls(session, node, self._read(session, [box]), box.owner or "")]
+                stalls := [*rules.moved_stalls(session, node, moved_at, self._read(session, [box]), box.owner or "")]
             ):
                 return stalls
         return []

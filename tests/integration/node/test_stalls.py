@@ -53,6 +53,12 @@ def expect(agent, to="web@u.vm"):
     )
 
 
+def move(night, agent):
+    os.mkdir(folder := f"{night.client.folder.state}/sotbus-moved")
+    with open(f"{folder}/{agent.id}", "w") as file:
+        file.write("u.login1")
+
+
 async def end_job(night, job):
     async with night.sending():
         night.parts.state.jobs.table.update([(job.id, JobStatus(job.status.id, outcome=JobOutcome.SUCCEEDED))])
@@ -204,12 +210,21 @@ async def test_a_conversation_that_moved_is_reported_only_for_mail_that_does_not
     agent.start_job()
     await night.wait(MINUTE)
     agent.kill()
-    os.mkdir(folder := f"{night.client.folder.state}/sotbus-moved")
-    with open(f"{folder}/{agent.id}", "w") as file:
-        file.write("u.login1")
+    move(night, agent)
     assert await night.wait(20 * MINUTE) == []
     agent.mail()
     assert await night.wait(20 * MINUTE) == [("api", "moved")]
+
+
+async def test_old_mail_gets_ten_minutes_to_follow_a_conversation(night, mock_clock):
+    agent = night.agent("api")
+    await night.wait(MINUTE)
+    agent.exit(closed=True)
+    agent.mail()
+    await night.wait(20 * MINUTE)
+    move(night, agent)
+    assert await night.wait(9 * MINUTE) == []
+    assert await night.wait(3 * MINUTE) == [("api", "moved")]
 
 
 async def test_a_healthy_night_gives_no_report(night, mock_clock):
