@@ -249,12 +249,17 @@ class StallWatch:
             self._on_notice()
         if self._table.inbox and self._clock.now >= self._copy_at:
             self._copy_at = self._clock.now + COPY_EVERY_S
-            # A pause has its own notification, which says nothing of the notices that wait.
-            covered = {key[0] for key, episode in self._episodes.items() if episode.stall.notice is None}
+            covered = {key[0] for key, episode in self._episodes.items() if self._covers_copies(episode)}
             deaf = {key[0] for key, episode in self._episodes.items() if key[1] == MAIL and self._was_reported(episode)}
             copy = partial(self._copies.copy_due, self._clock, covered, deaf)
             if await run_in_thread(copy, self._thread):
                 self._on_notice()
+
+    def _covers_copies(self, episode: _Episode) -> bool:
+        """Check whether an episode's report is the alarm for the notices that wait for its subject."""
+        if episode.stall.family in (GONE, wording.REPLY):  # its time may have begun with much later mail
+            return episode.is_backlog or self._was_reported(episode) or episode.due_at <= self._clock.now + MERGE_S
+        return episode.stall.notice is None  # the notification of a spent budget says nothing of them
 
     def _commit(self, reported: Mapping[Key, Reported], reports: Sequence[tuple[str, Mapping[str, object]]]) -> None:
         self._table.save(reported, reports)

@@ -227,6 +227,16 @@ async def test_old_mail_gets_ten_minutes_to_follow_a_conversation(night, mock_cl
     assert await night.wait(3 * MINUTE) == [("api", "moved")]
 
 
+async def test_a_report_that_is_due_much_later_does_not_silence_a_copy(night, mock_clock):
+    pause(api := night.agent("api"), "manual")
+    await end_job(night, api.start_job())
+    await night.wait(6 * MINUTE)
+    api.mail(origin={}, awaited=True)
+    assert await night.wait(6 * MINUTE) == []
+    [(_, fields)] = night.reports()
+    assert (fields["copy_for_name"], fields.get("notified")) == ("api", None)
+
+
 async def test_a_healthy_night_gives_no_report(night, mock_clock):
     worker, trainer, old = night.agent("worker"), night.agent("trainer"), night.agent("old")
     night.agent("idle").mail(quiet=True)
