@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import os
+import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -48,6 +49,15 @@ def pytest_collection_modifyitems(items):
             if (test := (item.parent, item.originalname)) in seen:
                 item.add_marker(pytest.mark.slow)
             seen.add(test)
+
+
+@pytest.fixture(autouse=True, scope="session")
+def private_default_socket():
+    """A client in this process must not reach the node of whoever runs the tests."""
+    with tempfile.TemporaryDirectory(dir="/tmp") as folder, pytest.MonkeyPatch.context() as patch:
+        patch.setattr("sotbus.machine.runtime_folder.RUN_USER", folder)
+        patch.setattr("sotbus.machine.runtime_folder.TMP", folder)
+        yield
 
 
 @pytest.fixture(autouse=True)
