@@ -55,6 +55,7 @@ def pytest_collection_modifyitems(items):
 def private_default_socket():
     """A client in this process must not reach the node of whoever runs the tests."""
     with tempfile.TemporaryDirectory(dir="/tmp") as folder, pytest.MonkeyPatch.context() as patch:
+        patch.delenv("XDG_RUNTIME_DIR", raising=False)
         patch.setattr("sotbus.machine.runtime_folder.RUN_USER", folder)
         patch.setattr("sotbus.machine.runtime_folder.TMP", folder)
         yield

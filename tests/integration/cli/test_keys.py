@@ -23,7 +23,8 @@ def test_the_shown_command_goes_through_a_shell_whatever_the_key_has() -> None:
         assert done.stdout == key
 
 
-def test_only_new_loads_zeromq_and_nothing_loads_trio(folder: Path, tmp_path: Path) -> None:
+def test_only_new_loads_zeromq_and_nothing_loads_trio(folder: Path, tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setenv("XDG_RUNTIME_DIR", str(tmp_path))
     run("new", host="made")
     code = """
 import sys

@@ -22,7 +22,7 @@ from sotbus.client.connection import NoDaemonError
 from sotbus.client.node import NodeClient
 from sotbus.errors import BadRequest, Refused, TooLarge
 from sotbus.machine import runtime_folder
-from sotbus.machine.runtime_folder import PeerProcess
+from sotbus.machine.runtime_folder import TMP, PeerProcess
 from sotbus.wire.frame_lines import MAX_FRAME_BYTES
 from sotbus.wire.operations import FileRequest, JoinRequest, SendRequest
 
@@ -521,6 +521,7 @@ def test_own_socket_precedence_is_variable_config_runtime_folder(folder: Path, m
     assert NodeClient(environ, "vm", socket="/c/s.sock").path == "/c/s.sock"
     assert NodeClient(environ, "vm").path == f"{folder}/sotbus/sotbus.sock"
     monkeypatch.setattr(runtime_folder, "RUN_USER", str(folder / "none"))
+    monkeypatch.setattr(runtime_folder, "TMP", TMP)  # as it was before the tests replaced it
     assert NodeClient({}, "vm").path == f"/tmp/sotbus-{os.geteuid()}/sotbus.sock"
 
 
