@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 
 from sotbus.comm.folder import close_quietly, open_regular, refresh_folder, replace_file
+from sotbus.comm.lock.flock import LockTimeoutError
 from sotbus.comm.lock.gate import reads_under_lock
 from sotbus.comm.mailbox import blocks, cursor, shown_replies
 from sotbus.comm.mailbox.blocks import blocks_between, end_of_last_line, line_before, lines_between, whole_lines_between
@@ -297,8 +298,24 @@ class ReadLock:
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: Any) -> None:
         if self._held is not None:
             self._held.__exit__(kind, error, trace)
+            self._remove_stray_lock()
         if isinstance(error, OSError):
             raise _unreadable(self._handle, error) from error
+
+    def _remove_stray_lock(self) -> None:
+        """Remove the lock file that this reader created again, if the node removed the mailbox just before.
+
+        In a comm folder it stays, because other programs there do not notice that their lock file was removed.
+        """
+        folder = self._context.folder
+        inbox, lock = folder.inbox(self._handle), folder.inbox_lock(self._handle)
+        try:
+            if folder.own_manager is not None and not is_there(inbox):
+                with folder.own_manager.hold(lock, True, 0):
+                    if not is_there(inbox):
+                        os.unlink(lock)
+        except (OSError, LockTimeoutError):
+            pass  # left to its present holder, or to the next prune
 
 
 locked_for_reading = ReadLock

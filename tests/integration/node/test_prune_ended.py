@@ -7,6 +7,7 @@ import os
 import threading
 import time
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 from uuid import UUID
@@ -18,6 +19,7 @@ from support.world import until
 
 from sotbus.comm.folder import Folder
 from sotbus.comm.mailbox import reader
+from sotbus.comm.mailbox.inbox import Inbox
 from sotbus.comm.session.client import Client
 from sotbus.comm.settings import Settings
 from sotbus.jobs.folder import JobFolder
@@ -162,7 +164,28 @@ def test_a_locked_mailbox_is_skipped(past: Past) -> None:
         assert past.prune() == ({}, [(U, 0, False, "it is in use")])
 
 
-def test_a_lock_file_that_a_late_reader_creates_again_goes_with_the_next_prune(past: Past) -> None:
+@pytest.mark.parametrize("meanwhile", ["nothing", "new mail", "another reader"])
+def test_a_reader_that_a_removal_overtakes_leaves_no_lock_file(past, monkeypatch, meanwhile) -> None:
+    past.ended(U)
+    lock = Inbox.locked_for_reading
+
+    def overtaken(inbox, bound_s):
+        monkeypatch.setattr(Inbox, "locked_for_reading", lock)
+        past.prune()
+        assert past.files() == []
+        if meanwhile == "new mail":
+            inbox.append(b'{"msg":"new"}\n', 0)
+        elif meanwhile == "another reader":
+            others.enter_context(lock(inbox, 0))
+        return lock(inbox, bound_s)
+
+    monkeypatch.setattr(Inbox, "locked_for_reading", overtaken)
+    with ExitStack() as others:
+        assert past.poll(U) == (["new"] if meanwhile == "new mail" else [])
+    assert (f"{U}.lock" in past.files()) == (meanwhile != "nothing")
+
+
+def test_a_lock_file_without_a_mailbox_goes_with_the_next_prune(past: Past) -> None:
     past.ended(U)
     past.prune()
     with past.folder.manager.hold(past.folder.inbox_lock(U), False, 0):
@@ -298,10 +321,9 @@ def test_the_command_clears_up_after_real_sessions(bench: Bench, node_runs: bool
     found = prune("--yes", "--json")
     assert [(one["key"], one["unread"], one["removed"]) for one in found["mailboxes"]] == [(U, 1, False)]
     assert list(bench.nodes.registry()["agents"]) == ["live-vm"]
-    # The node may be reading the mailbox. That delays its removal, or creates the lock file again for the next prune.
+    # The node may be reading the mailbox, which delays its removal.
     until(lambda: f"{U}: 1 unread message removed" in prune("--yes", "--unread"))
-    assert {path.name for path in remains()} <= ({f"{U}.lock"} if node_runs else set())
-    until(lambda: prune("--yes") and not remains())
+    until(lambda: not remains())
     assert prune("--json") == {"done": False, "counts": {}, "mailboxes": []}
 
     if not node_runs:
