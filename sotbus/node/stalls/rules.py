@@ -105,17 +105,19 @@ def _spent_budget(session: RegisteredSession, size: int, at: float, waits: str) 
 
 
 def ended_stalls(
-    session: RegisteredSession, facts: Facts, now: float, unread: Unread, open_work: Counter[str]
+    session: RegisteredSession, facts: Facts, now: float, unread: Unread, open_work: Counter[str], left_work: bool
 ) -> Iterator[Stall]:
     """Yield the stall of an agent that is not running, if it has one.
 
     :param open_work: the number of its unfinished jobs and of its open expectations, by noun.
+    :param left_work: whether any was seen to be open since it ended. Dates cannot tell if the clock was set back.
     """
     status, ending = judge(facts, now), facts.ending
     cut_short = ending is not None and ending.was_in_turn and (ending.how == DIED or ending.was_woken)
     waits = ", ".join(filter(None, ["the turn that it was in" * cut_short, list_counts(open_work + unread.counts)]))
     stall = replace(_stall(session, status, waits), family=GONE, mark=status.since)
-    had_work = cut_short or open_work.total() or unread.outcome_at >= status.since - NOTICED_S > 0
+    has_outcome = unread.outcome_at and (left_work or unread.outcome_at >= status.since - NOTICED_S > 0)
+    had_work = cut_short or open_work.total() or has_outcome
     if status.obstacle != CLOSED and ending is not None and had_work:
         yield stall
     elif mail_at := unread.since(RESULT, REPLY, PERSONS) if status.obstacle == CLOSED else unread.since():

@@ -65,6 +65,7 @@ class _Watched:
     """The watch's state for one session. ``check_at`` is on trio's clock, and ``looked_at`` on the wall clock.
 
     :param run: its process, or how that has ended. ``changed_at`` is the date at which that was seen to change.
+    :param left_work: whether it has had a job or a question open since that process ended.
     :param boxes: the versions of its mailboxes and cursors at the last look. ``unread`` was read from those.
     :param stalls: at first one without a cause, so that an episode from before a restart is not taken to be over.
     """
@@ -75,6 +76,7 @@ class _Watched:
     looked_at: float = 0.0
     run: object = None
     changed_at: float = 0.0
+    left_work: bool = False
     record: Record | None = None
     boxes: object = ()
     unread: Unread | None = None
@@ -190,6 +192,7 @@ class SessionStalls:
             watched.boxes, watched.unread = boxes, None
         facts = self._statuses.facts(session, agents, checks_mail=True)
         status, record = judge(facts, now), facts.record
+        watched.left_work = not facts.is_alive and (watched.left_work or open_work.total() > 0)
         stalls: list[Stall] = []
         if node := self._successors.moved_to(str(session.instance)):
             stalls += self._left_behind(watched, node, agents)
@@ -198,7 +201,8 @@ class SessionStalls:
             if not facts.is_alive:
                 stalls += rules.replaced_stalls(session, status, self._unread(watched, agents))
         elif not facts.is_alive and session.harness:
-            stalls += rules.ended_stalls(session, facts, now, self._unread(watched, agents), open_work)
+            unread = self._unread(watched, agents)
+            stalls += rules.ended_stalls(session, facts, now, unread, open_work, watched.left_work)
         elif not facts.is_alive or status.obstacle == PAUSED:
             stalls += rules.unread_reply(session, status, self._unread(watched, agents))
         elif session.harness:
