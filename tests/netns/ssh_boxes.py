@@ -105,6 +105,7 @@ class Shell:
         self.run(f"mkdir -p ~/{box.name} && cd ~/{box.name} && export SOT_COMM_SELF_FILE=$PWD/self")
 
     def start(self, line):
+        self._last_command, self._last_output = line, ""
         self.process.stdin.write(f"{{ {line}\n}} </dev/null; echo {END}$?\n".encode())
         self.process.stdin.flush()
 
@@ -116,6 +117,7 @@ class Shell:
             text += (more := os.read(self.process.stdout.fileno(), 65536))
             assert more, text
         output, _, ended = text.decode().rpartition(END)
+        self._last_output = output
         assert status in (None, int(ended)), output
         return output
 
@@ -124,7 +126,10 @@ class Shell:
         return self.finish(status)
 
     def write(self, name, text):
-        self.run(f"mkdir -p \"$(dirname ~/{name})\" && cat >~/{name} <<'END'\n{text}\nEND\n")
+        """Replace a file atomically. A node whose ssh reads half a config does not log in again for 35 minutes."""
+        path, new = f"~/{name}", f"~/{name}.new"
+        prepare = f'mkdir -p "$(dirname {path})" && {{ [ ! -e {path} ] || cp -p {path} {new}; }}'
+        self.run(f"{prepare} && cat >{new} <<'END' && mv {new} {path}\n{text}\nEND\n")
 
     def peers(self):
         path = self.folder / f"{self.box.name}.peers.toml"
@@ -141,7 +146,11 @@ class Shell:
         return {path.name: path.read_bytes() for path in self.folder.glob("*") if path.suffix in (".toml", ".key")}
 
     def close(self):
-        """Call it after the end of the box, which also ends a command that still runs."""
+        """Call it after the end of the box, which also ends a command that still runs.
+
+        It prints the last command and its output, so that the report of a wait that timed out shows what it saw.
+        """
+        print(f"{self.user}@{self.box.name}$ {self._last_command[:200]}\n{self._last_output[-1500:]}")
         self.process.communicate(timeout=10)
 
 

@@ -273,7 +273,8 @@ def test_a_laptop_reaches_every_host_and_gets_an_answer_after_its_sleep(network,
     assert not laptop.peers()["ann.gpu"].view
     start_agent(second, "trainer", work="until [ -e ~/gate ]; do sleep 0.1; done")
     crash(first)  # as after a reboot: the laptop's next login starts it, through the second host
-    wait_until(lambda: "@ann.node1" in laptop.run("sotbus recipients --json", None), "the list", 60)
+    # Two back-offs add up: that of the laptop's ssh, and then up to 30 s until the second host redials.
+    wait_until(lambda: "@ann.node1" in laptop.run("sotbus recipients --json", None), "the list", 120)
     assert [line.split()[0] for line in laptop.run("sotbus recipients").splitlines() if "trainer" in line] == [
         "trainer@gpu"
     ]
