@@ -39,10 +39,10 @@ Object.assign(handlers, {
   setReady: (value) => void (ready = value),
   failWakes: () => void (wakeFails = true),
   /** Let the watcher print its line and exit, and start a turn before Node.js has seen either. */
-  async raceWithWatcher() {
-    const { existsSync, writeFileSync } = await import("node:fs");
+  async raceWithWatcher(pid) {
+    const { readFileSync, writeFileSync } = await import("node:fs");
     writeFileSync("mail", "");
-    while (!existsSync("printed"));
+    while (!readFileSync(`/proc/${pid}/stat`, "utf8").includes(") Z "));
     conversation.beginTurn();
   },
 });
@@ -54,7 +54,7 @@ echo "$2" >> events
 case $2 in
 start) echo '{{"text": "greeting"}}' ;;
 turn-end) while [ -e slow ]; do sleep 0.02; done; [ ! -e unread ] || echo '{{"text": "unread"}}' ;;
-wait) until rm mail; do sleep 0.02; done 2> /dev/null; echo '{LINE}' >&2; : > printed; exit 2 ;;
+wait) until rm mail; do sleep 0.02; done 2> /dev/null; echo '{LINE}' >&2; exit 2 ;;
 esac
 """
 
@@ -133,7 +133,8 @@ def test_mail_wakes_an_idle_agent_once_it_is_ready(launch, tmp_path):
 
 def test_a_wake_that_races_with_a_turn_becomes_a_notice(launch, tmp_path):
     agent = watching(launch, tmp_path)
-    agent.call("raceWithWatcher")
+    (watcher,) = psutil.Process(agent.process.pid).children()
+    agent.call("raceWithWatcher", watcher.pid)
     assert until(lambda: agent.call("settle", "takeText")) == LINE
     assert not wakes(agent)
 
