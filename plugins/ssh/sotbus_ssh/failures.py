@@ -35,7 +35,9 @@ _INTERRUPTED = re.compile(
 _LASTING = re.compile(r"Unable to negotiate|bad configuration options|Bad owner or permissions|environment variable")
 """The messages of a failure before the key exchange that will not end by itself."""
 
-_CONSEQUENCE = re.compile(r"UNKNOWN port 65535|_exchange_identification: Connection closed|stdio forwarding failed")
+_CONSEQUENCE = re.compile(
+    r"UNKNOWN port 65535|_exchange_identification: Connection closed|stdio forwarding failed|^write: Broken pipe"
+)
 """The messages that only say that a proxy or a connection has ended. An earlier one may say why."""
 
 

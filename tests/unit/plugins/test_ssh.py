@@ -48,6 +48,7 @@ def test_the_login_grants_nothing_but_the_stream_and_leaves_host_keys_alone():
         (255, f"{KEYS}Idle sessions are timed out.\n{DENIED}", DENIED, "run 'ssh-add' or 'kinit'", True),
         (255, f"{DENIED}\nConnection closed by UNKNOWN port 65535", DENIED, "ssh -fNM pool", True),
         (255, f"{KEYS}Connection closed by 10.0.0.2 port 22\r\n{GSS}", "Connection closed", "without a prompt", True),
+        (255, "ssh: connect to host jump port 22: Connection refused\nwrite: Broken pipe", "refused", "", False),
         (255, "Connection closed by 10.0.0.2 port 22", "Connection closed", "", False),
         (255, KEYS, "the connection was closed", "without a prompt", True),
         (255, "", "the connection was closed", "", False),
