@@ -300,6 +300,8 @@ def master_without_network(user, host, *options):
         )
         stack.callback(master.terminate)
         until(lambda: subprocess.run(["ssh", "-O", "check", host], capture_output=True, check=False).returncode == 0)
+        # sshd replaces a child just after the login. A finished command proves that this is over.
+        subprocess.run(["ssh", "-nT", "-oIgnoreUnknown=*", "-oRemoteCommand=none", host, "true"], check=True)
         stopped = set(psutil.Process(server.process.pid).children(recursive=True)) - before
         with ExitStack() as resume:
             for child in stopped:
