@@ -186,14 +186,22 @@ def test_a_ring_of_three_stops_by_itself_and_loses_nothing(desk):
 
 
 @pytest.mark.slow
-def test_an_agent_that_reruns_a_failing_job_at_each_wake_is_stopped(desk):
-    agent = Reader(desk, 1)
-    promises = [agent.run("run", "--", "false")[1]]
+def test_an_agent_that_reruns_a_failing_job_at_each_wake_is_stopped(desk, tmp_path):
+    agent, gate = Reader(desk, 1), tmp_path / "gate"
+
+    def run_job():
+        """The job ends only after the promise is made, because its own wake uses up budget."""
+        try:
+            return agent.run("run", "--", "sh", "-c", 'until rm "$0" 2>&-; do sleep 0.02; done; false', str(gate))[1]
+        finally:
+            gate.touch()
+
+    promises = [run_job()]
     for _ in range(3):
         agent.expect_wake()
         agent.take(agent.prompt())
         agent.finish()
-        promises.append(agent.run("run", "--", "false")[1])
+        promises.append(run_job())
     assert ["One message will wake you" in promise for promise in promises] == [True, True, True, False]
     assert "only if the job takes 3 minutes or more" in promises[3]
     until(lambda: desk.nodes.state()["not_woken"] == {agent.conversation: "paused"})
