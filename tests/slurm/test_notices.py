@@ -14,7 +14,7 @@ from support.slurm_session import slurm_session
 pytestmark = pytest.mark.lab
 
 HOME = "/run/home/ann"
-FOREVER = "sleep 600"
+FOREVER = "exec sleep 600"  # Slurm may signal a child first, and its shell would then exit with status 143
 UNTIL_GO = "until [ -e go ]; do sleep 1; done"
 UNTIL_REQUEUED = f'[ -n "$SLURM_RESTART_COUNT" ] || {FOREVER}'
 
