@@ -61,7 +61,13 @@ def traces(nodes):
     listed = nodes.command("recipients", "--status", "all", "--json").stdout
     with nodes.wire() as wire:
         events = wire.greet().ask("sotbus.overview", {})["events"]
-    return sorted(rows), sorted(files(state / "mail")), sorted(files(nodes.home)), listed, events
+    names = [str(path) for path in nodes.home.rglob("*") if "open-work" not in path.name]
+    return sorted(rows), sorted(files(state / "mail")), sorted(names), listed, events
+
+
+def assert_nothing_left(nodes, before):
+    assert traces(nodes) == before
+    until(lambda: not (nodes.home / "state/open-work.vm").exists())  # the node updates this summary on a timer
 
 
 @pytest.fixture
@@ -79,7 +85,7 @@ def test_the_round_trip_leaves_nothing_and_wakes_nobody(box):
     before = traces(box)
     assert probed(box)["status"] == "ok"
     assert box.state()["filings"] == {"filed": 2}
-    assert traces(box) == before
+    assert_nothing_left(box, before)
     assert (box.state()["woken"], box.state()["not_woken"], woken.exists()) == ({}, {}, False)
 
 
@@ -89,7 +95,7 @@ def test_the_index_does_not_bring_the_mailboxes_back(box):
     box.serve()
     before = traces(box)
     assert probed(box)["status"] == "ok"
-    assert traces(box) == before
+    assert_nothing_left(box, before)
 
 
 @pytest.mark.slow_variants
@@ -146,7 +152,7 @@ def test_an_older_node_gets_no_sessions(box, older):
     box.serve()
     before, row = traces(box), probed(box)
     assert (row["status"], "restart" in row["text"]) == ("skipped", True)
-    assert traces(box) == before
+    assert_nothing_left(box, before)
 
 
 @pytest.mark.slow
@@ -172,7 +178,7 @@ def test_a_bug_in_the_node_is_a_fault_and_leaves_nothing(box, step, bug):
     box.serve()
     before, row = traces(box), probed(box)
     assert (row["status"], f"could not {step}" in row["text"], bool(row["remedy"])) == ("fault", True, True)
-    assert traces(box) == before
+    assert_nothing_left(box, before)
 
 
 @pytest.mark.slow_variants
@@ -181,7 +187,7 @@ def test_a_signal_ends_doctor_after_the_sessions_are_removed(box, number):
     box.serve()
     before, done = traces(box), run(box, SIGNALLED.format(number=int(number)))
     assert done.returncode in (128 + number, -number)
-    assert traces(box) == before
+    assert_nothing_left(box, before)
 
 
 @pytest.mark.slow
@@ -193,6 +199,7 @@ def test_the_node_removes_the_sessions_of_a_killed_doctor(box):
     node.end()
     box.serve()
     until(lambda: traces(box) == before)
+    assert_nothing_left(box, before)
 
 
 @pytest.mark.slow

@@ -10,8 +10,9 @@ from support.world import until
 pytestmark = pytest.mark.slow
 
 
-def until_saved(site):
-    until(lambda: not sql(site, "SELECT 1 FROM alerts WHERE unsent <> '[]'"))
+def until_saved(site, count):
+    """Wait until this many alerts are stored as done. An alert may be sent before it is stored at all."""
+    until(lambda: sql(site, "SELECT unsent FROM alerts") == [("[]",)] * count)
 
 
 @pytest.mark.parametrize(("inbox", "has_hub"), [("human@laptop", True), ("human", False)])
@@ -35,7 +36,7 @@ def test_the_holding_node_notifies_and_the_laptop_does_not_repeat_it(federation,
         'job 2 "true ..." succeeded',
     ]
 
-    until_saved(cluster)
+    until_saved(cluster, len(told))
     cluster.process.end(signal.SIGKILL)
     start(laptop)
     start(cluster)
@@ -55,5 +56,5 @@ def test_the_laptop_takes_over_a_notification_that_the_holding_node_cannot_send(
     until(lambda: cluster.process.events("notification failed"))
     start(laptop)
     assert far.until_told("api") == ["api on ann.cluster sent you a message"]
-    until_saved(cluster)
+    until_saved(cluster, 1)
     assert near.lines() == []

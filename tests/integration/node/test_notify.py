@@ -49,9 +49,10 @@ def diagnosis(nodes: NodeWorld, name: str = "notifications") -> dict[str, str]:
 
 def test_the_wake_command_announces_the_persons_mail_and_its_failure_shows_in_doctor(nodes):
     calls = with_command(nodes, '[human]\ninbox = "human"\n')
-    nodes.serve()
+    node = nodes.serve()
     assert nodes.command("send", "--from", "ci", "human", "private").returncode == 0
-    [call] = until(calls)
+    until(lambda: node.events("notified"))
+    [call] = calls()
     assert call.startswith("mail||ci ")
     assert "private" not in call
 
