@@ -356,7 +356,7 @@ records, overlaps = set(), 0
 print(os.getpid(), flush=True)
 sys.stdin.readline()
 until = time.monotonic() + {for_s}
-while time.monotonic() < until:
+while time.monotonic() < until or not records:
     try:
         lease = lock.hold(0)
     except RegistryLockFailed:

@@ -20,6 +20,7 @@ from support.tools import require_tool
 from support.world import ENTRY, OTHER, WAIT_S, until
 
 from sotbus.machine.runtime_folder import runtime_folder
+from sotbus.node.sockets.listener import is_listening
 from sotbus.wire import bridge
 
 DIAL = SUPPORT / "foreign_dial.sh"
@@ -205,7 +206,7 @@ def test_a_reverse_tunnel_to_the_place_of_sotd_reaches_a_node_that_listens_there
     with Sshd(nodes.base / "sshd", {"HOME": nodes.base}, "AllowTcpForwarding remote\n") as sshd:
         tunnel = subprocess.Popen([sshd.bin / "ssh", "-N", "-R", f"{relay}:{listens}", "hub"], stdin=subprocess.DEVNULL)
         try:
-            until(relay.exists)
+            until(lambda: is_listening(str(relay)))
             assert sot07.comm(env, far, "send", "@a", "up").out == "filed -> @a\n"
         finally:
             tunnel.kill()
