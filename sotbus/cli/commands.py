@@ -645,9 +645,9 @@ def _human(parser: Parser) -> None:
 @command(EVERYDAY, "top", "watch all sessions, their mail and the links")
 def _top(parser: Parser) -> None:
     parser.describe(
-        "Show the sessions and services of this box and the linked ones: their state, their unread mail and why it is "
-        "unread, the latest messages, the links, the traffic and recent failures. You can read and answer your inbox, "
-        "and pause agents. The screen lists its keys.",
+        "Show what needs you on all of your boxes, with a command for each: stalls, failed jobs and unread mail. Then "
+        "show the sessions and services with their state, unread mail and jobs, the latest messages, the links and "
+        "recent failures. You can read and answer your inbox, and pause agents. The screen lists its keys.",
         "  sotbus top           the live screen; needs the extra 'top'\n"
         "  sotbus top --once    print a plain table and exit\n\n"
         "exit status: 1 if --once or --json finds no node",
@@ -1112,14 +1112,21 @@ def _node(parser: Parser) -> None:
     parser.flag("--revive", SUPPRESS)  # for sotbus.setup.keeper, also that of an earlier release
 
 
-@command(ADMINISTRATION, "notify", "send a test notification")
+@command(ADMINISTRATION, "notify", "set up or test notifications to your phone")
 def _notify(parser: Parser) -> None:
     parser.describe(
         "Have the node send a test notification, and report what failed. The node notifies you of mail in your inbox, "
-        "of a paused session, and of a session that has waited at a dialog for five minutes. It uses the plugin "
-        "'apprise', or else the config's [wake] command.",
-        "  sotbus notify\n\nexit status: 0 sent, 1 not sent to every destination",
+        "and of work that is stuck. It uses the plugin 'apprise', or else the config's [wake] command. A URL is a "
+        "secret, so --add reads it from a prompt or from standard input.",
+        "  sotbus notify --add       ask for an Apprise URL, such as ntfys://ntfy.sh/TOPIC, test it and store it\n"
+        "  sotbus notify             send a test\n"
+        "  sotbus notify --remove    undo --add\n\n"
+        "exit status: 0 success, 1 not sent to every destination or not changed, 2 usage error",
     )
+    change = parser.add_mutually_exclusive_group()
+    parser.flag("--add", "store a URL, enable the plugin and send a test", group=change)
+    parser.flag("--remove", "remove a URL; with the last one, disable the plugin", group=change)
+    parser.flag("--all-boxes", "do the same on your linked boxes, over ssh, without asking")
     parser.flag("--json", "print one JSON array of {name, sent, problem, warning, hint}")
 
 
@@ -1304,6 +1311,7 @@ def _link(parser: Parser) -> None:
     )
     parser.add("--view", "look up bare names on the other node", action=BooleanOptionalAction)
     parser.flag("--roaming", "the joining box is often offline; without a hub, that is this box", default=None)
+    parser.flag("--inbox", "keep your one inbox on this box: the other sends its mail for 'human' here", default=None)
     parser.add("--via", "the transport: zmq, ssh, or another installed plugin", metavar="PLUGIN")
     parser.add("--address", "the name or IP address of the box that listens", metavar="HOST", type=_host)
     parser.add("--port", "the TCP port to open (default: a free one from 7710 to 7809)", type=_port)
@@ -1325,6 +1333,30 @@ def _unlink(parser: Parser) -> None:
     where = parser.add_mutually_exclusive_group()
     parser.add("--ssh", "the other box's ssh destination", metavar="[USER@]HOST", group=where)
     parser.flag("--local", "change only this box", group=where)
+
+
+@command(ADMINISTRATION, "on", "run a sotbus command on another of your boxes")
+def _on(parser: Parser) -> None:
+    from argparse import SUPPRESS
+
+    parser.describe(
+        "Run sotbus on one of your own boxes, over your ssh, with the destination and path that 'sotbus link' found. "
+        "Everything after BOX is passed on unchanged, as are standard input and the terminal. It is for you, so setup "
+        "gives agents no permission to run it.",
+        "  sotbus on login1 human                   read the inbox of that box\n"
+        "  sotbus on login1 jobs cancel 7\n"
+        "  sotbus on login1 spawn --resume train\n\n"
+        "exit status: that of the command; 1 no ssh destination, 2 usage error, 127 no sotbus there, 255 ssh failed",
+    )
+    parser.usage, parser.read = "%(prog)s BOX COMMAND [ARGUMENT ...]", _read_on
+    parser.add("box", "the node's name, nickname or host, or the destination that 'link' took", metavar="BOX")
+    parser.add("command", "a sotbus command and its arguments", nargs="+", metavar="COMMAND")
+    parser.flag("--encoded", SUPPRESS)
+
+
+def _read_on(parser: Parser, words: list[str]) -> Namespace:
+    options, rest = parser.split_options(words)
+    return parser.parse([*options, *rest[:1], *(LITERAL + word for word in rest[1 + (rest[1:2] == ["--"]) :])])
 
 
 @command(ADMINISTRATION, "peers", "show the linked nodes and their rights")

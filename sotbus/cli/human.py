@@ -5,7 +5,7 @@ from __future__ import annotations
 from argparse import Namespace
 from typing import TYPE_CHECKING
 
-from sotbus.cli import output
+from sotbus.cli import other_boxes, output
 from sotbus.cli.context import open_client
 from sotbus.cli.messages import CONTINUATION, Ages, as_json
 from sotbus.cli.send import read_text
@@ -14,6 +14,7 @@ from sotbus.client.inbox import InboxClient
 from sotbus.comm.session.autostart import make_node_client
 from sotbus.label import ANONYMOUS
 from sotbus.lean_json import dumps
+from sotbus.wire.boxes import command_on
 
 if TYPE_CHECKING:
     from sotbus.wire.results import InboxMessage, SendResult
@@ -33,13 +34,15 @@ def run_human(given: Namespace) -> int:
         if sent.recipient is not None and not given.json:
             output.err(output.shown(f"note: {sent.recipient.note}"))
     elif given.action == "log":
-        messages = inbox.latest(given.n or LOG_COUNT).messages
-        for message in messages:
-            _show(message, ages, given, "* " if message.unread else "  ")
-        if not (messages or given.json):
+        page = inbox.latest(given.n or LOG_COUNT)
+        for message in page.messages:
+            _show(message, page.address, ages, given, "* " if message.unread else "  ")
+        if not (page.messages or given.json):
             output.out("No messages.")
     else:
         _read_new(inbox, ages, given)
+        if not given.json:
+            other_boxes.note_needs(client)
     return 0
 
 
@@ -48,7 +51,7 @@ def _read_new(inbox: InboxClient, ages: Ages, given: Namespace) -> None:
     shown: list[InboxMessage] = []
     while (page := inbox.unread()).messages:
         for message in page.messages:
-            _show(message, ages, given)
+            _show(message, page.address, ages, given)
         output.flush()
         inbox.mark_read(page.messages[-1].number)
         shown += page.messages
@@ -56,14 +59,15 @@ def _read_new(inbox: InboxClient, ages: Ages, given: Namespace) -> None:
     if not (shown or given.json):
         output.out(output.shown(f"No new messages for {page.address}."))
     elif answerable and not given.json:
-        output.err(f"hint: to answer #{answerable[-1]}, run 'sotbus human reply {answerable[-1]} TEXT'")
+        command = command_on(output.called_as, f"human reply {answerable[-1]} TEXT")
+        output.err(f"hint: to answer #{answerable[-1]}, run '{command}'")
 
 
 def _is_anonymous(message: InboxMessage) -> bool:
     return message.from_.rpartition("@")[0].endswith(f" · {ANONYMOUS}")
 
 
-def _show(message: InboxMessage, ages: Ages, given: Namespace, mark: str = "") -> None:
+def _show(message: InboxMessage, inbox: str, ages: Ages, given: Namespace, mark: str = "") -> None:
     """Print a message. Every line of its text is indented, so that none can pose as another message's heading."""
     if given.json:
         output.out(as_json(dumps(message).encode()))
@@ -76,6 +80,10 @@ def _show(message: InboxMessage, ages: Ages, given: Namespace, mark: str = "") -
     if message.cut:
         text += f"\n(cut: {message.cut})"
     output.out(CONTINUATION + text.replace("\n", f"\n{CONTINUATION}"))
+    if message.notice and "sotbus " in message.text:
+        node = message.from_.rpartition("@")[2]
+        if box := output.called_as if node == inbox.partition("@")[2] else node:
+            output.err(f"note: its commands are for that box; from here, run them as '{command_on(box, '...')}'")
 
 
 def _result_line(sent: SendResult) -> str:

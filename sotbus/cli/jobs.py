@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING
 
-from sotbus.cli import context, layout, output, sandbox
+from sotbus.cli import context, layout, other_boxes, output, sandbox
 from sotbus.cli.context import open_client
 from sotbus.cli.watchdog import watchdog
 from sotbus.comm.registry.entry import age_s
@@ -107,6 +107,8 @@ def run_jobs(given: Namespace) -> int:
         jobs = make_node_client(client).jobs()
         for line in map(dumps, jobs) if given.json else _listing(client, jobs):
             output.out(output.shown(line))
+        if not given.json:
+            other_boxes.note_jobs(client)
         return 0
     watchdog.stop()  # a scheduler may be slow to answer
     status, canceller = 0, cancellation.Canceller(client)

@@ -17,6 +17,9 @@ if TYPE_CHECKING:
 
 GREEN, YELLOW, RED, DIM, BOLD = "32", "33", "31", "2", "1"
 
+called_as = ""
+"""The name that ``sotbus on`` was given for this box, if it runs this command."""
+
 
 def out(text: str) -> None:
     """Print a line on standard output. A file name that is not UTF-8 keeps its bytes. *Errors*: OSError."""
@@ -67,15 +70,15 @@ def silence() -> None:
     os.close(devnull)
 
 
-def err(text: str) -> None:
-    """Print a line on standard error. A failure is ignored."""
+def err(text: str, *, wrap: bool = True) -> None:
+    """Print a line on standard error, wrapped to a terminal's width. A failure is ignored."""
     try:
         flush()
     except (OSError, ValueError):
         pass
     if sys.stderr is None:
         return
-    text = fitted(text, 2)
+    text = fitted(text, 2) if wrap else text
     watchdog.pause()
     try:
         sys.stderr.buffer.write((text + "\n").encode("utf-8", "backslashreplace"))
@@ -131,11 +134,22 @@ def describe_os_error(error: OSError) -> str:
     return f"{why}: {os.fsdecode(error.filename)}" if isinstance(error.filename, (str, bytes)) else why
 
 
+def for_caller(remedy: str) -> str:
+    """Adapt a command, or those that a hint quotes, to the box at which the person sits."""
+    if not called_as:
+        return remedy
+    import re
+
+    from sotbus.wire.boxes import command_on
+
+    return re.sub(r"(^|(?<='))sotbus (?!on )", command_on(called_as, ""), remedy)
+
+
 def report(error: SotbusError, prefix: str = "") -> int:
     """Print an error and its hint on standard error, and return its exit status."""
     err(prefix + shown(str(error).removeprefix("FAILED: ") if prefix else str(error)))
     if error.hint:
-        err(f"hint: {shown(error.hint)}")
+        err(f"hint: {shown(for_caller(error.hint))}")
     return error.exit_status
 
 

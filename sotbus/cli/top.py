@@ -17,6 +17,7 @@ from sotbus.errors import EX_FAILED, SotbusError
 from sotbus.lean_json import dumps
 from sotbus.machine.installation import install_hint
 from sotbus.machine.pinned_code import pin_code
+from sotbus.top import needs
 from sotbus.top.tables import report
 
 if TYPE_CHECKING:
@@ -31,7 +32,9 @@ def run_top(given: Namespace) -> int:
     if given.json:
         output.out(output.shown(dumps(make_node_client(client).overview())))
     elif given.once or not (os.isatty(0) and os.isatty(1)) or os.environ.get("TERM") == "dumb":
-        output.out("\n".join(report(make_node_client(client).overview())))
+        overview = make_node_client(client).overview()
+        listed = needs.listing(overview.needs or [], output.terminal_width(1))
+        output.out("\n".join([needs.title(overview), *listed, "", *report(overview)]))
     else:
         watchdog.stop()
         pin_code()

@@ -1,4 +1,4 @@
-"""The choice of the peer that the argument of ``sotbus unlink`` means."""
+"""The choice of the peer that the argument of ``sotbus unlink`` or ``sotbus on`` means."""
 
 from __future__ import annotations
 
@@ -12,7 +12,19 @@ from sotbus.text import quoted
 
 
 def select(peers: Sequence[Peer], node: str, ssh: Mapping[str, Sequence[str]], new_names: Mapping[str, str]) -> Peer:
-    """Find the one peer that ``node`` means. *Errors*: BadRequest.
+    """Find the one peer that ``node`` means; see :func:`matching`. *Errors*: BadRequest."""
+    found = matching(peers, node, ssh, new_names)
+    if len(found) == 1:
+        return found[0]
+    names = ", ".join(peer.name for peer in found or peers)
+    problem = "matches several nodes" if found else "is not linked with this box"
+    raise BadRequest(f"{quoted(node)} {problem}", hint=f"choose one of: {names}" if names else "")
+
+
+def matching(
+    peers: Sequence[Peer], node: str, ssh: Mapping[str, Sequence[str]], new_names: Mapping[str, str]
+) -> list[Peer]:
+    """Return the peers that ``node`` may mean.
 
     The first kind of match decides: by name, by nickname, by host, by the way to reach the peer, by its new name.
 
@@ -20,18 +32,13 @@ def select(peers: Sequence[Peer], node: str, ssh: Mapping[str, Sequence[str]], n
     :param new_names: the names under which renamed peers answer.
     """
     word = node.lower()
-    found = (
+    return (
         [peer for peer in peers if peer.is_called(node)]
         or [peer for peer in peers if peer.nickname and peer.nickname.lower() == word]
         or [peer for peer in peers if word in _spellings(peer, peer.host)]
         or [peer for peer in peers if word in _ways(peer, ssh.get(peer.name, ()))]
         or [peer for peer in peers if peer.name in new_names and may_select(node, new_names[peer.name])]
     )
-    if len(found) == 1:
-        return found[0]
-    names = ", ".join(peer.name for peer in found or peers)
-    problem = "matches several nodes" if found else "is not linked with this box"
-    raise BadRequest(f"{quoted(node)} {problem}", hint=f"choose one of: {names}" if names else "")
 
 
 def _ways(peer: Peer, ssh: Sequence[str]) -> set[str]:

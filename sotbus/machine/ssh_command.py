@@ -29,6 +29,9 @@ There is no terminal, and no forwarding of the agent, X11 or ports. An existing 
 never becomes one: the user's other sessions would end with it. It logs as it does by default.
 """
 
+TERMINAL_OPTIONS = ("-t", "-oEscapeChar=none", "-oLogLevel=ERROR")
+"""The options for a program on the user's terminal. It gets every key, and ssh does not announce the logout."""
+
 ANY_VERSION = "-oIgnoreUnknown=*"
 """The option that lets an older client skip those after it: ``RemoteCommand`` came with 7.6, ``LogVerbose`` with 8.5.
 
@@ -89,14 +92,25 @@ def is_destination(text: str) -> bool:
     return bool(text) and not text.startswith("-") and " " not in text and text.isprintable()
 
 
-def build(destination: str, words: Sequence[str], options: Sequence[str] = ()) -> list[str]:
+def build(destination: str, words: Sequence[str], options: Sequence[str] = (), *, terminal: bool = False) -> list[str]:
     """Return the local command that runs ``words`` on ``destination``. *Errors*: ValueError.
 
     :param options: more options for ssh. They take precedence over :data:`OPTIONS`.
+    :param terminal: connect the program to the user's terminal, instead of to pipes.
     """
     if not is_destination(destination):
         raise ValueError("not an ssh destination")
-    return ["ssh", ANY_VERSION, *options, *OPTIONS, "--", destination, join(words)]
+    own = [*TERMINAL_OPTIONS, *(option for option in OPTIONS if option != "-T")] if terminal else OPTIONS
+    return ["ssh", ANY_VERSION, *options, *own, "--", destination, join(words)]
+
+
+def with_login_environment(script: str, arguments: Sequence[str]) -> list[str]:
+    """Return the remote command that runs a script of ``sh`` with the variables of a login shell.
+
+    The PATH of a plain ssh command comes first, so that the script finds the same sotbus as such a command.
+    """
+    prepare = f"p=$PATH; {{ {_TAKE_LOGIN_ENVIRONMENT}; }} 2>/dev/null; PATH=$p:$PATH"
+    return ["sh", "-c", f"{prepare}; {script}", "sh", *arguments]
 
 
 def sotbus_words(arguments: Sequence[str], program: Sequence[str] = ()) -> list[str]:

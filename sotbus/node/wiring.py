@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from sotbus.comm.session.budget import pause_reason
+from sotbus.comm.session.mail import Mailbox
 from sotbus.comm.session.pool import members
 from sotbus.config.loader import config_folder
 from sotbus.errors import SotbusError
@@ -21,13 +22,16 @@ from sotbus.node.filing.writer import FolderWriter
 from sotbus.node.following import Forwarder
 from sotbus.node.handlers.agents import AgentService
 from sotbus.node.handlers.authentication import Authenticator, Callers
+from sotbus.node.handlers.boxes import BoxService
 from sotbus.node.handlers.held import HeldService
 from sotbus.node.handlers.inbox import InboxService
 from sotbus.node.handlers.jobs import JobService
 from sotbus.node.handlers.moved import MovedService
+from sotbus.node.handlers.needs import NeedsService
 from sotbus.node.handlers.overview import OverviewService
 from sotbus.node.handlers.overview_jobs import JobsBySession
 from sotbus.node.handlers.overview_rows import LocalSessions
+from sotbus.node.handlers.own_work import OwnWork
 from sotbus.node.handlers.peers import PeerService
 from sotbus.node.handlers.recipient_note import RecipientNotes
 from sotbus.node.handlers.recipients import Roster
@@ -159,7 +163,6 @@ def build_parts(
     counters, waiters, waking = Counters(log.warning), Waiters(), _build_waking(state, router, log)
     mail, statuses, wakes, notifications = waking.mail, waking.statuses, waking.loop, waking.notifications
     listed = LocalSessions(recipients, mail, statuses, jobs.table, successors, state.endings, state.expected)
-    overview = OverviewService(router, listed, receipts)
 
     def show_failure(new: Outgoing, error: SotbusError) -> None:
         if new.sender.label != PROBE:  # doctor reports it
@@ -173,6 +176,10 @@ def build_parts(
     held.restore(state.held_before)
     disk = DiskStalls(store, jobs.table, folder.target.folder.root, folder_trouble, wakes.wake_again)
     stalls = _build_stall_watch(state, router, waking, held, disk)
+    inbox = Mailbox(mail.clients[SERVICE], recipients.person.name.lower()) if recipients.person.name else None
+    work = OwnWork(router, stalls, jobs.table, notices, listed, inbox)
+    boxes = BoxService(router, work)
+    overview = OverviewService(router, listed, receipts, NeedsService(router, work, boxes))
     repeats = Repeats(store, folder, receipts.is_taken)
     rates, anonymous = (Rates(most, time.monotonic) for most in (config.sender_per_min, config.anonymous_per_min))
     forwarder = Forwarder(
@@ -221,6 +228,7 @@ def build_parts(
         HeldService(auth, held, receipts, returns, router.nodes),
         moved,
         overview,
+        boxes,
         notifications,
     )
     upkeep = Upkeep(state, repeats)

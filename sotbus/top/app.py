@@ -9,18 +9,20 @@ import time
 from collections import deque
 from contextlib import suppress
 from functools import partial
+from itertools import starmap
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from textual.app import App
 from textual.binding import Binding
 
 from sotbus.errors import SotbusError
-from sotbus.top import pages, tables
+from sotbus.top import needs, pages, tables
 from sotbus.top.driver import Driver
 from sotbus.top.pages import Entry, error_lines
 from sotbus.top.prompt import LineEditor
 from sotbus.top.tables import StyledLine, display_name
 from sotbus.top.widgets import MARGIN, Items, Lines, wrapped
+from sotbus.wire.boxes import is_plain_word
 from sotbus.wire.message import shown
 from sotbus.wire.results import PastMessage, Session
 
@@ -37,17 +39,20 @@ if TYPE_CHECKING:
     from sotbus.top.sender import UserSender
     from sotbus.wire.results import Overview, SendResult
 
-SESSIONS, THREADS, FEED, FAILURES = "sessions", "threads", "feed", "failures"
+SESSIONS, THREADS, FEED, FAILURES, NEEDS = "sessions", "threads", "feed", "failures", "needs"
 
 KEYS = {
     SESSIONS: "↑↓ select  / filter  enter threads  s send  r reply  f failures  q quit",
     THREADS: "↑↓ select  s send  r reply  esc back  q quit",
     FEED: "↑↓ select  end follow  enter threads  esc back  q quit",
     FAILURES: "↑↓ scroll  esc back  q quit",
+    NEEDS: "↑↓ scroll  esc back  q quit",
 }
 
-MORE_KEYS = "m message feed  p pause  u resume  P pause all  U resume all"
+MORE_KEYS = "m message feed  p pause  u resume  P pause all  U resume all  n needs you"
 """The other line of keys below the list of sessions."""
+
+PAGE_KEYS = {"m": FEED, "f": FAILURES, "n": NEEDS}
 
 PAUSE_KEYS = {"p": "pause", "P": "pause", "u": "resume", "U": "resume"}
 
@@ -55,6 +60,9 @@ FEED_KEPT_S = 10.0
 """Seconds after which the feed is read again even if the node's message counter, which can miss mail, is unchanged."""
 
 RATES_KEPT = 300
+
+MIN_LIST_LINES = 4
+"""Number of lines that the needs leave for the list of sessions."""
 
 IDLE_FACTOR = 4
 """Minimum ratio of the pause after a screen refresh to the time that the refresh took, so that a slow node can rest."""
@@ -223,7 +231,13 @@ class Top(App[int]):
                 StyledLine(tables.links_line(overview.links)),
             ]
         if overview is not None:
-            draw = {SESSIONS: self._sessions, THREADS: self._threads, FEED: self._whole_feed, FAILURES: self._failures}
+            draw = {
+                SESSIONS: self._sessions,
+                THREADS: self._threads,
+                FEED: self._whole_feed,
+                FAILURES: self._failures,
+                NEEDS: self._needs,
+            }
             heading, foot = draw[self._page](overview)
             head += [pages.rule(width), StyledLine(" " * MARGIN + heading.text, heading.style)]
         foot += wrapped(self._status, width)[:4]
@@ -236,6 +250,7 @@ class Top(App[int]):
             keys = ["enter send  esc cancel" if prompt.deliver else "enter keep the filter  esc clear it"]
         foot += (StyledLine(line, "reverse") for line in keys)
         if overview is not None and self._page == SESSIONS:
+            head[:0] = needs.summary(overview, self.size.height - len(head) - len(foot) - MIN_LIST_LINES)
             room = self.size.height - len(head) - len(foot) - self._items.virtual_size.height
             foot[:0] = self._feed_end(overview, room)
         self._head.show(*head)
@@ -279,7 +294,9 @@ class Top(App[int]):
         about = [StyledLine(nobody)] if (session := self._items.selected) is None else pages.details(session, width)
         filtered = f"filter: {shown(self._wanted)} ({len(sessions)} of {len(overview.sessions)}; esc clears)"
         rule = pages.rule(width, filtered if self._wanted else "")
-        return table.heading, [rule, *about, *pages.latest_failures(overview.events, width)]
+        failures = pages.latest_failures(overview.events, width)
+        is_crowded = len(overview.needs or ()) > self.size.height // 10
+        return table.heading, [rule, *about, *(failures[:1] if is_crowded else failures)]
 
     def _threads(self, overview: Overview) -> tuple[StyledLine, list[StyledLine]]:
         assert self._opened is not None
@@ -310,6 +327,10 @@ class Top(App[int]):
     def _failures(self, overview: Overview) -> tuple[StyledLine, list[StyledLine]]:
         self._show_entries(pages.failure_entries(overview))
         return StyledLine(f"Recent failures ({len(overview.events)}) and links", "bold"), []
+
+    def _needs(self, overview: Overview) -> tuple[StyledLine, list[StyledLine]]:
+        self._show_entries(starmap(Entry, enumerate(needs.entries(overview.needs or [], self._items.text_width))))
+        return StyledLine(needs.title(overview), "bold"), []
 
     def _show_entries(self, entries: Iterable[Entry]) -> None:
         fitted = [entry._replace(lines=wrapped(entry.lines, self._items.text_width)) for entry in entries]
@@ -366,8 +387,8 @@ class Top(App[int]):
             self._open_party(selected.message)
         elif key in PAUSE_KEYS and self._page == SESSIONS:
             self._pause(PAUSE_KEYS[key], selected, everyone=key.isupper())
-        elif key == "m":
-            self._turn_to(FEED)
+        elif key in PAGE_KEYS:
+            self._turn_to(PAGE_KEYS[key])
         elif key == "s" and isinstance(to := self._opened or selected, Session) and self._is_me(to):
             self._status = [StyledLine("This is your own mail. Press r to reply, or select another session.")]
         elif key == "s" and isinstance(to := self._opened or selected, Session):
@@ -375,8 +396,6 @@ class Top(App[int]):
             self._write_to(to.address, tables.names_by_address([to])[to.address], "Send to")
         elif key == "r":
             self._reply(selected.message if isinstance(selected, Entry) else None)
-        elif key == "f":
-            self._turn_to(FAILURES)
         elif key == "escape" and self._page != SESSIONS:
             self._turn_to(SESSIONS)
         elif key == "escape" and self._wanted:
@@ -389,9 +408,8 @@ class Top(App[int]):
             self._items.move(0)
             self._turn_to(THREADS, session)
         else:
-            where = (
-                f"The mail of {display_name(session)} is on {shown(session.box)}; run 'sotbus top' there to read it."
-            )
+            how = pages.how_to_run(session, "top")
+            where = f"The mail of {display_name(session)} is on {shown(session.box)}; {how} to read it."
             self._status = [StyledLine(where)]
 
     def _open_party(self, message: PastMessage) -> None:
@@ -411,7 +429,9 @@ class Top(App[int]):
         elif selected is not None and selected.kind == "service":
             self._status = [StyledLine(f"{display_name(selected)} is not an agent, so nothing wakes it.")]
         elif selected is not None and not selected.local:
-            where = f"{display_name(selected)} is on {shown(selected.box)}; run 'sotbus top' there to {action} it."
+            name = next(filter(is_plain_word, (selected.handle, selected.id)), "NAME")
+            how = pages.how_to_run(selected, f"{action} {name}")
+            where = f"{display_name(selected)} is on {shown(selected.box)}; {how} to {action} it."
             self._status = [StyledLine(where)]
         elif selected is not None:
             self._items.move(0)  # keep it selected when its place in the list changes

@@ -11,6 +11,7 @@ from sotbus.comm.registry.entry import age_s
 from sotbus.top import tables
 from sotbus.top.tables import StyledLine, remedy
 from sotbus.top.widgets import wrapped
+from sotbus.wire.boxes import command_on
 from sotbus.wire.message import shown
 
 if TYPE_CHECKING:
@@ -52,12 +53,16 @@ def details(session: Session, width: int) -> list[StyledLine]:
     lines = [
         StyledLine(shown(f"address: {session.address}  {session.label if session.label != session.handle else ''}"))
     ]
-    summary = (
-        session.summary if session.local else f"Its summary and unread mail (?) are only visible on {session.box}."
-    )
+    is_counted = session.local or "unread" in session
+    summary = session.summary if is_counted else f"Its summary and unread mail (?) are only visible on {session.box}."
     for text in filter(None, (summary, remedy(session) and f"hint: {remedy(session)}")):
         lines += wrapped([StyledLine(shown(text))], width)[:2]
     return lines
+
+
+def how_to_run(session: Session, words: str) -> str:
+    """Say how to run a command on the box of another node's session. Only the user's own boxes tell ``unread``."""
+    return f"run '{command_on(session.box, words)}'" if "unread" in session else "run 'sotbus top' there"
 
 
 def short_ids(text: str) -> str:

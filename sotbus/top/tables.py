@@ -10,7 +10,9 @@ from collections import Counter
 from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.cli.layout import cells, padded
+from sotbus.cli.output import for_caller
 from sotbus.text import counted
+from sotbus.wire.boxes import UNCHECKED
 from sotbus.wire.listing import INBOX, PARKED
 from sotbus.wire.message import shown
 
@@ -112,7 +114,7 @@ def in_order(sessions: Iterable[Session], wanted: str = "") -> list[Session]:
         key=lambda session: (
             not (session.state == INBOX and session.unread),
             session.state != "blocked",
-            not session.why,
+            not (session.why or session.unread),
             session.status is None,
             not session.local,
             session.box,
@@ -129,17 +131,18 @@ def reason(session: Session) -> str:
 
 
 def remedy(session: Session) -> str:
-    return session.hint or (session.status.remedy if session.status is not None else "")
+    return for_caller(session.hint or (session.status.remedy if session.status is not None else ""))
 
 
 def headline(overview: Overview) -> str:
     sessions = [session for session in overview.sessions if session.kind != "service"]
     states, services = Counter(session.state for session in sessions), sum(map(_is_service, overview.sessions))
     unread = sum(session.unread > 0 for session in overview.sessions)
+    is_partial = any(need.kind == UNCHECKED and not need.target for need in overview.needs or ())
     total = counted(len(sessions), "session") + (f", {counted(services, 'service')}" if services else "")
     paused = sum(bool(session.paused) or session.state == "paused" for session in sessions)
     stopped = f"{states['blocked']} blocked" + (f", {paused} paused" if paused else "")
-    return f"{total}: {states['working']} working, {stopped}, {unread} with unread mail"
+    return f"{total}: {states['working']} working, {stopped}, {unread}{'+' * is_partial} with unread mail"
 
 
 class Table:
@@ -157,7 +160,7 @@ class Table:
 
     def lines(self, session: Session) -> list[StyledLine]:
         """Return a session's row, a line with the reason why its mail is unread, and a line with its jobs, if any."""
-        unread = str(session.unread) if session.local else "?"
+        unread = str(session.unread) if session.local or "unread" in session else "?"
         oldest = "" if session.oldest_s is None else age(session.oldest_s)
         names = (display_name(session), shown(session.box), program_name(session))
         row = StyledLine(

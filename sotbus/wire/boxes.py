@@ -1,9 +1,42 @@
-"""The requests and results with which ``sotbus doctor`` learns the state of the user's boxes (docs/protocol.md)."""
+"""The requests and results with which ``doctor`` and ``top`` learn the state of the user's boxes (docs/protocol.md)."""
+
+import re
 
 from sotbus.wire.fields import Request, Result
+from sotbus.wire.results import Need, Session
 
 ANSWERED, DOWN, TOO_OLD, WITHHELD = "answered", "down", "too_old", "withheld"
 """The outcomes of asking a node for its :class:`BoxReport`."""
+
+NEEDS, ROWS = "needs", "rows"
+"""The values of ``work``, which asks a box for its :class:`BoxWork`, without or with ``rows``."""
+
+STALL, JOB, MAIL, UNCHECKED = "stall", "job", "mail", "unchecked"
+"""The kinds of a :class:`Need`."""
+
+JOB_STUCK, JOB_FAILED, JOB_UNTOLD = "stuck", "failed", "untold"
+"""The causes of a job's need: it cannot start, its failure has not been read, or that has reached nobody."""
+
+
+def is_plain_word(text: str) -> bool:
+    """Check whether a name can stand in a command as it is: no shell interprets it, and it is not an option."""
+    return re.fullmatch(r"[\w.][\w.~-]{0,254}", text, re.ASCII) is not None
+
+
+def command_on(box: str, words: str) -> str:
+    """Return the shell command that runs ``sotbus WORDS`` on a box, or here if ``box`` is empty."""
+    return f"sotbus on {box if is_plain_word(box.replace('@', '.')) else 'BOX'} {words}" if box else f"sotbus {words}"
+
+
+class BoxWork(Result):
+    """The work on a box: what needs the person, and the number of unfinished ``jobs``.
+
+    ``rows`` are the parked sessions, and all that have unread mail or jobs. It is None if they were left out.
+    """
+
+    needs: list[Need]
+    jobs: int
+    rows: list[Session] | None = None
 
 
 class BoxReport(Result):
@@ -15,6 +48,8 @@ class BoxReport(Result):
     guest lacks the folder's lock manager.
 
     ``default_route`` is a name from its peers file, or ``""``.
+
+    If the request has asked for ``work``, that replaces the fields about filing.
     """
 
     node: str
@@ -26,6 +61,7 @@ class BoxReport(Result):
     is_guest: bool = False
     relies_on_hub: bool = False
     default_route: str = ""
+    work: BoxWork | None = None
 
 
 class BoxContact(Result):
@@ -78,9 +114,36 @@ class BoxesRequest(Request[Boxes], op="sotbus.boxes", for_agents=False):
         return True
 
 
+class BoxSummary(Result):
+    """Another box of the user. ``jobs`` counts its unfinished jobs, and is None if it has not told."""
+
+    node: str
+    box: str
+    jobs: int | None
+
+
+class Needs(Result):
+    needs: list[Need]
+    boxes: list[BoxSummary]
+
+
+class NeedsRequest(Request[Needs], op="sotbus.needs", for_agents=False):
+    """A request for what needs the person on their other boxes, which have ``wait_s`` seconds to answer."""
+
+    wait_s: float
+
+    def may_cross(self) -> bool:
+        return True
+
+
 class PeerBox(Request[BoxReport], op="box", for_agents=False):
     """A request for the report of another node of the same user. Older nodes do not know it."""
+
+    work: str = ""
 
 
 class PeerSpokeBoxes(Request[BoxContacts], op="spoke_boxes", for_agents=False):
     """A spoke's request that its hub ask the user's other spokes for their reports. Older nodes do not know it."""
+
+    work: str = ""
+    wait_s: float = 0.0

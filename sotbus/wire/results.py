@@ -715,11 +715,12 @@ class Session(Result):
 
     ``kind`` is ``instance`` (a session), ``service`` or ``handle``. ``box`` is the display name of its machine.
 
-    ``summary`` and the fields about unread mail are set only if ``local`` is true. ``oldest_s`` is the age of the
-    oldest unread message, ``why`` is the reason that it is still unread, and ``hint`` is the remedy. ``paused`` is
-    the reason for a local session's pause, ``budget`` or ``manual``; ``why`` then describes the pause.
+    ``summary`` and ``why`` are set only if ``local`` is true. Another row has the key ``unread``, and its jobs, only if
+    it is on a box of this user that has told them. ``oldest_s`` is the age of the oldest unread message, ``why`` is the
+    reason that it is still unread, and ``hint`` is the remedy. ``paused`` is the reason for a local session's pause,
+    ``budget`` or ``manual``; ``why`` then describes the pause.
 
-    ``job_count`` is the number of unfinished jobs that a local session started or will get the notice of, and
+    ``job_count`` is the number of unfinished jobs that a session started or will get the notice of, and
     ``awaited_count`` the number of the latter. ``jobs`` describes the first few.
     """
 
@@ -760,11 +761,32 @@ class Event(Result):
     count: int = 1
 
 
+class Need(Result):
+    """Something that needs the person. Its ``kind`` is ``stall``, ``job`` or ``mail``; or ``unchecked`` if unknown.
+
+    ``count`` is the number of stalls, jobs or messages that it stands for, and ``target`` names the session, job or
+    cluster. The node that shows it adds ``node``, ``box``, and the remedy: a shell ``command``, ``advice``, or both.
+    """
+
+    kind: str
+    text: str
+    cause: str = ""
+    age_s: int | None = None
+    count: int = 1
+    target: str = ""
+    node: str = ""
+    box: str = ""
+    advice: str = ""
+    command: str = ""
+
+
 class Overview(Result):
     """One page of the data that ``sotbus top`` shows.
 
     ``messages`` is a running count of messages, and ``pid`` is the node's process ID. If two overviews have the same
     ``pid``, the difference between their counts is the number of messages that arrived in between.
+
+    ``needs`` covers the user's own ``boxes``, which are counted with this one. An older node gives neither.
     """
 
     node: str
@@ -774,6 +796,8 @@ class Overview(Result):
     links: list[LinkStatus]
     messages: int
     events: list[Event]
+    needs: list[Need] | None = None
+    boxes: int = 1
 
 
 class PastMessage(Message):

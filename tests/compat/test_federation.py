@@ -207,12 +207,14 @@ def test_a_spoke_says_that_an_old_hub_cannot_list_the_other_spokes(link):
     assert (status, "old" in out, "other spokes are not listed: its sotbus is too old" in errors) == (0, True, True)
 
 
-def test_doctor_names_the_box_that_is_too_old(link):
+def test_doctor_and_top_name_the_box_that_is_too_old(link):
     both = link(*RIGHTS, "--same-user")
     boxes = {box["node"]: box for box in refusal(both.new, "doctor --all --json")}
     old = boxes.pop(both.old_node)
     assert (old["state"], old["status"], "too old" in old["findings"][0]["text"]) == ("up", "fault", True)
     assert [box["files"] for box in boxes.values()] == ["itself"]
+    (need,) = both.new.json("top")[0]["needs"]
+    assert (need["kind"], need["node"], need["cause"]) == ("unchecked", both.old_node, "too_old")
 
 
 MOUNTED = """

@@ -6,6 +6,8 @@ Each scenario in ``scenarios/`` gets its own sandbox and home folder, and starts
     Keep the agents in this folder, and install only those that are missing.
 ``ONLY=NAME,NAME``
     Run only these scenarios, files of scenarios, or agents.
+``AT_ONCE=COUNT``
+    Run this many scenarios at a time, besides those that mostly wait. The default is the number of cores.
 ``LOGS=FOLDER``
     Write each scenario's transcript there instead of printing those that fail.
 """
@@ -72,13 +74,21 @@ def main():
     if missing := [tool for tool in TOOLS if not shutil.which(tool, path=path)]:
         sys.exit(f"make harness needs these programs: {', '.join(missing)}")
     scenarios = select(os.environ.get("ONLY", ""))
+    at_once = int(os.environ.get("AT_ONCE") or os.cpu_count())
     started = time.monotonic()
-    with tempfile.TemporaryDirectory(prefix="agents-") as download, ThreadPoolExecutor() as pool:
+    with (
+        tempfile.TemporaryDirectory(prefix="agents-") as download,
+        ThreadPoolExecutor() as waiting,
+        ThreadPoolExecutor(at_once) as busy,
+    ):
         programs = Path(os.environ.get("PROGRAMS") or download).resolve()
         install(programs, {kind.NAME for one in scenarios for kind in one.extended})
-        running = {one.name: pool.submit(run, one, programs) for one in scenarios if one.background}
-        passed = {one.name: run(one, programs) for one in scenarios if not one.background}
-        passed |= {name: future.result() for name, future in running.items()}
+        running = {one.name: (waiting if one.background else busy).submit(run, one, programs) for one in scenarios}
+        try:
+            passed = {name: future.result() for name, future in running.items()}
+        finally:  # after Ctrl-C
+            for future in running.values():
+                future.cancel()
     print(f"{list(passed.values()).count(True)} of {len(scenarios)} passed in {time.monotonic() - started:.0f} s")
     if failed := [name for name, result in passed.items() if result is False]:
         sys.exit(f"to repeat the failures: make harness ONLY={','.join(failed)}")

@@ -4,11 +4,13 @@ It does not know how boxes are made, so it runs both in namespaces and on real N
 """
 
 import itertools
+import json
 from contextlib import ExitStack
 from typing import NamedTuple
 
 from layouts.mail import MAIL, TO_SOT_COMM, Mail, not_found
 from layouts.sessions import Box, SotCommBox
+from netns.boxes import wait_until
 from netns.examples import follow_examples
 
 
@@ -67,6 +69,18 @@ class Matrix(ExitStack):
             self._run([other for other in cells(self.layout) if self._batch(other) == self._batch(cell)])
         if error := self._errors[cell]:
             raise error
+
+    def check_needs(self):
+        """Fail a job on the last box, and check that ``top`` on each other one shows it, and has asked every box."""
+        *others, last = self.boxes.values()
+        last.terminal.run("run", "--", "false")
+        wait_until(lambda: "failed" in last.terminal.run("jobs", "--json"), "the end of the job", self._timeout_s)
+        for box in others:
+            found = json.loads(box.terminal.run("top", "--json"))
+            commands = [need["command"] for need in found["needs"] if need["kind"] in ("job", "unchecked")]
+            assert (commands, found["boxes"]) == ([f"sotbus on {last.name} jobs"], len(self.boxes)), found["needs"]
+            assert all("unread" in row or row["local"] for row in found["sessions"])
+        last.terminal.run("poll", "--wait", "30s")
 
     def _batch(self, cell):
         names = [*self.boxes, *self._sot_comm]

@@ -33,6 +33,9 @@ def make_tests(layout):
                 checks = json.loads(box.terminal.run("doctor", "--json", status=None))
                 assert [check for check in checks if check["remedy"]] == [], box.name
 
+        def test_top_shows_a_failed_job_on_every_other_box(self, matrix):
+            matrix.check_needs()
+
         @pytest.mark.parametrize("cell", cells(layout), ids=str)
         def test_mail(self, matrix, cell):
             matrix.check(cell)

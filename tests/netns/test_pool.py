@@ -292,5 +292,10 @@ def test_a_laptop_reaches_every_host_and_gets_an_answer_after_its_sleep(network,
     laptop.run("sotbus node restart")
     wait_until(lambda: laptop.run("sotbus log").count("answer of trainer") == len(targets), "the answers", 60)
     wait_until(lambda: "loss 0.1" in laptop.run("sotbus human"), "the job's result", 60)
+    if links_first:
+        for shell, host in ((laptop, SECOND), (second, FIRST)):
+            assert f'"ann.{host}"' in shell.run(f"sotbus on {host} node --json | jq .node")
+        assert "unknown job 99" in laptop.run("sotbus on gpu jobs cancel 99", 1)
+        assert "no recorded ssh destination for ann.laptop" in first.run("sotbus on laptop human", 1)
     laptop.run("sotbus unlink gpu --yes")
     assert first.settings() == (FIRST, "tcp://*:7710")

@@ -239,6 +239,8 @@ class Status:
         """The obstacle's cause, in sotbus's or a waker's words."""
         self.hint = ""
         """A remedy that replaces the table's."""
+        self.resume_by: str | None = ""
+        """See :attr:`Facts.resume_by`; None if ``sotbus spawn --resume`` cannot bring it back."""
         self.resets_at = 0.0
         self.retry_at = 0.0
         """When a failed turn is tried again, by the node or by the agent program; 0 if it is not."""
@@ -315,9 +317,9 @@ def judge(facts: Facts, now: float) -> Status:
         status = Status(PARKED, ending.how, ending.at)
         status.delay = "conversation ended"
         if facts.can_resume is False:
-            status.hint = RESUME_BY_HAND
+            status.hint, status.resume_by = RESUME_BY_HAND, None
         elif facts.resume_by:
-            status.hint = _RESUME.format(name=facts.resume_by)
+            status.hint, status.resume_by = _RESUME.format(name=facts.resume_by), facts.resume_by
         return status
     status = Status(SUSPENDED if facts.is_stopped else _doing(facts))
     status.pause = pause_reason(record, facts.budget)

@@ -1,10 +1,13 @@
-"""The handlers that collect the state of the user's boxes, for ``sotbus doctor``.
+"""The handlers that collect the state of the user's boxes, for ``sotbus doctor`` and ``sotbus top``.
 
-They only gather facts, which :mod:`sotbus.doctor.boxes` judges. Other users' nodes are neither asked nor answered.
+They only gather facts, for :mod:`sotbus.doctor.boxes` and :mod:`sotbus.node.handlers.needs`. Other users' nodes are
+neither asked nor answered.
 """
 
 from __future__ import annotations
 
+import json
+import math
 import os
 from typing import TYPE_CHECKING
 
@@ -18,7 +21,7 @@ from sotbus.files import error_reason
 from sotbus.node.peers import rights
 from sotbus.node.peers.listing import failed
 from sotbus.node.peers.spokes import other_spokes
-from sotbus.node.peers.status import contact_peer
+from sotbus.node.peers.status import contact_peer, link_remedy, why_down
 from sotbus.node.send.routing import appender
 from sotbus.node.sessions.registry_view import UNREADABLE
 from sotbus.package import __version__
@@ -29,6 +32,7 @@ from sotbus.text import seconds
 from sotbus.wire.boxes import (
     ANSWERED,
     DOWN,
+    ROWS,
     TOO_OLD,
     WITHHELD,
     BoxContact,
@@ -43,6 +47,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from sotbus.config.peers import Peer
+    from sotbus.node.handlers.own_work import OwnWork
     from sotbus.node.send.routing import Router
     from sotbus.node.values import Caller
     from sotbus.wire.boxes import BoxesRequest
@@ -53,98 +58,139 @@ ASK_S = 4.0
 FOLDER_S = 3.0
 """Seconds in which the comm folder must respond, so that a box with a hung mount says so instead of seeming down."""
 
+HUB_SHARE = 0.6
+"""The part of a spoke's time for which its hub waits for the others' work. The rest is for the way there and back."""
+
+MAX_REPORTS_BYTES = 900_000
+"""Maximum size of the reports in one response, which is limited to 1 MiB."""
+
 
 class BoxService:
     """The operations ``sotbus.boxes``, ``box`` and ``spoke_boxes``."""
 
-    def __init__(self, router: Router) -> None:
+    def __init__(self, router: Router, work: OwnWork) -> None:
         self._router = router
         self._links = router.links
+        self._work = work
         self._thread = trio.CapacityLimiter(1)
 
     async def boxes(self, request: BoxesRequest, _: Caller, __: float) -> Boxes:
-        """Ask all of the user's boxes at once: this node's peers, and through its hub the other spokes."""
+        """Ask all of the user's boxes how they file mail."""
+        return await self.ask_all("", ASK_S, hub_only=request.hub_only)
+
+    async def ask_all(self, work: str, wait_s: float, *, hub_only: bool = False) -> Boxes:
+        """Ask all of the user's boxes at once: this node's peers, and through its hub the other spokes.
+
+        :param work: see :class:`PeerBox`. This box's own work is not included.
+        """
         found, links = Boxes(own=BoxReport(node=self._router.recipients.node, version=__version__)), self._links
-        own = [peer for peer in links.peers.values() if peer.same_user or peer.role != PEER]
+        wait_s, user = _limited(wait_s), self._router.recipients.own.user
+        own = [
+            peer
+            for peer in links.peers.values()
+            if peer.same_user or (peer.role != PEER and (peer.user == user or not work))
+            if peer.role == HUB or not hub_only
+        ]
 
         async def ask_peers() -> None:
-            found["contacts"] = await self._contact_all(p for p in own if p.role == HUB or not request.hub_only)
+            found["contacts"] = await self._contact_all(own, work, wait_s)
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(ask_peers)
-            if links.hub and not request.hub_only:
-                nursery.start_soon(self._ask_hub, links.hub, found)
-            await self._complete(found.own)
+            if links.hub and links.peers[links.hub] in own and not hub_only:
+                nursery.start_soon(self._ask_hub, links.hub, found, work, wait_s)
+            if not work:
+                await self._complete(found.own)
         found["role"] = links.called.get(links.hub or "", "")
         return found
 
-    async def box(self, _: PeerBox, caller: Caller, __: float) -> BoxReport:
-        """Report on this box. *Errors*: see :meth:`_admit`."""
-        self._admit(caller)
+    async def box(self, request: PeerBox, caller: Caller, __: float) -> BoxReport:
+        """Report on this box. *Errors*: see :meth:`_admit`; SotbusError if its work cannot be read."""
+        self._admit(caller, request.work)
         report = BoxReport(node=self._router.recipients.node, version=__version__)
-        await self._complete(report)
+        if request.work:
+            report["work"] = await self._work.report(trio.current_time() + FOLDER_S, with_rows=request.work == ROWS)
+            _fit([report])
+        else:
+            await self._complete(report)
         return report
 
-    async def spoke_boxes(self, _: PeerSpokeBoxes, caller: Caller, __: float) -> BoxContacts:
+    async def spoke_boxes(self, request: PeerSpokeBoxes, caller: Caller, __: float) -> BoxContacts:
         """Ask the other spokes, for a spoke that may list them. *Errors*: Refused."""
-        spokes = other_spokes(self._links, self._admit(caller))
-        return BoxContacts(contacts=await self._contact_all(spokes.values()))
+        spokes = other_spokes(self._links, self._admit(caller, request.work))
+        contacts = await self._contact_all(spokes.values(), request.work, _limited(request.wait_s))
+        _fit([contact.report for contact in contacts if contact.report])
+        return BoxContacts(contacts=contacts)
 
-    def _admit(self, caller: Caller) -> Peer:
-        """Return the caller's entry. *Errors*: Refused unless it has ``same_user`` and the right ``list``."""
+    def _admit(self, caller: Caller, work: str) -> Peer:
+        """Return the caller's entry.
+
+        *Errors*: Refused unless it has ``same_user`` and the right ``list``, and for ``work`` may see all recipients.
+        """
         peer = self._links.peers[caller.name]
         if not peer.same_user:
             raise Refused(f"it does not count {peer.name} as a node of the same user", "op_denied")
         rights.require(peer, LIST)
+        if work and peer.targets is not None:
+            raise Refused(f"it limits {peer.name} to some targets", "op_denied")
         return peer
 
-    async def _ask_hub(self, hub: str, found: Boxes) -> None:
+    async def _ask_hub(self, hub: str, found: Boxes, work: str, wait_s: float) -> None:
         """Add the hub's other spokes to ``found``. A hub that cannot ask them may still name them, or have done so."""
+        request, bound_s = (PeerSpokeBoxes(work, wait_s * HUB_SHARE), wait_s) if work else (PeerSpokeBoxes(), math.inf)
         async with trio.open_nursery() as nursery:
 
             async def learn_names() -> None:
-                found["unchecked"] = await self._router.nodes.spokes.names(trio.current_time() + ASK_S)
+                found["unchecked"] = await self._router.nodes.spokes.names(trio.current_time() + wait_s)
 
             nursery.start_soon(learn_names)
             try:
-                found["spokes"] = (await self._links.call(hub, PeerSpokeBoxes(), float("inf"))).contacts
+                found["spokes"] = (await self._links.call(hub, request, bound_s)).contacts
             except SotbusError as error:
                 found["unlisted"] = failed(hub, error).answer.detail
         if not found.unlisted:
             found["unchecked"] = []
 
-    async def _contact_all(self, peers: Iterable[Peer]) -> list[BoxContact]:
+    async def _contact_all(self, peers: Iterable[Peer], work: str, wait_s: float) -> list[BoxContact]:
         found: list[BoxContact] = []
 
         async def ask(peer: Peer) -> None:
             contact = BoxContact(node=peer.name, role=peer.role, outcome=DOWN, transport=self._transport(peer.name))
             contact["may_be_absent"] = not peer.view and peer.role != HUB
             found.append(contact)
-            with trio.move_on_after(ASK_S) as limit:
-                await self._contact(peer, contact)
+            with trio.move_on_after(wait_s) as limit:
+                if work or await self._greet(peer, contact):
+                    await self._fetch_report(peer, contact, work)
             if limit.cancelled_caught:
-                contact["detail"] = f"no answer within {seconds(ASK_S)}"
+                contact["detail"] = f"no answer within {seconds(wait_s)}"
+            if work and contact.outcome == DOWN and not self._links.up.get(peer.name):
+                detail = why_down(self._links, peer.name) or contact.detail
+                contact.update(detail=detail, hint=link_remedy(self._links, peer.name))
 
         async with trio.open_nursery() as nursery:
             for peer in peers:
                 nursery.start_soon(ask, peer)
         return sorted(found, key=lambda contact: contact.node)
 
-    async def _contact(self, peer: Peer, contact: BoxContact) -> None:
-        """Greet a peer and ask for its report, and add what each step yields to ``contact``."""
+    async def _greet(self, peer: Peer, contact: BoxContact) -> bool:
+        """Add a peer's version and rights to ``contact``, and return whether its link works."""
         status = await contact_peer(self._links, peer)
         contact.update(version=status.version, allow=status.allow, granted=status.granted)
         if status.round_trip_s is None:
             contact.update(detail=status.detail, hint=status.hint)
             if peer.name in self._links.names.problems:  # it is not switched off
                 contact["may_be_absent"] = False
-            return
+            return False
         contact["clash"] = self._links.clash(peer.name)
+        return True
+
+    async def _fetch_report(self, peer: Peer, contact: BoxContact, work: str) -> None:
+        """Add a peer's report to ``contact``, or the reason why there is none."""
         try:
-            response = await self._links.ask(peer.name, PeerBox())
+            response = await self._links.ask(peer.name, PeerBox(work))
             if response.code == "unknown_op":
                 contact["outcome"] = TOO_OLD
-            elif response.code == "op_denied":
+            elif response.code == "op_denied" or (work and not response.ok):
                 contact.update(outcome=WITHHELD, detail=str(response.error))
             else:
                 response.check()
@@ -196,3 +242,14 @@ class BoxService:
             f"{record.manager} {record.writer}" if record else "",
             os.access(client.folder.inboxes, os.W_OK) and bool(space.f_bavail or not space.f_blocks),
         )
+
+
+def _limited(wait_s: float) -> float:
+    return wait_s if 0 < wait_s < ASK_S else ASK_S
+
+
+def _fit(reports: list[BoxReport]) -> None:
+    """Leave out the rows of the largest reports until all fit into one response."""
+    works = sorted((report.work for report in reports if report.work), key=lambda work: len(work.rows or ()))
+    while works and len(json.dumps(reports)) > MAX_REPORTS_BYTES:
+        works.pop()["rows"] = None

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import math
 import time
-from functools import partial
+from functools import cache, partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any
 
@@ -17,7 +17,8 @@ from sotbus.comm.session.mail import filed_at
 from sotbus.comm.settings import LINK
 from sotbus.errors import BadRequest, NotHere
 from sotbus.node.handlers.feed import past_message, read_feed
-from sotbus.node.handlers.overview_rows import with_remote
+from sotbus.node.handlers.needs import in_order
+from sotbus.node.handlers.overview_remote import with_remote, with_work
 from sotbus.node.messages.messages import PAGE_BYTES
 from sotbus.node.peers.listing import OK
 from sotbus.node.peers.spokes import ALSO_MISSING
@@ -35,7 +36,8 @@ if TYPE_CHECKING:
 
     from sotbus.comm.session.mail import Mailbox
     from sotbus.errors import SotbusError
-    from sotbus.node.handlers.overview_rows import Local, LocalSessions
+    from sotbus.node.handlers.needs import NeedsService
+    from sotbus.node.handlers.overview_rows import LocalSessions
     from sotbus.node.messages.receipts import Receipts
     from sotbus.node.peers.listing import Listing
     from sotbus.node.send.routing import Router
@@ -80,7 +82,7 @@ MAX_MESSAGE_TEXT = 10_000
 """Maximum length of a returned message text, in characters."""
 
 OVERVIEW_PAGE_BYTES = 700_000
-"""Maximum size of the session rows in one response, in bytes.
+"""Maximum size of the needs and the session rows in one response, in bytes.
 
 A response is limited to 1 MiB, and the remainder is left for links and events.
 """
@@ -184,13 +186,13 @@ def _sent(sender: str, receipts: Receipts) -> Iterator[tuple[bytes, dict[str, An
 class OverviewService:
     """The handlers of the overview, history and feed requests, for the trio thread. Deadlines use trio's clock."""
 
-    def __init__(self, router: Router, sessions: LocalSessions, receipts: Receipts) -> None:
+    def __init__(self, router: Router, sessions: LocalSessions, receipts: Receipts, needs: NeedsService) -> None:
         self.events = Events()
+        self.needs = needs
         self._router = router
         self._sessions = sessions
         self._receipts = receipts
         self._filed = 0
-        self._thread = trio.CapacityLimiter(1)
         self._reading = trio.CapacityLimiter(1)
 
     def filed(self, _: Outgoing, sent: Dispatch) -> None:
@@ -203,19 +205,28 @@ class OverviewService:
             self._sessions.mail_queued()
 
     async def overview(self, status: NodeStatus, skip: int, deadline: float) -> Overview:
-        """Return the data that ``sotbus top`` shows: one page of sessions, the links and the recent events.
+        """Return the data that ``sotbus top`` shows: the needs, one page of sessions, the links and recent events.
 
         *Errors*: SotbusError if a disk does not respond.
         """
         if skip < 0:
             raise BadRequest("skip must be 0 or more")
         await self._sessions.ask_wakers()
-        local, links = await self._local(deadline), self._router.links
-        spokes = self._router.nodes.spokes
-        listed = await spokes.with_peers(sorted(links.federated), deadline - GRACE_S, Filter(LIVE))
+        local, needs = await self._sessions.read(self._router, deadline), await self.needs.here(deadline)
+        links, spokes = self._router.links, self._router.nodes.spokes
+        listed: dict[str, Listing] = {}
+
+        async def list_peers() -> None:
+            listed.update(await spokes.with_peers(sorted(links.federated), deadline - GRACE_S, Filter(LIVE)))
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(list_peers)
+            others = await self.needs.elsewhere(deadline - GRACE_S - trio.current_time(), with_rows=True)
         remote = (row for listing in listed.values() for row in listing.rows)
-        rows = list(with_remote((entry.row for entry in local), remote, self._box_of))
-        page, events = _page(rows[skip:]), [*_problems(status, listed, spokes.hub), *self.events.recent()]
+        merged = with_remote((entry.row for entry in local), remote, cache(self.needs.box_name))
+        rows, needs = with_work(merged, others.rows, self.needs.hint), in_order([*needs, *others.summary.needs])
+        page = _page(rows[skip:], OVERVIEW_PAGE_BYTES - len(json.dumps(needs)))
+        events = [*_problems(status, listed, spokes.hub), *self.events.recent()]
         _escape_surrogates(*page, *events)
         return Overview(
             node=status.node,
@@ -225,6 +236,8 @@ class OverviewService:
             links=status.links,
             messages=self._filed + self._sessions.unread.handle_lines,
             events=events,
+            needs=needs,
+            boxes=1 + len(others.summary.boxes),
         )
 
     async def history(self, address: str, deadline: float) -> History:
@@ -232,7 +245,7 @@ class OverviewService:
 
         *Errors*: NotFound; SotbusError if it cannot be read.
         """
-        for row, boxes in await self._local(deadline):
+        for row, boxes in await self._sessions.read(self._router, deadline):
             if row.address == address:
                 sender = row.label if row.kind == SERVICE else row.id
                 work = partial(read_history, boxes, sender, self._receipts)
@@ -249,25 +262,9 @@ class OverviewService:
                 data["to_label"] = sessions[-1].label or sessions[-1].handle
         return History(messages=messages)
 
-    async def _local(self, deadline: float) -> list[Local]:
-        snapshot = await self._router.snapshot(deadline, since=trio.current_time())
-        work = partial(self._sessions.rows, snapshot.agents, self._router.host, self._router.is_live)
-        return await in_thread(work, deadline - trio.current_time(), self._thread)
 
-    def _box_of(self, node: str) -> str:
-        """Return the name under which ``sotbus top`` shows another node.
-
-        That is the node's nickname if it has one. Otherwise a node of this user is shown by its host name, and any
-        other node by its full name, such as ``alice.vm``.
-        """
-        peer = self._router.links.peers.get(node)
-        if through_hub := self._router.nodes.spokes.selector(node):
-            return through_hub
-        return node if peer is None else peer.nickname or (peer.host if peer.same_user else node)
-
-
-def _page(rows: list[Session]) -> list[Session]:
-    while len(rows) > 1 and len(json.dumps(rows)) > OVERVIEW_PAGE_BYTES:
+def _page(rows: list[Session], most_bytes: int) -> list[Session]:
+    while len(rows) > 1 and len(json.dumps(rows)) > most_bytes:
         rows = rows[: len(rows) // 2]
     return rows
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import time
-from functools import cache
+from functools import cache, partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import trio
@@ -14,7 +14,7 @@ from sotbus.comm.registry.entry import Entry, age_s
 from sotbus.comm.registry.handles import is_handle
 from sotbus.comm.session.budget import PAUSE_REASONS, how_to_resume
 from sotbus.comm.session.mail import Mailbox
-from sotbus.comm.session.record import BLOCKED, IDLE, WORKING
+from sotbus.comm.session.record import BLOCKED, WORKING
 from sotbus.comm.session.status import (
     BUSY,
     CLOSED,
@@ -32,19 +32,21 @@ from sotbus.node.handlers.overview_jobs import JobsBySession
 from sotbus.node.pauses import name_of
 from sotbus.node.sessions.directory import own_entry, try_resolve
 from sotbus.node.status_fields import add_status
+from sotbus.node.values import in_thread
 from sotbus.node.wake.history import NO_WAKER
 from sotbus.node.wake.mail import Backlog, read_backlog
-from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
+from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE
 from sotbus.text import ago
 from sotbus.wire.listing import INBOX, MAX_SUMMARY, PARKED
 from sotbus.wire.message import stamp, to_valid_unicode
 from sotbus.wire.results import Session
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Callable, Iterable, Mapping, Sequence
 
     from sotbus.node.expect.table import ExpectationTable
     from sotbus.node.jobs.table import JobTable
+    from sotbus.node.send.routing import Router
     from sotbus.node.sessions.directory import LocalRecipients
     from sotbus.node.sessions.endings import Endings
     from sotbus.node.sessions.successors import Successors
@@ -137,8 +139,8 @@ class Local(NamedTuple):
 class LocalSessions:
     """The builder of the rows that ``sotbus top`` shows for this node's sessions and services.
 
-    Only one worker thread may use it at a time, except for :meth:`with_states`. :meth:`mail_queued` and
-    :meth:`ask_wakers` are for the trio thread.
+    Only one worker thread may use it at a time, except for :meth:`with_states`. :meth:`mail_queued` and the async
+    methods are for the trio thread.
     """
 
     def __init__(
@@ -162,6 +164,7 @@ class LocalSessions:
         self._statuses = statuses
         self._parked: list[RegisteredSession] = []
         self._parked_at: object = None
+        self._thread = trio.CapacityLimiter(1)
 
     def mail_queued(self) -> None:
         """Note that a closed conversation has new mail, so that the next :meth:`rows` call rechecks all closed ones."""
@@ -171,6 +174,12 @@ class LocalSessions:
         """Bring up to date what :meth:`rows` and :meth:`with_states` say about the sessions that have no watcher."""
         with trio.move_on_after(ASK_S):
             await self._statuses.ask_wakers(self._instances.running())
+
+    async def read(self, router: Router, deadline: float) -> list[Local]:
+        """Build the :meth:`rows` from a fresh look at the registry. *Errors*: SotbusError."""
+        snapshot = await router.snapshot(deadline, since=trio.current_time())
+        work = partial(self.rows, snapshot.agents, router.host, router.is_live)
+        return await in_thread(work, deadline - trio.current_time(), self._thread)
 
     def rows(self, agents: Mapping[str, Any], host: str, is_live: Callable[[str, Entry], bool]) -> list[Local]:
         """Build rows for live sessions, parked ones for which work waits, services, and other live handles."""
@@ -349,44 +358,3 @@ def _why_unread(facts: Facts, status: Status, name: str) -> tuple[str, str]:
     if facts.refusal == NO_WAKER and not facts.is_agent:
         return "not woken: not an agent", "it reads its mail with 'sotbus poll'"
     return f"not woken: {facts.refusal}", ""
-
-
-def with_remote(local: Iterable[Session], listed: Iterable[Listed], box_of: Callable[[str], str]) -> Iterator[Session]:
-    """Yield the rows of ``sotbus top``: first this node's, then those that its peers listed.
-
-    A handle and the session that holds it are merged into one row. If boxes share a comm folder, the handle and the
-    session may be listed by different nodes.
-    """
-    sessions, others = {}, []
-    for remote in listed:
-        name, _, node = remote.address.partition("@")
-        by_status = UP if remote.kind == SERVICE else {True: WORKING, False: IDLE, None: "live"}[remote.busy]
-        state = remote.state or by_status
-        row = Session(kind=remote.kind, address=remote.address, box=box_of(node), state=state, harness=remote.harness)
-        if remote.status is not None:
-            row["status"] = remote.status
-        if remote.kind == INSTANCE:
-            row.update(id=name, label=remote.label)
-            sessions[remote.address] = row
-        elif remote.kind != SUBAGENT:
-            row.update({"handle": name, "id": remote.instance} if remote.kind == HANDLE else {"label": name})
-            others.append(row)
-    by_id, shared = {row.id: row for row in sessions.values()}, set()
-    for row in local:
-        shared.add((row.handle, row.id))
-        if row.kind == HANDLE and (holder := by_id.get(row.id)) is not None:
-            row["state"] = holder.state  # a peer supplies only the state, never the address
-            if holder.status is not None:
-                row["status"] = holder.status
-            sessions.pop(holder.address, None)
-        yield row
-    for row in others:
-        if row.kind != HANDLE:
-            yield row
-        elif (row.handle, row.id) not in shared:
-            holder = sessions.get(f"{row.id}@{row.address.partition('@')[2]}") or by_id.get(row.id)
-            if holder is None:
-                yield row
-            else:
-                holder.setdefault("handle", row.handle)
-    yield from sessions.values()

@@ -46,7 +46,7 @@ from sotbus.text import bounded, seconds
 from sotbus.wire import operations as ops
 from sotbus.wire import peer_operations as peer_ops
 from sotbus.wire import results
-from sotbus.wire.boxes import BoxesRequest, PeerBox, PeerSpokeBoxes
+from sotbus.wire.boxes import BoxesRequest, Needs, NeedsRequest, PeerBox, PeerSpokeBoxes
 from sotbus.wire.fields import Request
 from sotbus.wire.response import refusal_payload
 
@@ -94,6 +94,7 @@ class Handlers:
     held: HeldService
     moved: MovedService
     overview: OverviewService
+    boxes: BoxService
     notifications: Notifications
 
 
@@ -118,7 +119,6 @@ class NodeService:
     ) -> None:
         self.pipeline = pipeline
         self.handlers = handlers
-        self.boxes = BoxService(pipeline.router)
         self.links = pipeline.router.links
         self.name = pipeline.router.recipients.node
         self.draining = False
@@ -271,6 +271,10 @@ class NodeService:
         await trio.lowlevel.checkpoint()
         return results.Status(version=__version__, status=self.status_now())
 
+    async def needs(self, request: NeedsRequest, _: Caller, __: float) -> Needs:
+        """Return what needs the person on their other boxes."""
+        return (await self.handlers.overview.needs.elsewhere(request.wait_s)).summary
+
     async def overview(self, request: ops.OverviewRequest, _: Caller, bound_s: float) -> results.Overview:
         """Return one page of the overview, for ``sotbus top``."""
         return await self.handlers.overview.overview(self.status_now(), request.skip, trio.current_time() + bound_s)
@@ -338,7 +342,7 @@ def _of_jobs(request: type[R], method: Handler[JobService, R]) -> Operation[Node
 
 def _of_boxes(request: type[R], callers: frozenset[str], method: Handler[BoxService, R]) -> Operation[NodeService, R]:
     """These change nothing and have their own time limits, so a node that has just resumed need not refuse them."""
-    return _own(request, callers, lambda service, *arguments: method(service.boxes, *arguments), math.inf)
+    return _own(request, callers, lambda service, *arguments: method(service.handlers.boxes, *arguments), math.inf)
 
 
 def _of_peers(
@@ -358,6 +362,7 @@ OPERATIONS: dict[str, Operation[NodeService, Any]] = {
         _own(ops.StatusRequest, CLIENTS, NodeService.status),
         _own(ops.PeersRequest, CLIENTS, NodeService.peers),
         _of_boxes(BoxesRequest, CLIENTS, BoxService.boxes),
+        _own(NeedsRequest, CLIENTS, NodeService.needs, math.inf),
         _own(ops.OverviewRequest, CLIENTS, NodeService.overview),
         _own(ops.NotifyRequest, CLIENTS, NodeService.notify, math.inf),
         _own(ops.WaitRequest, AGENTS, NodeService.wait, math.inf),

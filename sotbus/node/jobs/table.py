@@ -13,6 +13,7 @@ from sotbus.errors import BadRequest, Refused
 from sotbus.machine.processes import ProcessId
 from sotbus.node.jobs import wording
 from sotbus.node.jobs.job import RUN, Search, TrackedJob
+from sotbus.node.notices import READ
 from sotbus.node.store.database import StoreError, read_only
 from sotbus.plugin.protocols import JobOutcome, JobStatus, Submitter
 from sotbus.resolve.errors import NotFound
@@ -114,6 +115,20 @@ class JobTable:
     def page(self, skip: int, count: int) -> list[TrackedJob]:
         """Return up to ``count`` jobs, oldest first, leaving out the first ``skip``. A count of -1 means all."""
         return self._select("1 ORDER BY id LIMIT ? OFFSET ?", count, skip)
+
+    def failed_since(self, since_s: float) -> list[TrackedJob]:
+        """Return the jobs that have failed or were lost since this time, newest first, unless known to be read.
+
+        The ``notice`` of a job that a command submitted is that of their summary, or 0 until there is one.
+        """
+        outcomes = (f'%"outcome": "{outcome.value}"%' for outcome in (JobOutcome.FAILED, JobOutcome.UNKNOWN))
+        where = (
+            "ended > ? AND (status LIKE ? OR status LIKE ?) "
+            "AND NOT EXISTS (SELECT 1 FROM notices WHERE notices.id = notice AND state = ?) ORDER BY ended DESC"
+        )
+        jobs = self._select(where, since_s, *outcomes, READ)
+        summaries = dict(self._store.read("SELECT parent, notice FROM jobs WHERE parent AND notice")) if jobs else {}
+        return [replace(job, notice=summaries.get(job.parent, 0)) if job.parent else job for job in jobs]
 
     def as_known(self, job: TrackedJob) -> TrackedJob:
         """Return a stored job for display, with its end even if that could not be stored. No I/O."""

@@ -13,6 +13,7 @@ from sotbus.label import HUMAN
 from sotbus.node.values import Sender
 from sotbus.resolve.local import HERE, SERVICE
 from sotbus.resolve.nodes import select
+from sotbus.wire.boxes import command_on
 from sotbus.wire.message import PERSON
 
 if TYPE_CHECKING:
@@ -60,7 +61,8 @@ class PersonInbox:
         if self.trouble:
             raise self.trouble
         if not self.name:
-            raise ConfigError(f"your inbox is {self.address}, on another node", hint="run 'sotbus human' on that box")
+            hint = f"run 'sotbus human' on that box, or '{command_on(self._target.node, 'human')}' here"
+            raise ConfigError(f"your inbox is {self.address}, on another node", hint=hint)
         return Sender(SERVICE, Name(self.name), self._node, proof=PERSON)
 
     def open(self, services: ServiceTable) -> None:

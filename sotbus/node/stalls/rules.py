@@ -183,4 +183,12 @@ def _stall(session: RegisteredSession, status: Status, waits: str) -> Stall:
         waits,
         since=status.since,
         counts_from=status.since,
+        target=_target(session, status),
     )
+
+
+def _target(session: RegisteredSession, status: Status) -> str:
+    """Return the name by which a command can resume or wake a session, or ``""`` if none can."""
+    if not session.harness or status.resume_by is None:
+        return ""
+    return status.resume_by or session.handle or str(session.instance)

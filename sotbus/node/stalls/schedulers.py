@@ -47,6 +47,6 @@ class SchedulerStalls:
             else:
                 found += [Stall(subject)] * bool(trouble or kind not in self._scheduled.answered)
                 continue
-            remedy = self._scheduled.remedy(kind)
-            found.append(Stall(subject, cause, name, why, remedy, patience_s, trouble, counted(count, "job")))
+            remedy, waits, target = self._scheduled.remedy(kind), counted(count, "job"), cluster_of(kind) or kind
+            found.append(Stall(subject, cause, name, why, remedy, patience_s, trouble, waits, target=target))
         return found

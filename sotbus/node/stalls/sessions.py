@@ -172,6 +172,8 @@ class SessionStalls:
         for watched in self._watched.values():
             if watched.session.process and (record := self._mail.last_record(watched.session)) is not watched.record:
                 is_due = watched.record is None or (record is not None and record.paused != watched.record.paused)
+                # The person sees such a stall in 'sotbus top', and may just have removed its cause.
+                is_due |= any(self._clock() >= stall.counts_from + stall.patience_s for stall in watched.stalls)
                 watched.check_at = now if is_due else min(watched.check_at, now + RECHECK_S)
                 watched.record = record
 

@@ -37,6 +37,7 @@ class Stall:
     :param group: a name for a cause that many subjects meet at different times, such as one account's usage limit.
     :param notice: the text and fields of a notice of its own. It is then never merged with another stall.
     :param is_filed: false if the report is only a notification.
+    :param target: the name that a command takes for the session or cluster; ``""`` if no command can act on it.
     """
 
     subject: str
@@ -55,6 +56,7 @@ class Stall:
     notice: tuple[str, Mapping[str, object]] | None = None
     is_filed: bool = True
     is_marked_by_mail: bool = False
+    target: str = ""
 
     @property
     def key(self) -> tuple[str, str]:

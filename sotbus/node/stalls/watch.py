@@ -115,11 +115,22 @@ class StallWatch:
         self._reported = dict(table.saved)
         self._unsaved: list[tuple[str, Mapping[str, object]]] = []
         self._copy_at = COPY_EVERY_S
+        self._has_looked = trio.Event()
         self._thread = trio.CapacityLimiter(1)
 
     def open_stalls(self) -> list[results.Stall]:
         """Describe the stalls that have outlasted their patience, and are not over."""
         return [wording.describe(episode.stall) for episode in self._episodes.values() if self._was_reported(episode)]
+
+    async def current(self) -> tuple[list[Stall], list[Stall]]:
+        """Return the stalls that have been reported, and those that are not due yet.
+
+        After a restart, this waits for the first pass if any was open before.
+        """
+        if self._reported.keys() - {FIRST_LOOK}:
+            await self._has_looked.wait()
+        reported = [episode.stall for episode in self._episodes.values() if self._was_reported(episode)]
+        return reported, [episode.stall for episode in self._unreported()]
 
     def is_reported(self, subject: str) -> bool:
         """Check whether the person has been told of a subject's present trouble."""
@@ -140,6 +151,7 @@ class StallWatch:
             for episode in self._episodes.values():
                 episode.seen_at = self._clock.now
         await self._gather()
+        self._has_looked.set()
         if any(episode.stall.cause == CANNOT_WRITE for episode in self._episodes.values()):
             for episode in self._episodes.values():
                 # An agent can then record neither that it was resumed, nor that it has read its mail.

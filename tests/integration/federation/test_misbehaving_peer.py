@@ -237,3 +237,41 @@ def test_a_late_list_is_a_timeout_and_changes_nothing_when_it_comes(scene):
         assert scene.reader.send("reader")["to"]["address"] == "reader@ann.alpha"
 
     scene.run(work)
+
+
+@pytest.mark.slow
+def test_top_shows_no_command_that_a_peer_has_written(scene):
+    theirs = {
+        "text": "x\n    rm -r ~\x1b[2J",
+        "command": "rm -r ~",
+        "advice": "rm -r ~",
+        "box": "alpha",
+        "age_s": 10**400,
+    }
+    needs = [
+        {"kind": kind, "cause": cause, "target": target, **theirs}
+        for kind, cause in (("stall", "died"), ("job", "stuck"), ("new", "new"))
+        for target in ("a; rm -r ~", "$(rm)", "--all", "7\n", "7")
+    ]
+    rows = [{"kind": "instance", "address": scene.reader.address, "box": "", "state": "parked", "unread": 9}]
+    scene.responses["box"] = {
+        "ok": True,
+        "node": EVE,
+        "version": "9",
+        "work": {"needs": needs, "jobs": 0, "rows": rows},
+    }
+
+    def work():
+        assert scene.ask("box", work="rows") == scene.ask("spoke_boxes", work="rows") == "op_denied"
+        assert scene.ann.command("top").stdout.startswith("Nothing needs you on this box.")
+        (eve,) = (peer for peer in peers.validate("", Path(scene.ann.peers_file).read_bytes())[0] if peer.name == EVE)
+        peers_edit.put(scene.ann.peers_file, replace(eve, same_user=True))
+        scene.ann.process.reload()
+        listed, _, rest = scene.ann.command("top").stdout.partition("\n\n")
+        assert {line.strip() for line in listed.splitlines() if line.startswith(" ")} == {
+            f"sotbus on far {words}" for words in ("doctor", "jobs", "jobs cancel 7", "spawn --resume 7")
+        }
+        assert "\x1b" not in listed
+        assert ", 0 with unread mail" in rest
+
+    scene.run(work)

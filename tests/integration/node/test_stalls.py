@@ -8,6 +8,7 @@ from contextlib import closing
 from types import SimpleNamespace
 
 import pytest
+import trio
 from support.stall_night import HOUR, MINUTE, Night
 
 from sotbus.comm.session.record import BLOCKED, IDLE, WORKING
@@ -477,3 +478,50 @@ async def test_a_job_result_that_an_unwakeable_agent_does_not_read_is_copied_wit
     await end_job(night, night.agent("api").start_job())
     assert len(await night.wait(20 * MINUTE)) == 1
     assert ["copy_for" in fields for _, fields in night.reports()] == [False, True]
+
+
+async def remedies(night):
+    needs = await night.parts.handlers.overview.needs.here(trio.current_time() + 5)
+    return [need.command or need.advice for need in needs if need.kind != "mail"]
+
+
+async def test_a_stall_needs_the_person_from_its_report_until_the_hook_that_ends_it(night, mock_clock):
+    dead, refused, asking = (night.agent(name) for name in ("dead", "refused", "asking"))
+    dead.hook(WORKING)
+    dead.kill()
+    fail(refused, "login")
+    asking.hook(BLOCKED)
+    assert await remedies(night) == []
+    await night.wait(8 * MINUTE)
+    node, resume = night.parts.state.sessions.recipients.node, f"sotbus spawn --resume {dead.id}"
+    expected = {resume, f"sotbus human send {refused.id}@{node} 'go on'", "answer it in its own terminal"}
+    assert set(await remedies(night)) == expected
+    await night.start()
+    assert set(await remedies(night)) == expected
+    refused.hook(IDLE, failure="")
+    asking.hook(IDLE)
+    await night.wait(2, step_s=2)
+    assert await remedies(night) == [resume]
+
+
+@pytest.mark.parametrize("outcome", JobOutcome)
+async def test_a_job_needs_the_person_while_it_is_stuck_or_its_failure_is_unread(night, outcome):
+    agent, table = night.agent("api"), night.parts.state.jobs.table
+    job = agent.start_job()
+    table.update([(job.id, JobStatus(job.status.id, stuck="PartitionTimeLimit"))])
+    assert await remedies(night) == ["sotbus jobs cancel 1"]
+    async with night.sending():
+        table.update([(job.id, JobStatus(job.status.id, outcome=outcome))])
+    assert await remedies(night) == ["sotbus jobs"] * (outcome in (JobOutcome.FAILED, JobOutcome.UNKNOWN))
+    agent.read()
+    assert await remedies(night) == []
+
+
+async def test_a_failed_sweep_is_counted_and_leaves_the_list_after_a_week(night):
+    agent, table = night.agent("api"), night.parts.state.jobs.table
+    for _ in range(20):
+        table.update([(agent.start_job().id, JobStatus("", outcome=JobOutcome.FAILED))])
+    needs = await night.parts.handlers.overview.needs.here(trio.current_time() + 5)
+    assert [need.text for need in needs[5:]] == ["15 more failed jobs"]
+    night.slept_s += 8 * 24 * HOUR
+    assert await remedies(night) == []

@@ -109,7 +109,7 @@ def test_traffic_counts_each_message_once_by_any_route(linked):
 
 
 @pytest.mark.slow
-def test_other_boxes_show_state_and_harness_but_no_mail_and_a_lost_link_has_a_remedy(federation):
+def test_other_boxes_show_state_and_harness_but_no_summary_and_a_lost_link_has_a_remedy(federation):
     here, there, private = (federation.site(name) for name in ("ann.vm", "ann.gpu", "eve.lab"))
     federation.star(here, there)
     federation.link(here, private, allow=("send",))
@@ -121,6 +121,7 @@ def test_other_boxes_show_state_and_harness_but_no_mail_and_a_lost_link_has_a_re
         "kind": "instance", "address": far.address, "id": far.id, "box": "gpu",
         "handle": "far", "label": "far", "harness": "pi", "state": "blocked",
         "status": {"obstacle": "unwakeable", "text": "cannot be woken"},
+        "unread": 0, "hint": "sotbus on gpu doctor",
     }  # fmt: skip
     found = overview(here)
     assert [one["label"] for one in found["sessions"]] == ["builds", "far"]
@@ -181,7 +182,8 @@ def test_once_prints_plain_text_and_needs_no_textual(linked, tmp_path):
     (tmp_path / "textual.py").write_text("raise ModuleNotFoundError(name='textual')")
     done = site.command("top", env={"PYTHONPATH": str(tmp_path)})
     assert done.returncode == 0, done.stderr
-    title, _, heading, down, why, ann, *_ = done.stdout.splitlines()
+    needs, _, title, _, heading, down, why, ann, *_ = done.stdout.splitlines()
+    assert needs == "Nothing needs you on your 2 boxes."
     assert title == "ann.vm: 2 sessions, 1 service: 0 working, 0 blocked, 1 with unread mail"
     assert heading.split() == ["NAME", "BOX", "HARNESS", "STATE", "UNREAD", "OLDEST", "SUMMARY"]
     assert (down.split()[:5], why) == (["builds", "vm", "service", "down", "1"], "    the service is down")

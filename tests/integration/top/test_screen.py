@@ -100,11 +100,26 @@ async def test_everything_fits_one_screen_and_is_said_in_words(boxes):
     assert lines[5].split()[:6] == [">", "@web", "vm", "claude", "blocked", "1"]
     assert "may I deploy?" in lines[5]
     assert [line.split()[:5] for line in lines[9:11]] == [
-        ["@train", "gpu", "pi", "idle", "?"],
+        ["@train", "gpu", "pi", "idle", "0"],
         ["└", "it", "cannot", "be", "woken"],
     ]
     assert lines[-1] == KEYS[SESSIONS]
     assert "top-vm" not in here.registry()["agents"], "watching joins nothing"
+
+
+@pytest.mark.slow
+@with_asyncio
+async def test_needs_come_first_and_leave_room_for_the_sessions(boxes):
+    for site in boxes:
+        agent = site.agent(f"at-{site.host}")
+        for _ in range(4):
+            agent.ok("run", "--name", HOSTILE, "--", "false")
+    async with top() as screen:
+        lines = (await screen.shows("Needs you: 8 (n: ", " more)", "@at-vm", KEYS[SESSIONS])).splitlines()
+        assert (lines[0][:9], lines[1][:3], lines[2]) == ("Needs you", "gpu", "    sotbus on gpu jobs")
+        assert ESCAPED[:40] in lines[1]
+        await screen.press("n", "end")
+        await screen.shows("    sotbus jobs", "exit status 1", without=["@at-vm"])
 
 
 @pytest.mark.slow
@@ -117,7 +132,7 @@ async def test_the_filter_narrows_the_list_and_escape_clears_it(boxes):
         await screen.press("slash", "s", "q")  # as text, not as commands
         await screen.shows("> @squirrel", without=["@api"])
         await screen.press("enter", "enter")
-        await screen.shows("filter: sq (1 of 2", "run 'sotbus top' there")
+        await screen.shows("filter: sq (1 of 2", "run 'sotbus on gpu top'")
         await screen.press("escape")
         await screen.shows("@api", "> @squirrel")
         await screen.press("slash", "z", "enter", "s", "r", "enter", "down")

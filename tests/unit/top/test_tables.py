@@ -4,7 +4,7 @@ from hypothesis import strategies as st
 from rich.cells import cell_len
 
 from sotbus.cli.layout import cells
-from sotbus.node.handlers.overview_rows import with_remote
+from sotbus.node.handlers.overview_remote import with_remote
 from sotbus.top.prompt import LineEditor
 from sotbus.top.tables import StyledLine, age, clipped, in_threads, traffic_line
 from sotbus.top.widgets import wrapped

@@ -1,0 +1,73 @@
+"""``sotbus on``: run a command on another of the user's boxes, over their ssh (docs/command-line.md)."""
+
+from __future__ import annotations
+
+import os
+import signal
+from contextlib import suppress
+from typing import TYPE_CHECKING, NoReturn
+
+from sotbus.cli import context, output
+from sotbus.cli.bridge import own_node
+from sotbus.cli.main import main
+from sotbus.cli.watchdog import watchdog
+from sotbus.config.loader import setup_record
+from sotbus.errors import ConfigError, SotbusError
+from sotbus.link.own_boxes import OwnBoxes
+from sotbus.link.remote_command import Call, Route, decode, ssh_line
+from sotbus.machine import harnesses
+from sotbus.setup.record import SetupRecord
+
+if TYPE_CHECKING:
+    from argparse import Namespace
+
+    from sotbus.machine.box import Box
+
+
+def run_on(given: Namespace) -> int:
+    box = context.this_box()
+    if given.encoded:
+        return _answer(box, given.box, decode(given.command[0]))
+    boxes = OwnBoxes(box, own_node(box))
+    if not boxes.is_this_box(given.box):
+        _become_ssh(boxes.route(given.box), given.command)
+    return _run_here(given.command)
+
+
+def _answer(box: Box, host: str, call: Call) -> int:
+    """Run a call from another box. If a pool's name has led it to the wrong host, pass it on to ``host``."""
+    if host.lower() != box.declared_host.lower() and not OwnBoxes(box, own_node(box)).is_this_box(host):
+        if not call.may_hop:
+            why = f"ssh led to {box.declared_host}, and not to {host}; nothing was run"
+            raise SotbusError(why, hint="if that box was renamed, run 'sotbus link' again")
+        _become_ssh(Route(call.name, host, host, call.program), call.words, may_hop=False)
+    with suppress(ConfigError):  # the command may be the one that repairs the record
+        _take_setup_environment(box)
+    output.called_as = call.name
+    return _run_here(call.words)
+
+
+def _take_setup_environment(box: Box) -> None:
+    """Find programs and agents' settings as the shell that ran setup did. Often only an interactive one has them."""
+    saved = SetupRecord.load(setup_record(os.environ, box.declared_host)).node.get("environ", {})
+    folders = f"{saved.get('PATH', '')}:{os.environ.get('PATH', '')}".split(":")
+    os.environ["PATH"] = ":".join(dict.fromkeys(filter(None, folders)))
+    for kind in harnesses.known():
+        for name in saved.keys() & kind.harness.settings_variables:
+            os.environ.setdefault(name, saved[name])
+
+
+def _run_here(words: list[str]) -> int:
+    watchdog.stop()
+    os.umask(context.umask)
+    return main(words, context.box)
+
+
+def _become_ssh(route: Route, words: list[str], *, may_hop: bool = True) -> NoReturn:
+    # A terminal would merge the two outputs, and change the bytes of a pipe.
+    line = ssh_line(route, words, terminal=all(map(os.isatty, (0, 1, 2))), may_hop=may_hop)
+    signal.signal(signal.SIGPIPE, signal.SIG_DFL)
+    try:
+        os.execvp(line[0], line)
+    except OSError as error:
+        raise SotbusError(f"cannot run ssh: {error.strerror}", hint="install an OpenSSH client") from error

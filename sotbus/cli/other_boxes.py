@@ -1,0 +1,58 @@
+"""The notes with which ``sotbus human`` and ``sotbus jobs`` tell the person what waits on their other boxes."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from sotbus.cli import output
+from sotbus.client.connection import NoResponse
+from sotbus.comm.session.autostart import make_node_client
+from sotbus.errors import SotbusError
+from sotbus.text import counted
+from sotbus.top.needs import listing
+from sotbus.wire.boxes import JOB, UNCHECKED, Needs, NeedsRequest, command_on
+
+if TYPE_CHECKING:
+    from sotbus.comm.session.client import Client
+
+ASK_S, WAIT_S = 0.6, 0.8
+"""Seconds that the node waits for the other boxes, and that the command waits for the node."""
+
+LISTED = 6
+
+
+def note_needs(client: Client) -> None:
+    """Print what needs the person on the other boxes."""
+    if needs := _ask(client).needs:
+        output.err("On your other boxes:")
+        for line in listing(needs[:LISTED], output.terminal_width(2)):
+            output.err(line, wrap=False)
+        if rest := needs[LISTED:]:
+            boxes = ", ".join(dict.fromkeys(need.box for need in rest))
+            output.err(output.shown(f"and {len(rest)} more on {boxes}; 'sotbus top' shows all"))
+
+
+def note_jobs(client: Client) -> None:
+    """Print how many jobs each other box has."""
+    found = _ask(client)
+    for box in found.boxes:
+        troubled = sum(need.count for need in found.needs if (need.kind, need.node) == (JOB, box.node))
+        counts = {"unfinished job": box.jobs, "failed or stuck job": troubled}
+        if has := " and ".join(counted(count, noun) for noun, count in counts.items() if count):
+            output.err(output.shown(f"note: {box.box} has {has}; run '{command_on(box.box, 'jobs')}'"))
+    for need in found.needs:
+        if need.kind == UNCHECKED:
+            output.err(output.shown(f"note: {need.box}: {need.text}"))
+
+
+def _ask(client: Client) -> Needs:
+    """Ask the node. An agent is told nothing, since ``sotbus on`` would stop it at a dialog."""
+    try:
+        if not (client.session.harness or output.called_as) and client.settings.peer_roles():
+            output.flush()
+            return make_node_client(client).call(NeedsRequest(ASK_S), WAIT_S)
+    except NoResponse:
+        output.err("note: the node was too slow to check your other boxes; run 'sotbus top'")
+    except SotbusError:  # an older node
+        pass
+    return Needs(needs=[], boxes=[])

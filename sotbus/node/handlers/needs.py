@@ -1,0 +1,197 @@
+"""The list of what needs the person on all of their boxes (docs/top.md). A peer's answer is checked here."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+from sotbus.address import NODE, parse
+from sotbus.errors import BadRequest, SotbusError
+from sotbus.label import clean
+from sotbus.node.handlers.overview_jobs import LISTED
+from sotbus.node.handlers.remedies import remedy
+from sotbus.node.jobs.job import MAX_NAME, one_line
+from sotbus.node.peers.listing import is_kind
+from sotbus.node.peers.spokes import ALSO_MISSING
+from sotbus.node.status_fields import add_status, read_status
+from sotbus.resolve.nodes import KnownNode, select
+from sotbus.wire.boxes import (
+    ANSWERED,
+    DOWN,
+    JOB,
+    MAIL,
+    NEEDS,
+    ROWS,
+    STALL,
+    TOO_OLD,
+    UNCHECKED,
+    WITHHELD,
+    BoxContact,
+    BoxSummary,
+    Needs,
+    command_on,
+    is_plain_word,
+)
+from sotbus.wire.results import Need, Session, SessionJob
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+    from sotbus.node.handlers.boxes import BoxService
+    from sotbus.node.handlers.own_work import OwnWork
+    from sotbus.node.send.routing import Router
+    from sotbus.wire.boxes import Boxes
+
+ORDER = (STALL, JOB, MAIL, UNCHECKED)
+
+MAX_NEEDS, MAX_TEXT = 60, 600
+"""The most needs to accept from one box, and the maximum length of each one's text, in characters."""
+
+MAX_NUMBER = 10**9
+
+
+class OtherBoxes(NamedTuple):
+    """The answers of the user's other boxes.
+
+    :param rows: for each node that has sent them, its sessions with unread mail or jobs, and its parked ones.
+    """
+
+    summary: Needs
+    rows: dict[str, list[Session]]
+
+
+class NeedsService:
+    """The collector of what needs the person, with a remedy for each. Trio thread only."""
+
+    def __init__(self, router: Router, own: OwnWork, boxes: BoxService) -> None:
+        self._router = router
+        self._own = own
+        self._boxes = boxes
+
+    async def here(self, deadline: float) -> list[Need]:
+        """List what needs the person on this box."""
+        try:
+            found = await self._own.needs(deadline, is_private=True)
+        except SotbusError as error:
+            found = [Need(kind=UNCHECKED, text=f"not checked: {error}")]
+        return [self._complete(need, self._router.recipients.node) for need in found]
+
+    async def elsewhere(self, wait_s: float, *, with_rows: bool = False) -> OtherBoxes:
+        """Ask the other boxes. One that does not tell within ``wait_s`` seconds is listed as unchecked."""
+        answers = await self._boxes.ask_all(ROWS if with_rows else NEEDS, wait_s)
+        needs, boxes, rows = list(self._unlisted(answers)), [], {}
+        for contact in self._contacts(answers):
+            node, work = contact.node, contact.report.work if contact.report else None
+            boxes.append(BoxSummary(node=node, box=self.box_name(node), jobs=_number(work.jobs) if work else None))
+            if work is None:
+                needs.append(self._unchecked(contact))
+                continue
+            needs += (self._complete(need, node) for need in work.needs[:MAX_NEEDS])
+            if work.rows is not None:
+                rows[node] = [row for each in work.rows if (row := self._checked_row(each, node))]
+        return OtherBoxes(Needs(needs=in_order(needs), boxes=boxes), rows)
+
+    def box_name(self, node: str) -> str:
+        """Return the name under which a node is shown, and which ``sotbus on`` takes.
+
+        That is its nickname if it has one. Otherwise a node of this user is shown by its host, unless that is
+        ambiguous, and any other node by its full name, such as ``alice.vm``.
+        """
+        own, peers = self._router.recipients.own, self._router.links.peers
+        if (peer := peers.get(node)) is None:
+            return own.host if node == own.name else self._router.nodes.spokes.selector(node) or node
+        known = [own, *(KnownNode(each.user, each.host, each.nickname or "") for each in peers.values())]
+        return peer.nickname or (peer.host if peer.same_user and select(peer.host, known) == [node] else node)
+
+    def hint(self, row: Session, node: str) -> str:
+        """Return the remedy for the obstacle of a session on another of the user's boxes."""
+        assert row.status is not None
+        need = self._complete(Need(kind=STALL, cause=row.status.obstacle, text="", target=row.id), node)
+        return ": ".join(filter(None, (need.advice, need.command)))
+
+    def _contacts(self, answers: Boxes) -> Iterable[BoxContact]:
+        """Return one answer for each box. A hub speaks neither for this node, nor for one of its peers."""
+        behind = f"its hub cannot ask it: {answers.unlisted}"
+        unasked = (BoxContact(node=node, role="", outcome=WITHHELD, detail=behind) for node in answers.unchecked)
+        known = {name.lower() for name in (self._router.recipients.node, *self._router.links.peers)}
+        spokes = {
+            contact.node: contact
+            for contact in (*answers.spokes, *unasked)
+            if is_plain_word(contact.node) and NODE.fullmatch(contact.node) and "." in contact.node
+            if contact.node.lower() not in known
+        }
+        return [*answers.contacts, *spokes.values()]
+
+    def _unlisted(self, answers: Boxes) -> Iterator[Need]:
+        """Say so if the hub has answered for itself, but may have spokes that this node cannot even name."""
+        for hub in answers.contacts if answers.unlisted and not answers.unchecked else ():
+            if hub.node == self._router.links.hub and hub.report and hub.report.work:
+                detail = f"any other spokes of it: {answers.unlisted}"
+                yield self._unchecked(BoxContact(node=hub.node, role=hub.role, outcome=WITHHELD, detail=detail))
+
+    def _unchecked(self, contact: BoxContact) -> Need:
+        box, is_peer = self.box_name(contact.node), contact.node in self._router.links.peers
+        cause, why, advice, command = WITHHELD, contact.detail, "", command_on(box, "top --once")
+        if contact.outcome in (TOO_OLD, ANSWERED):
+            cause, why, advice, command = TOO_OLD, "its sotbus is too old", "upgrade sotbus there", ""
+        elif contact.outcome == DOWN:
+            cause, why = DOWN, f"unreachable: {why}" if why and "unreachable" not in why else why or "unreachable"
+            advice = contact.hint if is_peer else ""  # from this node's transport
+            command = "" if advice else "sotbus doctor --all"
+            why += f"; {ALSO_MISSING}" if contact.node == self._router.links.hub else ""
+        text = _line(f"not checked: {why}")
+        return Need(kind=UNCHECKED, node=contact.node, box=box, cause=cause, text=text, advice=advice, command=command)
+
+    def _complete(self, found: Need, node: str) -> Need:
+        """Copy the known fields of a need, and add its box and its remedy."""
+        person, is_local = self._router.recipients.person, node == self._router.recipients.node
+        need = Need(
+            kind=found.kind if found.kind in ORDER else STALL,
+            node=node,
+            box=self.box_name(node),
+            cause=one_line(found.cause, MAX_NAME),
+            text=_line(found.text),
+            age_s=None if found.age_s is None else _number(found.age_s),
+            count=_number(found.count),
+            target=found.target if is_plain_word(found.target) else "",
+            advice=found.advice if is_local else "",
+        )
+        inbox = "" if person.name else person.address.partition("@")[2] or None
+        need["advice"], need["command"] = remedy(need, inbox, is_local=is_local)
+        return need
+
+    def _checked_row(self, found: Session, node: str) -> Session | None:
+        """Copy the known fields of a peer's row, or return None unless it is for a recipient on that peer."""
+        try:
+            address = parse(found.address)
+        except BadRequest:
+            return None
+        if address.node.lower() != node.lower() or not is_kind(found.kind, address.recipient):
+            return None
+        row = Session(kind=found.kind, address=f"{address.recipient}@{node}", box=self.box_name(node), state="")
+        row.update({name: clean(getattr(found, name)) or "" for name in ("state", "handle", "label", "harness")})
+        row.update(id=one_line(found.id, MAX_NAME), unread=_number(found.unread))
+        numbers = (name for name in ("oldest_s", "job_count", "awaited_count") if found.get(name) is not None)
+        row.update({name: _number(found[name]) for name in numbers})
+        row["jobs"] = [_checked_job(job) for job in found.jobs[:LISTED]]
+        add_status(row, read_status(row.state, found.status))
+        return row
+
+
+def in_order(needs: Iterable[Need]) -> list[Need]:
+    """Sort needs by kind, and then by box."""
+    return sorted(needs, key=lambda need: (ORDER.index(need.kind), need.box))
+
+
+def _checked_job(job: SessionJob) -> SessionJob:
+    name, source, state = (one_line(text, MAX_NAME) for text in (job.name, job.source, job.state))
+    return SessionJob(
+        id=_number(job.id), name=name, source=source, state=state, age_s=_number(job.age_s), awaited=job.awaited
+    )
+
+
+def _line(text: str) -> str:
+    return one_line(" ".join(text[: 2 * MAX_TEXT].split()), MAX_TEXT)
+
+
+def _number(value: int) -> int:
+    return max(0, min(value, MAX_NUMBER))

@@ -1,0 +1,154 @@
+"""The work on this box, for ``sotbus top`` here and on the user's other boxes: stalls, jobs and unread mail."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING
+
+import trio
+
+from sotbus.comm.registry.entry import age_s
+from sotbus.errors import SotbusError
+from sotbus.node.handlers.overview_remote import WORK_FIELDS
+from sotbus.node.handlers.overview_rows import UnreadCounts
+from sotbus.node.jobs.job import describe
+from sotbus.node.notices import GONE, PENDING, UNDELIVERED, UNREAD
+from sotbus.node.stalls import wording
+from sotbus.node.stalls.schedulers import CLUSTER_LOGIN, SCHEDULER_DOWN
+from sotbus.node.values import in_thread
+from sotbus.resolve.local import HANDLE
+from sotbus.text import counted
+from sotbus.times import DAY_S
+from sotbus.wire.boxes import JOB, JOB_FAILED, JOB_STUCK, JOB_UNTOLD, MAIL, STALL, UNCHECKED, BoxWork
+from sotbus.wire.listing import PARKED
+from sotbus.wire.results import Need, Session
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+    from sotbus.comm.session.mail import Mailbox
+    from sotbus.node.handlers.overview_rows import LocalSessions
+    from sotbus.node.jobs.job import TrackedJob
+    from sotbus.node.jobs.table import JobTable
+    from sotbus.node.notices import Notices
+    from sotbus.node.send.routing import Router
+    from sotbus.node.stalls.stall import Stall
+    from sotbus.node.stalls.watch import StallWatch
+
+MAX_STALLS, MAX_JOBS = 30, 5
+"""The most stalls to describe, and the most failed or stuck jobs. One more entry counts the rest."""
+
+FAILED_S = 7 * DAY_S
+"""Seconds for which a failure that nobody has read is listed."""
+
+NOTICES_AT_ONCE = 500
+
+SHARED_FIELDS = ("kind", "address", "box", "state", "id", "handle", "label", "harness", "status", *WORK_FIELDS)
+
+
+class OwnWork:
+    """The finder of what needs the person on this box. Trio thread only. *Errors*: SotbusError.
+
+    :param inbox: the person's mailbox, if that is on this node.
+    """
+
+    def __init__(
+        self,
+        router: Router,
+        stalls: StallWatch,
+        jobs: JobTable,
+        notices: Notices,
+        sessions: LocalSessions,
+        inbox: Mailbox | None,
+    ) -> None:
+        self._router = router
+        self._stalls = stalls
+        self._jobs = jobs
+        self._notices = notices
+        self._sessions = sessions
+        self._inbox = inbox
+        self._unread = UnreadCounts()
+        self._thread = trio.CapacityLimiter(1)
+
+    async def report(self, deadline: float, *, with_rows: bool) -> BoxWork:
+        """Describe the work for another of the user's boxes, without any message's text or job's output."""
+        work = BoxWork(needs=await self.needs(deadline, is_private=False), jobs=len(self._jobs.outstanding()))
+        if with_rows:
+            rows = (local.row for local in await self._sessions.read(self._router, deadline))
+            work["rows"] = [self._shared(row) for row in rows if row.unread or row.jobs or row.state == PARKED]
+        return work
+
+    def _shared(self, row: Session) -> Session:
+        shared = Session(**{name: row[name] for name in SHARED_FIELDS if name in row})
+        if row.kind == HANDLE:
+            shared["address"] = f"{row.handle}@{self._router.recipients.node}"
+        return shared
+
+    async def needs(self, deadline: float, *, is_private: bool) -> list[Need]:
+        """List what needs the person. With ``is_private``, a stall has its detail, which may quote a message."""
+        with trio.move_on_at(deadline) as waiting:
+            reported, early = await self._stalls.current()
+        if waiting.cancelled_caught:
+            raise SotbusError("its node is still starting")
+        reported.sort(key=lambda stall: -stall.since)
+        found = _limited([_stall(STALL, stall, is_private) for stall in reported], MAX_STALLS, "more stall")
+        found += (
+            _stall(UNCHECKED, each, is_private) for each in early if each.cause in (SCHEDULER_DOWN, CLUSTER_LOGIN)
+        )
+        return found + await in_thread(self._read, deadline - trio.current_time(), self._thread)
+
+    def _read(self) -> list[Need]:
+        stuck = [
+            _job(job, JOB_STUCK, f"cannot start: {describe(job).stuck}")
+            for job in reversed(self._jobs.unfinished())
+            if job.status.stuck
+        ]
+        failed = _limited([*self._failed()], MAX_JOBS, "more failed job")
+        return [*_limited(stuck, MAX_JOBS, "more stuck job"), *failed, *self._mail()]
+
+    def _failed(self) -> Iterator[Need]:
+        """Yield the failed and lost jobs whose notice is unread. One that another node has filed counts there."""
+        jobs = self._jobs.failed_since(time.time() - FAILED_S)
+        numbers = sorted({job.notice for job in jobs})
+        states: dict[int, str] = {}
+        for start in range(0, len(numbers), NOTICES_AT_ONCE):
+            found = self._notices.find(numbers[start : start + NOTICES_AT_ONCE])
+            states |= {number: notice.state for number, notice in found.items()}
+        for job in jobs:
+            state = states.get(job.notice) if job.recipient else UNDELIVERED
+            if state in (PENDING, UNREAD, GONE, UNDELIVERED):
+                entry = describe(job)
+                how = ": ".join(filter(None, ("was lost" if entry.outcome == "unknown" else "failed", entry.result)))
+                yield _job(job, JOB_UNTOLD if state in (GONE, UNDELIVERED) else JOB_FAILED, how)
+
+    def _mail(self) -> Iterator[Need]:
+        if self._inbox is not None and (backlog := self._unread.of(self._inbox)) and backlog.unread:
+            text = f"{counted(backlog.unread, 'unread message')} in your inbox"
+            yield Need(kind=MAIL, text=text, age_s=max(0, age_s(backlog.oldest) or 0), count=backlog.unread)
+
+
+def _stall(kind: str, stall: Stall, is_private: bool) -> Need:
+    described = wording.describe(stall)
+    text = described.text if is_private else f"{stall.name} {stall.why}"
+    return Need(
+        kind=kind,
+        cause=stall.cause,
+        text=text + (f"; waiting: {stall.waits}" if stall.waits else ""),
+        age_s=max(0, int(time.time() - stall.since)),
+        target=stall.target,
+        advice=described.remedy if is_private else "",
+    )
+
+
+def _job(job: TrackedJob, cause: str, what: str) -> Need:
+    age_s = max(0, int(time.time() - (job.ended or job.started)))
+    text = f'job {job.id} "{describe(job).name}" {what}'
+    return Need(kind=JOB, cause=cause, text=text, age_s=age_s, target=str(job.id))
+
+
+def _limited(needs: Sequence[Need], most: int, noun: str) -> list[Need]:
+    """Keep the first needs of a list that begins with the newest, and count the others in one entry."""
+    if len(needs) <= most + 1:
+        return list(needs)
+    count = len(needs) - most
+    return [*needs[:most], Need(kind=needs[0].kind, text=counted(count, noun), age_s=needs[-1].age_s, count=count)]

@@ -1,0 +1,62 @@
+"""The commands that ``sotbus top`` offers the person, who pastes them into a shell.
+
+A peer names only a cause and a target. The command is built here, from words that no shell interprets.
+"""
+
+from __future__ import annotations
+
+import re
+
+from sotbus.comm.session.record import BLOCKED
+from sotbus.comm.session.status import (
+    BUDGET,
+    ENDINGS,
+    FAILED,
+    LIMIT,
+    LOGIN,
+    OBSTACLES,
+    OUTAGE,
+    PAUSED,
+    SILENT,
+    SUSPENDED,
+    UNREAD,
+)
+from sotbus.wire.boxes import JOB, JOB_STUCK, JOB_UNTOLD, MAIL, STALL, command_on, is_plain_word
+from sotbus.wire.results import Need
+
+BY_NAME = {**dict.fromkeys(ENDINGS, "spawn --resume"), BUDGET: "resume", PAUSED: "resume"}
+"""The command that removes an obstacle, given the session's name."""
+
+BY_MAIL = {
+    LIMIT: "wake it once the limit has reset",
+    OUTAGE: "wake it once the model is back",
+    LOGIN: "check its login and billing, then wake it",
+    FAILED: "read the error in its terminal, then wake it",
+    UNREAD: "wake it, or look at its terminal",
+}
+"""The obstacles after which the person's mail starts a turn, and the advice that goes with that command."""
+
+IN_TERMINAL = (BLOCKED, SUSPENDED, SILENT)
+
+
+def remedy(need: Need, inbox: str | None, *, is_local: bool) -> tuple[str, str]:
+    """Return the advice and the command for a need. Either may be empty.
+
+    :param inbox: the box that has the person's inbox: ``""`` for this one, None if there is none.
+    """
+    box, target = "" if is_local else need.box, need.target if is_plain_word(need.target) else ""
+    if need.kind == MAIL:
+        return "", command_on(box, "human")
+    if need.kind == JOB:
+        cause = need.cause if re.fullmatch("[0-9]+", target) else ""
+        advice = f"'{command_on(box, f'jobs forget {target}')}' dismisses it" if cause == JOB_UNTOLD else ""
+        return advice, command_on(box, f"jobs cancel {target}" if cause == JOB_STUCK else "jobs")
+    if need.kind == STALL and target and need.cause in BY_NAME:
+        return "", command_on(box, f"{BY_NAME[need.cause]} {target}")
+    if need.kind == STALL and target and need.cause in BY_MAIL and inbox is not None and is_plain_word(need.node):
+        return BY_MAIL[need.cause], command_on(inbox, f"human send {target}@{need.node} 'go on'")
+    if is_local and need.advice:
+        return need.advice, ""
+    if need.cause in IN_TERMINAL or need.cause in BY_MAIL:
+        return OBSTACLES[need.cause].remedy, ""
+    return "", command_on(box, "doctor")

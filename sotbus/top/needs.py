@@ -1,0 +1,64 @@
+"""Formatting of what needs the person. A command stands alone on its line, so that it can be pasted."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from sotbus.cli import layout, output
+from sotbus.client.connection import RESTART_HINT
+from sotbus.text import counted
+from sotbus.top.tables import StyledLine, age
+from sotbus.wire.boxes import MAIL, UNCHECKED
+from sotbus.wire.message import shown
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from sotbus.wire.results import Need, Overview
+
+WIDTH = 80
+"""The width to which texts are wrapped if the output is not a terminal."""
+
+STYLES = {MAIL: "", UNCHECKED: "yellow"}
+
+
+def title(overview: Overview) -> str:
+    """Sum up the needs in one line, which never says that all is well if anything is unknown."""
+    if overview.needs is None:
+        return f"The running node is too old to say what needs you; {RESTART_HINT}"
+    count = sum(1 if need.kind == MAIL else need.count for need in overview.needs if need.kind != UNCHECKED)
+    unchecked = dict.fromkeys(need.target or need.box for need in overview.needs if need.kind == UNCHECKED)
+    if unchecked:
+        return shown(f"Needs you: {count or 'nothing known'}; not checked: {', '.join(unchecked)}")
+    where = f"your {counted(overview.boxes, 'box', 'boxes')}" if overview.boxes > 1 else "this box"
+    return f"Needs you: {count}" if count else f"Nothing needs you on {where}."
+
+
+def entries(needs: Sequence[Need], width: int | None = None) -> list[list[StyledLine]]:
+    """Format each need as its text, followed by its command or advice. With a ``width``, the text is wrapped."""
+    found, box_width = [], max((layout.cells(shown(need.box)) for need in needs), default=0)
+    for need in needs:
+        head = f"{layout.padded(shown(need.box), box_width)} {'' if need.age_s is None else age(need.age_s):>4}  "
+        advice, command = (shown(output.for_caller(remedy)) for remedy in (need.advice, need.command))
+        text = shown(need.text) + (f"; {advice}" if advice and command else "")
+        first, *rest = layout.wrapped(text, max(20, width - len(head))).split("\n") if width else [text]
+        style = STYLES.get(need.kind, "red")
+        lines = [StyledLine(head + first, style), *(StyledLine(" " * len(head) + each.strip(), style) for each in rest)]
+        found.append([*lines, StyledLine(f"    {command}", "bold") if command else StyledLine(f"    -> {advice}")])
+    return found
+
+
+def listing(needs: Sequence[Need], width: int) -> list[str]:
+    """Return the plain lines for these needs. ``width`` is the terminal's, or 0."""
+    return [line.text for entry in entries(needs, width or WIDTH) for line in entry]
+
+
+def summary(overview: Overview, room: int) -> list[StyledLine]:
+    """Return the title and as many needs as fit into ``room`` lines of the live screen; nothing if all is well."""
+    if overview.needs == []:
+        return []
+    needs = overview.needs or []
+    fitting = entries(needs[: max(0, room - 1) // 2])
+    more = f"{len(needs) - len(fitting)} more" if len(needs) > len(fitting) else "details"
+    heading = StyledLine(title(overview) + f" (n: {more})" * bool(needs), "bold reverse")
+    return [heading, *(line for entry in fitting for line in entry)]

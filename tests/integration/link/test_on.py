@@ -1,0 +1,97 @@
+"""``sotbus on``, through a real sshd and each login shell."""
+
+import json
+import os
+import pty
+import shlex
+import shutil
+import subprocess
+import sys
+from contextlib import suppress
+
+import pytest
+from support.sshd import Sshd
+from support.tools import require_tool
+
+from sotbus.cli import commands
+from sotbus.errors import UsageError
+from sotbus.link.memo import Memo
+from sotbus.link.remote_command import Route, decode, ssh_line
+
+SOTBUS = (sys.executable, "-m", "sotbus")
+
+ODD = ["", "a  b\n\n", "$(id);`id`", "it's \"", "a\\", "!!", "~/x", "*", "é\udcff", "--", "--config", "-h", "--encoded"]
+
+
+def through(shell, home, program, words):
+    """Run the remote command as sshd would."""
+    environ = {"HOME": str(home), "PATH": os.defpath, "SHELL": shutil.which(require_tool(shell, shell))}
+    line = ssh_line(Route("gpu", "gpu", "gpu", shlex.join(program)), words)[-1]
+    return subprocess.run([shell, "-c", line], env=environ, input="input", capture_output=True, text=True, check=False)
+
+
+@pytest.mark.parametrize("shell", ["sh", "bash", "zsh", "fish", "tcsh"])
+def test_arguments_input_and_exit_status_pass_every_login_shell(shell, tmp_path):
+    words = commands.parse(["on", "gpu", "send", *ODD]).command
+    done = through(shell, tmp_path, ["sh", "-c", 'echo "$4"; cat; exit 68', "sh"], words)
+    call, rest = done.stdout.splitlines()
+    assert (decode(call).words, rest, done.returncode, done.stderr) == (["send", *ODD], "input", 68, "")
+
+
+@pytest.mark.parametrize(("program", "status"), [(["sh", "-c", "exit 2"], 2), (["/missing"], 127)])
+def test_a_missing_or_old_sotbus_is_explained(tmp_path, program, status):
+    done = through("sh", tmp_path, program, ["jobs"])
+    assert (done.returncode, "sotbus on gpu is missing or too old" in done.stderr) == (status, True)
+
+
+def test_arguments_that_no_shell_could_take_are_refused():
+    with pytest.raises(UsageError, match="too long"):
+        ssh_line(Route("gpu", "gpu", "gpu"), ["x" * 100_000])
+
+
+def test_only_an_own_box_with_a_destination_is_reached(federation):
+    here, gpu, other = map(federation.site, ("ann.vm", "ann.gpu", "bob.lab"))
+    federation.star(here, gpu)
+    federation.link(here, other)
+    here.configure()
+    Memo(ssh={"bob.lab": ["lab", ""]}).save(str(here.settings / "vm.links.json"))
+    for box, words in (("gpu", "no recorded ssh destination"), ("lab", "not marked as your own"), ("x", ": ann.gpu")):
+        done = here.command("on", box, "jobs")
+        assert (done.returncode, words in done.stderr) == (1, True), done.stderr
+    assert here.command("on", "vm", "--version").stdout.startswith("sotbus 0.")
+
+
+@pytest.mark.slow
+def test_a_command_runs_there_with_pipes_or_the_terminal(federation, tmp_path):
+    here, gpu = map(federation.site, ("ann.vm", "ann.gpu"))
+    federation.star(gpu, here)
+    gpu.more_config += '[human]\ninbox = "human"\n'
+    here.configure()
+    gpu.start()
+    gpu.process.until_said("READY=1")
+    train = gpu.agent("train")
+    Memo(ssh={"ann.gpu": ["gpu", shlex.join(SOTBUS)]}).save(str(here.settings / "vm.links.json"))
+    far = {name: value for name, value in gpu.environ().items() if name.startswith(("SOT", "XDG", "HOME"))}
+    with Sshd(tmp_path / "sshd", far) as sshd:
+        environ = here.environ({"PATH": f"{sshd.bin}:{os.environ['PATH']}", "TERM": "xterm"})
+
+        def on(*words, **more):
+            return subprocess.run([*SOTBUS, "on", "gpu", *words], env=environ, check=False, **more)
+
+        sent = on("human", "--json", "send", "train@gpu", "-", input=b"a\r\n~.\nb", capture_output=True)
+        assert json.loads(sent.stdout)["outcome"] == "delivered"
+        assert [line["msg"] for line in train.mail()] == ["a\r\n~.\nb"]
+        failed = on("jobs", "cancel", capture_output=True, text=True)
+        assert (failed.returncode, failed.stdout, "too old" in failed.stderr) == (2, "", False)
+        assert "run 'sotbus on gpu jobs' to list jobs" in failed.stderr
+
+        train.send("human", "may I?")
+        screen, terminal = pty.openpty()
+        assert on("human", stdin=terminal, stdout=terminal, stderr=terminal).returncode == 0
+        os.close(terminal)
+        shown = b""
+        with open(screen, "rb", buffering=0) as reader, suppress(OSError):
+            while more := reader.read(4096):
+                shown += more
+    assert b"\x1b[1m#1 from train" in shown
+    assert shown.endswith(b"run 'sotbus on gpu human reply 1 TEXT'\r\n")

@@ -1,0 +1,87 @@
+"""What ``top``, ``human`` and ``jobs`` say about the user's other boxes."""
+
+import json
+import os
+import signal
+
+import pytest
+from support.federation import TALK
+from support.jobs import gated as gated
+from support.jobs import until_notice
+from support.world import until
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def lab(federation):
+    """A laptop, its hub, and another spoke."""
+    laptop, hub, gpu = sites = [federation.site(f"ann.{host}") for host in ("laptop", "hub", "gpu")]
+    federation.star(hub, laptop, gpu)
+    for site in sites:
+        site.more_config += '[human]\ninbox = "human"\n'
+    federation.start()
+    return sites
+
+
+def overview(site):
+    return json.loads(site.command("top", "--json").stdout)
+
+
+def until_noted(site, command, words):
+    """Repeat a command until its notes have these words. On a busy machine, a box may answer too late."""
+    return until(lambda: words in (done := site.command(command)).stderr and done)
+
+
+def test_work_on_another_spoke_is_shown_without_its_text_until_it_is_read(lab, gated):
+    laptop, _, gpu = lab
+    train = gpu.agent("train")
+    gated(train, "--name", "fit").finish("echo secret; exit 3")
+    gated(train, "--name", "sweep")
+    train.send("human", "secret")
+    until_notice(train, 1, "unread")
+
+    found = overview(laptop)
+    assert [(need["box"], need["text"], need["command"]) for need in found["needs"]] == [
+        ("gpu", 'job 1 "fit" failed: exit status 3', "sotbus on gpu jobs"),
+        ("gpu", "1 unread message in your inbox", "sotbus on gpu human"),
+    ]
+    (row,) = (row for row in found["sessions"] if row.get("handle") == "train")
+    assert (row["unread"], [job["name"] for job in row["jobs"]]) == (1, ["sweep"])
+    assert "secret" not in json.dumps(found)
+
+    done = until_noted(laptop, "human", "\n    sotbus on gpu human\n")
+    assert (done.returncode, done.stdout) == (0, "No new messages for human@ann.laptop.\n")
+    done = until_noted(laptop, "jobs", "gpu has 1 unfinished job and 1 failed or stuck job; run 'sotbus on gpu jobs'")
+    assert (done.returncode, done.stdout) == (0, "No jobs.\n")
+    for command in ("human", "jobs"):
+        done = laptop.command(command, "--json")
+        assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
+    assert laptop.agent("paper").run("jobs") == (0, "No jobs.\n", "")
+
+    train.mail()
+    gpu.command("human")
+    assert laptop.command("top").stdout.startswith("Nothing needs you on your 3 boxes.\n")
+    train.end()
+    (row,) = until(lambda: [row for row in overview(laptop)["sessions"] if row["state"] == "parked"])
+    assert (row["box"], row["job_count"], row["hint"]) == ("gpu", 1, f"sotbus on gpu spawn --resume {train.id}")
+
+
+def test_a_box_that_does_not_tell_is_named_and_never_counted_as_zero(lab):
+    laptop, hub, gpu = lab
+
+    def title():
+        return laptop.command("top").stdout.partition("\n")[0]
+
+    os.kill(pid := gpu.state()["pid"], signal.SIGSTOP)
+    try:
+        assert until_noted(laptop, "jobs", "gpu: not checked: unreachable").returncode == 0
+    finally:
+        os.kill(pid, signal.SIGCONT)
+    gpu.agent("train")
+    gpu.trust(hub, role="hub", allow=(*TALK, "relayed"), same_user=True, default_route=True, targets=("@train",))
+    assert title() == "Needs you: nothing known; not checked: gpu"
+    assert ["unread" in row for row in overview(laptop)["sessions"] if row["box"] == "gpu"] == [False]
+    hub.process.end()
+    laptop.until_links(up=False)
+    assert title() == "Needs you: nothing known; not checked: gpu, hub"
