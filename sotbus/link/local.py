@@ -24,7 +24,7 @@ from sotbus.errors import ConfigError, SotbusError
 from sotbus.files import read_whole
 from sotbus.link import config_edit, endpoints, folder_owner, probes, transports
 from sotbus.link.facts import Facts, read_peers
-from sotbus.link.memo import Memo
+from sotbus.link.memo import Memo, memo_path
 from sotbus.machine import NO_NODE, installation, system, user_manager
 from sotbus.machine.box import Box
 from sotbus.machine.terminals import wait_until
@@ -77,7 +77,7 @@ class LocalBox:
         self._peers = peers.peers_file(folder, host)
         self._key_file = key_file.key_path(self.node.config.node_key_file, folder, host)
         self._card = card_path(folder, host)
-        self._memo = own.removesuffix(".toml") + ".links.json"
+        self._memo = memo_path(os.environ, host)
         self._probes, self._undo, self._lock = ExitStack(), ExitStack(), ExitStack()
         self._was_set_up = self.node.is_recorded
         self._restarted = self._needs_restart = False

@@ -6,12 +6,18 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 from typing import get_type_hints
 
-from sotbus.config import documents
+from sotbus.config import documents, loader
 from sotbus.errors import ConfigError
 from sotbus.wire.fields import convert
+
+
+def memo_path(environ: Mapping[str, str], host: str) -> str:
+    """Return the path of a host's memo, which may not exist."""
+    return loader.host_file(environ, host).removesuffix(".toml") + ".links.json"
 
 
 @dataclass

@@ -31,6 +31,7 @@ from sotbus.link import config_edit, endpoints, planning, probes
 from sotbus.link.facts import write_peers
 from sotbus.link.folder_owner import FolderAccess, late_server
 from sotbus.link.local import LocalBox
+from sotbus.link.memo import memo_path
 from sotbus.machine.box import Box
 from sotbus.machine.runtime_folder import runtime_folder
 from sotbus.node.preflight import why_not_makeable
@@ -334,8 +335,7 @@ def _delete_setup(host: str, unit: str) -> None:
     folder, record = config_folder(), loader.setup_record(os.environ, host)
     if unit:  # that host may know the home folder by another path
         systemd.remove(f"{systemd.units_folder(os.environ)}/{os.path.basename(unit)}")
-    own, trusted = loader.host_file(os.environ, host), peers.peers_file(folder, host)
-    memo = own.removesuffix(".toml") + ".links.json"
+    trusted, memo = peers.peers_file(folder, host), memo_path(os.environ, host)
     locks = (f"{path}.lock" for path in (trusted, memo))
     of_setup = (record, autostart.stop_marker(record), variables.variables_file(record))
     for path in (*of_setup, *_config_files(host), trusted, memo, *locks):
