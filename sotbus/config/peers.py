@@ -12,7 +12,7 @@ mean that this node is the peer's hub: a linked peer has its own mailboxes, and 
 means that neither is the other's hub.
 
 ``sotbus link`` and ``sotbus keys trust`` write the file (:mod:`.peers_edit`), and a person may edit it. Each machine
-has its own, even if several share a home folder. docs/federation.md describes the other keys.
+has its own, even if several share a home folder. docs/links.md describes the other keys.
 """
 
 from __future__ import annotations

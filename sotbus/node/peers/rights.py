@@ -1,4 +1,4 @@
-"""Permission checks for peers, based on their entries in the peers file (docs/federation.md). They do no I/O."""
+"""Permission checks for peers, based on their entries in the peers file (docs/links.md). They do no I/O."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Listing the user's other spokes through their hub (docs/federation.md, Forwarding).
+"""Listing the user's other spokes through their hub (docs/links.md, Forwarding).
 
 A spoke asks its hub for their names, and then for the recipients of each. The lists are only shown: bare names are
 never looked up on these nodes.

@@ -1,4 +1,4 @@
-"""The address of the person's inbox (docs/unattended.md).
+"""The address of the person's inbox (docs/inbox.md).
 
 To senders and to other nodes, the inbox is a service that is always up. No process or token can hold its name.
 """

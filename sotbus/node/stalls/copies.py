@@ -1,4 +1,4 @@
-"""The copying of notices that do not reach their recipient to the person's inbox (docs/unattended.md)."""
+"""The copying of notices that do not reach their recipient to the person's inbox (docs/inbox.md)."""
 
 from __future__ import annotations
 
