@@ -65,6 +65,9 @@ GIVE_UP_S = 7 * 86_400.0
 LATE_S = 5.0
 """Age in seconds from which a notice for another node says when it was written, as held mail does."""
 
+VISIBLE_S = 120.0
+"""Seconds in which a line that the hub has appended to a handle's inbox gets past a guest's cache of that folder."""
+
 THREADS = 4
 
 _COLUMNS = "id, recipient, target, message_id, text, fields, at, state, why, replaces"
@@ -280,6 +283,8 @@ class Notices:
             return notice
         filed = self._receipts.index.find(notice.message_id, [(INSTANCE, notice.target)])
         if filed is not None and all(fact.state != SHOWN for fact in self._receipts.of(filed)):
+            return notice
+        if filed is None and not _is_own_session(notice.target) and time.time() - notice.at < VISIBLE_S:
             return notice
         with suppress(SotbusError):  # on a full disk, the next check finds the same
             self._update(notice, state=READ, why="")  # a notice that is in no mailbox has been pruned
