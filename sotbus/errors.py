@@ -10,6 +10,9 @@ EX_USAGE = 2
 EX_SLOT = 3
 EX_TRY_AGAIN = 75  # sysexits.h EX_TEMPFAIL
 
+FILE_HINT = "for a file, send its location as HOST:PATH, and let the recipient fetch it with scp or rsync"
+"""The hint for a message that is binary or too large."""
+
 
 class SotbusError(Exception):
     """The base class of every error that sotbus raises deliberately.

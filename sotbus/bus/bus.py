@@ -47,7 +47,7 @@ from sotbus.errors import BadRequest, FolderError, MountHung, SotbusError
 from sotbus.runtime.threads import DISK_S, Worker, mount_limiter, run_in_thread
 from sotbus.runtime.watch import MailWatch
 from sotbus.times import MAX_WHOLE_S
-from sotbus.wire.message import check_text, stamp, to_valid_unicode
+from sotbus.wire.message import check_text, stamp, to_valid_unicode, wrong_type
 from sotbus.wire.operations import AckRequest, FileRequest, MessageRequest, SendRequest, TrackRequest
 
 if TYPE_CHECKING:
@@ -161,7 +161,7 @@ def _check_texts(**texts: object) -> None:
     """Raise TypeError if any argument is not a str."""
     for name, value in texts.items():
         if not isinstance(value, str):
-            raise TypeError(f"{name} is {type(value).__name__}; expected str; nothing was sent")
+            raise wrong_type(name, value)
 
 
 def _check_wait(wait_s: float) -> None:

@@ -12,7 +12,7 @@ from sotbus.comm.session.autostart import make_node_client
 from sotbus.errors import NeedsNode
 from sotbus.label import SCRIPT, clean_script_name
 from sotbus.plugin.own_node import own_node_name
-from sotbus.wire.message import check_text, stamp
+from sotbus.wire.message import check_text, stamp, wrong_type
 from sotbus.wire.operations import SendRequest
 
 log = logging.getLogger("sotbus.bus")
@@ -39,8 +39,7 @@ def send(
     optional = (("sender", sender, str | None), ("key", key, str | None), ("hold", hold, bool))
     for name, value, kind in (("to", to, str), ("text", text, str), ("quiet", quiet, bool), *optional):
         if not isinstance(value, kind):
-            expected = kind.__name__ if isinstance(kind, type) else kind
-            raise TypeError(f"{name} is {type(value).__name__}; expected {expected}; nothing was sent")
+            raise wrong_type(name, value, kind.__name__ if isinstance(kind, type) else kind)
     label = clean_script_name(SCRIPT if sender is None else sender)
     client = client_maker(name=None, comm_home=None, config=None, project=None, notify=log.warning)()
     client.folder.check_owner()

@@ -13,7 +13,7 @@ from sotbus.cli import output
 from sotbus.cli.context import open_client, sending_child
 from sotbus.cli.watchdog import EX_INTERRUPTED, interrupts, watchdog
 from sotbus.comm.registry.handles import is_handle
-from sotbus.errors import EX_FAILED, BadRequest, NeedsNode, NotHere, Refused, RegistryUnreadable, SotbusError
+from sotbus.errors import EX_FAILED, FILE_HINT, BadRequest, NeedsNode, NotHere, Refused, RegistryUnreadable, SotbusError
 from sotbus.lean_json import dumps
 from sotbus.text import quoted
 from sotbus.wire import message
@@ -382,7 +382,7 @@ def _read_whole(fd: int, name: str, max_bytes: int) -> str:
     try:
         return b"".join(parts).decode("utf-8")
     except UnicodeDecodeError as error:
-        raise BadRequest(f"{name} is not UTF-8 at byte {error.start + 1}; {NOTHING_SENT}") from error
+        raise BadRequest(f"{name} is not UTF-8 at byte {error.start + 1}; {NOTHING_SENT}", hint=FILE_HINT) from error
 
 
 def _read_part(fd: int, name: str) -> bytes:

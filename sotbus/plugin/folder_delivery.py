@@ -18,7 +18,7 @@ from sotbus.comm.mailbox.inbox import Inbox
 from sotbus.comm.mailbox.search import append_once
 from sotbus.comm.registry import handles
 from sotbus.comm.settings import NO_TOPOLOGY, Topology
-from sotbus.errors import BadRequest, FilingFailed, NoThread
+from sotbus.errors import FILE_HINT, BadRequest, FilingFailed, NoThread
 from sotbus.machine.box import Box
 from sotbus.plugin.protocols import BoxFacts, Destination, Filing, Inbound, LockManager, Receipt
 from sotbus.runtime.threads import run_in_thread
@@ -53,7 +53,9 @@ def line_of(filing: Filing, ts: str) -> bytes:
             filing.sender, to, filing.repo, filing.text, ts, filing.message_id, filing.via, filing.more
         )
     except UnicodeEncodeError as error:
-        raise BadRequest(f"sender, repo or text is not valid Unicode: {error.reason}; nothing was filed") from error
+        raise BadRequest(
+            f"sender, repo or text is not valid Unicode: {error.reason}; nothing was filed", hint=FILE_HINT
+        ) from error
 
 
 class FolderDelivery:

@@ -43,6 +43,10 @@ class JSONError(ValueError):
     """The bytes are not strict JSON. The message gives the reason without quoting them."""
 
 
+class NotTextError(JSONError):
+    """The bytes are not UTF-8, or a string in them is not valid Unicode."""
+
+
 def parse_json(data: bytes) -> Any:
     """Parse a strict JSON document. *Errors*: :class:`JSONError`."""
     try:
@@ -55,7 +59,7 @@ def parse_json(data: bytes) -> Any:
     except json.JSONDecodeError as error:
         raise JSONError(f"not JSON: {error.msg} at character {error.pos}") from None
     except UnicodeDecodeError as error:
-        raise JSONError(f"not UTF-8 at byte {error.start}") from None
+        raise NotTextError(f"not UTF-8 at byte {error.start}") from None
     except ValueError:  # a number with more digits than int() accepts
         raise JSONError("not JSON: a number is too long") from None
     except RecursionError:
@@ -66,7 +70,7 @@ def parse_json(data: bytes) -> Any:
         try:
             json.dumps(value, ensure_ascii=False).encode("utf-8")
         except UnicodeEncodeError:
-            raise JSONError("not Unicode: a lone surrogate") from None
+            raise NotTextError("not Unicode: a lone surrogate") from None
     return value
 
 

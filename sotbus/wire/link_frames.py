@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
-from sotbus.errors import BadRequest
+from sotbus.errors import FILE_HINT, BadRequest
 from sotbus.text import quoted
 from sotbus.wire.frames import JSONError, encode_json, parse_json
 
@@ -44,7 +44,7 @@ def _encode(document: dict[str, Any]) -> bytes:
     except (UnicodeEncodeError, ValueError) as error:
         raise BadRequest(f"the frame is not valid Unicode or JSON: {error}") from error
     if len(data) > MAX_BYTES:
-        raise BadRequest(f"the frame is too large for a link: {len(data)} bytes (limit: {MAX_BYTES})")
+        raise BadRequest(f"the frame is too large for a link: {len(data)} bytes (limit: {MAX_BYTES})", hint=FILE_HINT)
     return data
 
 

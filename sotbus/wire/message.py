@@ -10,7 +10,7 @@ import time
 from codecs import BOM_UTF8
 
 from sotbus import lean_json
-from sotbus.errors import BadRequest, TooLarge
+from sotbus.errors import FILE_HINT, BadRequest, TooLarge
 from sotbus.lean_json import Decoder, encode_string
 from sotbus.text import quoted
 
@@ -75,15 +75,27 @@ def check_text(text: str, max_bytes: int = MAX_TEXT_BYTES) -> None:
     try:
         size = len(text) if text.isascii() else len(text.encode("utf-8"))
     except UnicodeEncodeError as error:
-        raise BadRequest(f"the text is not valid Unicode at character {error.start + 1}; nothing was sent") from error
+        raise BadRequest(
+            f"the text is not valid Unicode at character {error.start + 1}; nothing was sent", hint=FILE_HINT
+        ) from error
     if size > max_bytes:
         raise too_large(size, max_bytes)
+
+
+def wrong_type(name: str, value: object, expected: object = "str") -> TypeError:
+    """Build the error for an argument of a send that has the wrong type."""
+    error = TypeError(f"{name} is {type(value).__name__}; expected {expected}; nothing was sent")
+    if name == "text" and isinstance(value, bytes | bytearray | memoryview):
+        error.add_note(FILE_HINT)
+    return error
 
 
 def too_large(size: int, max_bytes: int, *, at_least: bool = False) -> TooLarge:
     """Build the error for a text that exceeds the size limit."""
     more = "more than " if at_least else ""
-    return TooLarge(f"too_large: the text has {more}{size} bytes and the limit is {max_bytes}; nothing was sent")
+    return TooLarge(
+        f"too_large: the text has {more}{size} bytes and the limit is {max_bytes}; nothing was sent", hint=FILE_HINT
+    )
 
 
 def check_sender(sender: str) -> None:

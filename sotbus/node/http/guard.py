@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from sotbus.errors import BadRequest, Refused, TooLarge
+from sotbus.errors import FILE_HINT, BadRequest, Refused, TooLarge
 from sotbus.node.http.routes import JSON
 from sotbus.text import quoted
 from sotbus.wire import frames
@@ -72,7 +72,9 @@ class Guard:
             raise BadRequest("a request cannot have both Content-Length and Transfer-Encoding")
         length = headers.get("content-length", "0")
         if length.isdigit() and int(length[:20]) > MAX_BODY:
-            raise TooLarge(f"the body is too large: {length[:20]} bytes (limit: {MAX_BODY}); it was not read")
+            raise TooLarge(
+                f"the body is too large: {length[:20]} bytes (limit: {MAX_BODY}); it was not read", hint=FILE_HINT
+            )
         return self._authorized(request)
 
     def _is_own(self, host: str) -> bool:
@@ -127,7 +129,8 @@ async def read_body(request: Request) -> dict[str, Any]:
     try:
         given = frames.parse_json(_as_utf8(data, request.headers.get("content-type", "")))
     except frames.JSONError as error:
-        raise BadRequest(f"invalid request body: {error}") from None
+        hint = FILE_HINT if isinstance(error, frames.NotTextError) or b"\0" in data else ""
+        raise BadRequest(f"invalid request body: {error}", hint=hint) from None
     if not isinstance(given, dict | None):
         raise BadRequest(f"the body must be a JSON object, not {quoted(given)}")
     return given or {}
@@ -139,7 +142,7 @@ async def _received(request: Request) -> bytes:
         async for part in request.stream():
             data += part
             if len(data) > MAX_BODY:
-                raise TooLarge(f"the body exceeds the limit of {MAX_BODY} bytes; nothing was done")
+                raise TooLarge(f"the body exceeds the limit of {MAX_BODY} bytes; nothing was done", hint=FILE_HINT)
         return bytes(data)
     raise BadRequest(f"the body did not arrive within {BODY_S:g}s")
 
@@ -155,14 +158,16 @@ def _as_utf8(data: bytes, content_type: str) -> bytes:
     header = Message()
     header["content-type"] = content_type
     if header.get_content_type() != JSON:
-        raise Refused(f"send the body with Content-Type: {JSON}", "unsupported_media_type")
+        is_text = header.get_content_maintype() == "text" or header.get_content_subtype() == "x-www-form-urlencoded"
+        hint = "" if is_text else FILE_HINT
+        raise Refused(f"send the body with Content-Type: {JSON}", "unsupported_media_type", hint=hint)
     if data.startswith(BOM_UTF8):
         return data.removeprefix(BOM_UTF8)
     if data.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):  # files written by Windows PowerShell
         try:
             return data.decode("utf-16").encode()
         except UnicodeDecodeError as error:
-            raise BadRequest(f"the body is not valid UTF-16 at byte {error.start}") from None
+            raise BadRequest(f"the body is not valid UTF-16 at byte {error.start}", hint=FILE_HINT) from None
     if not data.isascii() and (charset := header.get_content_charset("utf-8")) not in ("utf-8", "utf8"):
         raise Refused(f"send the body in UTF-8, not {quoted(charset)}", "unsupported_media_type")
     return data

@@ -15,7 +15,7 @@ import trio
 
 from sotbus.comm.registry.handles import for_sender
 from sotbus.comm.settings import LINK
-from sotbus.errors import Busy, Conflict, SotbusError
+from sotbus.errors import FILE_HINT, Busy, Conflict, SotbusError
 from sotbus.node.log.log import Rate
 from sotbus.plugin.protocols import NotSentError, OutcomeUnknownError
 from sotbus.runtime.threads import run_in_thread
@@ -186,7 +186,7 @@ class Daemons:
         try:
             return read_response(await daemon.link.ask(mail.op, payload, bound_s), name)
         except FrameError as error:
-            return Response(f"{error}; nothing was sent", "too_large")
+            return Response(f"{error}; nothing was sent", "too_large", hint=FILE_HINT)
 
 
 _KEY = "message_id = ? AND daemon = ?"

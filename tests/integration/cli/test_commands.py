@@ -19,6 +19,7 @@ from support import fork_server
 from support.world import ENTRY, World, amend, entries, files
 
 from sotbus.cli.commands import COMM_COMMANDS, COMMANDS
+from sotbus.errors import FILE_HINT
 from sotbus.wire import message
 
 STAMP = r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ"
@@ -118,7 +119,8 @@ def test_the_limit_comes_from_the_config(two: World, tmp_path: Path) -> None:
     config = tmp_path / "c.toml"
     config.write_text("[message]\nmax_bytes = 5\n")
     done = two.sotbus("a", "send", "@b-vm", "123456", env={"SOTBUS_CONFIG": str(config)})
-    assert done.stderr == "FAILED -> @b-vm: too_large: the text has 6 bytes and the limit is 5; nothing was sent\n"
+    failed = "FAILED -> @b-vm: too_large: the text has 6 bytes and the limit is 5; nothing was sent"
+    assert done.stderr.splitlines() == [failed, f"hint: {FILE_HINT}"]
 
 
 def test_an_argument_with_invalid_unicode_is_refused(two: World) -> None:
