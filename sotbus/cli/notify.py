@@ -11,7 +11,7 @@ from sotbus.cli.context import this_box
 from sotbus.client.connection import RESTART_HINT, NoDaemonError
 from sotbus.comm.session.autostart import start_hint
 from sotbus.config.loader import setup_record
-from sotbus.errors import EX_FAILED, ConfigError, NeedsNode, Refused, SotbusError
+from sotbus.errors import EX_FAILED, ConfigError, NeedsNode, Refused, SotbusError, UsageError
 from sotbus.wire.operations import NotifyRequest
 
 TYPE_CHECKING = False
@@ -23,6 +23,16 @@ WAIT_S = 40.0
 
 
 def run_notify(given: Namespace) -> int:
+    if given.add or given.remove:
+        from sotbus.cli.notify_urls import change_urls
+
+        return change_urls(given)
+    if given.all_boxes:
+        raise UsageError("sotbus notify: --all-boxes needs --add or --remove")
+    return _send_test(given)
+
+
+def _send_test(given: Namespace) -> int:
     """Send the test through the node, whose environment and settings may differ from this command's."""
     box = this_box()
     try:
@@ -36,9 +46,7 @@ def run_notify(given: Namespace) -> int:
     if not notifiers:
         raise ConfigError(
             "the running node is not configured to send notifications",
-            hint="add \"apprise\" to 'plugins' in the config's supplement (see 'sotbus config show'), or set "
-            "[wake] command and [human] inbox; "
-            "then run 'sotbus node restart'",
+            hint="run 'sotbus notify --add'; or set [wake] command and [human] inbox, and restart the node",
         )
     if given.json:
         output.out(json.dumps(notifiers))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import re
 
 from sotbus.cli import output
 from sotbus.cli.base_parser import LITERAL, BaseParser, InvalidArguments
@@ -81,6 +82,8 @@ class Parser(BaseParser, argparse.ArgumentParser):
         return self.read(self, list(args)), []
 
     def error(self, message: str) -> NoReturn:
+        if "unrecognized arguments" in message or "ignored explicit argument" in message:
+            message = re.sub(r"://[^\s']+", "://...", message)  # a misplaced URL may be a secret
         raise InvalidArguments(
             f"{self.prog}: {message.replace(LITERAL, '')}", self.usage_status, usage=self.format_usage
         )

@@ -22,6 +22,7 @@ from sotbus.link import guest_steps, pool, pool_steps
 from sotbus.machine import system
 from sotbus.setup import agent_steps, cluster_steps, kept_host_name, legacy, libraries, node_steps, trial_steps
 from sotbus.setup.control import NodeControl
+from sotbus.setup.notifier import running_notifiers
 from sotbus.setup.plan import SetupPlan
 from sotbus.setup.record import SetupRecord
 
@@ -105,6 +106,8 @@ def run_setup(given: Namespace) -> int:
         output.out(f"- {output.shown(note)}")
     if failed:
         raise SotbusError(f"setup failed for {', '.join(failed)}", hint=AGAIN)
+    if not given.remove and has_node and running_notifiers(node) == []:
+        output.out("\nNothing from this box reaches your phone until you run 'sotbus notify --add'.")
     return 0
 
 

@@ -241,6 +241,7 @@ class Node:
                     self.reloading.run,
                     PoolFollower(setup, self.log, self.reloading.request, self._retire).run,
                     *self.parts.tasks(),
+                    self.parts.waking.follow_notifiers,
                     self._logins.run,
                     release_free_pages,
                 ):

@@ -42,6 +42,7 @@ from sotbus.node.held.returns import Returns
 from sotbus.node.messages.messages import MessageQueries
 from sotbus.node.notify.mail import MailAlerts
 from sotbus.node.notify.notifications import Notifications
+from sotbus.node.notify.switch import NotifierSwitch
 from sotbus.node.pauses import Pauses
 from sotbus.node.send.admission import Admission, Rates
 from sotbus.node.send.deliveries import Deliveries
@@ -67,7 +68,6 @@ if TYPE_CHECKING:
 
     from sotbus.node.filing.writer import Workers
     from sotbus.node.log.log import EventLog
-    from sotbus.node.notify.notifications import NotifyingWaker
     from sotbus.node.send.routing import Router
     from sotbus.node.state import State
     from sotbus.node.values import Outgoing
@@ -89,6 +89,11 @@ class Waking:
     failed_turns: FailedTurns
     loop: WakeLoop
     notifications: Notifications
+    notifiers: NotifierSwitch
+
+    async def follow_notifiers(self) -> None:
+        """Apply ``sotbus notify --add`` and ``--remove`` from other hosts, until cancelled."""
+        await self.notifiers.run(self.notifications)
 
     async def retry_failed_turns(self) -> None:
         """Wake agents again after a limit or an outage, until cancelled."""
@@ -204,7 +209,7 @@ def build_parts(
         held=held,
         on_late=(wakes.expect_backlog,),
         find_heir=successors.heir,
-        announcer=alerts if notifications.is_on else None,
+        announcer=alerts,
     )
     returns = Returns(store, receipts.held, notices, recipients.person, log, waiters.returned)
     courier = Courier(held, pipeline, receipts, store, returns)
@@ -277,21 +282,22 @@ def _build_waking(state: State, router: Router, log: EventLog) -> Waking:
     )
     changes = Changes(instances, mail)
     loop = WakeLoop(instances, mail, changes, state.wakes, wakers, agents, statuses, failed_turns.charge, log)
-    return Waking(mail, waits, statuses, pauses, failed_turns, loop, _build_notifications(state, plugin_wakers, log))
+    notifiers = _build_notifiers(state, plugin_wakers, log)
+    notifications = Notifications(notifiers.wakers, state.alerts, state.sessions.recipients.node, log, notifiers.look)
+    return Waking(mail, waits, statuses, pauses, failed_turns, loop, notifications, notifiers)
 
 
-def _build_notifications(
-    state: State, plugin_wakers: Sequence[tuple[str, GuardedWaker]], log: EventLog
-) -> Notifications:
-    """Build the sender of notifications. It uses the plugins that can notify the person, or else the wake command.
+def _build_notifiers(state: State, plugin_wakers: Sequence[tuple[str, GuardedWaker]], log: EventLog) -> NotifierSwitch:
+    """Choose the notifiers: the plugins that can notify the person, or else the wake command.
 
     A command that was written for an earlier release expects only wakes. Such a config has no inbox and no budget.
     """
-    config, recipients = state.setup.config, state.sessions.recipients
-    wakers: list[tuple[str, NotifyingWaker]] = [(name, waker) for name, waker in plugin_wakers if waker.notifies]
-    if not wakers and config.wake_command is not None and (config.human_inbox or config.wake_budget):
-        wakers.append((COMMAND, _command_waker(config.wake_command, log)))
-    return Notifications(wakers, state.alerts, recipients.node, log)
+    config, fallback = state.setup.config, []
+    if config.wake_command is not None and (config.human_inbox or config.wake_budget):
+        fallback.append((COMMAND, _command_waker(config.wake_command, log)))
+    return NotifierSwitch(
+        state.setup, [(name, waker) for name, waker in plugin_wakers if waker.notifies], fallback, log
+    )
 
 
 def _build_stall_watch(state: State, router: Router, waking: Waking, held: HeldMail, disk: DiskStalls) -> StallWatch:

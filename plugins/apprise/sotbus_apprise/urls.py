@@ -11,6 +11,8 @@ from sotbus.api import SotbusError, read_whole
 
 MAX_BYTES = 1 << 16
 
+EXAMPLE = "ntfys://ntfy.sh/TOPIC"
+
 MAX_URLS = 10
 """Maximum number of URLs. A notification starts one process for each."""
 
@@ -18,23 +20,30 @@ SEPARATOR = re.compile(r"(?<![\s,;])[\s,;]++(?=[a-z0-9]{1,32}://)", re.IGNORECAS
 """The text between two URLs on a line, as in Apprise's ``parse_urls``. The node does not import Apprise."""
 
 
-def read_urls(path: str) -> dict[str, str]:
-    """Return each URL in the file with its place, such as "line 2", in order. *Errors*: SotbusError.
+def split_line(line: str) -> list[str]:
+    """Return the URLs on a line. A blank line or a comment has none."""
+    line = line.strip()
+    return [] if line.startswith("#") else list(filter(None, SEPARATOR.split(line)))
 
-    Blank lines and comments are skipped.
-    """
-    hint = "write one URL on each line, such as ntfys://ntfy.sh/TOPIC, and give the file mode 600"
+
+def find_urls(text: str) -> dict[str, str]:
+    """Return each URL in a text with its place, such as "line 2", in order."""
+    urls = {}
+    for number, found in enumerate(map(split_line, text.split("\n")), 1):
+        for index, url in enumerate(found, 1):
+            urls[url] = f"line {number}, URL {index}" if len(found) > 1 else f"line {number}"
+    return urls
+
+
+def read_urls(path: str) -> dict[str, str]:
+    """Return the URLs in the file; see :func:`find_urls`. *Errors*: SotbusError."""
+    hint = f"run 'sotbus notify --add', or write one URL on each line, such as {EXAMPLE}, with mode 600"
     try:
-        lines = read_whole(path, MAX_BYTES).decode("utf-8-sig").split("\n")
+        urls = find_urls(read_whole(path, MAX_BYTES).decode("utf-8-sig"))
     except OSError as error:
         raise SotbusError(f"cannot read {path}: {error.strerror}", hint=hint) from None
     except UnicodeDecodeError:
         raise SotbusError(f"{path} is not UTF-8", hint=hint) from None
-    urls = {}
-    for number, line in enumerate(map(str.strip, lines), 1):
-        found = [] if line.startswith("#") else list(filter(None, SEPARATOR.split(line)))
-        for index, url in enumerate(found, 1):
-            urls[url] = f"line {number}, URL {index}" if len(found) > 1 else f"line {number}"
     if not urls:
         raise SotbusError(f"{path} has no URL", hint=hint)
     if len(urls) > MAX_URLS:

@@ -12,6 +12,7 @@ from weakref import WeakKeyDictionary
 import trio
 
 from sotbus.api import Notification, SotbusError, WakeOutcome, install_hint, run_in_thread
+from sotbus_apprise.url_list import AppriseUrlList
 from sotbus_apprise.urls import check_mode, read_urls
 
 PUSH = (sys.executable, "-P", "-m", "sotbus_apprise.push")
@@ -35,6 +36,7 @@ class AppriseWaker:
     """
 
     def __init__(self, path: str, push: Sequence[str] = PUSH) -> None:
+        self.urls = AppriseUrlList(path, _check_installed, self._send)
         self._path = path
         self._push = push
         self._thread = trio.CapacityLimiter(1)
@@ -77,8 +79,7 @@ class AppriseWaker:
             raise error(f"{self._path}, {lines}{others}", hint="check that URL, then run 'sotbus notify'")
 
     def _read_urls(self) -> dict[str, str]:
-        if find_spec("apprise") is None:
-            raise SotbusError("the plugin 'apprise' needs the extra 'notify'", hint=install_hint("notify"))
+        _check_installed()
         return read_urls(self._path)
 
     async def _send(self, url: str, notification: Notification) -> str:
@@ -101,6 +102,11 @@ class AppriseWaker:
         if done.returncode == 0:
             return ""
         return done.stdout.decode(errors="replace").strip() or f"Apprise exited with status {done.returncode}"
+
+
+def _check_installed() -> None:
+    if find_spec("apprise") is None:
+        raise SotbusError("the plugin 'apprise' needs the extra 'notify'", hint=install_hint("notify"))
 
 
 async def _kill(process: trio.Process) -> None:

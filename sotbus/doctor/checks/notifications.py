@@ -39,7 +39,7 @@ def notifications(place: Place) -> Check:
     found = [f"{each.name}: {text}" for each in notifiers for text in (each.problem, each.warning) if text]
     if not found:
         sent = ", ".join(f"{each.sent} sent through {each.name}" for each in notifiers)
-        return ok(shown(f"{sent} since the node started") if sent else "none configured")
+        return ok(shown(f"{sent} since the node started") if sent else "none configured; see 'sotbus notify --add'")
     remedy = "; ".join(each.hint for each in notifiers if each.hint) or "run 'sotbus notify' to try again"
     report = fault if any(each.problem for each in notifiers) else warning
     return report(shown("; ".join(found)), shown(remedy))

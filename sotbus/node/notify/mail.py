@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 
 class MailAlerts:
-    """The pipeline's :class:`~sotbus.node.send.pipeline.Announcer`, for a node that has a notifier.
+    """The pipeline's :class:`~sotbus.node.send.pipeline.Announcer`. It does nothing without a notifier.
 
     :param with_text: the config's ``notify.text``.
     """
@@ -52,6 +52,8 @@ class MailAlerts:
             new.fields = {**new.fields, NOTIFIED: True}
 
     async def sent(self, new: Outgoing, sent: Dispatch) -> None:
+        if not self._notifications.is_on:
+            return
         if self._person.has_received(sent):
             new.is_announced = self._add(sent.message_id, new.sender, new.fields, new.text)
         elif sent.is_held and self._is_inbox(sent.address):
@@ -64,6 +66,8 @@ class MailAlerts:
 
     async def failed(self, new: Outgoing) -> None:
         """Notify the person of all notices that wait for their inbox. Only the first of them is ever tried."""
+        if not self._notifications.is_on:
+            return
         if new.sender.is_remote or not is_from_node(new.fields) or not self._is_inbox(new.to):
             return
         query = "SELECT message_id, fields, text FROM notices WHERE state = ? AND target = ? ORDER BY id LIMIT ?"

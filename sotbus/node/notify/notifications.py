@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import math
 import time
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Protocol
 
 import trio
@@ -22,8 +23,6 @@ from sotbus.wire.message import to_valid_unicode
 from sotbus.wire.results import NotifierStatus
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping, Sequence
-
     from sotbus.node.log.log import EventLog
     from sotbus.node.notify.digest import Alert
     from sotbus.node.notify.table import AlertTable
@@ -52,12 +51,20 @@ PARTLY_SENT = "partly_sent"
 TEST = "test"
 
 
+def build_test(node: str) -> Notification:
+    """Build the notification that tests a destination."""
+    return Notification(f"sotbus on {node}: test", "Notifications from this node work.", (TEST,))
+
+
 class NotifyingWaker(Protocol):
     """The optional members of a :class:`~sotbus.plugin.protocols.Waker` that notify the person."""
 
     async def notify(self, notification: Notification) -> None: ...
 
     async def check_notify(self) -> Sequence[SotbusError]: ...
+
+
+NamedWakers = Sequence[tuple[str, NotifyingWaker]]
 
 
 class NotifierQueue:
@@ -194,16 +201,35 @@ class Notifications:
     Each waker has its own queue, so one that fails delays no other.
 
     :param wakers: pairs of name and waker.
+    :param look: returns the wakers that are configured now. It is called before each report.
     """
 
     def __init__(
-        self, wakers: Sequence[tuple[str, NotifyingWaker]], table: AlertTable, node: str, log: EventLog
+        self,
+        wakers: NamedWakers,
+        table: AlertTable,
+        node: str,
+        log: EventLog,
+        look: Callable[[], Awaitable[NamedWakers]] | None = None,
     ) -> None:
         self.table = table
-        self._names = [name for name, _ in wakers]
-        table.keep_wakers(self._names)
-        self._queues = [NotifierQueue(name, waker, table, node, log) for name, waker in wakers]
         self._node = node
+        self._log = log
+        self._look = look
+        self._replaced = trio.Event()
+        self._build_queues(wakers)
+
+    def _build_queues(self, wakers: NamedWakers) -> None:
+        self._names = [name for name, _ in wakers]
+        self.table.keep_wakers(self._names)
+        self._queues = [NotifierQueue(name, waker, self.table, self._node, self._log) for name, waker in wakers]
+
+    def use(self, wakers: NamedWakers) -> None:
+        """Change to these wakers, unless they are in use. Unsent alerts are treated as at a restart."""
+        if [name for name, _ in wakers] != self._names:
+            self._build_queues(wakers)
+            self._replaced.set()
+            self._log.info("notifiers changed", plugin=", ".join(self._names) or "none")
 
     @property
     def is_on(self) -> bool:
@@ -231,17 +257,22 @@ class Notifications:
 
     async def run(self) -> None:
         """Send notifications until cancelled."""
-        async with trio.open_nursery() as nursery:
-            for queue in self._queues:
-                nursery.start_soon(queue.run)
-            await trio.sleep_forever()
+        while True:
+            self._replaced = trio.Event()
+            async with trio.open_nursery() as nursery:
+                for queue in self._queues:
+                    nursery.start_soon(queue.run)
+                await self._replaced.wait()
+                nursery.cancel_scope.cancel()
 
     async def report(self, *, test: bool) -> list[NotifierStatus]:
         """Return the status of each waker.
 
         :param test: first send a test notification through each, at once and without retries.
         """
-        notification = Notification(f"sotbus on {self._node}: test", "Notifications from this node work.", (TEST,))
+        if self._look is not None:
+            self.use(await self._look())
+        queues, notification = self._queues, build_test(self._node)
         found: dict[NotifierQueue, NotifierStatus] = {}
 
         async def ask(queue: NotifierQueue) -> None:
@@ -251,6 +282,6 @@ class Notifications:
                 status.update(problem=str(failure))
 
         async with trio.open_nursery() as nursery:
-            for queue in self._queues:
+            for queue in queues:
                 nursery.start_soon(ask, queue)
-        return [found[queue] for queue in self._queues]
+        return [found[queue] for queue in queues]

@@ -119,7 +119,7 @@ def test_the_wake_command_of_an_older_config_gets_no_notifications(nodes):
     nodes.serve()
     done = nodes.command("notify")
     assert (done.returncode, calls()) == (1, [])
-    assert "apprise" in done.stderr
+    assert "notify --add" in done.stderr
 
 
 def test_urls_in_the_config_are_refused_and_not_shown(nodes):

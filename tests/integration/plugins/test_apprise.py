@@ -132,6 +132,22 @@ async def test_without_apprise_the_remedy_is_the_extra(waker, monkeypatch):
     with pytest.raises(SotbusError, match="extra 'notify'") as raised:
         await waker.check_notify()
     assert "install" in raised.value.hint
+    with pytest.raises(SotbusError, match="extra 'notify'"):
+        waker.urls.check_installed()
+
+
+def test_an_edit_keeps_the_other_urls_the_comments_and_the_line_endings(waker):
+    text = "# a://1\r\n\r\n a://1;b://2\r\na://10"
+    assert waker.urls.add(text, "b://2") == text
+    assert waker.urls.add(text, "c://3") == f"{text}\r\nc://3\r\n"
+    assert waker.urls.remove(f"a://1\n{text}", "a://1") == "# a://1\r\n\r\nb://2\r\na://10"
+
+
+def test_a_full_file_takes_no_new_url(waker):
+    full = "".join(f"a://{number}\n" for number in range(10))
+    assert waker.urls.add(full, "a://9") == full
+    with pytest.raises(SotbusError, match="at most 10"):
+        waker.urls.add(full, "a://10")
 
 
 async def test_it_wakes_no_session(waker):
