@@ -37,6 +37,9 @@ AGAIN_S = 3.0
 
 LONGEST_S = 7 * 86_400.0
 
+REPAIR_S = 30.0
+"""Seconds between attempts to finish a registration that failed halfway, as on a disk that is almost full."""
+
 UNUSED = tuple(f"sotbus.{name}" for name in ("doctor", "link", "mcp", "node", "setup", "testing", "top"))
 """The packages above this one in docs/architecture.md, which a watcher never imports. They are half of the code."""
 
@@ -74,9 +77,9 @@ def wait(call: HookCall, client: Client, note: Callable[[str], None]) -> int:
             if isinstance(error, GateRefused):
                 raise
             noted = _note_once(note, noted, error)
-        why = ""
+        why, must_repair = "", not is_recorded and load_own_record(client).pending
         try:
-            why = make_node_client(client).call(WaitRequest(), LONGEST_S).why
+            why = make_node_client(client).call(WaitRequest(), REPAIR_S if must_repair else LONGEST_S).why
         except SotbusError as error:
             if getattr(error, "no_session", False) and is_contained(client):
                 if time.monotonic() >= register_at:  # seldom, since each refusal is logged
@@ -87,7 +90,7 @@ def wait(call: HookCall, client: Client, note: Callable[[str], None]) -> int:
         if why == "woken":
             _announce(call, client, note)
             return WOKEN
-        if why == "replaced":
+        if why == "replaced" and not must_repair:  # the watcher of an earlier conversation cannot do that
             if load_own_record(client).watcher != os.getpid():
                 return 0
             continue  # an older watcher reached the node after this one
