@@ -283,7 +283,8 @@ class JobService:
         self._admission.count(sender)
         found = await self._router.resolve(to, deadline)
         target = found.destination()
-        if target.kind == REMOTE and found.claim is None:
+        is_inbox = str(target.address) == self._router.full_inbox_address()  # its former node passes mail on, unlisted
+        if target.kind == REMOTE and found.claim is None and not is_inbox:
             outcome = (await self._router.nodes.inspect(target, deadline)).outcome
             if isinstance(outcome, SotbusError) and not isinstance(outcome, Unavailable):
                 raise outcome
