@@ -1127,7 +1127,7 @@ def _notify(parser: Parser) -> None:
     parser.flag("--add", "store a URL, enable the plugin and send a test", group=change)
     parser.flag("--remove", "remove a URL; with the last one, disable the plugin", group=change)
     parser.flag("--all-boxes", "do the same on your linked boxes, over ssh, without asking")
-    parser.flag("--json", "print one JSON array of {name, sent, problem, warning, hint}")
+    parser.flag("--json", "print one JSON array of {name, sent, problem, warning, hint}; after a change, one object")
 
 
 @command(ADMINISTRATION, "serve", "run the node in the foreground")

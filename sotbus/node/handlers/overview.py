@@ -15,7 +15,7 @@ from sotbus.bus.values import parse_message
 from sotbus.comm.mailbox import reader
 from sotbus.comm.session.mail import filed_at
 from sotbus.comm.settings import LINK
-from sotbus.errors import BadRequest, NotHere
+from sotbus.errors import FILE_HINT, BadRequest, NotHere
 from sotbus.node.handlers.feed import past_message, read_feed
 from sotbus.node.handlers.needs import in_order
 from sotbus.node.handlers.overview_remote import with_remote, with_work
@@ -67,7 +67,7 @@ LIST_HINT = "run 'sotbus recipients' to list addresses"
 REMEDIES = {
     **dict.fromkeys(("not_here", "no_live_session", "not_found", "gone", "bad_handle"), LIST_HINT),
     "ambiguous": "send to one of the full addresses",
-    "too_large": "put the text in a file and send its path",
+    "too_large": FILE_HINT,
     "mailbox_full": "have the recipient read its mail, then send again",
     "op_denied": "check the recipient's mutes, and the rights in 'sotbus peers'",
     "bad_request": "correct the request; sending it unchanged fails again",
