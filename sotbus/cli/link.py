@@ -22,10 +22,11 @@ from sotbus.link.pool import open_box
 from sotbus.machine.installation import installed_plugins
 
 NOT_FOR = {
-    "invite": ("peer", "roaming", "remote_command", "replace", "nickname", "allow", "view", "via"),
-    "accept": ("roaming", "remote_command", "via"),
+    "invite": ("peer", "roaming", "remote_command", "replace", "nickname", "allow", "view", "via", "inbox"),
+    "accept": ("roaming", "remote_command", "via", "inbox"),
+    "peer": ("inbox",),
 }
-"""The options that have no effect with ``--invite`` and with ``--accept``."""
+"""The options that cannot be combined with ``--invite``, ``--accept`` and ``--peer``."""
 
 
 def run_link(given: Namespace) -> int:

@@ -28,6 +28,7 @@ OLDER = {
     "supplement": "",
     "lock": "",
     "folder_owner": "",
+    "knows_inbox": False,
 }
 """The values of the facts that older releases do not send."""
 
@@ -54,6 +55,7 @@ class Facts:
     :param supplement: the path of the config's supplement, which linking edits too.
     :param lock: the box's lock manager for its comm folder.
     :param folder_owner: if the box cannot file, the host that has set its comm folder up; ``""`` if unknown.
+    :param knows_inbox: whether the box's release has ``link --inbox``.
 
     *Errors*: ValueError or BadRequest for an invalid value.
     """
@@ -79,6 +81,7 @@ class Facts:
     supplement: str = ""
     lock: str = ""
     folder_owner: str = ""
+    knows_inbox: bool = True
 
     def __post_init__(self) -> None:
         peers.split_node_name(self.name, self.user)
@@ -149,6 +152,11 @@ class Change:
     former_hub: str = ""
     own_folder: bool = False
     folder_obstacle: str = ""
+
+
+def may_reach(entries: Iterable[Peer], node: str) -> bool:
+    """Check whether a box with these peers has a way to a node: a link with it, or a hub."""
+    return any(peer.role == HUB or peer.is_called(node) for peer in entries)
 
 
 def write_peers(entries: Iterable[Peer]) -> str:

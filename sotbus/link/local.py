@@ -8,10 +8,12 @@ import subprocess
 import time
 from collections.abc import Sequence
 from contextlib import ExitStack, suppress
+from dataclasses import asdict
 from functools import cached_property, partial
 
 import tomli
 
+from sotbus.client.inbox import InboxClient
 from sotbus.comm.folder import remove_quietly
 from sotbus.comm.lock.flock import LockTimeoutError
 from sotbus.comm.lock.managers import acquire
@@ -22,8 +24,8 @@ from sotbus.config import common_file, documents, editing, key_file, loader, pee
 from sotbus.config.pool_cards import read_card
 from sotbus.errors import ConfigError, SotbusError
 from sotbus.files import read_whole
-from sotbus.link import config_edit, endpoints, folder_owner, probes, transports
-from sotbus.link.facts import Facts, read_peers
+from sotbus.link import config_edit, endpoints, folder_owner, inbox_state, pool_stamp, probes, transports
+from sotbus.link.facts import Facts, may_reach, read_peers
 from sotbus.link.memo import Memo, memo_path
 from sotbus.machine import NO_NODE, installation, system, user_manager
 from sotbus.machine.box import Box
@@ -80,7 +82,7 @@ class LocalBox:
         self._memo = memo_path(os.environ, host)
         self._probes, self._undo, self._lock = ExitStack(), ExitStack(), ExitStack()
         self._was_set_up = self.node.is_recorded
-        self._restarted = self._needs_restart = False
+        self._restarted = self._needs_restart = self._has_begun = self._has_new_inbox = False
         self._were_up: set[str] = set()
 
     @property
@@ -268,10 +270,12 @@ class LocalBox:
             if old.public_key and old.public_key == peer.public_key and not old.is_called(peer.name):
                 peers_edit.remove(self._peers, old.name)
                 memo.rename(old.name, peer.name)
+                name, _, node = memo.inbox.partition("@")
+                if old.is_called(node) and self.node.config.human_inbox == memo.inbox:
+                    memo.inbox = f"{name}@{peer.name}"
+                    self._set_inbox(memo, memo.inbox)
         replaced = peers_edit.put(self._peers, peer)
-        if not os.path.lexists(self._config):
-            common_file.copy(self._common, self._config)
-            memo.added.append(COPIED)
+        self._ensure_config(memo)
         edit = partial(config_edit.add, hub, listen, own_folder=own_folder, plugin=plugin)
         memo.added = sorted({*memo.added, *editing.edit(self._config, self._supplement, edit)})
         memo.callers = sorted({*memo.callers, peer.name}) if listen else memo.callers
@@ -286,6 +290,19 @@ class LocalBox:
         self._needs_restart = peer.via not in (None, config_edit.DEFAULT, endpoints.FALLBACK) or bool(
             peer.via and peer.address and node_variables.differing(self.node.record)
         )
+
+    def _ensure_config(self, memo: Memo) -> None:
+        if not os.path.lexists(self._config):
+            common_file.copy(self._common, self._config)
+            memo.added.append(COPIED)
+
+    def remember(self, node: str, ssh: list[str]) -> None:
+        """Record the ssh destination and the remote command that reach another spoke of this box's hub."""
+        self._begin()
+        memo, linked = self.memo, {peer.name for peer in peers.read(self._peers)}
+        # The destination may have led to another host of a pool before, or to this spoke under a former name.
+        memo.ssh = {name: way for name, way in memo.ssh.items() if way != ssh or name in linked} | {node: ssh}
+        memo.save(self._memo)
 
     def _initialise(self) -> None:
         if not self._was_set_up:
@@ -334,6 +351,12 @@ class LocalBox:
 
     def _remove(self, nodes: Sequence[str]) -> None:
         memo, rest = self.memo, [peer for peer in peers.read(self._peers) if not any(map(peer.is_called, nodes))]
+
+        def remains(node: str) -> bool:
+            return node not in nodes and may_reach(rest, node)
+
+        if not may_reach(rest, memo.inbox.partition("@")[2]):
+            self._reopen_inbox(memo)
         self._remove_unused(memo, rest)
         for name in nodes:
             peers_edit.remove(self._peers, name)
@@ -341,7 +364,8 @@ class LocalBox:
             remove_quietly(self._peers)
         names = {peer.name for peer in rest}
         memo.callers = sorted(names.intersection(memo.callers))
-        memo.ssh = {node: way for node, way in memo.ssh.items() if node in names}
+        memo.ssh = {node: way for node, way in memo.ssh.items() if remains(node)}
+        memo.inbox_senders = list(filter(remains, memo.inbox_senders))
         memo.save(self._memo)
 
     def _remove_unused(self, memo: Memo, entries: Sequence[peers.Peer]) -> None:
@@ -366,6 +390,54 @@ class LocalBox:
         if COPIED in unused and os.path.exists(self._common) and _settings(self._config) == _settings(self._common):
             os.unlink(self._config)
         memo.added = sorted(set(memo.added) - unused)
+
+    # The person's inbox
+
+    def inbox(self) -> dict[str, object]:
+        return asdict(inbox_state.read(self.node, self.memo))
+
+    def count_unread(self, name: str) -> int:
+        return inbox_state.count_unread(self.node, name)
+
+    def keep_inbox(self, senders: list[str]) -> None:
+        """Give this box an inbox of its own unless it has one, and note that these nodes send to it."""
+        self._begin()
+        memo = self.memo
+        state = inbox_state.read(self.node, memo)
+        if not state.is_own and (state.configured or self._was_set_up):  # otherwise its setup creates the inbox
+            self._set_inbox(memo, state.name)
+        memo.inbox = memo.own_inbox = ""
+        memo.inbox_senders = sorted({*memo.inbox_senders, *senders})
+        memo.save(self._memo)
+
+    def point_inbox(self, address: str) -> None:
+        """Make this box send the person's mail to an inbox on another node."""
+        self._begin()
+        memo = self.memo
+        memo.inbox, memo.own_inbox = address, inbox_state.read(self.node, memo).name
+        self._set_inbox(memo, address)
+        memo.save(self._memo)
+
+    def require_inbox(self, address: str) -> None:
+        """Check that the running node sends the person's mail to this address."""
+        status = InboxClient(autostart.make_node_client(self.node.client)).status()
+        if status.address.lower() != address.lower():
+            problem = status.trouble or f"the node uses the inbox {status.address} instead of {address}"
+            raise SotbusError(problem, hint=status.hint or "run 'sotbus doctor' there")
+
+    def _reopen_inbox(self, memo: Memo) -> None:
+        """Undo :meth:`point_inbox`, unless the user has changed the setting since."""
+        if memo.own_inbox and self.node.config.human_inbox == memo.inbox:
+            self._set_inbox(memo, memo.own_inbox)
+        memo.inbox = memo.own_inbox = ""
+
+    def _set_inbox(self, memo: Memo, value: str) -> None:
+        self._ensure_config(memo)
+        editing.edit(self._config, self._supplement, lambda config: config.set(("human", "inbox"), value))
+        self._has_new_inbox = True
+        self.node.reload()
+
+    # The node
 
     def restart(self) -> list[str]:
         """Run the node with the changed link settings, setting it up first if necessary.
@@ -443,7 +515,10 @@ class LocalBox:
         return []
 
     def commit(self) -> None:
+        if self._has_new_inbox and self._in_pool:  # only now, because the other hosts' changes cannot be undone
+            pool_stamp.renew(self.node.box.declared_host, self.node.record)
         self._undo.pop_all()
+        self._has_begun = self._has_new_inbox = False
         self._restarted, self._was_set_up = False, self.node.is_recorded
         self._lock.close()
 
@@ -454,6 +529,7 @@ class LocalBox:
         """
         with self._lock, self._probes:
             restarted, self._restarted = self._restarted, False
+            self._has_begun = self._has_new_inbox = False
             with self._undo:
                 if restarted and not self._was_set_up:
                     node_steps.forget(self.node)
@@ -464,12 +540,15 @@ class LocalBox:
         """Lock out other runs of ``sotbus link``, and remember the current files so that :meth:`close` can restore
         them.
         """
+        if self._has_begun:
+            return
         os.makedirs(os.path.dirname(self._memo), 0o700, exist_ok=True)
         try:
             lock = acquire(f"{self._memo}.lock", exclusive=True, bound_s=LOCK_WAIT_S, polling=True)
         except LockTimeoutError:
             raise SotbusError("another 'sotbus link' is changing this box", hint="try again when it is done") from None
         self._lock.callback(lock.release)
+        self._has_begun = True
         # They are restored in reverse order.
         for path in (self._memo, self._key_file, self._peers, self._supplement, self._config):
             self._undo.callback(_restore, path, _content(path))

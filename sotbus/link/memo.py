@@ -26,15 +26,22 @@ class Memo:
 
     :param added: the settings that links have added to the config (:mod:`sotbus.link.config_edit`).
     :param callers: the nodes that dial this node.
-    :param ssh: the ssh destination and the remote command that reached each linked node, by node name.
+    :param ssh: the ssh destination and the remote command that reached each linked node, by node name. That
+        includes the hub's other spokes that the user has named.
     :param invited: the address that this box's last invitation promised to listen on, and the address that it told the
         other box to dial. Both are ``""`` if the invitation did not offer to listen.
+    :param inbox: the address on another node that ``link --inbox`` wrote to this box's config, or ``""``.
+    :param own_inbox: the name of the inbox that this box gets back when that node is unlinked.
+    :param inbox_senders: the nodes that ``link --inbox`` has pointed at this box's inbox.
     """
 
     added: list[str] = field(default_factory=list)
     callers: list[str] = field(default_factory=list)
     ssh: dict[str, list[str]] = field(default_factory=dict)
     invited: list[str] = field(default_factory=list)
+    inbox: str = ""
+    own_inbox: str = ""
+    inbox_senders: list[str] = field(default_factory=list)
 
     @classmethod
     def load(cls, path: str) -> Memo:
@@ -52,6 +59,7 @@ class Memo:
     def rename(self, old: str, new: str) -> None:
         """Move the notes about a node to its new name."""
         self.callers = [new if node == old else node for node in self.callers]
+        self.inbox_senders = [new if node == old else node for node in self.inbox_senders]
         self.ssh = {new if node == old else node: way for node, way in self.ssh.items()}
 
     def save(self, path: str) -> None:

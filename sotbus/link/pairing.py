@@ -12,12 +12,13 @@ from sotbus.comm.settings import HUB
 from sotbus.config.key_file import fingerprint
 from sotbus.config.peers import Peer
 from sotbus.errors import BadRequest, SotbusError
-from sotbus.link import endpoints, invitation, planning, probes, report, selection, ssh, survey
+from sotbus.link import endpoints, inbox_rights, invitation, planning, probes, report, selection, ssh, survey
 from sotbus.link.config_edit import DEFAULT
-from sotbus.link.facts import Change, Facts
+from sotbus.link.facts import Change, Facts, may_reach
 from sotbus.link.local import AUTOSTART, UNIT, LocalBox
 from sotbus.link.planning import DialRoute, Options
 from sotbus.link.side import Side
+from sotbus.link.single_inbox import SingleInbox
 from sotbus.link.transports import LinkTransport
 from sotbus.resolve.nodes import may_select
 from sotbus.text import counted, quoted
@@ -57,11 +58,20 @@ class Pairing:
         here.do("require_control")
         if options.via not in ("", DEFAULT):
             self.local.transport(options.via)  # fail before the login
-        there, way = self._connect(destination, command), [destination, command]
+        way = [destination, command]
+        named = self.stack.enter_context(ssh.connect(destination, command, say=self.say))
+        there = self._go_on(named, destination, command)
         planning.check_distinct(here.facts, there.facts)
+        if options.inbox and planning.are_foreign(here.facts, there.facts, options):
+            raise inbox_rights.not_own(there.facts.name)
         spoke = planning.spoke_of_another(here.facts, there.facts, options)
         if spoke is None:
-            self._pair(here, there, options, way)
+            if named.facts.hub_entry and named.facts.hub_entry == named.facts.entry_for(there.facts):
+                self._remember(named)
+                inbox = self._plan_inbox(named, there, options)
+            else:
+                inbox = self._plan_inbox(there, None, options)
+            self._pair(here, there, options, way, inbox)
             return
         joining = [side for side in (here, there) if not side.facts.hub_entry]
         if not joining and (entry := here.facts.hub_entry):
@@ -70,21 +80,45 @@ class Pairing:
                 self.say(f"{here.facts.name} and {there.facts.name} are already linked through the hub {entry.host}.")
                 if not is_up:
                     self.say(f"This box is not connected to it; run 'sotbus doctor'. {_if_gone(entry, here.facts)}.")
+                self._remember(there)
+                if options.inbox:
+                    hub = self._reach_hub(there.facts, [], way, options)  # only it knows what it forwards
+                    self._show(self._change([], self._plan_inbox(there, hub, options)))
                 return
             spoke, joining = there.facts, [here]  # the hub may have unlinked this box while it was off
         names = " and ".join(side.facts.name for side in joining)
         self.say(f"The hub of {spoke.name} is {spoke.hub_host}; linking {names} with it.")
         hub = self._reach_hub(spoke, joining, way, options)
+        inbox = self._plan_inbox(there, hub, options)
         for side in joining:
+            with_inbox = inbox if side is joining[-1] else None
             if side is here:  # the nickname was meant for the box that the user named, not for its hub
-                self._pair(here, hub, replace(options, nickname=None), way)
+                self._pair(here, hub, replace(options, nickname=None), way, with_inbox)
             else:
-                self._pair(hub, side, options, None)
-            hub.refresh_facts()
+                self._pair(hub, side, options, None, with_inbox)
+            for changed in (hub, side):
+                changed.refresh_facts()
+        self._remember(there)
 
-    def _connect(self, destination: str, command: str) -> Side:
-        """Connect to a destination. If it is a login pool, go on to the host that was linked through it."""
-        there = self.stack.enter_context(ssh.connect(destination, command, say=self.say))
+    def _remember(self, spoke: Side) -> None:
+        """Record the way to another spoke of this box's hub for ``sotbus on``, if it is the user's own."""
+        if all(side.facts.hub_entry and side.facts.hub_entry.same_user for side in (self.here, spoke)):
+            self.here.do("remember", spoke.facts.name, spoke.ssh)
+            self.here.do("commit")
+
+    def _plan_inbox(self, named: Side, hub: Side | None, options: Options) -> SingleInbox | None:
+        """Find the boxes that ``--inbox`` changes. Return None without that option."""
+        if not options.inbox:
+            return None
+        inbox = SingleInbox(self.here, named, hub, self.local.memo.ssh)
+        for first in list(inbox.senders):
+            for entry in filter(None, map(first.facts.entry_called, inbox.left_out(first))):
+                if side := self._try(entry, *first.ssh, onward=entry.host):
+                    inbox.include(side, first)
+        return inbox
+
+    def _go_on(self, there: Side, destination: str, command: str) -> Side:
+        """Return the box at a destination. If that is a login pool, go on to the host that was linked through it."""
         used = [name for name, way in self.local.memo.ssh.items() if way[0] == destination]
         entry = next((peer for peer in self.here.facts.peers if peer.via and peer.name in used), None)
         if entry is None or self.here.facts.entry_for(there.facts):
@@ -109,10 +143,11 @@ class Pairing:
                 f"or on {entry.host} run 'sotbus link {side.facts.user}@{side.facts.host}{flag}'"
                 for side in joining
             )
+            remedy = "; ".join(steps) or "--inbox needs a login there; run 'sotbus link' with a destination for it"
             linked = (side.facts for side in joining if side.facts.hub_entry)
             raise SotbusError(
                 f"cannot reach the hub {entry.name} with ssh; nothing was changed",
-                hint=f"{'; '.join(steps)}. {_if_gone(entry, spoke, *linked)}",
+                hint=f"{remedy}. {_if_gone(entry, spoke, *linked)}",
             )
         if entry.address and endpoints.can_dial(entry.address):
             hub.hosts.append(endpoints.split(entry.address)[0])
@@ -172,7 +207,9 @@ class Pairing:
         transport = self.local.transport(via)
         return survey.plugin_routes(first, second, transport, way), transport
 
-    def _pair(self, first: Side, second: Side, options: Options, way: list[str] | None) -> None:
+    def _pair(
+        self, first: Side, second: Side, options: Options, way: list[str] | None, inbox: SingleInbox | None
+    ) -> None:
         """Link two boxes.
 
         :param way: the ssh destination and the remote command that the user gave; None if ``first`` is not this box.
@@ -197,32 +234,56 @@ class Pairing:
             self.say(f"The nodes will be linked as peers, because {reason}.")
             if not planning.are_foreign(first.facts, second.facts, options):
                 self._say_how_to_change_hubs(first.facts, second.facts)
-        for side, change in halves:
-            self._show(report.describe(side.facts, change, side.title))
-        self.confirm()
-        try:
-            # The hub is first, so that it claims a shared comm folder; the listener starts before it is dialled.
-            for side, change in sorted(halves, key=lambda half: half[1].entry.role == HUB):
-                side.add(change, ((way if transport else None) or second.ssh) if side is self.here else ())
-            notes = [
-                f"- On {side.facts.host}: {note}"
-                for side, _ in sorted(halves, key=lambda half: (not half[1].listen, bool(half[1].entry.address)))
-                for note in side.restart()
-            ]
-            for side, change in halves:
-                self._round_trip(side, change.entry, LOGIN_UP_S if transport else UP_S)
-            notes += _restart_warnings(halves, transport)
-            for side in (second, first):
-                side.do("commit")
-        except SotbusError:
-            self._undo(first, second)
-            raise
-        for side in (first, second):
-            side.do("await_others", OTHERS_S)
+        notes = self._change(halves, inbox, transport, (way if transport else None) or second.ssh)
         self.say(f"Linked {first.facts.name} and {second.facts.name}. Check it at any time with 'sotbus peers'.")
         if transport and transport.method.dial and changes[1].entry.view:
             notes.append("- If this box sleeps or travels, link again with --roaming, or bare names fail meanwhile.")
         self._show(notes)
+
+    def _change(
+        self,
+        halves: Sequence[tuple[Side, Change]],
+        inbox: SingleInbox | None,
+        transport: LinkTransport | None = None,
+        way: Sequence[str] = (),
+    ) -> list[str]:
+        """Show the plan, and once it is confirmed, change all boxes or none. Return notes for the user.
+
+        :param halves: the two ends of the link; empty if only the inbox changes.
+        :param way: the ssh destination and the remote command to record for this box's new peer.
+        """
+        changes = dict(halves)
+        others = [side for side in inbox.sides if side not in changes] if inbox else []
+        sides = [*changes, *others]
+        if inbox:
+            inbox.check_rights(changes)
+        for side in sides:
+            lines = list(inbox.describe(side)) if inbox else []
+            self._show(report.describe(side.facts, changes.get(side), side.title, lines))
+        self.confirm()
+        try:
+            # The hub is first, so that it claims a shared comm folder; the listener starts before it is dialled.
+            for side, change in sorted(halves, key=lambda half: half[1].entry.role == HUB):
+                side.add(change, way if side is self.here else ())
+            if inbox:
+                inbox.write()
+            ends = sorted(changes, key=lambda side: (not changes[side].listen, bool(changes[side].entry.address)))
+            notes = [f"- On {side.facts.host}: {note}" for side in (*ends, *others) for note in side.restart()]
+            for side, change in halves:
+                self._round_trip(side, change.entry, LOGIN_UP_S if transport else UP_S)
+            if halves:
+                notes += _restart_warnings(halves, transport)
+            if inbox:
+                inbox.verify()
+                notes.insert(0, f"Your inbox is {inbox.address}. Read it here with 'sotbus human'.")
+            for side in reversed(sides):
+                side.do("commit")
+        except SotbusError:
+            self._undo(*sides)
+            raise
+        for side in sides:
+            side.do("await_others", OTHERS_S)
+        return notes
 
     def _say_how_to_change_hubs(self, spoke: Facts, other: Facts) -> None:
         if spoke.hub_entry and not self.local.is_up(spoke.hub_entry.name):
@@ -331,13 +392,23 @@ class Pairing:
         halves = [(here, entry.name)]
         if there and (own_entry := there.facts.entry_for(here.facts)):
             halves.append((there, own_entry.name))
+        cut_off = [sender for side, name in halves for sender in self._reach_senders(side, name, there)]
         for side, name in halves:
             self.say(f"On {side.facts.name} ({side.title}): remove {name} and any settings that no other link needs.")
             if held := side.held_for(name):
                 self.say(
                     f"  {counted(held, 'message')} held for it will be returned undelivered; see 'sotbus held' there."
                 )
+            state = side.inbox() if side.facts.knows_inbox else None
+            if state and state.is_linked and not may_reach(_without(side.facts, name), state.node):
+                self.say(f"  It gets its own inbox back, instead of {state.configured}.")
+        for side in cut_off:
+            self.say(f"On {side.facts.name} ({side.title}): give it its own inbox back.")
         self.confirm()
+        for side in cut_off:  # first, so that the command can be repeated if this fails
+            side.do("keep_inbox", [])
+            side.do("commit")
+            side.do("refresh")
         by_hand = f"To finish, run 'sotbus unlink --local {here.facts.name}' on {entry.host}."
         for side, name in halves:
             try:
@@ -353,6 +424,32 @@ class Pairing:
         if not (entry.public_key or entry.via):  # known by a certificate, which the transport's servers check
             self.say(f"The servers still accept the certificate of {entry.name}.")
             self.say("To revoke it, reload them with the output of 'sotbus config server'.")
+
+    def _reach_senders(self, home: Side, peer: str, there: Side | None) -> Iterator[Side]:
+        """Connect to the third boxes that reach the inbox on ``home`` only through ``peer``. Name any that fail.
+
+        :param there: the other end of the link that is being removed. Without it, no login is tried.
+        """
+        for node in home.inbox().senders if home.facts.knows_inbox else ():
+            if node == peer or may_reach(_without(home.facts, peer), node):
+                continue
+            side = None
+            if there:
+                if not (entry := (there if home is self.here else self.here).facts.entry_called(node)):
+                    continue  # it has left the hub, and got its inbox back then
+                side = self._reach(entry, self._ways_to(entry, there.ssh[1]))
+                side = side or self._try(entry, *there.ssh, onward=entry.host)
+            if not (side and side.facts.knows_inbox):
+                self.say(
+                    f"{node} will no longer reach your inbox on {home.facts.host}. On that box, set "
+                    "inbox = \"human\" under [human] in the config, and run 'sotbus node restart'."
+                )
+            elif side.inbox().node == home.facts.name:
+                yield side
+
+
+def _without(box: Facts, name: str) -> list[Peer]:
+    return [peer for peer in box.peers if not peer.is_called(name)]
 
 
 def _if_gone(hub: Peer, *spokes: Facts) -> str:

@@ -54,6 +54,7 @@ class Options:
     port: int = 0
     listen: bool = True
     via: str = ""
+    inbox: bool = False
 
 
 @dataclass(frozen=True)

@@ -38,6 +38,7 @@ from sotbus.node.preflight import why_not_makeable
 from sotbus.node.store.database import make_folder, network_mount
 from sotbus.plugin.manager import Plugins
 from sotbus.plugin.own_node import OwnNode
+from sotbus.resolve.nodes import KnownNode, select
 from sotbus.setup import node_steps, systemd
 from sotbus.setup.control import START_S, NodeControl
 from sotbus.setup.plan import SetupPlan
@@ -320,9 +321,12 @@ def dismiss(node: NodeControl, hosts: Collection[str]) -> None:
 def _stop_following(host: str, nodes: Collection[str]) -> None:
     """Make the config that the pool wrote for a host its own: remove the header, and move the inbox to that host."""
 
+    rest = [peer for peer in peers.read(peers.peers_file(config_folder(), host)) if peer.name not in nodes]
+    reachable = [KnownNode(peer.user, peer.host, peer.nickname or "") for peer in rest]
+
     def change(config: editing.ConfigEdit) -> None:
         name, _, node = str(config.get(("human", "inbox")) or "").partition("@")
-        if node and node in nodes:
+        if node and not select(node, reachable):
             config.set(("human", "inbox"), name)
 
     header = re.escape(HEADER).replace(re.escape("{source}"), r"\S+")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -10,10 +9,10 @@ from functools import partial
 from typing import Any
 
 from sotbus.comm.folder import remove_quietly
-from sotbus.comm.session.pool import HOST_VARIABLES, VERSION, LoginPool, matches, members, pool_path, read_pool
-from sotbus.config import documents, loader, variables
+from sotbus.comm.session.pool import HOST_VARIABLES, LoginPool, matches, members, pool_path, read_pool
+from sotbus.config import loader
 from sotbus.errors import ConfigError
-from sotbus.link import endpoints, folder_owner, probes, report
+from sotbus.link import endpoints, folder_owner, pool_stamp, probes, report
 from sotbus.link import pool as hosts
 from sotbus.machine import system
 from sotbus.node.store.database import network_mount
@@ -192,24 +191,10 @@ def _save(plan: SetupPlan, node: NodeControl, pool: LoginPool, before: Mapping[s
     if before.get("command") == pool.node["command"] and (is_new_host or is_alike):
         pool.node = dict(before)
     pool.systemd, pool.permissions = record.systemd, record.permissions
-    record.pool = pool.stamp = _stamp(pool)
-    record.save()
-    path, text = pool_path(hosts.config_folder()), json.dumps({"version": VERSION, **vars(pool)}, indent=2) + "\n"
-    if text != documents.read(path):
-        documents.write(path, text)
+    pool_stamp.save(pool, record)
     if node.box.declared_host == pool.first and not record.unit:
         plan.notes.append(
             f"Replies between the pool's hosts pass through {pool.first}. To start its node after a reboot, run "
             "'sotbus node restart' from an @reboot line in its crontab."
         )
     return "saved"
-
-
-def _stamp(pool: LoginPool) -> str:
-    """Return a hash of all that a host gets when it enrols, so that a setup that changes nothing disturbs no host."""
-    first = (os.environ, pool.first)
-    files = (loader.host_file(*first), loader.supplement_file(*first))
-    saved = variables.read(loader.setup_record(*first))
-    home = json.dumps(pool.node["environ"].get("HOME", "~")).strip('"')  # hosts may have it at different paths
-    fields = vars(pool) | {"stamp": "", "node": json.dumps(pool.node | {"place": {}}).replace(home, "~")}
-    return launch.fingerprint([fields, saved], filter(os.path.exists, files))

@@ -2,19 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from sotbus.comm.settings import GUEST, HUB, LINKED, PEER
 from sotbus.config.key_file import fingerprint
 from sotbus.link import endpoints
 from sotbus.link.facts import Change, Facts
+from sotbus.setup.defaults import INBOX
 
 ROLES = {HUB: "this box's hub", LINKED: "a linked box", GUEST: "a guest of this box's comm folder", PEER: "a peer"}
 
 
-def describe(box: Facts, change: Change, title: str) -> Iterator[str]:
+def describe(box: Facts, change: Change | None, title: str, inbox: Sequence[str] = ()) -> Iterator[str]:
+    """Yield the plan for one box.
+
+    :param change: None if its links stay as they are.
+    :param inbox: the lines about the person's inbox.
+    """
     yield f"On {box.name} ({title}):"
-    for topic, text in _rows(box, change):
+    for topic, text in (*(_link_rows(box, change) if change else ()), *_box_rows(box, inbox)):
         yield f"  {topic:<8} {text}"
 
 
@@ -25,7 +31,7 @@ def interfaces(listen: str) -> str:
     return f"{where} (IPv4 and IPv6)" if host == "::" else where
 
 
-def _rows(box: Facts, change: Change) -> Iterator[tuple[str, str]]:
+def _link_rows(box: Facts, change: Change) -> Iterator[tuple[str, str]]:
     entry = change.entry
     nickname = f', nicknamed "{entry.nickname}"' if entry.nickname else ""
     yield (
@@ -60,9 +66,13 @@ def _rows(box: Facts, change: Change) -> Iterator[tuple[str, str]]:
         yield "folder", 'set [topology] folder = "own", because the hub does not share the comm folder'
     elif change.folder_obstacle:
         yield "folder", f"stay a guest of the comm folder, which the hub does not share: {change.folder_obstacle}"
+
+
+def _box_rows(box: Facts, inbox: Sequence[str]) -> Iterator[tuple[str, str]]:
+    yield from (("" if number else "inbox", line) for number, line in enumerate(inbox))
     copy = f" (a new copy of {box.copy_of}, which this host will stop reading)" if box.copy_of else ""
     yield "config", f"{box.config}{copy}{f', and {box.supplement}' if box.supplement else ''}"
-    yield from (("", line) for line in box.new_settings.splitlines())
+    yield from (("", line) for line in box.new_settings.splitlines() if not (inbox and line.startswith(INBOX)))
     yield (
         "node",
         "reload it, or restart it if its config changes"

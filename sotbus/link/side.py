@@ -8,6 +8,7 @@ from typing import Any
 from sotbus.errors import BadRequest, SotbusError
 from sotbus.link import endpoints
 from sotbus.link.facts import Change, Facts, write_peers
+from sotbus.link.inbox_state import InboxState
 from sotbus.link.local import LocalBox
 from sotbus.wire.fields import convert
 
@@ -65,6 +66,18 @@ class Side:
 
     def held_for(self, name: str) -> int:
         return int(self._ask(lambda value: convert(int, value), "held_for", name)) if self.facts.can_hold else 0
+
+    def inbox(self) -> InboxState:
+        if not self.facts.knows_inbox:
+            raise SotbusError(
+                f"sotbus on {self.title} is too old for --inbox; nothing was changed",
+                hint="install the same version of sotbus on both boxes",
+            )
+        state: InboxState = self._ask(InboxState.from_json, "inbox")
+        return state
+
+    def count_unread(self, name: str) -> int:
+        return int(self._ask(lambda value: convert(int, value), "count_unread", name))
 
     def sees_mark(self, name: str, token: str) -> bool:
         return bool(self._ask(lambda value: value == token, "read_mark", name))

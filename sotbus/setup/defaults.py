@@ -29,9 +29,14 @@ def find_missing(node: NodeControl) -> dict[str, object]:
     given = {name.replace("_", ".") for name in node.config.given}
     missing: dict[str, object] = {key: value for key, value in WAKE.items() if key not in given}
     if INBOX not in given:
-        in_use = _session_names(node)
-        missing[INBOX] = next(name for name in _inbox_names() if name not in in_use and not _is_service(node, name))
+        missing[INBOX] = choose_inbox_name(node)
     return missing
+
+
+def choose_inbox_name(node: NodeControl) -> str:
+    """Return a name for a new inbox that no session or service has."""
+    in_use = _session_names(node)
+    return next(name for name in _inbox_names() if name not in in_use and not _is_service(node, name))
 
 
 def describe(settings: Mapping[str, object]) -> list[str]:

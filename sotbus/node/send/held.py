@@ -212,11 +212,15 @@ class HeldMail:
         try:
             return await self._remote.send(new, sent, once=True)
         except SotbusError as error:
-            if not is_unreachable(error, sent.node, node):
+            # An inbox is never down, so its former node has failed to pass the message on.
+            has_moved = error.code == NotSentError.code and sent.address == self._router.full_inbox_address()
+            if not (has_moved or is_unreachable(error, sent.node, node)):
                 raise
             failure = error
         why = f"{node} did not answer" if failure.outcome_unknown else f"{node} is unreachable"
-        if node != sent.node and isinstance(failure, NotSentError):
+        if not is_unreachable(failure, sent.node, node):
+            why = f"{node} cannot reach the inbox"
+        elif node != sent.node and isinstance(failure, NotSentError):
             why = f"{node} is not a peer of this node, and {sent.node}, which may know it, is unreachable"
         try:
             return await self._hold(new, sent, attempt or (began if failure.outcome_unknown else None), why, began.at)

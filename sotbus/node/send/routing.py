@@ -251,6 +251,8 @@ class Router:
         rights.require(peer, SEND)
         found, snapshot = await self._find_fresh(Address(address.recipient, self.recipients.node), hop, deadline)
         outcome = found.outcome
+        if isinstance(outcome, NotFound) and (moved := self._moved_inbox(address, peer, hop)):
+            return ResolveResult(moved)
         if isinstance(outcome, ResolvedTarget):
             is_visible = self.is_target(peer, outcome.kind, outcome.mailbox, snapshot)
         else:  # any other refusal would show that there is such a recipient
@@ -264,6 +266,18 @@ class Router:
         if hop.live_only and found.destination().waits:
             raise Refused(f"{address.recipient} is not live", NOT_LIVE)
         return found
+
+    def _moved_inbox(self, address: Address, peer: Peer, hop: Hop) -> ResolvedTarget | None:
+        """Return the person's inbox on another node, for a spoke of the same user that still expects it on this one.
+
+        The hosts of a login pool do so until they next read the pool's settings.
+        """
+        person = self.recipients.person
+        may_forward = peer.same_user and peer.may(FORWARD) and peer.targets is None and not hop.forwarded
+        if person.name or not (may_forward and person.is_called(str(address.recipient))):
+            return None
+        inbox = parse(self.full_inbox_address())
+        return None if peer.is_called(inbox.node) else self.nodes.explicit(inbox, forwarding=True)
 
     def is_target(self, peer: Peer, kind: str, key: str, snapshot: RegistrySnapshot) -> bool:
         """Check whether a peer may see and reach a recipient. A session matches by its ID or its handle."""
