@@ -1317,6 +1317,14 @@ def _link(parser: Parser) -> None:
     parser.add("--port", "the TCP port to open (default: a free one from 7710 to 7809)", type=_port)
     parser.add("--no-listen", "do not open a port on this box", action="store_false", dest="listen")
     parser.flag("--replace", "accept a new key for a known node", default=None)
+    parser.read = _read_link
+
+
+def _read_link(parser: Parser, words: list[str]) -> Namespace:
+    if set(words) - {"--yes"} == {"--inbox"}:
+        hint = "run 'sotbus link HOST --inbox' for each of your other boxes, also if it is linked already"
+        raise UsageError("sotbus link: --inbox needs the other box", hint=hint)
+    return parser.parse_intermixed(words)
 
 
 @command(ADMINISTRATION, "link", "remove a link")

@@ -51,7 +51,9 @@ def change_urls(given: Namespace) -> int:
     watchdog.stop()  # the user, the service and ssh may take long
     if given.add:
         setup.urls.check_installed()
-        if not (url := _read_url(setup, f"Apprise URL, such as {setup.urls.example} (hidden): ")):
+        default = stored[0] if len(stored) == 1 and os.isatty(0) else ""
+        choice = "or Enter for the stored one" if default else f"such as {setup.urls.example}"
+        if not (url := _read_url(setup, f"Apprise URL, {choice} (hidden): ") or default):
             raise BadRequest(f"no URL was given; {UNCHANGED}", hint="type it at the prompt, or pipe it in")
         changed = setup.add(url)
     else:

@@ -161,7 +161,7 @@ class NotifierSetup:
             for name in borrowed:
                 del os.environ[name]
         if why:
-            hint = "check the URL; if this box needs a proxy, set https_proxy and try again"
+            hint = f"check the URL, which has a form such as {self.urls.example}; behind a proxy, set https_proxy"
             raise BadRequest(f"the test failed: {why}; nothing was changed", hint=hint)
 
     def _find_siblings(self) -> dict[str, loader.Config]:

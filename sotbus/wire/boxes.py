@@ -15,7 +15,7 @@ STALL, JOB, MAIL, UNCHECKED = "stall", "job", "mail", "unchecked"
 """The kinds of a :class:`Need`."""
 
 JOB_STUCK, JOB_FAILED, JOB_UNTOLD = "stuck", "failed", "untold"
-"""The causes of a job's need: it cannot start, its failure has not been read, or that has reached nobody."""
+"""The causes of a job's need: it cannot start, its agent has yet to read of its failure, or no agent will."""
 
 
 def is_plain_word(text: str) -> bool:

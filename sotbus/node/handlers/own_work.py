@@ -119,7 +119,8 @@ class OwnWork:
             if state in (PENDING, UNREAD, GONE, UNDELIVERED):
                 entry = describe(job)
                 how = ": ".join(filter(None, ("was lost" if entry.outcome == "unknown" else "failed", entry.result)))
-                yield _job(job, JOB_UNTOLD if state in (GONE, UNDELIVERED) else JOB_FAILED, how)
+                will_be_read = job.hears_more and state in (PENDING, UNREAD)
+                yield _job(job, JOB_FAILED if will_be_read else JOB_UNTOLD, how)
 
     def _mail(self) -> Iterator[Need]:
         if self._inbox is not None and (backlog := self._unread.of(self._inbox)) and backlog.unread:

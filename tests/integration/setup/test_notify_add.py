@@ -156,7 +156,10 @@ def test_linked_boxes_are_changed_only_on_request_and_each_by_itself(federation,
         with on_terminal(environ, "notify", "--add") as answer:
             answer("(hidden)", push_server.ntfy)
             answer("[y/N]", "")
-        assert stored() == [True, False]
+        with on_terminal(environ, "notify", "--add") as answer:
+            answer("Enter for the stored one (hidden)", "")
+            answer("[y/N]", "n")
+        assert (stored(), len(push_server.posts)) == ([True, False], 2)
         done = run("--add", "--all-boxes", text=push_server.ntfy)
         assert (done.returncode, "FAILED: ann.desk" in done.stderr, stored()) == (1, True, [True, True]), done
         assert "ann.gpu: Sent a test, and stored" in done.stdout
