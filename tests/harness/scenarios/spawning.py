@@ -124,10 +124,12 @@ def killed_and_resumed(box, kind):
         5,
     )
     resume(box, agent, *shlex.split(reported[1]))
-    assert RESUMED in agent.request.text("user")
     assert step in agent.request.everything
     mail = agent.read_mail()
     assert all(text in mail for text in waiting)
+    if RESUMED not in agent.request.everything:  # the wake for that mail has overtaken the first prompt
+        agent.respond("done")
+        assert RESUMED in agent.next_request().text("user")
     agent.end_turn()
     agent.check_wake()
     box.sotbus("despawn", agent.handle)
