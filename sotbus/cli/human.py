@@ -14,6 +14,7 @@ from sotbus.client.inbox import InboxClient
 from sotbus.comm.session.autostart import make_node_client
 from sotbus.label import ANONYMOUS
 from sotbus.lean_json import dumps
+from sotbus.top.needs import pasteable_text
 from sotbus.wire.boxes import command_on
 
 if TYPE_CHECKING:
@@ -61,6 +62,8 @@ def _read_new(inbox: InboxClient, ages: Ages, given: Namespace) -> None:
     elif answerable and not given.json:
         command = command_on(output.called_as, f"human reply {answerable[-1]} TEXT")
         output.err(f"hint: to answer #{answerable[-1]}, run '{command}'")
+    if not given.json and any(message.notice and message.notice.get("kind") == "stalled" for message in shown):
+        output.err("note: a stall may be over by now; 'sotbus top' shows what still needs you")
 
 
 def _is_anonymous(message: InboxMessage) -> bool:
@@ -76,14 +79,10 @@ def _show(message: InboxMessage, inbox: str, ages: Ages, given: Namespace, mark:
     remarks += f", written {message.written}{ages.of(message.written)}" if message.written else ""
     heading = output.shown(f"#{message.number} from {message.from_} ({message.at}{remarks})")
     output.out(mark + output.colour(heading, output.BOLD))
-    text = output.shown(message.text.removesuffix("\n"), newlines=True)
+    text = output.shown(pasteable_text(message, inbox).removesuffix("\n"), newlines=True)
     if message.cut:
         text += f"\n(cut: {message.cut})"
     output.out(CONTINUATION + text.replace("\n", f"\n{CONTINUATION}"))
-    if message.notice and "sotbus " in message.text:
-        node = message.from_.rpartition("@")[2]
-        if box := output.called_as if node == inbox.partition("@")[2] else node:
-            output.err(f"note: its commands are for that box; from here, run them as '{command_on(box, '...')}'")
 
 
 def _result_line(sent: SendResult) -> str:

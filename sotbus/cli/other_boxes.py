@@ -15,7 +15,7 @@ from sotbus.wire.boxes import JOB, UNCHECKED, Needs, NeedsRequest, command_on
 if TYPE_CHECKING:
     from sotbus.comm.session.client import Client
 
-ASK_S, WAIT_S = 0.6, 0.8
+ASK_S, WAIT_S = 0.5, 0.7
 """Seconds that the node waits for the other boxes, and that the command waits for the node."""
 
 LISTED = 6

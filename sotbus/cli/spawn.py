@@ -132,7 +132,8 @@ def _start(client: Client, spawn: Spawn, program: str, command: list[str], folde
             terminals.end(terminal.pid, terminal.start)
             raise
         if isinstance(terminal, terminals.TmuxSession) and not terminal.has_exited():
-            client.notify(f"note: to attach, run this on {client.box.declared_host}: {terminal.attach}")
+            note = f"note: to attach, run this on {client.box.declared_host}: {terminal.attach}"
+            output.err(output.shown(note), wrap=False)
 
 
 def _check_exit(terminal: terminals.NewTerminal, spawn: Spawn, name: str) -> None:

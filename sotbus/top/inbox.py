@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from sotbus.address import without_label
 from sotbus.client.inbox import PAGE, InboxClient
+from sotbus.top.needs import pasteable_text
 from sotbus.wire.listing import INBOX
 from sotbus.wire.results import PastMessage
 
@@ -54,6 +55,8 @@ class InboxSender:
         read = {mail.id: mail for mail in history if not mail.unread and mail.id} | self._read
         rest = [mail for mail in history if not (mail.unread or mail.id)]
         rest += (mail for mail in read.values() if mail.id not in ids)
+        for mail in (*rest, *unread):
+            mail["text"] = pasteable_text(mail, page.address)
         return sorted([*rest, *unread], key=lambda mail: (mail.at, mail.id))
 
     async def mark_read(self, shown: Sequence[PastMessage]) -> None:

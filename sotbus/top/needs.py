@@ -2,24 +2,28 @@
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING
 
 from sotbus.cli import layout, output
 from sotbus.client.connection import RESTART_HINT
 from sotbus.text import counted
 from sotbus.top.tables import StyledLine, age
-from sotbus.wire.boxes import MAIL, UNCHECKED
-from sotbus.wire.message import shown
+from sotbus.wire.boxes import MAIL, UNCHECKED, command_on
+from sotbus.wire.message import NOTICE_SENDER, shown
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from sotbus.wire.results import Need, Overview
+    from sotbus.wire.results import Message, Need, Overview
 
 WIDTH = 80
 """The width to which texts are wrapped if the output is not a terminal."""
 
 STYLES = {MAIL: "", UNCHECKED: "yellow"}
+
+IN_NOTICES = re.compile(r"(?:(?<=')|(?<=: ))sotbus (?=(?:spawn --resume|resume|pause|jobs|track|doctor|peers|node)\b)")
+"""The beginning of the commands that a node's notices name."""
 
 
 def title(overview: Overview) -> str:
@@ -62,3 +66,13 @@ def summary(overview: Overview, room: int) -> list[StyledLine]:
     more = f"{len(needs) - len(fitting)} more" if len(needs) > len(fitting) else "details"
     heading = StyledLine(title(overview) + f" (n: {more})" * bool(needs), "bold reverse")
     return [heading, *(line for entry in fitting for line in entry)]
+
+
+def pasteable_text(message: Message, inbox: str) -> str:
+    """Return the text of a message in the inbox at this address, for the person's terminal.
+
+    A notice's commands are pointed at the box that sent it. Here, ``jobs cancel 7`` would end another job.
+    """
+    sender, _, node = message.from_.partition("@")
+    box = output.called_as if node == inbox.partition("@")[2] else node
+    return IN_NOTICES.sub(command_on(box, ""), message.text) if sender == NOTICE_SENDER else message.text

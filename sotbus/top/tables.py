@@ -142,7 +142,7 @@ def headline(overview: Overview) -> str:
     total = counted(len(sessions), "session") + (f", {counted(services, 'service')}" if services else "")
     paused = sum(bool(session.paused) or session.state == "paused" for session in sessions)
     stopped = f"{states['blocked']} blocked" + (f", {paused} paused" if paused else "")
-    return f"{total}: {states['working']} working, {stopped}, {unread}{'+' * is_partial} with unread mail"
+    return f"{total}: {states['working']} working, {stopped}, {unread}{' known' * is_partial} with unread mail"
 
 
 class Table:

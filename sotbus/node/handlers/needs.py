@@ -11,7 +11,6 @@ from sotbus.node.handlers.overview_jobs import LISTED
 from sotbus.node.handlers.remedies import remedy
 from sotbus.node.jobs.job import MAX_NAME, one_line
 from sotbus.node.peers.listing import is_kind
-from sotbus.node.peers.spokes import ALSO_MISSING
 from sotbus.node.status_fields import add_status, read_status
 from sotbus.resolve.nodes import KnownNode, select
 from sotbus.wire.boxes import (
@@ -135,9 +134,9 @@ class NeedsService:
             cause, why, advice, command = TOO_OLD, "its sotbus is too old", "upgrade sotbus there", ""
         elif contact.outcome == DOWN:
             cause, why = DOWN, f"unreachable: {why}" if why and "unreachable" not in why else why or "unreachable"
-            advice = contact.hint if is_peer else ""  # from this node's transport
-            command = "" if advice else "sotbus doctor --all"
-            why += f"; {ALSO_MISSING}" if contact.node == self._router.links.hub else ""
+            advice, command = "after a sleep, give the link a minute", "sotbus doctor --all"
+            if is_peer and contact.hint:  # from this node's transport
+                advice, command = contact.hint, ""
         text = _line(f"not checked: {why}")
         return Need(kind=UNCHECKED, node=contact.node, box=box, cause=cause, text=text, advice=advice, command=command)
 

@@ -21,7 +21,7 @@ from sotbus.comm.session.status import (
     SUSPENDED,
     UNREAD,
 )
-from sotbus.wire.boxes import JOB, JOB_STUCK, JOB_UNTOLD, MAIL, STALL, command_on, is_plain_word
+from sotbus.wire.boxes import JOB, JOB_FAILED, JOB_STUCK, JOB_UNTOLD, MAIL, STALL, command_on, is_plain_word
 from sotbus.wire.results import Need
 
 BY_NAME = {**dict.fromkeys(ENDINGS, "spawn --resume"), BUDGET: "resume", PAUSED: "resume"}
@@ -49,7 +49,8 @@ def remedy(need: Need, inbox: str | None, *, is_local: bool) -> tuple[str, str]:
         return "", command_on(box, "human")
     if need.kind == JOB:
         cause = need.cause if re.fullmatch("[0-9]+", target) else ""
-        advice = f"'{command_on(box, f'jobs forget {target}')}' dismisses it" if cause == JOB_UNTOLD else ""
+        forget = command_on(box, f"jobs forget {target}")
+        advice = {JOB_UNTOLD: f"'{forget}' dismisses it", JOB_FAILED: "notice unread"}.get(cause, "")
         return advice, command_on(box, f"jobs cancel {target}" if cause == JOB_STUCK else "jobs")
     if need.kind == STALL and target and need.cause in BY_NAME:
         return "", command_on(box, f"{BY_NAME[need.cause]} {target}")

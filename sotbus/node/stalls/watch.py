@@ -243,7 +243,9 @@ class StallWatch:
         for stall in stalls:
             self._reported[stall.key] = Reported(stall.mark, stall.group, covered_at or self._clock.wall)
             if not covered_at and (self._table.inbox or stall.cause in WITHOUT_INBOX):
-                self._notifications.stalled(stall.cause, stall.name, stall.why)
+                # The jobs of an agent that is gone get no notification of their own.
+                waits = f"; waiting: {stall.waits}" if stall.family == GONE and stall.waits else ""
+                self._notifications.stalled(stall.cause, stall.name, stall.why + waits)
         if self._table.inbox and (filed := [stall for stall in stalls if stall.is_filed]):
             text, fields = wording.report(filed, self._node, is_backlog=is_backlog)
             self._unsaved.append((text, {**fields, "notified": bool(covered_at) or self._notifications.is_on}))

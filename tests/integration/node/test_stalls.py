@@ -139,6 +139,7 @@ async def test_a_report_has_the_name_the_cause_the_time_what_waits_and_one_comma
     assert (fields["kind"], fields["subject"], fields["notified"]) == ("stalled", api.id, False)
     check = summarize(night.parts.stalls.open_stalls())
     assert (check.status, "api has died" in check.text, "spawn --resume api" in check.remedy) == ("ok", True, True)
+    assert night.alerts[0][2].startswith("has died; waiting: the turn that it was in, 1 unfinished job")
 
 
 async def test_a_death_is_reported_soon_if_its_job_has_ended_but_the_result_is_filed_late(night, mock_clock):
