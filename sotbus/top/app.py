@@ -143,7 +143,10 @@ class Top(App[int]):
             await asyncio.sleep(0.05)
         self.exit(128 + number)
 
-    def on_resize(self) -> None:
+    def on_resize(self, event: events.Resize) -> None:
+        # Textual passes it on from a timer. On a busy machine it can skip that, and then passes on no later one.
+        for screen in self.screen_stack:
+            screen.post_message(type(event)(event.size, event.virtual_size))
         self.call_after_refresh(self._draw)
 
     async def _keep_fresh(self) -> None:

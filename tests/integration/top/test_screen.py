@@ -305,6 +305,9 @@ async def test_any_terminal_size_can_be_drawn(boxes):
             for size in ((1, 1), (10, 4), (200, 60), (80, 24)):
                 await screen.pilot.resize_terminal(*size)
         await screen.shows("> @api", KEYS[SESSIONS])
+        screen.pilot.app._resize_timer = screen.pilot.app.set_timer(3600)  # as if Textual had skipped it
+        await screen.pilot.resize_terminal(100, 24)
+        await screen.shows("─" * 100)
 
 
 @pytest.mark.slow

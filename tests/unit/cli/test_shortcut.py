@@ -11,7 +11,7 @@ from sotbus.cli import commands, shortcut
 
 BRANCHES = commands.whole_tree()[1]
 STARTS = [*commands.COMMANDS, *(f"comm {name}" for name in commands.COMM_COMMANDS)]
-ONLY_ARGPARSE = ("setup", "spawn", "config", "link", "keys", "comm")
+ONLY_ARGPARSE = ("setup", "spawn", "config", "link", "on", "keys", "comm")
 
 PLAIN = ["b", "@b", "b@n", "a b", "5", "90s", "é=", "a\nb"]
 ODD = ["", "-", "--", "-5", "-hi", "-n5", "--a b", "- a", "--x", "--js", "--=", "help", "comm", "-V", "("]
