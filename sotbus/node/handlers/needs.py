@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
-from sotbus.address import NODE, parse
-from sotbus.errors import BadRequest, SotbusError
+from sotbus.address import NODE
+from sotbus.errors import SotbusError
 from sotbus.label import clean
 from sotbus.node.handlers.overview_jobs import LISTED
 from sotbus.node.handlers.remedies import remedy
 from sotbus.node.jobs.job import MAX_NAME, one_line
-from sotbus.node.peers.listing import is_kind
+from sotbus.node.peers.listing import address_on
 from sotbus.node.status_fields import add_status, read_status
 from sotbus.resolve.nodes import KnownNode, select
 from sotbus.wire.boxes import (
@@ -160,13 +160,9 @@ class NeedsService:
 
     def _checked_row(self, found: Session, node: str) -> Session | None:
         """Copy the known fields of a peer's row, or return None unless it is for a recipient on that peer."""
-        try:
-            address = parse(found.address)
-        except BadRequest:
+        if not (address := address_on(node, found.address, found.kind)):
             return None
-        if address.node.lower() != node.lower() or not is_kind(found.kind, address.recipient):
-            return None
-        row = Session(kind=found.kind, address=f"{address.recipient}@{node}", box=self.box_name(node), state="")
+        row = Session(kind=found.kind, address=address, box=self.box_name(node), state="")
         row.update({name: clean(getattr(found, name)) or "" for name in ("state", "handle", "label", "harness")})
         row.update(id=one_line(found.id, MAX_NAME), unread=_number(found.unread))
         numbers = (name for name in ("oldest_s", "job_count", "awaited_count") if found.get(name) is not None)

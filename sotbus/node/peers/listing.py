@@ -132,15 +132,11 @@ def _checked(listed: Listed, node: str, states: bool) -> Listed | None:
 
     Return None if the entry is invalid, or names a recipient on another node than that peer.
     """
-    try:
-        address = parse(listed.address)
-    except BadRequest:
-        return None
-    if address.node.lower() != node.lower() or not is_kind(listed.kind, address.recipient):
+    if not (address := address_on(node, listed.address, listed.kind)):
         return None
     row = Listed(
         kind=listed.kind,
-        address=str(Address(address.recipient, node)),
+        address=address,
         label=clean(listed.label) or "",
         live=listed.live,
         parked=listed.parked and not listed.live,
@@ -159,6 +155,16 @@ def _checked(listed: Listed, node: str, states: bool) -> Listed | None:
         if listed.to and listed.kind in (INSTANCE, SUBAGENT) and row.label and is_typable(by_label(row)):
             row["to"] = by_label(row)
     return row
+
+
+def address_on(node: str, text: str, kind: str) -> str:
+    """Return an address from a peer in its usual form, or ``""`` unless it names this kind of recipient on ``node``."""
+    try:
+        address = parse(text)
+    except BadRequest:
+        return ""
+    is_valid = address.node.lower() == node.lower() and is_kind(kind, address.recipient)
+    return str(Address(address.recipient, node)) if is_valid else ""
 
 
 def is_kind(kind: str, recipient: Recipient) -> bool:
