@@ -72,6 +72,8 @@ def build(layout, work, days_ahead):
         (NIGHT / "bin" / name).write_text(text)
         (NIGHT / "bin" / name).chmod(0o755)
     clock = Clock(days_ahead)
+    if layout.shares_home:
+        clock.serve(NIGHT)
     return clock, {name: Box(name, layout, clock) for name in layout.boxes}
 
 

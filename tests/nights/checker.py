@@ -185,7 +185,7 @@ class Checker(Timeline):
         if job.expect_s and len(running - self.when(box, "full")) > job.expect_s + SOON_S:
             since = after_total(running, job.expect_s)
             self._check_work(Work(f"the lateness of {job.token}", job.who, box, since, first(seen), True))
-        self._check_open_work(job.who, running, job.token)
+        self._check_open_work(job.who, running - self.between(ended_at), job.token)
         self._check_work(Work(job.token, job.who, box, min(ended_at, lost_at), first(ends), True))
         for full in self.episodes(box, "full"):
             period = full & self.online(box) & self.between(ended_at, first(ends))
@@ -212,7 +212,7 @@ class Checker(Timeline):
         hopeless = self.episodes(to, *GONE, "blocked", "suspended")
         early_at = min((after_unbroken(episode & visible, 2 * SOON_S) for episode in hopeless), default=NEVER)
         since = min(early_at, after_unbroken(self.connected(box) & self.between(deadline), SOON_S))
-        is_certainly_open = self.between(sent.at, min(first(answers), ended_at, deadline))
+        is_certainly_open = self.between(sent.at) - self.between(min(first(answers), ended_at, deadline))
         self._check_open_work(
             asker, is_certainly_open - self.between(min(self.when(to, *OBSTACLES) | {NEVER})), sent.token
         )

@@ -31,9 +31,10 @@ def _structure(*names, **arrays):
 Shared = _structure(
     "now",
     "step_count",
+    "server_device",
     boxes=_structure("wall", "boot", "monotonic", "is_cut") * BOXES,
     waits=_structure("deadline", "length", "box") * THREADS,
-    steps=_structure("real", wall=c_int64 * BOXES) * STEPS,
+    steps=_structure("real", wall=c_int64 * BOXES, server=c_int64) * STEPS,
 )
 
 
@@ -49,8 +50,9 @@ class Clock:
     def __init__(self, days_ahead):
         self._shared = attach()
         self.boxes = self._shared.boxes
+        self._began = (int(time.time()) // 86_400 + days_ahead) * 86_400 * SECOND
         for box in self.boxes:
-            box.wall = (int(time.time()) // 86_400 + days_ahead) * 86_400 * SECOND
+            box.wall = self._began
         self._threads, self._last_pid = [], None
         self._load = os.open("/proc/loadavg", os.O_RDONLY)
         self._interrupt = ctypes.CDLL(None).tgkill
@@ -60,10 +62,15 @@ class Clock:
     def now(self):
         return self._shared.now / SECOND
 
+    def serve(self, folder):
+        """Date the files on this folder's device as an NFS server does: by a clock that no box can set."""
+        self._shared.server_device = os.stat(folder).st_dev
+
     def note_step(self):
         """Record the boxes' dates, which the files that are written from now on will show."""
         step = self._shared.steps[self._shared.step_count]
         step.real, step.wall[:] = time.time_ns(), [self._shared.now + box.wall for box in self.boxes]
+        step.server = self._shared.now + self._began
         self._shared.step_count += 1
 
     def run_until(self, end_s, is_done=lambda: False):

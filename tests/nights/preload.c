@@ -29,10 +29,10 @@
 enum { BOXES = 3, THREADS = 1 << 16, STEPS = 1 << 18 };
 
 static volatile struct { /* Shared in clock.py; times are in nanoseconds */
-    int64_t now, step_count;
+    int64_t now, step_count, server_device;
     struct { int64_t wall, boot, monotonic, is_cut; } boxes[BOXES]; /* offsets from now */
     struct { int64_t deadline, length, box; } waits[THREADS];
-    struct { int64_t real, wall[BOXES]; } steps[STEPS];
+    struct { int64_t real, wall[BOXES], server; } steps[STEPS];
 } *shared;
 static int box;
 
@@ -142,15 +142,16 @@ int pthread_cond_timedwait(pthread_cond_t *condition, pthread_mutex_t *mutex, co
 
 /* Files. The kernel dates them by the real clock, which is more than a day behind any box's. */
 
-static void convert(struct timespec *time) {
+static void convert(struct timespec *time, dev_t device) {
     attach();
     int64_t real = nanoseconds(time), low = 0, high = shared->step_count;
     if (real < shared->steps[0].real || real > real_time(CLOCK_REALTIME)) return;
     while (high - low > 1) *(shared->steps[(low + high) / 2].real <= real ? &low : &high) = (low + high) / 2;
-    *time = to_timespec(shared->steps[low].wall[box] + (real - shared->steps[low].real) / 1000);
+    int64_t date = device == shared->server_device ? shared->steps[low].server : shared->steps[low].wall[box];
+    *time = to_timespec(date + (real - shared->steps[low].real) / 1000);
 }
 
-#define DATED(call) (call ? -1 : (convert(&found->st_mtim), convert(&found->st_ctim), 0))
+#define DATED(call) (call ? -1 : (convert(&found->st_mtim, found->st_dev), convert(&found->st_ctim, found->st_dev), 0))
 
 int stat64(const char *path, struct stat64 *found) { return DATED(REAL(stat64)(path, found)); }
 int lstat64(const char *path, struct stat64 *found) { return DATED(REAL(lstat64)(path, found)); }
