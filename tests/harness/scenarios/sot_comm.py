@@ -58,10 +58,11 @@ def check_agents(box, row):
     inside.begin_turn()
     comm("join")
     theirs = entry()
-    box.send(f"@{handle}")
+    text = box.send(f"@{handle}")
     inside.respond("done")
     told = inside.next_request("the held turn continues").text("user")
     assert (told.count(HOLD), "sotbus" in told) == (1, True)
+    assert text in inside.read_mail()  # left unread, it would wake the agent during the next step
     inside.end_turn()
     inside.check_reply()
     inside.quit()
