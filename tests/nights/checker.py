@@ -261,13 +261,21 @@ class Checker(Timeline):
         resumed_at = max((max(pause) for pause in self.episodes(name, "paused") if max(pause) + 1 in there), default=0)
         stuck = there & self.between(resumed_at) - self.when(name, "paused")
         for episode in self.episodes(name, "died", "suspended", *["closed"] * work.is_awaited):
-            self._check_told(name, episode & stuck, 10 * MINUTE, f"did not get {work.what}")
+            if episode & stuck and not work.is_awaited and self._seems_closed(name, min(episode)):
+                self.excused["ordinary mail for a closed agent, whose next run a full disk hid"] += 1
+            else:
+                self._check_told(name, episode & stuck, 10 * MINUTE, f"did not get {work.what}")
         for episode in self.episodes(name, "deaf"):
             self._check_told(name, episode & stuck - self.when(name, "busy"), 10 * MINUTE, f"did not get {work.what}")
         for episode in self.episodes(name, "paused") if work.is_awaited else ():
             self._check_told(name, episode & there, 10 * MINUTE, f"was paused, and did not get {work.what}")
         if work.seen_at == NEVER:
             self._excuse(work, waiting - path if arrived_at == NEVER else set(), there)
+
+    def _seems_closed(self, name, at):
+        """Check whether an agent that was closed has been resumed, and has died, while nothing could be written."""
+        run = self.between(self.last_start(name, at).at, at)
+        return at in self.when(name, "died") and min(run) in self.when(name, "closed") and run <= self._full(name)
 
     def _is_of_lost_clear(self, name, report):
         """Check whether a report is of a conversation that was resumed and cleared while nothing could be written."""
@@ -313,6 +321,14 @@ class Checker(Timeline):
     def _full(self, name):
         return set().union(*(self.when(name, box) & self.when(box, "full") for box in self.layout.boxes))
 
+    def _fresh_starts(self, box):
+        """Yield the times at which a node starts, and cannot know for how long its box was awake before."""
+        has_slept = False
+        for event in self.find("event", box):
+            if event.name == "boot" or (event.name == "kill_node" and has_slept):
+                yield event.at
+            has_slept = event.name == "sleep" or (has_slept and event.name != "boot")
+
     def _check_told(self, name, period, patience_s, what):
         """Require that the inbox and the phone name an agent, once it has been stuck for long enough."""
         if not (period := period & self.reachable(name)):
@@ -321,6 +337,9 @@ class Checker(Timeline):
         while began - 1 in trouble:
             began -= 1
         due_at = after_total(period, patience_s + LATE_S)
+        for at in self._fresh_starts(box):
+            if at < due_at - LATE_S + MINUTE:
+                due_at = after_total(period & self.between(at), patience_s + LATE_S)
         shared = [
             words for words, (kinds, _) in REPORTS.items() if kinds[0] in ERRORS and period & self.when(name, *kinds)
         ]

@@ -54,6 +54,7 @@ SLEEP = [
     {"at": at, "kind": "event", "who": "desk", "name": name}
     for at, name in ((100, "sleep"), (1100, "wake"), (1100, "go_online"))
 ]
+REBOOT = [{"at": at, "kind": "event", "who": "desk", "name": name} for at, name in ((400, "power_off"), (420, "boot"))]
 
 
 @pytest.mark.parametrize(
@@ -67,6 +68,8 @@ SLEEP = [
         ([KILLED, reported(700)[0]], "the phone did not say so"),
         ([KILLED, *reported(1700)], "the inbox did not say so"),
         ([KILLED, *SLEEP, *reported(1700)], ""),
+        ([KILLED, *REBOOT, *reported(1030)], ""),
+        ([KILLED, *REBOOT, *reported(1700)], "the inbox did not say so"),
         ([KILLED, *reported(700), *reported(900)], "a repeated report"),
         ([KILLED, *reported(700, "api was closed")], "a false report"),
     ],
