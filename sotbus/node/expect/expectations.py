@@ -251,8 +251,8 @@ class Expectations:
         is_answered = has_answer(expected, paths, self._node, is_question, is_unread=unread_to is not None)
         if unread_to is not None:
             expected.ends = before | unread_to  # later lines may follow the reading
-            if expected.ends != before:
-                self._table.save_ends(expected)
+        if expected.ends != before and not is_answered:
+            self._table.save_ends(expected)
         return is_answered
 
     def _may_be_on_its_way(

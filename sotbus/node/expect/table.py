@@ -130,10 +130,14 @@ class ExpectationTable:
         sql = "UPDATE expectations SET at = ?, due = ? WHERE message_id = ?"
         self._store.commit(sql, (moved.at, moved.due, moved.message_id))
 
-    def save_ends(self, unread: Expectation) -> None:
-        """Store an expectation's ``ends`` with the store's next commit. This does not block."""
+    def save_ends(self, expected: Expectation) -> None:
+        """Queue an expectation's ``ends`` for :meth:`save`. This does not block.
+
+        The next run must not judge the same mail again: it may be unable to find out when the question was read.
+        """
         sql = "UPDATE expectations SET ends = ? WHERE message_id = ?"
-        self._store.defer(sql, (json.dumps(unread.ends), unread.message_id))
+        self._store.defer(sql, (json.dumps(expected.ends), expected.message_id))
+        self.has_unsaved = True
 
     def end_answered(self, message_id: str) -> None:
         """End a message's expectation, if it has an open one, without a notice.
@@ -145,7 +149,7 @@ class ExpectationTable:
             self.has_unsaved = True
 
     def save(self) -> None:
-        """Store those ends now. Later, an answer may be pruned, or no longer be known to follow the reading."""
+        """Store the queued changes. Later, an answer may be pruned, or no longer be known to follow the reading."""
         self.has_unsaved = False
         self._store.flush_deferred()
 
