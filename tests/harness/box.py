@@ -17,6 +17,7 @@ from harness.agents import unique
 from harness.programs import bin_folders
 from harness.terminal import BOUND_S, Terminal, wait_until
 from support.keeper import kill_keeper
+from support.scripts import SOTBUS_MAIN
 
 
 class Box:
@@ -65,12 +66,12 @@ class Box:
 
     def _install_own_command(self):
         """A virtual environment whose packages are the developer's, so that setup installs its script's path."""
-        folder, script = self.home.path / "venv", Path(sys.executable).with_name("sotbus")
+        folder = self.home.path / "venv"
         venv.create(folder, symlinks=True)
         (packages,) = folder.glob("lib/*/site-packages")
         (packages / "outer.pth").write_text(f"import site; site.addsitedir({sysconfig.get_path('purelib')!r})\n")
         self._command = folder / "bin/sotbus"
-        self._command.write_text(f"#!{folder}/bin/python\n" + script.read_text().partition("\n")[2])
+        self._command.write_text(f"#!{folder}/bin/python\n{SOTBUS_MAIN}")
         self._command.chmod(0o755)
         self.environ["PATH"] = f"{folder}/bin{os.pathsep}{self.environ['PATH']}"
 

@@ -3,7 +3,7 @@
 Like the real programs, it writes the settings file anew, and as Codex it cannot list plugins from a missing folder.
 """
 
-import sys
+from support.scripts import python_script
 
 PROGRAM = """\
 import json, os, sys
@@ -57,5 +57,5 @@ elif words[1] in ("uninstall", "remove"):
 
 def install_program(folder, name):
     folder.mkdir(exist_ok=True)
-    (folder / name).write_text(f"#!{sys.executable} -S\nNAME = {name!r}\n{PROGRAM}")
+    (folder / name).write_text(python_script(f"NAME = {name!r}\n{PROGRAM}", "-S"))
     (folder / name).chmod(0o755)

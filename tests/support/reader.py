@@ -17,11 +17,11 @@ from pathlib import Path
 from support.agent_program import install_program
 from support.doc_examples import check_output, transcript
 from support.home_processes import kill_processes_with_home
+from support.scripts import python_script
 from support.tools import require_tool
 from support.world import WAIT_S
 
 SOTBUS = """\
-#!{python}
 import os, sys
 from sotbus.cli.main import main
 from sotbus.machine import runtime_folder
@@ -49,7 +49,7 @@ class PageBox(ExitStack):
         self.home, runtime = base / "home", base / str(os.geteuid())
         self.bin = self.home / ".local/bin"
         runtime.mkdir(0o700)
-        self.program("sotbus", SOTBUS.format(python=sys.executable, host=host, run=str(base)))
+        self.program("sotbus", python_script(SOTBUS.format(host=host, run=str(base))))
         self.program("python", f'#!/bin/sh\nexec {shlex.quote(sys.executable)} "$@"\n')
         install_program(self.bin, "claude")
         for name in ("sh", "sleep"):

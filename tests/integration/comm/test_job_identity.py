@@ -1,6 +1,7 @@
 """A job has its caller's environment, but can never take, read or leave its agent's handle."""
 
 import json
+import shlex
 import sys
 
 import pytest
@@ -63,7 +64,8 @@ def test_a_job_that_its_agent_has_adopted_is_not_that_agent(bench, agent):
 
 def test_a_command_of_run_is_a_job(bench, agent):
     out = bench.nodes.base / "out"
-    script = f"{' '.join(OWN)} join --repin --name {agent.handle} 2>{out}; {' '.join(OWN)} send {agent.handle} done"
+    sotbus = shlex.join(OWN)
+    script = f"{sotbus} join --repin --name {agent.handle} 2>{out}; {sotbus} send {agent.handle} done"
     assert agent.run("run", "--", "sh", "-c", script, CLAUDE_CODE_SESSION_ID=U)[0] == 0
     until(lambda: [line for line in bench.mailbox("instance", U) if line["from"].startswith("sotbus@")])  # its notice
     assert "a job may not use it" in out.read_text()
@@ -89,7 +91,7 @@ def test_a_job_cannot_use_the_handle_of_its_closed_agent(bench, agent, host):
     assert "a job may not use it" in job.run("register", "--label", handle, **env)[2]
     assert "a job may not register" in job.run("register", "--harness", "claude", "--conversation", U, **env)[2]
     assert "Not joined" in job.run("poll", **env)[2]
-    sotbus = " ".join(OWN)
+    sotbus = shlex.join(OWN)
     status, out, errors = job.command("sh", "-c", f"{sotbus} join && {sotbus} poll && {sotbus} leave; exit $?", **env)
     assert status == 0, errors
     assert f"@{handle}-2 removed" in out
@@ -103,7 +105,7 @@ def test_an_agent_that_a_job_starts_is_its_own_session(bench, agent):
     assert agent.run("leave", CLAUDE_CODE_SESSION_ID=U)[0] == 0
     script = bench.nodes.base / "inner.py"
     script.write_text(SUPERVISOR)
-    sotbus = " ".join(OWN)
+    sotbus = shlex.join(OWN)
     words = (str(bench.nodes.runtime / "claude"), str(script), "sh", "-c", f"{sotbus} join && {sotbus} send other hi")
     status, _, errors = agent.command(*words, **env)
     assert status == 0, errors

@@ -4,6 +4,7 @@ import subprocess
 import sys
 
 import pytest
+from support.http_node import free_port
 from support.world import ENTRY
 
 NATS = """\
@@ -14,7 +15,7 @@ ca_file = "{0}/huge.pem"
 cert_file = "{0}/huge.pem"
 key_file = "{0}/huge.pem"
 """
-HTTP = '[http]\nlisten = "127.0.0.1:1"\ntoken_file = "{0}/token"\n'
+HTTP = '[http]\nlisten = "127.0.0.1:{port}"\ntoken_file = "{0}/token"\n'
 
 
 def make_huge(path):
@@ -49,7 +50,7 @@ def limited(nodes, *words):
 def test_a_huge_file_is_refused_by_name_and_size(nodes, leaf, config, words):
     folder = nodes.config / "sotbus"
     assert nodes.command("keys", "new").returncode == 0
-    (folder / "config.toml").write_text(config.format(folder))
+    (folder / "config.toml").write_text(config.format(folder, port=free_port()))
     make_huge(folder / leaf)
     done = limited(nodes, *words)
     assert done.returncode == 1

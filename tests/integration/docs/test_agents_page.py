@@ -6,14 +6,15 @@ import itertools
 import json
 import os
 import re
+import shlex
 import subprocess
-import sys
 from importlib import resources
 from pathlib import Path
 
 import pytest
+from support.agents import OWN
 from support.paths import ROOT
-from support.world import ENTRY, World
+from support.world import World
 
 from sotbus.plugin import wording
 from sotbus.plugin.harnesses import harness_named
@@ -26,7 +27,7 @@ def test_the_script_runs(world: World, tmp_path: Path) -> None:
     assert world.sotbus("b", "join").returncode == 0
     command = tmp_path / "bin" / "sotbus"
     command.parent.mkdir()
-    command.write_text(f'#!/bin/sh\nexec {sys.executable} {ENTRY} "$@"\n')
+    command.write_text(f'#!/bin/sh\nexec {shlex.join(OWN)} "$@"\n')
     command.chmod(0o755)
     environ = world.environ({"PATH": f"{command.parent}{os.pathsep}{os.environ['PATH']}"})
     done = subprocess.run(

@@ -5,14 +5,14 @@ from __future__ import annotations
 import getpass
 import json
 import re
+import shlex
 import subprocess
-import sys
 
+from support.agents import OWN
 from support.doc_examples import examples
 from support.node_world import NodeWorld
 from support.paths import ROOT
 from support.tools import require_tool
-from support.world import ENTRY
 
 from sotbus.node.http.errors import STATUSES
 from sotbus.node.http.routes import ROUTES
@@ -32,7 +32,7 @@ def test_each_example_prints_what_the_page_says(nodes: NodeWorld) -> None:
     define = found.pop(0)[0]
     sent = ""
     for command, printed in found:
-        script = f'sotbus() {{ {sys.executable} {ENTRY} "$@"; }}; {define}; {command.replace("/ID", f"/{sent}")}'
+        script = f'sotbus() {{ {shlex.join(OWN)} "$@"; }}; {define}; {command.replace("/ID", f"/{sent}")}'
         done = subprocess.run(
             ["bash", "-c", script], env=nodes.environ(), cwd=nodes.base, capture_output=True, text=True, check=False
         )

@@ -8,6 +8,7 @@ import sys
 
 import pytest
 from support import fork_server
+from support.http_node import free_port
 from support.world import ENTRY
 
 AS_ANN = f"""
@@ -67,7 +68,7 @@ def test_a_user_name_with_a_domain_is_a_fault_whose_remedy_works(box):
     ("config", "cause"),
     [
         ('[http]\nlisten = "127.0.0.1:{port}"', "port {port}"),
-        ('[http]\nlisten = "127.0.0.1:1"\ntoken_file = "{base}/token"', "{base}/token"),
+        ('[http]\nlisten = "127.0.0.1:{free}"\ntoken_file = "{base}/token"', "{base}/token"),
         ('[node]\nagent_socket = "{runtime}/none/a.sock"', "{runtime}/none"),
         ('[node]\nsocket = "{runtime}/a/b/s.sock"', "{runtime}/a"),
         ('[node]\nstate = "{base}/config/sotbus/vm.toml"', "vm.toml"),
@@ -76,7 +77,7 @@ def test_a_user_name_with_a_domain_is_a_fault_whose_remedy_works(box):
 )
 def test_doctor_names_the_cause_of_a_start_that_fails(box, config, cause):
     with socket.create_server(("127.0.0.1", 0)) as taken:
-        places = {"port": taken.getsockname()[1], "base": box.base, "runtime": box.runtime}
+        places = {"port": taken.getsockname()[1], "free": free_port(), "base": box.base, "runtime": box.runtime}
         box.config_file.write_text(config.format(**places))
         row = doctor(box)
         assert box.begin().wait() == 1

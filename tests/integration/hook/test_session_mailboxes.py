@@ -6,6 +6,7 @@
 import json
 import os
 import random
+import shlex
 import signal
 from contextlib import contextmanager
 from itertools import count
@@ -223,7 +224,7 @@ def test_a_terminal_answers_mail_in_each_of_its_projects(desk):
 
 def test_a_service_answers_the_mail_that_its_poll_shows(desk):
     agent = desk.claude(conversation(1))
-    asked, sotbus = send(desk, agent.conversation), " ".join(OWN)
+    asked, sotbus = send(desk, agent.conversation), shlex.join(OWN)
     script = f"{sotbus} poll && {sotbus} ack {asked}"
     status, out, errors = agent.run("service", "run", "builder", "--", "sh", "-c", script)
     assert (status, errors) == (0, "")

@@ -22,6 +22,8 @@ from sotbus.machine import linux, macos, processes
 from sotbus.machine.process_watch import send_signal
 from sotbus.machine.processes import is_alive, start_ticks
 
+PYTHON = shlex.quote(sys.executable)
+
 WORKER = """sh -c 'echo $$ >$0; exec sleep 600'"""
 """A command that writes its pid to the file that follows, and waits."""
 
@@ -133,7 +135,7 @@ def test_result_lists_what_still_runs_with_parents_first(start, system):
 
 def test_helpers_that_end_with_the_command_are_not_listed(start):
     tracker = "from multiprocessing import resource_tracker; resource_tracker.ensure_running()"
-    result = start(f"exec > >(tee copy); echo last; exec {sys.executable} -c '{tracker}'").result()
+    result = start(f"exec > >(tee copy); echo last; exec {PYTHON} -c '{tracker}'").result()
     assert (result["left"], result["output"]) == ([], "last\n")
 
 
@@ -173,7 +175,7 @@ def test_node_that_a_job_started_on_demand_is_neither_listed_nor_ended(start, tm
         for script, end in (("", Job.result), (f"{WORKER} own", lambda job: job.pid("own") and job.cancel())):
             home.kill(json.loads(home.run("node", "--json"))["pid"])
             environ = home.environ | {"PATH": f"{home.environ['PATH']}:{os.defpath}"}
-            job = start(f"until {sys.executable} -m sotbus jobs; do sleep 0.1; done; {script}", environ=environ)
+            job = start(f"until {PYTHON} -m sotbus jobs; do sleep 0.1; done; {script}", environ=environ)
             assert (end(job)["left"], len(home.nodes())) == ([], 1)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shlex
 import signal
 import socket
 import subprocess
@@ -94,7 +95,7 @@ def test_a_conversation_cannot_speak_as_another_of_its_process(bench: Bench) -> 
     codex = bench.agent("codex")
     codex.join("one", CODEX_THREAD_ID=U)
     codex.join("two", CODEX_THREAD_ID=V)
-    send = f"CODEX_THREAD_ID={V} {sys.executable} {ENTRY} send {V} whose; exit $?"
+    send = f"CODEX_THREAD_ID={V} {shlex.join(OWN)} send {V} whose; exit $?"
     assert codex.command("sh", "-c", send, CODEX_THREAD_ID=U)[0] == 0
     claims = ("register", "--harness", "claude", "--conversation", V)
     assert "did not set the conversation ID" in codex.run(*claims, CODEX_THREAD_ID=U)[2]
@@ -278,7 +279,8 @@ def test_a_process_left_behind_by_a_session_cannot_send_as_it(bench: Bench) -> N
     answer = bench.nodes.base / "answer"
     program = bench.nodes.base / "orphan.py"
     program.write_text(ORPHAN)
-    command = f"{sys.executable} {program} {bench.nodes.socket.parent}/agent.sock {agent.process.pid} {V} {answer}"
+    words = sys.executable, program, bench.nodes.socket.with_name("agent.sock"), agent.process.pid, V, answer
+    command = shlex.join(map(str, words))
     agent.command("sh", "-c", f"{command} > {answer}.first 2>&1 & until [ -s {answer}.first ]; do sleep 0.05; done")
     assert Path(f"{answer}.first").read_text() == "delivered\n"
     agent.end()

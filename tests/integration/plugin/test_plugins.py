@@ -10,6 +10,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import shlex
 import subprocess
 import sys
 from collections.abc import Iterable, Mapping
@@ -208,7 +209,7 @@ def test_a_plugin_that_is_not_installed_is_named_with_those_that_are(world: Worl
     assert done.stderr.splitlines() == [
         "plugin 'spol' is not installed (did you mean 'spool'?); installed plugins: antigravity, apprise, claude, "
         "codex, filesystem, hermes, nats, nfs, opencode, pi, slurm, spool, ssh, tmux, zmq",
-        f"hint: install its package ({sys.executable} -m pip install <PACKAGE>), "
+        f"hint: install its package ({shlex.quote(sys.executable)} -m pip install <PACKAGE>), "
         "or remove it from 'plugins' in the config or its supplement",
     ]
 

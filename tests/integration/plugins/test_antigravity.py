@@ -20,6 +20,7 @@ from sotbus_antigravity.sdk.runner import Runner
 from sotbus_antigravity.sdk.session import SdkSession
 from support.agents import OWN, U, V
 from support.extensions import ScriptedHooks, install
+from support.scripts import python_script
 from support.setup_home import setup_home
 from support.world import WAIT_S, until
 
@@ -28,8 +29,7 @@ from sotbus.testing import HarnessCall, HarnessContract, HarnessExamples
 
 W = "7c1d2e3f-4a5b-4c6d-8e7f-90a1b2c3d4e5"
 
-PLUGIN_COMMANDS = f"""\
-#!{sys.executable} -S
+PLUGIN_COMMANDS = """\
 import os, shutil, sys
 copy = os.environ["HOME"] + "/.gemini/config/plugins/sotbus"
 match sys.argv[1:]:
@@ -114,7 +114,7 @@ class Agy:
 @pytest.fixture
 def installer(nodes, monkeypatch):
     """The installed plugin. Its relay is patient, because the machine may be busy."""
-    write_program(nodes.base / "bin/agy", PLUGIN_COMMANDS)
+    write_program(nodes.base / "bin/agy", python_script(PLUGIN_COMMANDS, "-S"))
     monkeypatch.setenv("PATH", f"{nodes.base}/bin:{os.environ['PATH']}")
     monkeypatch.setenv("HOME", str(nodes.base))
     made = install(antigravity.make(), nodes)
@@ -303,7 +303,7 @@ def test_the_editors_launcher_is_not_taken_for_the_cli(nodes, installer):
 
 def test_setup_is_idempotent_and_removal_restores_the_settings(tmp_path):
     with setup_home(tmp_path) as home:
-        write_program(home.bin / "agy", PLUGIN_COMMANDS)
+        write_program(home.bin / "agy", python_script(PLUGIN_COMMANDS, "-S"))
         own = {"theme": "é", "permissions": {"deny": ["mcp(sotbus_sotbus/send)"]}}
         settings = home.write(".gemini/antigravity-cli/settings.json", json.dumps(own))
         assert "is not woken" in home.run("setup", "--yes")

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 from support.agent_program import install_program
+from support.scripts import SOTBUS_MAIN, python_script
 from support.setup_home import SYSTEMCTL, UNIT, setup_home
 from support.world import until
 
@@ -31,8 +32,7 @@ def home(tmp_path):
     (venv / "bin").mkdir(parents=True)
     for name in ("lib", "pyvenv.cfg"):
         (venv / name).symlink_to(Path(sys.prefix, name))
-    script = Path(sys.executable).with_name("sotbus").read_text().partition("\n")[2]
-    for name, text in (("python", PYTHON), ("sotbus", f"#!{venv}/bin/python\n{script}")):
+    for name, text in (("python", PYTHON), ("sotbus", python_script(SOTBUS_MAIN, python=venv / "bin/python"))):
         (venv / "bin" / name).write_text(text)
         (venv / "bin" / name).chmod(0o755)
     with setup_home(tmp_path) as home:
