@@ -5,50 +5,62 @@ BIN := $(VENV)/bin
 PIP := $(BIN)/python -m pip --disable-pip-version-check --quiet
 # With exec, a SIGTERM to make reaches pytest instead of ending only the recipe's shell.
 PYTEST := exec $(BIN)/python -m pytest
-# Most tests wait for a process or a lock, so it takes three workers per core to keep the cores busy.
-WORKERS ?= $(shell echo $$((3 * $$(nproc))))
+# The suite that has the target's name; see tests/support/suites.py. ARGS= adds paths or options for pytest.
+SUITE = $(PYTEST) -q --suite=$@
+# Tests often wait for a process or a lock, so it takes several workers to keep a core busy.
+# Each worker collects every test first, so more than 16 gain nothing.
+WORKERS ?= $(shell workers=$$((2 * $$(nproc))); echo $$((workers < 16 ? workers : 16)))
+
+# The versions of everything in .venv.
+LOCK := requirements-dev.txt
+# An isolated build would ignore the lock, and take the newest hatchling.
+INSTALL := $(PIP) install --constraint $(LOCK) --no-build-isolation
 
 # The virtual environment of Snakemake, whose many dependencies stay out of .venv.
 SNAKEMAKE ?= $(VENV)/snakemake
 
-# These count system calls, not time, so they can run in parallel.
-KILL_TESTS := tests/faults/test_kill.py $(wildcard tests/faults/test_kill_*.py)
-
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: demo test slow compat faults kills other-faults lab lab-slow slurm slurm-slow macos soak nights harness bench bench-tiny spec-map versions docs plugin-index pictures lint types clean
+.PHONY: demo test medium slow compat wheel faults kills other-faults lab lab-slow slurm slurm-slow macos soak nights harness bench bench-tiny spec-map tiers versions lock docs plugin-index pictures lint types clean
 
 demo: $(VENV)/.run        ## sessions ask, wake and reply, on one node and across two; a job wakes its session
 	@$(BIN)/python demo/demo.py
 
-test: $(VENV)/.compiled   ## all tests except those marked lab or slow
-	$(PYTEST) -m "not lab and not slow" -n $(WORKERS) --dist worksteal --durations 15
+test: $(VENV)/.compiled   ## the unit tests, and integration tests of each promise and feature
+	$(SUITE) -n $(WORKERS) --dist worksteal $(ARGS)
 
-slow: $(VENV)/.compiled   ## the slow tests, except those that faults, lab, soak and versions run
-	$(PYTEST) -m "slow and not faults and not lab" --ignore=tests/packaging -n $(WORKERS) --dist worksteal --durations 15
+medium: $(VENV)/.compiled  ## the other integration tests, and scans of the source
+	$(SUITE) -n $(WORKERS) --dist worksteal --durations 10 $(ARGS)
+
+slow: $(VENV)/.compiled   ## the slowest integration tests
+	$(SUITE) -n $(WORKERS) --dist worksteal --durations 10 $(ARGS)
 
 compat: $(VENV)/.dev      ## check the working tree against each release, installed from git history
-	$(PYTEST) -q -n 3 --dist loadfile tests/compat
+	$(SUITE) -n 3 --dist loadfile $(ARGS)
+
+wheel: $(VENV)/.dev       ## the wheel and the sdist, installed and used as a newcomer would
+	$(SUITE) $(ARGS)
 
 faults: kills other-faults  ## killed processes, failing disks and hostile peers
 
+# These count system calls, not time, so they can run in parallel.
 kills: $(VENV)/.dev       ## SIGKILL between each pair of system calls; prints points x operations
-	$(PYTEST) -m "faults and not lab" -q -raP -n 2 --dist loadgroup $(KILL_TESTS)
+	$(SUITE) -rfEP -n 2 --dist loadgroup $(ARGS)
 
 other-faults: $(VENV)/.dev  ## the remaining fault tests, in one process
-	$(PYTEST) -m "faults and not lab" -q -s $(addprefix --ignore=,$(KILL_TESTS)) tests
+	$(SUITE) -s $(ARGS)
 
 lab: $(VENV)/.dev         ## many boxes, in namespaces and in a guest kernel; they often wait for leases and links
-	$(PYTEST) -m "lab and not slow" -q -n 3 --dist loadfile tests/lab tests/netns tests/faults tests/soak tests/nights
+	$(SUITE) -n 3 --dist loadfile $(ARGS)
 
 lab-slow: $(VENV)/.dev    ## the lab's long runs, such as seven boxes with each kind of hub; ONLY=hub-fs selects by name
-	$(PYTEST) -m "lab and slow" -q -n 2 --dist loadgroup $(ONLY:%=-k %) tests/lab tests/netns tests/faults
+	$(SUITE) -n 2 --dist loadgroup $(ONLY:%=-k %) $(ARGS)
 
 slurm: $(VENV)/.dev       ## jobs on real Slurm, in private namespaces; it mostly waits
-	$(PYTEST) -m "not slow" -q -n 3 --dist loadfile tests/slurm
+	$(SUITE) -n 3 --dist loadfile $(ARGS)
 
 slurm-slow: $(VENV)/.dev $(SNAKEMAKE)/bin/snakemake  ## Snakemake, and a laptop that sleeps; needs slurmdbd and MariaDB
-	SOTBUS_TEST_SNAKEMAKE=$(abspath $(SNAKEMAKE)) $(PYTEST) -m slow -q -n 3 tests/slurm
+	SOTBUS_TEST_SNAKEMAKE="$(abspath $(SNAKEMAKE))" $(SUITE) -n 3 $(ARGS)
 
 macos: $(VENV)/.compiled  ## integration tests with the macOS back end, on a simulated Mac; MORE=--all runs them all
 	$(BIN)/python tests/on_macos.py -q -n $(WORKERS) --dist worksteal $(MORE)
@@ -75,10 +87,19 @@ bench-tiny: $(VENV)/.bench  ## every benchmark at a tiny size, without judging t
 spec-map: $(VENV)/.dev    ## map each statement of the specification to its tests
 	$(BIN)/python tests/spec/spec_map.py
 
-versions: $(VENV)/.dev    ## the wheel and the sdist; the main job with the oldest dependencies, and on newer Pythons (PYTHONS=)
-	$(PYTEST) -q tests/packaging
+tiers: $(VENV)/.dev       ## check that a suite runs each test, and that make test keeps each promise
+	$(BIN)/python tests/tiers.py
+
+versions: $(VENV)/.dev    ## the main job with the oldest dependencies, and with the newest on newer Pythons (PYTHONS=)
 	$(BIN)/python demo/doors.py >/dev/null
 	$(BIN)/python tests/versions.py $(PYTHONS)
+
+# It does not need .dev, which a lock that conflicts with pyproject.toml could not install.
+UPGRADE ?= --upgrade
+lock: $(VENV)/bin/python  ## renew the lock for every supported Python; UPGRADE= keeps the versions that still fit
+	@$(INSTALL) uv
+	$(BIN)/uv pip compile pyproject.toml --quiet --all-extras --universal --python-version 3.11 $(UPGRADE) \
+		--no-annotate --custom-compile-command 'make lock' --output-file $(LOCK)
 
 docs: $(VENV)/.dev        ## regenerate the command reference and the table of obstacles
 	$(BIN)/python docs/generate_commands.py
@@ -105,21 +126,24 @@ $(VENV)/bin/python:
 # As 'sotbus init' does, so that tests and benchmarks all run the same script.
 TRIM := $(BIN)/python -c 'from sotbus.cli.init import trim_script; trim_script("$(BIN)/sotbus")'
 
-$(VENV)/.run: pyproject.toml $(VENV)/bin/python
-	@$(PIP) install -e . && $(TRIM) && $(BIN)/python -m compileall -q sotbus plugins && touch $@
+$(VENV)/.builder: $(LOCK) $(VENV)/bin/python
+	@$(INSTALL) hatchling editables && touch $@
 
-$(VENV)/.dev: pyproject.toml $(VENV)/bin/python
-	@$(PIP) install -e '.[dev]' && $(TRIM) && $(BIN)/python -m compileall -q sotbus plugins && touch $@ $(VENV)/.run
+$(VENV)/.run: pyproject.toml $(VENV)/.builder
+	@$(INSTALL) -e . && $(TRIM) && $(BIN)/python -m compileall -q sotbus plugins && touch $@
+
+$(VENV)/.dev: pyproject.toml $(VENV)/.builder
+	@$(INSTALL) -e '.[dev]' && $(TRIM) && $(BIN)/python -m compileall -q sotbus plugins && touch $@ $(VENV)/.run
 
 $(VENV)/.bench: $(VENV)/.dev
-	@$(PIP) install -e '.[bench]' && $(TRIM) && touch $@
+	@$(INSTALL) -e '.[bench]' && $(TRIM) && touch $@
 
 $(SNAKEMAKE)/bin/snakemake: | $(VENV)/bin/python
 	@$(BIN)/python -m venv $(SNAKEMAKE)
 	@$(SNAKEMAKE)/bin/pip --disable-pip-version-check --quiet install snakemake snakemake-executor-plugin-slurm
 
 # pytest caches each rewritten test module. Without this step, every worker would rewrite the same ones at once.
-$(VENV)/.compiled: $(shell find tests/unit tests/integration tests/faults tests/lab -name 'test_*.py') | $(VENV)/.dev
+$(VENV)/.compiled: $(shell find tests/unit tests/integration -name 'test_*.py') | $(VENV)/.dev
 	@($(PYTEST) --collect-only -qqq $? >/dev/null); touch $@
 
 clean:

@@ -20,7 +20,7 @@ from support.world import World
 
 __all__ = ["bench", "federation", "nodes", "one", "push_server", "two"]
 
-pytest_plugins = ["support.timeouts"]
+pytest_plugins = ["support.reports", "support.suites", "support.timeouts"]
 
 
 def pytest_configure(config):
@@ -38,17 +38,6 @@ def pytest_collection():
     finally:
         gc.freeze()
         gc.enable()
-
-
-@pytest.hookimpl(tryfirst=True)  # before -m selects
-def pytest_collection_modifyitems(items):
-    """Mark each case of a ``slow_variants`` test as slow, except the first."""
-    seen = set()
-    for item in items:
-        if item.get_closest_marker("slow_variants"):
-            if (test := (item.parent, item.originalname)) in seen:
-                item.add_marker(pytest.mark.slow)
-            seen.add(test)
 
 
 @pytest.fixture(autouse=True, scope="session")

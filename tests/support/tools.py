@@ -13,10 +13,13 @@ import pytest
 _ADMIN_DIRS = ("/usr/local/sbin", "/usr/sbin", "/sbin")
 
 
-def skip_or_fail(reason: str) -> NoReturn:
-    """Skip the test for *reason*; with SOTBUS_NO_SKIP=1 in the environment, fail it instead."""
+def skip_or_fail(reason: str, detail: str = "") -> NoReturn:
+    """Skip the test for *reason*; with SOTBUS_NO_SKIP=1 in the environment, fail it instead.
+
+    Skips with the same reason share a line in the summary, so only a failure shows *detail*.
+    """
     if os.environ.get("SOTBUS_NO_SKIP") == "1":
-        pytest.fail(f"{reason} (SOTBUS_NO_SKIP=1: a missing tool is a failure)", pytrace=False)
+        pytest.fail(f"{reason} (SOTBUS_NO_SKIP=1: a missing tool is a failure)\n{detail}", pytrace=False)
     pytest.skip(reason)
 
 
@@ -44,7 +47,7 @@ def require_module(name: str, package: str, reason: str | None = None) -> None:
 def require_root(purpose: str) -> None:
     """Skip or fail unless the tests run as root, which *purpose* takes."""
     if os.geteuid() != 0:
-        skip_or_fail(f"needs root: {purpose}")
+        skip_or_fail("needs root", detail=purpose)
 
 
 def new_pid_namespace() -> tuple[str, ...]:
