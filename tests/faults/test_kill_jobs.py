@@ -20,11 +20,11 @@ import pytest
 from faults.aftermath import by_another_process, in_order
 from faults.aftermath import world as world
 from faults.full_disk import FullDisk
-from faults.job_node import JobNode
 from faults.killpoints import TRACELESS, KillPoint, uncounted
 from faults.survival import survive
 from support.agents import Agent, Bench, U, V
 from support.federation import Federation
+from support.job_node import JobNode
 from support.jobs import gated as gated
 from support.jobs import listed, only_notice, read_mail, until_notice
 from support.node_world import NodeWorld

@@ -94,6 +94,18 @@ class AddressNode:
         process = self.processes.named(pid or os.getpid(), int(start_ticks(pid or os.getpid()) or 0))
         return self.instances.register("claude", conversation, process, label, shared=True)
 
+    def build_pipeline(self, links: Links, mailboxes: dict[str, FolderWriter]) -> Pipeline:
+        """Build a send pipeline. The caller must run the writers of the ``mailboxes``."""
+        no_folder = SimpleNamespace(target=SimpleNamespace(folder=SimpleNamespace(root="")))
+        return Pipeline(
+            Repeats(self.store, no_folder, self.receipts.is_taken),
+            Router(self.view, links, self.recipients, lambda _handle: False),
+            Admission(self.mutes, Rates(600, time.monotonic), Rates(60, time.monotonic)),
+            Deliveries("u.vm", links, {**mailboxes, "handle": no_folder}, self.receipts, self.hand_over),
+            [self.receipts.filed],
+            [],
+        )
+
     def run(self, work: Callable[[Pipeline], Awaitable[T]]) -> T:
         """Do some work while this node delivers. *Errors*: SotbusError of the work."""
 
@@ -101,15 +113,7 @@ class AddressNode:
             mailboxes = {
                 kind: FolderWriter(one, Workers(trio.CapacityLimiter(4))) for kind, one in self.targets.items()
             }
-            links, no_folder = Links({}, []), SimpleNamespace(target=SimpleNamespace(folder=SimpleNamespace(root="")))
-            delivery = Pipeline(
-                Repeats(self.store, no_folder, self.receipts.is_taken),
-                Router(self.view, links, self.recipients, lambda _handle: False),
-                Admission(self.mutes, Rates(600, time.monotonic), Rates(60, time.monotonic)),
-                Deliveries("u.vm", links, {**mailboxes, "handle": no_folder}, self.receipts, self.hand_over),
-                [self.receipts.filed],
-                [],
-            )
+            delivery = self.build_pipeline(Links({}, []), mailboxes)
             async with trio.open_nursery() as nursery:
                 for mailbox in mailboxes.values():
                     await nursery.start(mailbox.run)

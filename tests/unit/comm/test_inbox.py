@@ -24,7 +24,7 @@ from sotbus.comm.mailbox import blocks, cursor
 from sotbus.comm.mailbox.blocks import end_of_last_line
 from sotbus.comm.mailbox.cursor import Cursor, Hint, cksum
 from sotbus.comm.mailbox.inbox import Inbox
-from sotbus.comm.mailbox.reader import Snapshot, take_snapshot
+from sotbus.comm.mailbox.reader import Snapshot, advance, look_at, take_snapshot
 from sotbus.comm.settings import Settings
 from sotbus.errors import EX_TRY_AGAIN, FilingFailed, InboxBusy, InboxLockHeld
 from sotbus.wire import message
@@ -598,6 +598,17 @@ def test_a_cursor_is_written_as_count_and_hash_without_a_newline(world: World) -
     replace_file(path, cursor.written_form(0, b""))
     assert Path(path).read_bytes() == b"0"
     assert os.listdir(os.path.dirname(path)) == ["b.cursor"]
+
+
+@pytest.mark.never_rerun
+def test_the_slower_of_two_polls_does_not_move_the_cursor_back(world: World, box: Inbox) -> None:
+    client = world.client("b")
+    append(box)
+    slower = look_at(client, "b", print)
+    append(box)
+    advance(client, "b", look_at(client, "b", print))
+    advance(client, "b", slower)
+    assert look_at(client, "b", print).lines == []
 
 
 @pytest.mark.parametrize("call", ["write", "rename"])

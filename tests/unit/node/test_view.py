@@ -1,8 +1,6 @@
 """A node's sends over the view, with peers that a test scripts: deadlines, the location cache, and invalid lists."""
 
 import sqlite3
-import time
-from types import SimpleNamespace
 
 import pytest
 import trio
@@ -13,11 +11,6 @@ from sotbus.config.peers import Peer
 from sotbus.errors import SotbusError
 from sotbus.node.peers import listing
 from sotbus.node.peers.links import Links
-from sotbus.node.send.admission import Admission, Rates
-from sotbus.node.send.deliveries import Deliveries
-from sotbus.node.send.pipeline import Pipeline
-from sotbus.node.send.repeats import Repeats
-from sotbus.node.send.routing import Router
 from sotbus.plugin.link_delivery import LinkDelivery
 from sotbus.plugin.protocols import NotSentError
 from sotbus.wire import link_frames
@@ -65,15 +58,7 @@ class Near:
         self.node, self.peers = node, Peers()
         self.entries = [Peer("u", "own", "k1", allow=(), same_user=True), Peer("bob", "other", "k2", allow=())]
         self.links = Links({"fake": LinkDelivery(self.peers)}, self.entries)
-        no_folder = SimpleNamespace(target=SimpleNamespace(folder=SimpleNamespace(root="")))
-        self.pipeline = Pipeline(
-            Repeats(node.store, no_folder, node.receipts.is_taken),
-            Router(node.view, self.links, node.recipients, lambda _handle: False),
-            Admission(node.mutes, Rates(600, time.monotonic), Rates(60, time.monotonic)),
-            Deliveries("u.vm", self.links, {"handle": no_folder}, node.receipts, node.hand_over),
-            [],
-            [],
-        )
+        self.pipeline = node.build_pipeline(self.links, {})
 
     async def send(self, to, **more):
         """The address or the error, and what the peers were asked."""

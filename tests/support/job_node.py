@@ -9,8 +9,6 @@ from types import SimpleNamespace
 from typing import Any
 
 import trio
-from support.address_node import AddressNode
-from support.world import WAIT_S, World
 
 from sotbus.comm.mailbox import shown_replies
 from sotbus.jobs.folder import JobFolder
@@ -24,6 +22,8 @@ from sotbus.node.send.pipeline import Pipeline
 from sotbus.node.sessions.successors import Successors
 from sotbus.plugin.guards import GuardedScheduler
 from sotbus.plugin.protocols import JobStatus, Scheduler
+from support.address_node import AddressNode
+from support.world import WAIT_S, World
 
 
 class JobNode(AddressNode):
