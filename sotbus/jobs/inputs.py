@@ -14,7 +14,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from sotbus.errors import BadRequest
-from sotbus.jobs.interpreters import reads_script
+from sotbus.jobs.interpreters import does_nothing, reads_script
 from sotbus.machine import PROC, system
 
 if TYPE_CHECKING:
@@ -35,10 +35,13 @@ def passes_stdin(argv: Sequence[str], is_asked: bool, notify: Callable[[str], ob
     *Errors*: BadRequest if the command would wait for a terminal, or would succeed without having run anything.
     """
     is_open = _is_inherited(0) and not os.isatty(0)
-    if reads_script(argv):
-        is_idle = is_open and not select.select([0], [], [], 0 if is_asked else SCRIPT_S)[0]
-        if is_open and (_has_data() or (is_idle and is_asked)):
+    is_idle = False
+    if is_open and reads_script(argv):
+        is_idle = not select.select([0], [], [], 0 if is_asked else SCRIPT_S)[0]
+        is_coming = is_idle and (is_asked or _is_stream_of_neighbour(0, 1))
+        if is_coming or _has_data():
             return True
+    if does_nothing(argv):
         hint = "name a script file, or add a here-document: sotbus run -- bash <<'EOF' ..."
         raise BadRequest(
             f"{shlex.join(argv)} reads its script from standard input, but there is none",

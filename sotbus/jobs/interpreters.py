@@ -1,5 +1,6 @@
 """Recognition of the command lines that read their script from standard input, such as ``bash`` or ``env python -``.
 
+It is a guess from names, which is good enough to pass input on. Only :func:`does_nothing` can justify a refusal.
 An unknown program counts as not reading one. So does one with an unknown option whose value looks like a script's name.
 """
 
@@ -14,6 +15,11 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 STDIN_NAME = re.compile(r"-|/dev/stdin|/.*/fd/0")
+
+VERSION_SUFFIX = re.compile(r"-?[\d.]+t?$")
+
+INERT_ARGUMENT = re.compile(r"-[esux]*|[\d.]+[smhd]?")
+"""A dash, a common flag or a duration. Any other argument may name code to run, as in ``node --require=./work``."""
 
 
 class Syntax(NamedTuple):
@@ -76,8 +82,15 @@ WRAPPERS = {
 SSH = Syntax("BbcDEeFIiJLlmoPpRSw", "fGNnOQsVW")
 
 
+def does_nothing(argv: Sequence[str]) -> bool:
+    """Return whether a command is a bare interpreter, perhaps behind wrappers, and so has no work but its input."""
+    programs = [re.sub(r"^(/usr)?/bin/", "", word) for word in argv if not INERT_ARGUMENT.fullmatch(word)]
+    names = {VERSION_SUFFIX.sub("", program) for program in programs}
+    return names <= {*WRAPPERS, *INTERPRETERS} and reads_script(argv)
+
+
 def reads_script(argv: Sequence[str]) -> bool:
-    """Return whether a command is an interpreter, perhaps behind wrappers, whose script is its standard input."""
+    """Return whether a command seems to end in an interpreter whose script is its standard input."""
     words = list(argv)
     while words and re.match(r"\w+=", words[0]):
         del words[0]
@@ -93,7 +106,7 @@ def reads_script(argv: Sequence[str]) -> bool:
             return False
         command = parsed[1][syntax.operands :]
         return reads_script(command) or (program == "uv run" and command[:1] == ["-"])
-    syntax = INTERPRETERS.get(re.sub(r"-?[\d.]+t?$", "", program))
+    syntax = INTERPRETERS.get(VERSION_SUFFIX.sub("", program))
     if syntax is None or (parsed := _parse(rest, syntax)) is None:
         return False
     letters, operands = parsed

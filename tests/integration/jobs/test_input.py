@@ -12,7 +12,7 @@ from support.agents import OWN
 from support.tools import require_tool
 from support.world import WAIT_S, until
 
-from sotbus.jobs.interpreters import reads_script
+from sotbus.jobs.interpreters import does_nothing, reads_script
 
 READERS = """
 bash; /bin/sh -eu; bash -euo pipefail; bash --login; bash +x; bash -s a b; bash -s -- -c; bash -; bash /dev/stdin a
@@ -41,6 +41,17 @@ def test_interpreters_without_a_script_are_recognised():
         assert [command for command in commands if reads_script(shlex.split(command)) != wanted] == []
 
 
+@pytest.mark.quick
+def test_only_a_bare_interpreter_certainly_does_nothing():
+    bare = ["bash", "/bin/sh -eu", "bash -s", "python3.13t -u -", "env sh", "nohup timeout 2h /usr/bin/perl"]
+    working = [
+        *("./node", "./node --rank=0", "node --rank=0", "build/bin/R2", "env ./node", "srun ./node --rank=0"),
+        *("bash -c 'work; exec bash'", "ssh hpc 'work && bash'", "ssh forced-command", "env BASH_ENV=work bash"),
+        *("node -r ./work", "julia -L work.jl", "perl -MWork", "bash --rcfile work -i", "python node", "bash 1", "env"),
+    ]
+    assert [command for command in (*bare, *working) if does_nothing(shlex.split(command))] == bare
+
+
 @pytest.fixture
 def shell(nodes):
     """A function that runs a script in which ``run`` is ``sotbus run``, and returns its status and errors."""
@@ -60,6 +71,25 @@ def shell(nodes):
 
 def until_text(path: Path, text: str):
     until(lambda: path.exists() and path.read_text() == text)
+
+
+def test_commands_that_resemble_an_interpreter_run_without_input(nodes, shell):
+    program = nodes.base / "node"
+    program.write_text('#!/bin/sh\necho "$1" >>ranks\n')
+    program.chmod(0o755)
+    assert shell("run -- ./node --rank=0")[0] == 0
+    until_text(nodes.base / "ranks", "--rank=0\n")
+    idle, agent = socket.socketpair()
+    with idle, agent:
+        assert shell("run -- bash -c './node --rank=1; exec bash'", stdin=idle)[0] == 0
+        until(lambda: nodes.command("jobs").stdout.count("succeeded") == 2)
+    until_text(nodes.base / "ranks", "--rank=0\n--rank=1\n")
+
+
+def test_script_from_a_slow_program_reaches_the_last_command_of_a_line(nodes, shell):
+    writer = "(until test -e began; do sleep 0.05; done; echo touch ran)"
+    assert shell(f"{writer} | run -- sh -c 'touch began; exec sh'")[0] == 0
+    until((nodes.base / "ran").exists)
 
 
 def test_here_document_is_run_after_its_caller_has_exited(nodes, shell):
