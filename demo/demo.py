@@ -66,9 +66,11 @@ class Shell(ExitStack):
         self.callback(os.killpg, self._process.pid, signal.SIGKILL)
 
     def begin(self, command: str) -> None:
-        """Show a command and start it."""
+        """Show a command and start it. A hook gets its event as input, and any other command gets none."""
         print(f"  {self.name} $ {command}", flush=True)
-        print(f"echo '{self._hook_input}' | {command}; echo {END}$?", file=self._process.stdin, flush=True)
+        if command.startswith("sotbus hook "):
+            command = f"echo '{self._hook_input}' | {command}"
+        print(f"{{ {command}; }} </dev/null; echo {END}$?", file=self._process.stdin, flush=True)
 
     def finish(self, status: int = 0) -> str:
         """Wait for the command, then show and return its output. An unexpected exit status ends the demo."""
