@@ -242,7 +242,7 @@ class LocalBox:
     def add(self, entry: str, hub: str, listen: str, ssh: list[str], own_folder: bool = False) -> None:
         """Write this box's settings for a new link: its key file, its peers file and its config.
 
-        The config is written last: it may tell the node to listen, which fails until the key and a peer are saved.
+        The config is written last: it may tell the node to listen, which fails until the key is saved.
 
         :param entry: the other node's entry for the peers file, as TOML text. It replaces an entry that has the same
             key under another name.
@@ -381,7 +381,7 @@ class LocalBox:
         if self._in_pool:
             needed |= dict.fromkeys((config_edit.PLUGIN, config_edit.HUB_HOST, config_edit.LISTEN), True)
         unused = {setting for setting in memo.added if not needed.get(setting)}
-        # Remove the listen address even if the user set it: a node does not listen without peers.
+        # Remove the listen address even if the user set it: the last unlink closes the port.
         if self._listen and not (by_default or self._in_pool):
             unused.add(config_edit.LISTEN)
         if unused and not os.path.lexists(self._config):

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from sotbus.comm.folder import Folder, remove_quietly
 from sotbus.comm.mailbox.state_folder import open_work_path, state_path
 from sotbus.comm.session.autostart import stop_marker
-from sotbus.config import common_file, editing, loader, variables
+from sotbus.config import common_file, editing, key_file, loader, peers, variables
 from sotbus.config.node_name import own_user
 from sotbus.errors import ConfigError, PluginError
 from sotbus.machine import confinement
@@ -103,6 +103,7 @@ def install(
     added = defaults.find_missing(node)
     if keys or added or plugins or any(tables.values()) or clusters is not None:
         _plan_config(plan, node, shared, _Changes(keys, added, tables, plugins, clusters))
+    _plan_first_key(plan, node)
     if before_start:
         plan.steps.append(before_start)
     if not unit:
@@ -315,6 +316,26 @@ def _configure(node: NodeControl, shared: bool, changes: _Changes) -> str:
         ]
     editing.edit(path, loader.supplement_file(os.environ, node.box.declared_host, path), change)
     return "updated"
+
+
+def _plan_first_key(plan: SetupPlan, node: NodeControl) -> None:
+    """Add the step that creates a key pair, if the node cannot listen without one.
+
+    A node with peers gets none: its key was probably lost, and they would refuse a new one.
+    """
+    folder = loader.config_folder(os.environ)
+    host = node.box.declared_host
+    path = key_file.key_path(node.config.node_key_file, folder, host)
+    listens = "zmq" in node.config.plugins and "listen" in node.config.plugin_tables.get("zmq", {})
+    if not listens or os.path.lexists(path) or peers.read(peers.peers_file(folder, host)):
+        return
+
+    def create() -> str:
+        key_file.create(path, key_file.KeyPair.new)
+        plan.notes.append("To let another box connect to this node, run 'sotbus link HOST'.")
+        return "created"
+
+    plan.add("key", f"create the node's key pair in {path}", create)
 
 
 def _run(node: NodeControl, environ: Mapping[str, str], unit: str, has_new_settings: bool) -> str:

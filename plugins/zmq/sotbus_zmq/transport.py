@@ -58,12 +58,10 @@ class ZmqTransport:
 
     :param own_name: this node, ``<user>.<host>``.
     :param own_key: this node's key pair; None only if it has neither peers nor a listener.
-    :param peers: the allow-list, which gives each peer's name, key and optional address.
+    :param peers: the allow-list, which gives each peer's name, key and optional address. If empty, it admits nobody.
     :param max_in_flight: maximum number of pending requests to one peer; further ones raise :class:`BusyError`.
-    :param awaits_peers: allow a listener without peers, because a reload will add them.
 
-    *Errors*: :class:`BadRequest` if peers conflict with each other or with this node, or for a listener without a key
-    or without peers.
+    *Errors*: :class:`BadRequest` if peers conflict with each other or with this node, or for a listener without a key.
     """
 
     def __init__(
@@ -74,9 +72,7 @@ class ZmqTransport:
         settings: Settings | None = None,
         *,
         max_in_flight: int = MAX_IN_FLIGHT,
-        awaits_peers: bool = False,
     ) -> None:
-        self._awaits_peers = awaits_peers
         self.name = own_name
         self.settings = settings or Settings()
         self._key = own_key
@@ -86,7 +82,8 @@ class ZmqTransport:
         self._refused_keys: dict[str, str] = {}
         self._book = PeerBook(own_name, max_in_flight)
         self._book.swap(self._validate(peers, own_key))
-        self._check_listener()
+        if self.settings.listen is not None and own_key is None:
+            raise BadRequest(f"cannot listen on {self.settings.listen}: this node has no key", hint=NEW_KEY_HINT)
 
     def __repr__(self) -> str:
         up = sorted(state.name for state in self._book if state.links)
@@ -101,7 +98,7 @@ class ZmqTransport:
         *Errors*: :class:`BadRequest` for invalid peers or an unusable key file.
         """
         settings = box.settings if isinstance(box.settings, Settings) else Settings()
-        return cls(box.name, _load_key(box, settings), box.peers, settings, awaits_peers=box.awaits_peers)
+        return cls(box.name, _load_key(box, settings), box.peers, settings)
 
     def prepare(self, box: BoxFacts) -> Callable[[], None]:
         """Prepare a config reload: read the key file again, and validate the new list of peers, ``box.peers``.
@@ -203,14 +200,12 @@ class ZmqTransport:
     async def serve(self, inbound: Inbound) -> None:
         """Maintain the links and pass the peers' requests to ``inbound``, until cancelled. It may then be called again.
 
-        *Errors*: :class:`SotbusError` if the listen address cannot be bound; :class:`BadRequest` for a listener without
-        a key or an allow-list.
+        *Errors*: :class:`SotbusError` if the listen address cannot be bound.
         *Cancellation*: peers get a BYE, pending requests have an unknown outcome, and request handlers are cancelled.
         This takes a fraction of a second, whatever the peers do.
         """
         if self._serving is not None:
             raise RuntimeError(f"{self!r} is already serving")
-        self._check_listener()
         context = new_context()
         try:
             await self._serve(context, inbound)
@@ -327,18 +322,6 @@ class ZmqTransport:
         if valid and key is None:
             raise BadRequest("this node has peers but no key", hint=NEW_KEY_HINT)
         return valid
-
-    def _check_listener(self) -> None:
-        """Check that a configured listener has a key and at least one trusted peer. *Errors*: BadRequest."""
-        if self.settings.listen is None:
-            return
-        if self._key is None:
-            raise BadRequest(f"cannot listen on {self.settings.listen}: this node has no key", hint=NEW_KEY_HINT)
-        if not (len(self._book) or self._awaits_peers):
-            raise BadRequest(
-                f"cannot listen on {self.settings.listen}: this node has no peers",
-                hint="add a peer with 'sotbus keys trust', or remove listen from [plugin.zmq]",
-            )
 
 
 def _load_key(box: BoxFacts, settings: Settings) -> KeyPair | None:

@@ -444,14 +444,14 @@ def test_serve_check_reports_an_unavailable_address_with_the_plugins_hint(nodes:
         config = nodes.config / "sotbus" / "vm.toml"
         config.parent.mkdir(parents=True)
         config.write_text(f'plugins = ["filesystem", "nfs", "zmq"]\n[plugin.zmq]\nlisten = "{where}"\n')
-        assert nodes.command("keys", "new").returncode == 0
-        nobody = nodes.command("serve", "--check")
-        assert nobody.returncode == 1
-        assert "mail by" not in nobody.stdout
-        assert "hint: add a peer with 'sotbus keys trust'" in nobody.stdout
+        keyless = nodes.command("serve", "--check")
+        assert keyless.returncode == 1
+        assert "mail by" not in keyless.stdout
+        assert "hint: run 'sotbus keys new'" in keyless.stdout
         node = nodes.begin()
         assert node.wait() == 1
-        assert "hint: add a peer with 'sotbus keys trust'" in node.text()
+        assert "hint: run 'sotbus keys new'" in node.text()
+        assert nodes.command("keys", "new").returncode == 0
         peers_file(nodes).write_text(ONE_PEER % KEY)
         taken = nodes.command("serve", "--check")
         assert (taken.returncode, taken.stderr) == (0, "")  # the node starts, and serves the sessions of its box

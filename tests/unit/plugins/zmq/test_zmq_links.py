@@ -296,11 +296,8 @@ async def test_a_plain_client_is_refused_and_others_are_served(near: Node, far: 
     assert inbound.requests == [(near.name, b"x")]
 
 
-def test_a_listener_without_an_allow_list_or_a_key_does_not_start(far: Node, near: Node) -> None:
+def test_a_listener_without_a_key_does_not_start(far: Node, near: Node) -> None:
     listens = Settings(listen=far.listens)
-    with pytest.raises(BadRequest, match="this node has no peers") as caught:
-        ZmqTransport(far.name, far.key, (), listens)
-    assert "sotbus keys trust" in caught.value.hint
     with pytest.raises(BadRequest, match="this node has no key") as caught:
         ZmqTransport(far.name, None, (), listens)
     assert "sotbus keys new" in caught.value.hint

@@ -120,8 +120,16 @@ async def test_an_empty_peer_list_refuses_every_connection(hub: Node, one: Node)
         update(server, [])
         await eventually(lambda: client.statistics().peers[0].failures.get("not on its list", 0) >= 1)
         assert inbound.peers == set()
-    with pytest.raises(BadRequest, match="has no peers"):
-        await server.serve(FakeInbound())
+
+
+async def test_a_listener_that_starts_without_peers_admits_nobody_until_one_is_added(hub: Node, one: Node) -> None:
+    server = hub.to()
+    client = one.to(hub.peer())
+    async with serving(server) as inbound, serving(client):
+        await eventually(lambda: client.statistics().peers[0].failures.get("not on its list", 0) >= 1)
+        assert inbound.peers == set()
+        update(server, [one.peer()])
+        await until_up(inbound, one.name)
 
 
 async def test_a_peer_with_another_key_is_another_peer(hub: Node, one: Node) -> None:
