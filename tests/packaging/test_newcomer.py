@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shlex
 import subprocess
 import sys
@@ -13,13 +14,16 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from support.doc_examples import code_blocks, transcript
+from support.home_processes import kill_processes_with_home
 from support.tmux import end_server
-from support.tools import require_tool
+from support.tools import require_module, require_tool
 from support.world import until
 
 pytestmark = pytest.mark.slow  # make versions runs it
 
 ROOT = Path(__file__).parents[2]
+README = (ROOT / "README.md").read_text()
 PROGRAM = ROOT / "tests/support/prompt_program.py"
 CONFIG = 'plugins = ["tmux"]\n\n[wake]\nhook = false\n'
 
@@ -30,7 +34,11 @@ class Newcomer:
     def __init__(self, home: Path) -> None:
         self.home, self.clone = home, home / "clone"
         path = os.pathsep.join((str(self.clone / ".venv/bin"), os.environ["PATH"]))
-        kept = {name: value for name, value in os.environ.items() if name.startswith(("PIP_", "SSL_"))}
+        kept = {
+            name: value
+            for name, value in os.environ.items()
+            if name.startswith(("PIP_", "SSL_", "UV_INDEX", "UV_DEFAULT_INDEX"))
+        }
         own = {"HOME": str(home), "XDG_RUNTIME_DIR": str(home), "PATH": path, "LC_ALL": "C.UTF-8", "TERM": "xterm"}
         self.environ = {**kept, **own}
 
@@ -69,6 +77,40 @@ def newcomer() -> Iterator[Newcomer]:
         made = Newcomer(Path(home))
         yield made
         end_server(made.home / "tmux")
+        kill_processes_with_home(made.home)
+
+
+@pytest.fixture
+def with_uv(newcomer: Newcomer) -> Newcomer:
+    """A newcomer who has a clone, uv and the system's programs, but no sotbus."""
+    require_module("uv", "uv")
+    newcomer.run("git", "clone", "--quiet", str(ROOT), str(newcomer.clone))
+    programs = newcomer.home / "bin"
+    programs.mkdir()
+    (programs / "uv").symlink_to(Path(sys.executable).with_name("uv"))
+    newcomer.environ |= {"PATH": f"{programs}:{os.defpath}", "UV_PYTHON": sys.executable}
+    return newcomer
+
+
+def test_the_first_block_of_the_readme_works_when_pasted_at_once(with_uv: Newcomer) -> None:
+    with_uv.environ["MAKEFLAGS"] = "--dry-run"  # the last test here runs the demo, and CI runs make test
+    tmux = (require_tool("tmux", "tmux"), "-S", str(with_uv.home / "tmux"), "-f", "/dev/null")
+    shell = (require_tool("zsh", "zsh"), "--no-rcs", "--err-exit")
+    with_uv.run(*tmux, "new-session", "-d", "-c", str(with_uv.clone), *shell, ";", "set", "remain-on-exit", "on")
+    with_uv.run(*tmux, "send-keys", "-l", code_blocks(README, "sh")[0] + "touch ~/finished; exit\n")
+    until(lambda: with_uv.run(*tmux, "display", "-p", "#{pane_dead}") == "1\n", 300)
+    screen = with_uv.run(*tmux, "capture-pane", "-p", "-J", "-S", "-")
+    assert (with_uv.home / "finished").exists(), screen
+    assert re.search(r"demo/demo\.py.*pytest", screen, re.DOTALL), screen
+    with_uv.run(str(with_uv.home / ".local/bin/sotbus"), "node")
+
+
+def test_the_readme_builds_copies_and_installs_a_wheel(with_uv: Newcomer) -> None:
+    folders = {"laptop": with_uv.clone, "login1": with_uv.home}
+    for step in transcript(README):
+        if step.command.startswith(("uv ", "scp ")):
+            with_uv.run("sh", "-c", f'scp() {{ cp "$1" ~; }}; {step.command}', cwd=folders[step.who])
+    with_uv.run(str(with_uv.home / ".local/bin/sotbus"), "--version")
 
 
 def test_from_a_clone_to_two_sessions_that_wake_each_other(newcomer: Newcomer) -> None:
