@@ -15,7 +15,7 @@ from sotbus.node.held.courier import RETRY_MAX_S, Courier
 from sotbus.node.held.returns import Returns
 from sotbus.node.notices import Notices
 from sotbus.node.peers.links import Links
-from sotbus.node.send.held import HeldMail
+from sotbus.node.send.held import HeldMail, HoldFull
 from sotbus.node.sessions.successors import Successors
 from sotbus.plugin.link_delivery import LinkDelivery
 from sotbus.plugin.protocols import NotSentError
@@ -26,6 +26,7 @@ from sotbus.wire.operations import SendRequest
 pytestmark = pytest.mark.never_rerun
 
 HOLD_DAYS = 7
+MAX_HELD = 3
 
 FULL, CUT = "the mailbox is full", "the message is filed, and the link is cut before the response"
 
@@ -71,7 +72,7 @@ class Desk(AddressNode):
         self.store.clock = time.time
         peer = Peer("u", "laptop", allow=(), hold=f"{HOLD_DAYS}d")
         self.pipeline = pipeline = self.build_pipeline(Links({"fake": LinkDelivery(laptop)}, [peer]), {})
-        pipeline.held = HeldMail(pipeline.router, pipeline.deliveries.remote, self.receipts, 100, 1 << 20)
+        pipeline.held = HeldMail(pipeline.router, pipeline.deliveries.remote, self.receipts, MAX_HELD, 1 << 20)
         notices = Notices(self.store, self.receipts, Successors(self.instances, self.store), 1 << 16)
         log = SimpleNamespace(warning=lambda *_, **__: None)
         returns = Returns(self.store, self.receipts.held, notices, self.recipients.person, log, print)
@@ -132,3 +133,43 @@ async def test_the_sender_is_told_when_mail_expires_after_an_unanswered_attempt(
     await trio.sleep(HOLD_DAYS * DAY_S)
     await desk.deliver()
     assert desk.returned() == [(tried, "outcome unknown"), (untried, "expired")]
+
+
+async def test_new_mail_follows_held_mail_when_the_link_is_back(desk, laptop, autojump_clock):
+    await desk.post("first")
+    laptop.is_up = True
+    await desk.post("second")
+    await desk.deliver()
+    assert laptop.filed == ["first", "second"]
+
+
+async def test_an_attempt_that_the_peer_may_have_forgotten_is_not_repeated(desk, laptop, autojump_clock):
+    tried = await desk.post("once")
+    laptop.is_up = True
+    laptop.faults = [CUT]
+    await desk.deliver()
+    await trio.sleep(DAY_S)
+    laptop.is_up = True
+    await desk.deliver()
+    assert laptop.filed == ["once"]
+    assert desk.returned() == [(tried, "outcome unknown")]
+
+
+async def test_a_key_is_remembered_for_as_long_as_its_message_is_held(desk, laptop, autojump_clock):
+    first = await desk.post("once", key="k")
+    await trio.sleep(2 * DAY_S)
+    desk.pipeline.repeats.expire()
+    assert await desk.post("once", key="k") == first
+    laptop.is_up = True
+    await desk.deliver()
+    assert laptop.filed == ["once"]
+
+
+async def test_mail_over_the_limit_is_refused_and_never_sent(desk, laptop, autojump_clock):
+    for _ in range(MAX_HELD):
+        await desk.post("held")
+    with pytest.raises(HoldFull):
+        await desk.post("refused")
+    laptop.is_up = True
+    await desk.deliver()
+    assert laptop.filed == ["held"] * MAX_HELD

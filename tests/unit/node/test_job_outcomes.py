@@ -11,7 +11,7 @@ import pytest
 from support.agents import U
 from support.job_node import JobNode
 
-from sotbus.node.jobs.job import RUN, TrackedJob
+from sotbus.node.jobs.job import PID, RUN, TrackedJob
 from sotbus.plugin.protocols import JobStatus
 
 
@@ -56,3 +56,13 @@ def read_result(node):
 def test_a_command_succeeds_only_if_it_exits_with_0_uncancelled(node, returncode, cancelled, result):
     add_ended_command(node, returncode=returncode, cancelled=cancelled, duration_s=1.0, output="")
     assert read_result(node) == result
+
+
+def test_the_outcome_is_unknown_if_the_supervisor_left_no_result(node):
+    add_ended_command(node, pid=os.getpid(), start="1")
+    assert read_result(node) == ("unknown", None, None)
+
+
+def test_the_outcome_of_a_tracked_process_is_unknown(node):
+    add_ended_job(node, PID)
+    assert read_result(node) == ("unknown", None, None)

@@ -16,6 +16,8 @@ import trio
 import trio.testing
 
 from sotbus.address import Instance
+from sotbus.comm.session.budget import MANUAL
+from sotbus.comm.session.record import IDLE, Record
 from sotbus.errors import PluginError, SotbusError
 from sotbus.machine.box import Box
 from sotbus.machine.process_watch import Processes
@@ -90,8 +92,10 @@ class Session:
     def record(self, _):
         return None
 
-    def waiting(self, _: RegisteredSession, woken: Mapping[str, int], agents) -> Waiting | None:
+    def waiting(self, _: RegisteredSession, woken: Mapping[str, int], agents, pause="") -> Waiting | None:
         self.looks += 1
+        if pause:
+            return None
         unread = self.total - self.read if holds(self.known, "a", agents) else 0
         return Waiting(unread, {"a": self.total}, self.total > woken.get("a", 0)) if unread else None
 
@@ -174,6 +178,31 @@ async def test_a_woken_session_is_not_looked_at_again_before_it_gets_more_mail(s
         session.total, session.entry["state"] = 2, "idle"
         await trio.sleep(10)
         assert len(session.charged) == 2
+
+
+async def test_no_other_waker_is_tried_while_one_holds_the_wake(state, autojump_clock):
+    first, second = Waker(WakeOutcome.HELD), Waker()
+    session = Session(state, {"first": first, "second": second})
+    async with session.watched() as loop:
+        session.total = 1
+        await trio.sleep(10)
+    assert second.asked == []
+    assert loop.woken == {"first": 1}
+
+
+async def test_a_paused_session_is_woken_only_after_its_pause(state, autojump_clock):
+    record = Record()
+    vars(record).update(instance=X, activity=IDLE, paused=MANUAL)
+    session = Session(state, {"only": Waker()})
+    session.record = lambda _: record
+    async with session.watched() as loop:
+        session.total = 1
+        await trio.sleep(10)
+        assert loop.woken == {}
+        record.paused = ""
+        loop.changed(session.known)
+        await trio.sleep(10)
+        assert loop.woken == {"only": 1}
 
 
 async def test_an_old_reason_is_dropped_once_only_mail_that_has_woken_the_session_is_left(state, autojump_clock):

@@ -9,7 +9,7 @@ from sotbus.errors import SotbusError
 from sotbus.machine.harnesses import parkable
 from sotbus.resolve.directory import Claim, Directory, RegisteredSession, ServiceStatus
 from sotbus.resolve.local import ResolvedTarget, claims_on, resolve
-from sotbus.resolve.nodes import KnownNode, select
+from sotbus.resolve.nodes import KnownNode, may_select, select
 from sotbus.resolve.view import OWN_USER, Answer, claim_address, decide, decide_own
 
 U = "3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90"
@@ -187,3 +187,8 @@ def test_a_selector_is_a_name_a_nickname_or_a_whole_host(selector, expected):
 @pytest.mark.spec("X34")
 def test_a_nickname_comes_before_a_host():
     assert select("lab", [*NODES, KnownNode("di", "far", "lab")]) == ["di.far"]
+
+
+@pytest.mark.parametrize(("selector", "expected"), [("ann.biolab", True), ("BIOLAB", True), ("lab", False)])
+def test_a_selector_can_mean_an_unknown_node_only_by_whole_parts_of_its_name(selector, expected):
+    assert may_select(selector, "ann.biolab") is expected
