@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from contextlib import ExitStack, closing
+from contextlib import closing
+from functools import partial
 from pathlib import Path
 
 from benchmarks import hcom
 from benchmarks.agent_place import PYTHON, SOTBUS, Agent, Home
 from benchmarks.harness import RegressionLimit, at_most, ms, ratio, sized, skip, until_idle
+from benchmarks.rival import Rival
 
 ROUNDS = sized(20, 1)
 
@@ -28,9 +30,13 @@ def commands(base: Path) -> None:
     """Each command starts while the node is idle. Each send wakes its recipient, and each poll shows one message."""
     home = Home(base)
     wall: dict[str, list[float]] = defaultdict(list)
-    with home.running() as node, home.agent("alpha") as alpha, home.agent("beta") as beta, ExitStack() as stack:
-        other = stack.enter_context(closing(hcom.Hcom(base / "hcom"))) if hcom.is_available() else None
-        if other is None:
+    hcom_wall: list[float] = []
+    rival = Rival("hcom")
+    with home.running() as node, home.agent("alpha") as alpha, home.agent("beta") as beta, closing(rival):
+        other = None
+        if hcom.is_available():
+            other = rival.attempt(lambda: rival.stack.enter_context(hcom.joined(base / "hcom")))
+        else:
             skip("the comparison with hcom", hcom.NEEDS)
 
         def timed(name: str, agent: Agent, *words: str, expect: str = "") -> str:
@@ -60,8 +66,9 @@ def commands(base: Path) -> None:
             beta.woken()
             beta.run(SOTBUS, "poll", expect=text)
             if other:
-                until_idle(node, other.listen())
-                wall["hcom send"].append(other.send(text).wall_s)
+                until_idle(node)
+                if sent := rival.attempt(partial(other.send, text)):
+                    hcom_wall.append(sent.wall_s)
         for _ in range(ROUNDS):  # the sender's last_seen is written once a second, so most of these skip its two syncs
             wall["python, repeated"].append(alpha.run(*PYTHON).wall_s)
             wall["repeated"].append(alpha.run(SOTBUS, "send", f"@{beta.handle}", text, expect="filed").wall_s)
@@ -71,8 +78,10 @@ def commands(base: Path) -> None:
         at_most(f"{name} / python -c pass", ratio(wall[name], wall["python"]), LIMITS[name])
     repeated = ratio(wall["repeated"], wall["python, repeated"])
     at_most("send @handle, in quick succession / python -c pass", repeated, REPEATED_LIMIT)
-    for name in ("send @handle", "send NAME") if other else ():
-        print(f"  {name} / hcom send: {ratio(wall[name], wall['hcom send']):.2f} x")
+    if other and not rival.has_failed:
+        print(f"hcom send: {ms(hcom_wall)}")
+        for name in ("send @handle", "send NAME"):
+            print(f"  {name} / hcom send: {ratio(wall[name], hcom_wall):.2f} x")
 
 
 BENCHMARKS = (commands,)

@@ -13,6 +13,7 @@ from typing import Any
 
 from benchmarks.harness import at_most, ms, sized, skip
 from benchmarks.registry import environ_of
+from benchmarks.rival import Rival
 
 ROUNDS = sized(9, 1)
 
@@ -40,17 +41,22 @@ def start(base: Path) -> None:
     if not find_spec("mcp"):
         skip("the start of the MCP server", "the extra 'mcp'")
         return
-    servers = {
-        "sotbus mcp": ([str(Path(sys.executable).with_name("sotbus")), "mcp"], True),
-        "empty server": ([sys.executable, "-c", EMPTY_SERVER], False),
-    }
-    rounds = [{name: _handshake(base, *server) for name, server in servers.items()} for _ in range(ROUNDS)]
-    medians = []
-    for name in servers:
-        initialized, listed = zip(*(one[name] for one in rounds), strict=True)
-        print(f"{name}: initialize {ms(initialized)}; tools/list {ms(listed)}")
-        medians.append(statistics.median(listed))
-    at_most("sotbus mcp / empty server, until tools/list", medians[0] / medians[1], 1.25)
+    rival = Rival("the SDK's empty server")
+    ours, theirs = [], []
+    for _ in range(ROUNDS):
+        ours.append(_handshake(base, [str(Path(sys.executable).with_name("sotbus")), "mcp"], has_tools=True))
+        if times := rival.attempt(lambda: _handshake(base, [sys.executable, "-c", EMPTY_SERVER], has_tools=False)):
+            theirs.append(times)
+    ours_s = _report("sotbus mcp", ours)
+    if not rival.has_failed:
+        at_most("sotbus mcp / empty server, until tools/list", ours_s / _report("empty server", theirs), 1.25)
+
+
+def _report(name: str, rounds: list[tuple[float, float]]) -> float:
+    """Print a server's times, and return the median seconds until ``tools/list``."""
+    initialized, listed = zip(*rounds, strict=True)
+    print(f"{name}: initialize {ms(initialized)}; tools/list {ms(listed)}")
+    return statistics.median(listed)
 
 
 def _handshake(base: Path, command: list[str], has_tools: bool) -> tuple[float, float]:

@@ -7,8 +7,9 @@ is filed once however often it is asked, costs the commit of its intent beside t
 from __future__ import annotations
 
 import statistics
+import tempfile
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -21,6 +22,7 @@ from benchmarks.harness import RegressionLimit, at_least, at_most, ms, ratio, si
 from benchmarks.node_place import START_S, NodePlace, filing, free_address, must, sending
 from benchmarks.place import client
 from benchmarks.recipient import recipient
+from benchmarks.rival import Rival
 from sotbus.comm.session import join
 from sotbus.comm.session.outbox import Outbox
 from sotbus.config.peers import Peer
@@ -114,7 +116,6 @@ def many(base: Path) -> None:
     """
     node = NodePlace(base, "hub")
     node.configure("hub")
-    text = TEXT.encode()
     numbers = count()
     with ExitStack() as stack:
         pid = stack.enter_context(node.running())
@@ -124,33 +125,40 @@ def many(base: Path) -> None:
         sockets = [stack.enter_context(node.connect()) for _ in range(CLIENTS)]
         agents = [stack.enter_context(node.connect_agent()) for _ in range(CLIENTS)]
         of_node = partial(brokers.load, answered=brokers.of_node, seconds=SECONDS)
-        sides: dict[str, Callable[[], float]] = {
+        sides: dict[str, Callable[[], float | None]] = {
             "one": partial(of_node, sockets[:1], lambda *_: plain),
             "with IDs": partial(of_node, sockets, lambda *_: filing(to, TEXT, f"many-{next(numbers)}")),
             "addressed": partial(of_node, agents, lambda *_: addressed),
             "node": partial(of_node, sockets, lambda *_: plain),
         }
-        if (program := brokers.nats_server()) is None:
-            skip(JETSTREAM, "nats-server 2.10 or later on the path")
-        else:
-            (base / "nats").mkdir()
-            theirs = stack.enter_context(brokers.jetstream(program, base / "nats", CLIENTS))
-            published = [brokers.jetstream_message(own, text) for own in range(CLIENTS)]
-            sides[JETSTREAM] = partial(
-                brokers.load, theirs, lambda own, _: published[own], brokers.of_jetstream, SECONDS
-            )
-        if (program := brokers.redis_server()) is None:
-            skip(REDIS, "redis-server on the path")
-        else:
-            (base / "redis").mkdir()
-            theirs = stack.enter_context(brokers.redis(program, base / "redis", CLIENTS))
-            added = brokers.redis_message(text)
-            sides[REDIS] = partial(brokers.load, theirs, lambda *_: added, brokers.of_redis, SECONDS)
+        for name, find, start, needs in (
+            (JETSTREAM, brokers.nats_server, _start_jetstream, "nats-server 2.10 or later on the path"),
+            (REDIS, brokers.redis_server, _start_redis, "redis-server on the path"),
+        ):
+            folder = Path(tempfile.mkdtemp(dir=base))
+            rival = stack.enter_context(closing(Rival(name, folder / "server.log")))
+            program = rival.attempt(find)
+            if program is None and not rival.has_failed:
+                skip(name, needs)
+            elif program and (measure := rival.attempt(partial(start, program, folder, rival.stack))):
+                sides[name] = partial(rival.attempt, measure)
         _compared(node, pid, sides)
 
 
-def _compared(node: NodePlace, pid: int, sides: dict[str, Callable[[], float]]) -> None:
-    """Measure the sides alternately, each from an idle node, and compare their medians."""
+def _start_jetstream(program: str, folder: Path, stack: ExitStack) -> Callable[[], float]:
+    sockets = stack.enter_context(brokers.jetstream(program, folder, CLIENTS))
+    published = [brokers.jetstream_message(own, TEXT.encode()) for own in range(CLIENTS)]
+    return partial(brokers.load, sockets, lambda own, _: published[own], brokers.of_jetstream, SECONDS)
+
+
+def _start_redis(program: str, folder: Path, stack: ExitStack) -> Callable[[], float]:
+    sockets = stack.enter_context(brokers.redis(program, folder, CLIENTS))
+    added = brokers.redis_message(TEXT.encode())
+    return partial(brokers.load, sockets, lambda *_: added, brokers.of_redis, SECONDS)
+
+
+def _compared(node: NodePlace, pid: int, sides: dict[str, Callable[[], float | None]]) -> None:
+    """Measure the sides alternately, each from an idle node, and compare their medians. A failed broker gives None."""
     rates: dict[str, list[float]] = {name: [] for name in sides}
     counted = dict.fromkeys(("node", "with IDs"), (0, 0))
     for number in range(ROUNDS + 1):
@@ -159,7 +167,9 @@ def _compared(node: NodePlace, pid: int, sides: dict[str, Callable[[], float]]) 
             until_idle(pid)
             rate = side()
             after = node.syncs()
-            if number:  # the first is uncounted
+            if rate is None:
+                rates.pop(name, None)
+            elif number:  # the first is uncounted
                 rates[name].append(rate)
             if name in counted:
                 lines, syncs = counted[name]
