@@ -7,12 +7,16 @@ label contains ``@`` or ``·``, so the text after the last ``·`` is always the 
 from __future__ import annotations
 
 from sotbus.errors import SotbusError
-from sotbus.text import SEPARATOR, is_control, quoted
+from sotbus.text import quoted
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping
     from typing import Any
+
+# A waiting poll or ask of 0.1.0 imports this module beside its own sotbus.text, so these two cannot come from there.
+SEPARATOR = " · "
+CONTROLS = frozenset(map(chr, (*range(0x20), *range(0x7F, 0xA0), 0x2028, 0x2029)))
 
 MAX_LABEL = 64
 """Maximum length of a sender's label, in characters. The address shown after the label is never truncated."""
@@ -48,7 +52,7 @@ def clean(raw: object) -> str | None:
     """
     if not isinstance(raw, str) or not IMITATING.isdisjoint(raw):
         return None
-    kept = (character for character in raw if character not in REMOVED and not is_control(character))
+    kept = (character for character in raw if character not in REMOVED and character not in CONTROLS)
     text = "".join(character if character.isascii() else "_" for character in kept)
     return " ".join(part for part in text.split(" ") if part)[:MAX_LABEL].rstrip() or None
 

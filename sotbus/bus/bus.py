@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from sotbus.bus.blocking import HandleSender, MailboxReader, keep_live, mark_shown
 from sotbus.bus.mail import Mail
 from sotbus.bus.program import client_maker
 from sotbus.bus.values import (
@@ -34,7 +35,6 @@ from sotbus.bus.values import (
     make_agent,
     parse_message,
 )
-from sotbus.bus.workers import HandleSender, MailboxReader, keep_live, mark_shown
 from sotbus.client.kept import KeptConnections, ReplyWaits
 from sotbus.client.waiting import no_reply_note
 from sotbus.comm.session import join as membership

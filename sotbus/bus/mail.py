@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 import trio
 
-from sotbus.bus.workers import Follower
+from sotbus.bus.blocking import Follower
 from sotbus.comm.session.mail import merged, merged_lines
 from sotbus.errors import InboxBusy
 from sotbus.runtime.threads import DISK_S, Worker, mount_limiter
@@ -20,8 +20,8 @@ from sotbus.runtime.watch import MailWatch
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
+    from sotbus.bus.blocking import MailboxReader
     from sotbus.bus.values import Message, Replier
-    from sotbus.bus.workers import MailboxReader
     from sotbus.comm.session.client import Client
     from sotbus.comm.session.mail import Mailbox
 

@@ -1,329 +1,36 @@
-"""The blocking work of a bus, run in its worker threads: sending, reading, following an inbox and staying live.
+"""An import path of releases 0.2.0 and 0.3.0, kept for compatibility.
 
-Each object has its own client, which only one thread uses at a time.
+Their ``ask`` imports it after printing the reply, so an upgrade during the wait loads this file among the old modules.
+It must therefore import nothing from sotbus at the top.
 """
 
 from __future__ import annotations
 
-import time
-from collections import deque
-from dataclasses import replace
-from itertools import takewhile
-from typing import TYPE_CHECKING, Any, NamedTuple
+import sys
+from typing import Any
 
-from sotbus.bus.values import Message, Sent, parse_message
-from sotbus.comm.lock.gate import RECENT_S
-from sotbus.comm.mailbox import cursor, reader, shown_replies
-from sotbus.comm.mailbox.blocks import Signature, read_signature
-from sotbus.comm.mailbox.cursor import Cursor, Hint
-from sotbus.comm.mailbox.reader import Position, Snapshot, take_snapshot
-from sotbus.comm.registry.registry import RegistryFile
-from sotbus.comm.session.mail import own_mailboxes
-from sotbus.comm.session.outbox import Outbox, touch
-from sotbus.comm.session.relay import Relay
-from sotbus.comm.session.subagent_mail import child_mailboxes
-from sotbus.errors import FilingFailed, NotJoined, RegistryUnreadable, SotbusError
-from sotbus.files import is_there
-from sotbus.wire import message
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
+def pass_over(old_client: Any, line: str, child: str = "") -> None:
+    """Mark a reply as read, with this release's code alone. If that fails, print a note.
 
+    This unloads the old release, whose command has nothing else left to do.
+    """
+    for name in list(sys.modules):
+        if name.startswith("sotbus"):  # also the plugins
+            del sys.modules[name]
+
+    from sotbus.bus import blocking
     from sotbus.comm.session.client import Client
-    from sotbus.comm.session.mail import Mailbox
-    from sotbus.comm.session.outbox import NoDaemonError
+    from sotbus.config import loader
+    from sotbus.errors import SotbusError
+    from sotbus.machine.box import Box
+    from sotbus.plugin.assembly import assemble
 
-
-class HandleSender:
-    """A sender of messages from one handle. It checks that it still owns the handle whenever the registry changes."""
-
-    def __init__(self, client: Client, handle: str) -> None:
-        self.client = client
-        self.handle = handle
-        self._registry = RegistryFile(client)
-        self._outbox: Outbox | None = None
-        self._clock = client.clock
-        self._for_node: dict[tuple[str, bool], NoDaemonError] = {}
-        self._asked_at = 0.0
-
-    def send(self, to: str, text: str, *, broadcast: bool = False) -> tuple[Sent, NoDaemonError | None]:
-        """Append a message to the recipient's inbox, if this process is allowed to write there.
-
-        Return ``(sent, None)`` if the message was filed. Return ``(sent, alone)`` if nothing was written because a
-        node must append it. The caller then passes ``alone`` to :meth:`hand_over`, which uses it to build the error if
-        no node can be reached.
-
-        *Errors*: those of :meth:`Outbox.file_here`, and :class:`NotJoined`.
-        """
-        outbox = self._verified()
-        now = self._clock()
-        self.client.clock = lambda: now  # give the stored line and the result the same timestamp
-        try:
-            alone = outbox.file_here(to, text, broadcast=broadcast)
-        except OSError as error:  # raised before the append, which converts its own errors
-            raise FilingFailed(f"the append failed: {error.strerror or error}") from error
-        if alone is not None and Relay.chosen(self.client, to, outbox.agents):  # the kept connection is to the node
-            outbox.hand_over(to, text, alone, broadcast=broadcast)
-            alone = None
-        if alone is not None:
-            if time.monotonic() >= self._asked_at + RECENT_S:
-                self._for_node, self._asked_at = {}, time.monotonic()
-            self._for_node[to, broadcast] = alone
-        return Sent(to, message.stamp(now)), alone
-
-    def recent(self, to: str, text: str, *, broadcast: bool = False) -> tuple[Sent, NoDaemonError | None] | None:
-        """Return the result that :meth:`send` would give, if this process is known to be unable to append the message.
-
-        That is known if, within the last ``RECENT_S`` seconds, :meth:`send` found that a node must append mail for
-        ``to``. If it is not known, return None. This method sends nothing and reads no file, so it needs no worker
-        thread.
-        """
-        alone = self._for_node.get((to, broadcast))
-        if alone is None or time.monotonic() >= self._asked_at + RECENT_S:
-            return None
-        message.check_text(text, self.client.settings.max_text_bytes)
-        return Sent(to, message.stamp(self._clock())), alone
-
-    def hand_over(self, to: str, text: str, alone: NoDaemonError, *, broadcast: bool = False) -> None:
-        """Ask a node, over a new connection, to append a message that this process may not append to the inbox itself.
-
-        See :meth:`Outbox.hand_over`.
-
-        :param alone: builds the error to raise if no node can be reached. It comes from :meth:`send`.
-        """
-        self._verified().hand_over(to, text, alone, broadcast=broadcast)
-
-    def others(self, text: str) -> list[str]:
-        """Validate a broadcast's text and return every other handle. *Errors*: as :meth:`send`."""
-        message.check_text(text, self.client.settings.max_text_bytes)
-        return [to for to in self._verified().agents if to != self.handle]
-
-    def _verified(self) -> Outbox:
-        """Return the :class:`Outbox` that sends this session's messages, rebuilt if the registry has changed.
-
-        *Errors*: :class:`NotJoined` if the session no longer has this sender's handle.
-        """
-        if self._registry.changed() or self._outbox is None:
-            self._outbox = None
-            outbox = Outbox(self.client)
-            check_same_handle(outbox.sender.handle, self.handle)
-            self._outbox = outbox
-        return self._outbox
-
-
-def check_same_handle(now: str, handle: str) -> None:
-    """Raise :class:`NotJoined` if the session's current handle, ``now``, is no longer ``handle``."""
-    if now != handle:
-        raise NotJoined(f"this session's handle changed from @{handle} to @{now}", hint="open the bus again")
-
-
-def keep_live(client: Client, handle: str) -> None:
-    """Update a handle's ``last_seen`` time in the registry, if the handle still belongs to this session.
-
-    Wait at most ``touch_wait_s`` seconds for the registry's lock. Errors are ignored.
-    """
+    environ = old_client.environ
+    box = Box.here(environ)
     try:
-        agents = client.registry.agents()
-        if client.identity(agents).handle == handle:
-            touch(client, handle, agents)
-    except (SotbusError, OSError):
-        return
-
-
-class Part(NamedTuple):
-    """One unread message, with the range of mailbox lines (``seen``) to mark as read once it has been handled."""
-
-    message: Message
-    seen: Snapshot
-
-
-class MailboxReader:
-    """A reader of one mailbox's new messages: all at once for a poll, or one at a time for an iterator.
-
-    ``queue`` holds the messages that were read but not yet returned. ``shown`` holds the message that was returned but
-    is not yet marked as read.
-
-    :param owner: if given, each read checks that this is still the session's handle.
-    """
-
-    def __init__(self, mailbox: Mailbox, owner: str | None = None) -> None:
-        self.client = mailbox.client
-        self.key = mailbox.key
-        self.owner = owner
-        self._mailbox = mailbox
-        self.queue: deque[Part] = deque()
-        self.shown: Part | None = None
-        self._registry = RegistryFile(mailbox.client)
-        self._read_whole: Signature | None = None  # the file's signature when a step last read it to the end
-
-    def read(self) -> tuple[Snapshot, list[Message]]:
-        """Read the mailbox's unread lines, without marking them as read.
-
-        Return a snapshot of the lines, to pass to :meth:`advance`, and the messages in them.
-
-        *Errors*: NotJoined, InboxBusy, SotbusError.
-        """
-        self._check_owner()
-        seen = self._mailbox.read(self.client.notify)
-        return seen, [shown for line in seen.lines if (shown := _message_in(seen, line, self.key)) is not None]
-
-    def advance(self, seen: Snapshot) -> None:
-        """Mark the mailbox lines in ``seen`` as read, by moving the stored read position past them.
-
-        *Errors*: SotbusError; the messages will then be shown again.
-        """
-        reader.advance(self.client, self.key, seen)
-
-    def confirm(self) -> None:
-        """Mark the most recently returned message (``shown``) as read. *Errors*: see :meth:`advance`."""
-        if self.shown is not None:
-            self.advance(self.shown.seen)
-            self.shown = None
-
-    def step(self) -> None:
-        """Mark the most recently returned message as read, and refill ``queue`` from the mailbox if it is empty.
-
-        *Errors*: as :meth:`read` and :meth:`advance`; the next step begins where this one failed.
-        """
-        self.confirm()
-        if self.queue:
-            return
-        self._check_owner()
-        now = read_signature(self._mailbox.path)
-        is_absent = now is None and _is_absent(self._mailbox.path)
-        if (is_absent or (now is not None and now == self._read_whole)) and self._mailbox.is_ours():
-            return
-        seen = self._mailbox.read(self.client.notify)
-        self.queue = deque(parts(seen, self.key, again=True))
-        if not self.queue:
-            self.advance(seen)  # skip lines that hold no displayable message
-        size = now[0] if now else None
-        self._read_whole = now if size == seen.end else None
-
-    def _check_owner(self) -> None:
-        """Raise NotJoined if ``owner`` is no longer this session's handle."""
-        if self.owner is not None and self._registry.changed():
-            try:
-                agents: dict[str, Any] = self.client.registry.agents()
-            except RegistryUnreadable:
-                agents = {}
-            try:
-                check_same_handle(self.client.identity(agents).handle, self.owner)
-            except SotbusError:
-                self._registry.forget()
-                raise
-
-
-def _is_absent(path: str) -> bool:
-    try:
-        return not is_there(path)
-    except OSError:  # let the read report the error
-        return False
-
-
-def _message_in(seen: Snapshot, line: bytes, handle: str) -> Message | None:
-    found = parse_message(line, handle)
-    return replace(found, unread=False) if found and seen.was_shown(line) else found
-
-
-def parts(seen: Snapshot, handle: str, *, again: bool = False) -> Iterator[Part]:
-    """Split a mailbox's unread lines into one :class:`Part` per message, so that each can be marked as read alone.
-
-    A line that has no message to show, such as an invalid one, is added to the part of the preceding message. If no
-    message precedes it, it is added to the first part.
-
-    :param again: also make parts for the replies that ``ask`` has already returned; by default they are skipped.
-    """
-    shown: Message | None = None
-    group: list[bytes] = []
-    begin = Position(seen.offset, seen.start)
-    before = seen.cursor
-
-    def part(last: Message) -> Part:
-        nonlocal begin, before
-        piece = Snapshot(begin, b"".join(line + b"\n" for line in group))
-        piece.cursor, piece.inode, piece.marks = before, seen.inode, seen.marks
-        begin = Position(piece.total, piece.end, piece.last)
-        before = Cursor(piece.total, cursor.cksum(piece.last), "")
-        return Part(last, piece)
-
-    for line in seen.each_line():
-        found = _message_in(seen, line, handle) if again or not seen.was_shown(line) else None
-        if found is not None:
-            if shown is not None:
-                yield part(shown)
-                group.clear()
-            shown = found
-        group.append(line)
-    if shown is not None:
-        yield part(shown)
-
-
-def mark_shown(boxes: Iterable[Mailbox], reply: Message) -> Mailbox | None:
-    """Record that ``ask`` has already shown a reply, so that the reply no longer counts as unread.
-
-    Return the reply's mailbox. If that is not one of the mailboxes in ``boxes``, record nothing and return None.
-    *Errors*: SotbusError.
-    """
-    box = next((box for box in boxes if box.owner is None and box.key == reply.to and reply.id), None)
-    if box is not None:
-        shown_replies.add(box.client.folder, box.key, reply.id, reply.ts)
-    return box
-
-
-def pass_over(client: Client, line: str, child: str = "") -> None:
-    """Record that ``ask`` has already shown a reply, so that the next poll skips it.
-
-    The mailbox's read position also moves past the reply, unless unread mail precedes it.
-
-    :param line: the reply, as it is stored in the mailbox.
-    :param child: the subagent that received the reply, or ``""`` if the session itself did.
-
-    *Errors*: SotbusError.
-    """
-    reply = parse_message(line.encode(), "")
-    if reply is None:
-        return
-    box = mark_shown(child_mailboxes(client, child) if child else own_mailboxes(client), reply)
-    if box is not None:
-        seen = box.read(client.notify)
-        if lines := list(takewhile(lambda line: not line or seen.was_shown(line), seen.each_line())):
-            reader.advance(box.client, box.key, seen.head(lines))
-
-
-class Follower:
-    """A reader of an inbox's new lines that marks nothing as read: it keeps its position only in memory.
-
-    :param unread: if true, the first call of :meth:`lines` returns the unread lines. If false, that call returns
-        nothing, and only lines that arrive after it are returned.
-    :param is_ours: returns whether the session still owns the mailbox. While it does not, no lines are returned.
-    """
-
-    def __init__(
-        self, client: Client, handle: str, *, unread: bool = False, is_ours: Callable[[], bool] = lambda: True
-    ) -> None:
-        self._is_ours = is_ours
-        self.client = client
-        self.handle = handle
-        self._unread = unread
-        self._position: Cursor | None = None
-        self._hint: Hint | None = None
-
-    def lines(self) -> list[bytes]:
-        """Return the stored lines that are new since the last call, without their newlines.
-
-        *Errors*: :class:`InboxBusy` if the lock times out; :class:`SotbusError`. The next call then reads the same
-        lines.
-        """
-        if not self._is_ours():
-            return []
-        before = self._position
-        if before is None:
-            seen = reader.look_at(self.client, self.handle, self.client.notify)
-        else:
-            with reader.locked_for_reading(self.client, self.handle, self.client.notify):
-                seen = take_snapshot(self.client.folder.inbox(self.handle), before, self._hint)
-        if before is None or seen.has_lines or seen.cut_back or seen.total != before.count:
-            self._position = Cursor(seen.total, cursor.cksum(seen.last) if seen.total else "", "")
-            self._hint = seen.hint if seen.total else None
-        return seen.lines if before is not None or self._unread else []
+        config = loader.load_own(environ, box.declared_host)
+        client = assemble(box, environ, config, old_client.notify, Client)
+        blocking.pass_over(client, line, child)
+    except (SotbusError, OSError) as error:  # the old command would not recognise these classes
+        old_client.notify(f"note: the reply could not be marked as read: {error}")

@@ -60,7 +60,7 @@ def run_ask(given: Namespace) -> int:
         output.out(text)
     output.flush()
     if not may_be_shortened and foreground.is_watched():  # otherwise the reply stays unread, and wakes the agent
-        from sotbus.bus.workers import pass_over
+        from sotbus.bus.blocking import pass_over
 
         pass_over(client, line, given.child or "")
     return 0

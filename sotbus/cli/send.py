@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import sys
+import time
 
 from sotbus.cli import output
 from sotbus.cli.context import open_client, sending_child
@@ -31,6 +32,9 @@ UNKNOWN = "the outcome is unknown"
 """The phrase that an error uses if a message was submitted, but no result came back."""
 
 NOTHING_SENT = "nothing was sent"
+
+SLOW_INPUT_S = 0.1
+"""Seconds of input after which the command pins its code, since a pipe may stay open until after an upgrade."""
 
 NAMED_AT_MOST = 20
 """Maximum number of skipped handles that a broadcast's note lists."""
@@ -371,7 +375,8 @@ def _read_whole(fd: int, name: str, max_bytes: int) -> str:
     """
     parts: list[bytes] = []
     size = 0
-    while part := _read_part(fd, name):
+    slow_at = time.monotonic() + SLOW_INPUT_S
+    while part := _read_part(fd, name, slow_at):
         size += len(part)
         if size <= max_bytes:
             parts.append(part)
@@ -385,9 +390,16 @@ def _read_whole(fd: int, name: str, max_bytes: int) -> str:
         raise BadRequest(f"{name} is not UTF-8 at byte {error.start + 1}; {NOTHING_SENT}", hint=FILE_HINT) from error
 
 
-def _read_part(fd: int, name: str) -> bytes:
-    watchdog.pause()
+def _read_part(fd: int, name: str, slow_at: float) -> bytes:
+    from select import select
+
     try:
+        left_s = slow_at - time.monotonic()
+        if left_s <= 0 or not select([fd], [], [], left_s)[0]:
+            from sotbus.machine.pinned_code import pin_code
+
+            pin_code()
+        watchdog.pause()
         return os.read(fd, READ_BYTES)
     except OSError as error:
         raise _unreadable(name, error) from error

@@ -12,9 +12,9 @@ from functools import partial
 
 import trio
 
+from sotbus.bus.blocking import MailboxReader, keep_live, parts
 from sotbus.bus.bus import HEARTBEAT_S
 from sotbus.bus.mail import IDLE_S, follow, get_worker, read_when_free
-from sotbus.bus.workers import MailboxReader, keep_live, parts
 from sotbus.cli import messages, output
 from sotbus.cli.context import open_client
 from sotbus.cli.watchdog import watchdog

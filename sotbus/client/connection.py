@@ -11,8 +11,8 @@ import os
 import select
 import time
 
-from sotbus import lean_json
-from sotbus.errors import FILE_HINT, BadRequest, Busy, NeedsNode, Refused, SotbusError, TooLarge
+from sotbus import errors, lean_json  # a waiting send of 0.3.0 loads this file beside errors without FILE_HINT
+from sotbus.errors import BadRequest, Busy, NeedsNode, Refused, SotbusError, TooLarge
 from sotbus.machine.runtime_folder import check_private_folder, check_socket_path, peer_credentials
 from sotbus.package import __version__
 from sotbus.text import bounded
@@ -258,11 +258,11 @@ def encode(number: int, op: str, payload: Mapping[str, Any]) -> bytes:
     try:
         data = f'{{"v":1,"id":{number},"kind":"req","op":"{op}","payload":{lean_json.encode(payload)}}}\n'.encode()
     except ValueError as error:  # a lone surrogate, NaN
-        raise BadRequest("the request is not valid Unicode or JSON; nothing was sent", hint=FILE_HINT) from error
+        raise BadRequest("the request is not valid Unicode or JSON; nothing was sent", hint=errors.FILE_HINT) from error
     if len(data) > MAX_FRAME_BYTES:
         raise TooLarge(
             f"too_large: the request has {len(data)} bytes, but the limit is {MAX_FRAME_BYTES}; nothing was sent",
-            hint=FILE_HINT,
+            hint=errors.FILE_HINT,
         )
     return data
 

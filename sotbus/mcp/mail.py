@@ -11,8 +11,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from sotbus.bus import long_texts
+from sotbus.bus.blocking import parts
 from sotbus.bus.values import as_data, parse_message
-from sotbus.bus.workers import parts
 from sotbus.comm.mailbox import reader
 from sotbus.comm.session.mail import merged, note_unfinished_read, own_mailboxes
 from sotbus.comm.session.subagent_mail import child_mailboxes

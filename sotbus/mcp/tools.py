@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from sotbus.bus.workers import pass_over
+from sotbus.bus.blocking import pass_over
 from sotbus.comm.session import advice
 from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.outbox import Outbox, touch

@@ -161,7 +161,7 @@ def test_the_watcher_imports_nothing_slow():
 
 
 def test_what_ask_needs_to_show_a_reply_does_not_import_trio() -> None:
-    program = "import sys, sotbus.bus.workers, sotbus.client.waiting; print('trio' in sys.modules)"
+    program = "import sys, sotbus.bus.blocking, sotbus.client.waiting; print('trio' in sys.modules)"
     assert subprocess.check_output([sys.executable, "-c", program], text=True) == "False\n"
 
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from sotbus.bus.blocking import parts
 from sotbus.bus.values import as_data
-from sotbus.bus.workers import parts
 from sotbus.comm.mailbox import cursor, reader
 from sotbus.comm.mailbox.cursor import Cursor, cksum
 from sotbus.comm.mailbox.reader import Position, Snapshot, take_snapshot

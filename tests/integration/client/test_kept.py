@@ -49,7 +49,7 @@ async def bus_of(nodes: NodeWorld) -> AsyncIterator[Bus]:
 @pytest.fixture(autouse=True)
 def route_stays_cached(monkeypatch: pytest.MonkeyPatch) -> None:
     """After the first send no thread is involved, so a blocked task has written its request."""
-    monkeypatch.setattr("sotbus.bus.workers.RECENT_S", math.inf)
+    monkeypatch.setattr("sotbus.bus.blocking.RECENT_S", math.inf)
 
 
 def texts(nodes: NodeWorld) -> list[str]:
