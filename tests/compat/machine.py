@@ -8,7 +8,7 @@ import socket
 import subprocess
 import sys
 import tempfile
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from compat.installation import Installation
@@ -58,9 +58,9 @@ class Machine(ExitStack):
         self.version = version
         self.installation.replace(version)
 
-    def upgrade(self, node):
-        """Install the working tree. :param node: one of ``NODES``."""
-        self.install(WORKING_TREE)
+    def upgrade(self, node, version=WORKING_TREE):
+        """Install a newer version. :param node: one of ``NODES``."""
+        self.install(version)
         if node != "old node" and self.node:
             self.node.terminate()
             assert self.node.wait(WAIT_S) == 0
@@ -146,3 +146,14 @@ class Session:
     def hook(self, event, **fields):
         self.begin_hook(f"sotbus hook {event} --harness {self.program}", **fields)
         return self.output()
+
+
+@contextmanager
+def admin(machine):
+    """A terminal. The node that setup or link starts is no child of the test, so it is stopped by the command."""
+    session = Session(machine, "admin")
+    try:
+        yield session
+    finally:
+        session.begin("sotbus node stop")
+        session.result()

@@ -184,8 +184,8 @@ trio.run(main)
 """
 
 
-@pytest.mark.parametrize("upgraded", [False, True])
-def test_a_program_for_the_first_release_prints_the_same(installed, tmp_path, upgraded):
-    with Machine(tmp_path, WORKING_TREE if upgraded else installed(FIRST)) as machine:
+@pytest.mark.parametrize("commit", [FIRST, None])
+def test_a_program_for_the_first_release_prints_the_same(installed, tmp_path, commit):
+    with Machine(tmp_path, installed(commit) if commit else WORKING_TREE) as machine:
         lines = surface.python(Session(machine, "script"), PROGRAM).splitlines()
     assert lines == ["True", "[('program', None)] 99", "['to all', 'x']", "True False"]

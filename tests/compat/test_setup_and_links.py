@@ -3,12 +3,11 @@
 import json
 import os
 import re
-from contextlib import contextmanager
 
 import pytest
 from compat import surface
 from compat.installation import Installation
-from compat.machine import Machine, Session
+from compat.machine import Machine, Session, admin
 from compat.releases import WORKING_TREE
 from support.agent_program import install_program
 from support.config_files import load_config
@@ -16,17 +15,6 @@ from support.world import until
 from support.zmq_ends import reserved
 
 LATER = pytest.mark.since("882dd3d")
-
-
-@contextmanager
-def admin(machine):
-    """A terminal. The node that setup or link starts is no child of the test, so it is stopped by the command."""
-    session = Session(machine, "admin")
-    try:
-        yield session
-    finally:
-        session.begin("sotbus node stop")
-        session.result()
 
 
 @LATER

@@ -12,16 +12,13 @@ from types import SimpleNamespace
 
 import psutil
 import pytest
-from compat import next_release
 from compat.installation import Installation
 from compat.machine import Machine, Session
-from compat.releases import FIRST, RELEASES, WORKING_TREE
+from compat.releases import FIRST
+from compat.upgrades import TREE, VERSIONS, since
 from support.agent_program import install_program
 from support.installed import install
 from support.world import WAIT_S, until
-
-TREE = "working tree"
-VERSIONS = [*RELEASES, TREE]
 
 IDLE, BUSY, USER, LOST = (f"3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a9{n}" for n in range(4))
 
@@ -35,11 +32,6 @@ async def main():
             return
 trio.run(main)
 """
-
-
-def since(commit):
-    """Run a test for the upgrades from this release and from all later ones."""
-    return pytest.mark.upgrades(*VERSIONS[VERSIONS.index(commit) :])
 
 
 class Tools(ExitStack):
@@ -114,11 +106,10 @@ def use_every_tool(tools, agent, sender):
 
 
 @pytest.fixture(scope="module", params=VERSIONS)
-def upgraded(request, installed, tmp_path_factory):
+def upgraded(request, upgrade_from, tmp_path_factory):
     """A machine just after the upgrade. Each test uses other processes."""
     base, age = tmp_path_factory.mktemp("upgrade"), VERSIONS.index(request.param)
-    old = WORKING_TREE if request.param == TREE else installed(request.param)
-    new = next_release.build(base) if request.param == TREE else WORKING_TREE
+    old, new = upgrade_from(request.param)
     install(old.source / "tests" / "stranger", plugin := base / "plugin")
     with Machine(base, old) as machine:
         up = SimpleNamespace(machine=machine, admin=Session(machine, "admin"), sender=Session(machine, "sender"))
