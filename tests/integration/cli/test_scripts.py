@@ -84,7 +84,8 @@ def test_a_background_command_wakes_its_agent(desk, harness):
     handle, env = agent.whoami()["handle"], {agent.variable: agent.conversation}
     log, go = desk.nodes.base / "nohup.out", desk.nodes.base / "go"
     os.mkfifo(go)
-    line = f"nohup sh -c 'cat {go}; {SOTBUS} send {handle}@{NODE} done' >{log} 2>&1 &"
+    script = f"cat {go}; {SOTBUS} send {handle}@{NODE} done"
+    line = f"nohup sh -c {shlex.quote(script)} >{log} 2>&1 &"
     for is_orphan in (False, True):
         agent.begin_turn()
         assert agent.agent.command("sh", "-c", line if is_orphan else f"{line} : >{go}; wait", **env)[0] == 0
