@@ -1,6 +1,7 @@
 """Run an installed JavaScript extension in a fake agent, and replay what the real one told it."""
 
 import json
+import re
 import select
 import subprocess
 from contextlib import contextmanager
@@ -48,7 +49,20 @@ def install(harness, nodes, command=OWN):
     installer = harness.installer(nodes.environ())
     installer.command, installer.mcp_command = list(command), [*command, "mcp"]
     installer.install()
+    set_patience(installer.files())
     return installer
+
+
+def set_patience(paths, seconds=WAIT_S):
+    """Set how long the extension in these files waits for a hook. Its own 1.5 s is too short on a busy machine."""
+    for path in map(Path, paths):
+        path.write_text(with_patience(path.read_text(), seconds))
+
+
+def with_patience(source, seconds):
+    """Return an extension's Python or JavaScript source with another timeout for hooks."""
+    source = re.sub(r"(?<=PATIENCE_S = )[\d.]+", str(seconds), source)
+    return re.sub(r"(?<=PATIENCE_MS = )\d+", str(round(seconds * 1000)), source)
 
 
 class Host:

@@ -27,6 +27,7 @@ import time
 import types
 from contextlib import suppress
 
+from support import patience
 from support.paths import ROOT, TESTS
 
 PADDING = 32 * 1024
@@ -244,6 +245,8 @@ def _become(streams, argv, env, cwd, umask, setsid):
             os.pwrite(memory.fileno(), block.ljust(end - start, b"\0"), start)
     os.closerange(3, max(map(int, os.listdir("/proc/self/fd"))) + 1)
     os.environ.update(env)
+    if patience.VARIABLE in env:
+        patience.begin()
     time.tzset()
     tempfile.tempdir = None
     sys.orig_argv = argv

@@ -13,11 +13,6 @@ def begin() -> None:
         from sotbus.node.sockets import listener
 
         listener.LOOK_S = float(os.environ["TEST_LOOK_S"])
-    if "TEST_NOTE_S" in os.environ:
-        from sotbus.comm.session import recipient_note as asking
-        from sotbus.node.handlers import recipient_note as answering
-
-        asking.ASK_S = answering.LOOK_S = float(os.environ["TEST_NOTE_S"])
     if "TEST_HANGS" in os.environ:
         hang_while_there(os.environ["TEST_HANGS"])
     if "TEST_NO_THREADS" in os.environ:

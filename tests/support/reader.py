@@ -17,6 +17,7 @@ from pathlib import Path
 from support.agent_program import install_program
 from support.doc_examples import check_output, transcript
 from support.home_processes import kill_processes_with_home
+from support.paths import SUPPORT
 from support.scripts import python_script
 from support.tools import require_tool
 from support.world import WAIT_S
@@ -59,6 +60,7 @@ class PageBox(ExitStack):
             "PATH": str(self.bin),
             "XDG_RUNTIME_DIR": str(runtime),
             "SOT_COMM_TEST_HOST": host,
+            "PYTHONPATH": str(SUPPORT / "patient_site"),
         }
         self.callback(self._kill_processes)
 

@@ -13,7 +13,7 @@ from pathlib import Path
 from sotbus.comm.session.client import Client
 from sotbus.machine.box import Box
 from sotbus.plugin.assembly import assemble
-from support import fork_server
+from support import fork_server, patience
 from support.config_files import load_config, supplement_of
 from support.home_processes import kill_processes_with_home, processes_with_home
 from support.keeper import is_keeper, kill_keeper
@@ -48,6 +48,7 @@ class SetupHome:
             "SOT_COMM_HOME": str(path / "comm"),
             "SOT_SELF_HOST": "vm",
             "SOT_COMM_SELF_FILE": str(path / "self"),
+            **patience.inherited(),
         }
 
     @property

@@ -2,7 +2,7 @@
 
 ``TEST_MOUNTINFO``, ``TEST_MACHINE_ID``, ``TEST_RUN_USER``, ``TEST_TMP``: so no node of the person who tests is asked. A
 node reads its box again whenever it makes a client, so the reading itself is replaced.
-``TEST_CLOCK_AHEAD_S`` shifts ``time.time()``.
+``TEST_CLOCK_AHEAD_S`` shifts ``time.time()``. For ``TEST_PATIENT``, see ``patience.py``.
 """
 
 import os
@@ -27,13 +27,18 @@ def use_test_machine() -> None:
     runtime_folder.RUN_USER = os.environ["TEST_RUN_USER"]
     runtime_folder.TMP = os.environ["TEST_TMP"]
     Box.here = here  # type: ignore[method-assign,assignment]
+    if "TEST_PATIENT" in os.environ:
+        sys.path.append(os.environ["TEST_PATIENT"])
+        from support import patience
+
+        patience.begin()
 
 
 if __name__ == "__main__":
     use_test_machine()
     if ahead_s := float(os.environ.get("TEST_CLOCK_AHEAD_S", 0)):
         time.time = lambda real=time.time: real() + ahead_s
-    if {"TEST_HANGS", "TEST_NO_THREADS", "TEST_LOOK_S", "TEST_NOTE_S"} & os.environ.keys():
+    if {"TEST_HANGS", "TEST_NO_THREADS", "TEST_LOOK_S"} & os.environ.keys():
         import node_trouble
 
         node_trouble.begin()

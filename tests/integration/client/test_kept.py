@@ -326,6 +326,7 @@ async def test_a_program_with_default_sigpipe_survives_its_nodes_exit(nodes: Nod
     assert texts(nodes) == ["one"]
 
 
+@pytest.mark.real_timeouts
 async def test_an_answer_that_came_while_the_program_was_busy_counts(tmp_path, mock_clock) -> None:
     may_answer, answered = threading.Event(), threading.Event()
 

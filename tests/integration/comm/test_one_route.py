@@ -33,6 +33,7 @@ def filings(fake: FakeDaemon) -> int:
 
 
 @pytest.mark.spec("S98")
+@pytest.mark.real_timeouts
 def test_a_send_refused_by_the_daemon_is_not_retried_or_sent_to_the_hub(nodes: NodeWorld) -> None:
     nodes.join("a", "far")
     nodes.client("a").writer_gate.manager()  # the record, as a first filing makes it

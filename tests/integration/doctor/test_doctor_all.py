@@ -101,6 +101,7 @@ def test_each_missing_right_is_named_with_a_remedy_that_restores_it(federation, 
 
 
 @pytest.mark.slow
+@pytest.mark.real_timeouts
 def test_a_frozen_box_and_a_hung_folder_are_told_apart(federation, lab):
     fs, ws, gpu = lab
     ws.more_environ["TEST_HANGS"] = str(ws.hangs)

@@ -455,6 +455,7 @@ def test_a_standalone_box_is_healthy_with_or_without_its_node(joined: NodeWorld)
 
 
 @pytest.mark.slow
+@pytest.mark.real_timeouts
 def test_a_stalled_node_is_a_fault(joined: NodeWorld) -> None:
     node = joined.serve()
     node.tell(signal.SIGSTOP)

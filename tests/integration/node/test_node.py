@@ -649,6 +649,7 @@ def test_a_send_that_a_session_may_not_append_goes_through_the_node(nodes: NodeW
 
 @pytest.mark.slow
 @pytest.mark.spec("S97", "S98")
+@pytest.mark.real_timeouts
 def test_a_daemon_that_never_answers_is_failed_after_five_seconds(nodes: NodeWorld) -> None:
     nodes.join("a", "far")
     nodes.client("a").writer_gate.manager()  # the record, as a first filing makes it

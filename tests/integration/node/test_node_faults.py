@@ -227,6 +227,7 @@ def test_the_docs_list_exactly_the_tested_faults() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("row", FAULTS)
+@pytest.mark.real_timeouts
 def test_each_fault_appears_as_documented(nodes: NodeWorld, row: str) -> None:
     in_node, in_log, in_doctor = rows()[row]
     with FAULTS[row](nodes) as node:

@@ -8,6 +8,7 @@ import signal
 import socket
 from typing import Any
 
+import pytest
 import trio
 import trio.testing
 from support.node_world import HELLO, NodeWorld, request
@@ -60,6 +61,7 @@ class Asked:
         return payload
 
 
+@pytest.mark.real_timeouts
 async def test_a_client_that_stays_is_told_that_its_request_came_too_late() -> None:
     clock = Clock()
     asked = Asked(clock)

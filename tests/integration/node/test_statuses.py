@@ -138,14 +138,6 @@ class Lab(Desk):
         return {names[row["id"]]: row["status"]["obstacle"] for row in rows if "status" in row and row["id"] in names}
 
 
-@pytest.fixture(scope="module", autouse=True)
-def patient_notes():
-    """A send omits its note if the lookup takes half a second, which it may on a busy machine."""
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("TEST_NOTE_S", "10")
-        yield
-
-
 @pytest.fixture(scope="module")
 def lab(tmp_path_factory):
     with ExitStack() as stack:

@@ -1,13 +1,12 @@
 """``conversation.js`` with a shell script in place of sotbus."""
 
 import os
-import re
 import time
 from contextlib import ExitStack
 
 import psutil
 import pytest
-from support.extensions import ScriptedHooks, host
+from support.extensions import ScriptedHooks, host, with_patience
 from support.world import until
 
 from sotbus.api import Installer
@@ -72,7 +71,7 @@ def launch(tmp_path):
             installer = Installer("fake", "Fake", environ)
             installer.command = [str(command)]
             # A shorter patience, to keep the tests fast.
-            source = re.sub(r"(?<=PATIENCE_MS = )\d+", "500", installer.javascript(AGENT))
+            source = with_patience(installer.javascript(AGENT), 0.5)
             return stack.enter_context(host(tmp_path / "agent.mjs", source, environ))
 
         yield launch
@@ -112,9 +111,9 @@ def test_a_hanging_command_delays_the_agent_once_and_ends_with_it(launch):
     agent = launch("exec sleep 600")
     agent.call("finish", "start")
     began = time.monotonic()
-    for method in ("beginTurn", "afterTool", "endTurn") * 10:
+    for method in ("beginTurn", "afterTool", "endTurn") * 20:
         agent.call("finish", method)
-    assert time.monotonic() - began < 5  # a timeout for each would take 10 s
+    assert time.monotonic() - began < 15  # a timeout for each would take 20 s
     assert not agent.call("state")["works"]
     (hook,) = psutil.Process(agent.process.pid).children()
     agent.exit()

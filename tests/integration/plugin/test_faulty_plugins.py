@@ -126,6 +126,7 @@ def test_a_plugin_that_gives_its_peers_no_link_is_named_while_it_has_any(box):
 
 
 @pytest.mark.slow
+@pytest.mark.real_timeouts
 def test_the_sender_is_told_where_a_delivery_hangs(box):
     (box.config / "sotbus/vm.peers.toml").unlink()  # without peers, a send has less time
     box.serve()
@@ -137,6 +138,7 @@ def test_the_sender_is_told_where_a_delivery_hangs(box):
 
 
 @pytest.mark.slow
+@pytest.mark.real_timeouts
 def test_a_plugin_that_blocks_the_node_is_named_although_the_node_cannot_answer(box):
     box.let("serve", "block")
     node = box.begin()

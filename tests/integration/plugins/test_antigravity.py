@@ -6,11 +6,9 @@ The hook inputs follow the hook reference that the SDK's engine (0.1.22) embeds;
 import asyncio
 import json
 import os
-import re
 import shutil
 import subprocess
 import sys
-import time
 from contextlib import ExitStack, asynccontextmanager
 from pathlib import Path
 
@@ -19,7 +17,7 @@ from sotbus_antigravity import harness as antigravity
 from sotbus_antigravity.sdk.runner import Runner
 from sotbus_antigravity.sdk.session import SdkSession
 from support.agents import OWN, U, V
-from support.extensions import ScriptedHooks, install
+from support.extensions import ScriptedHooks, install, set_patience
 from support.scripts import python_script
 from support.setup_home import setup_home
 from support.world import WAIT_S, until
@@ -117,14 +115,7 @@ def installer(nodes, monkeypatch):
     write_program(nodes.base / "bin/agy", python_script(PLUGIN_COMMANDS, "-S"))
     monkeypatch.setenv("PATH", f"{nodes.base}/bin:{os.environ['PATH']}")
     monkeypatch.setenv("HOME", str(nodes.base))
-    made = install(antigravity.make(), nodes)
-    set_patience(made, WAIT_S)
-    return made
-
-
-def set_patience(installer, seconds):
-    relay = Path(installer.folder, "relay.py")
-    relay.write_text(re.sub(r"(?m)^PATIENCE_S = .*", f"PATIENCE_S = {seconds}", relay.read_text()))
+    return install(antigravity.make(), nodes)
 
 
 @pytest.fixture
@@ -265,7 +256,7 @@ def test_a_sotbus_that_hangs_is_waited_for_once_and_killed(nodes, installer, sta
     installer.command = [str(nodes.base / "hangs")]
     write_program(nodes.base / "hangs", '#!/bin/sh\necho $$ >> "$HOME/pids"\nexec sleep 600\n')
     installer.install()
-    set_patience(installer, 0.5)
+    set_patience(installer.files(), 0.5)
     agy = start_agy()
     assert agy.invoke(U) == agy.invoke(U, 1) == agy.stop(U) == {}
     (pid,) = (nodes.base / "pids").read_text().split()
@@ -387,9 +378,9 @@ def test_an_sdk_session_waits_once_for_a_sotbus_that_hangs_and_kills_it(nodes, m
     async def run():
         async with sdk_session(nodes, [str(nodes.base / "hangs")]) as session:
             await asyncio.to_thread(until, lambda: pids.exists() and pids.read_text())
-            began = time.monotonic()
-            assert not await session.end_turn(aborted=False)
-            assert time.monotonic() - began < 0.5
+            with monkeypatch.context() as patch:
+                patch.setattr("sotbus_antigravity.sdk.session.PATIENCE_S", 600)
+                assert not await asyncio.wait_for(session.end_turn(aborted=False), WAIT_S / 2)
 
     def runs(pid):
         try:

@@ -14,10 +14,11 @@ import psutil
 import pytest
 from sotbus_hermes.extension import host
 from sotbus_hermes.extension.conversation import WAKE_PROMPT
+from sotbus_hermes.extension.hook_runner import PATIENCE_S
 from sotbus_hermes.harness import make
 from support import hermes_host
 from support.agents import OWN
-from support.extensions import ScriptedHooks
+from support.extensions import ScriptedHooks, set_patience
 from support.tools import require_module
 from support.world import WAIT_S, until
 
@@ -74,8 +75,10 @@ class Host:
 
 @pytest.fixture
 def start(nodes, installer_for):
-    def start(*arguments, command=OWN, has_mcp=False, **environ):
-        installer_for(command, has_mcp=has_mcp).install()
+    def start(*arguments, command=OWN, has_mcp=False, patience_s=WAIT_S, **environ):
+        installer = installer_for(command, has_mcp=has_mcp)
+        installer.install()
+        set_patience(installer.files(), patience_s)
         script = shutil.copy(hermes_host.__file__, nodes.project("project") / "hermes.py")
         pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
         words = [sys.executable, script, *arguments]
@@ -262,7 +265,7 @@ def test_a_process_with_many_conversations_is_refused(nodes, person, start, argu
 
 @pytest.mark.parametrize("script", [None, "echo broken >&2; exit 2", "exec sleep 600"])
 def test_a_broken_sotbus_does_no_harm(start, script):
-    hermes = start(command=["sh", "-c", script] if script else ["/no/such/sotbus"])
+    hermes = start(command=["sh", "-c", script] if script else ["/no/such/sotbus"], patience_s=PATIENCE_S)
     began = time.monotonic()
     assert hermes.replay(*RECORDED) == "[]"
     assert time.monotonic() - began < 10

@@ -67,6 +67,7 @@ def test_work_on_another_spoke_is_shown_without_its_text_until_it_is_read(lab, g
     assert (row["box"], row["job_count"], row["hint"]) == ("gpu", 1, f"sotbus on gpu spawn --resume {train.id}")
 
 
+@pytest.mark.real_timeouts
 def test_a_box_that_does_not_tell_is_named_and_never_counted_as_zero(lab):
     laptop, hub, gpu = lab
 
