@@ -192,6 +192,7 @@ def test_a_backlog_that_has_held_a_turn_is_not_read_again(desk: Desk, cold: Cold
     assert 0 < sum(int(call.rpartition("= ")[2]) for call in reads) < 20 * len(line)
 
 
+@pytest.mark.never_rerun
 def test_a_send_syncs_its_line_once_and_through_the_node_nothing(cold: Cold) -> None:
     cold.run("send", "@sender", "creates the inbox")
     line, *stamp = synced(cold.calls("send", "@sender", "x"))

@@ -70,6 +70,7 @@ def mcp_request(server, method, params):
     return next(line for line in map(json.loads, server.stdout) if line.get("id") == method)["result"]
 
 
+@pytest.mark.promise("wakes")
 def test_agents_ask_wake_and_reply_after_setup(home):
     assert "its reply went through the node" in sotbus(home, "setup", "--yes")
     api = home.path / "api"

@@ -10,6 +10,8 @@ from sotbus import times
 from sotbus.cli import commands
 from sotbus.wire import message, surface
 
+pytestmark = pytest.mark.quick
+
 NOW = 1799164800  # 2027-01-05T16:00:00Z
 
 

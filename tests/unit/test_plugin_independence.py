@@ -55,6 +55,7 @@ def test_plugins_are_selected_by_hook_in_the_order_of_their_entry_points():
     assert DEFAULT_PLUGINS == ("filesystem", "nfs", "claude", "codex", "pi", "opencode", "hermes", "antigravity")
 
 
+@pytest.mark.medium
 def test_the_core_has_no_list_of_plugin_names():
     found = set()
     for path in (ROOT / "sotbus").rglob("*.py"):

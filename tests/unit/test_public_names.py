@@ -34,6 +34,7 @@ def test_a_public_package_exports_exactly_its_listed_names(package: str) -> None
         module.Other  # noqa: B018
 
 
+@pytest.mark.medium
 def test_shared_names_are_defined_only_once() -> None:
     found = []
     for path in PACKAGE.rglob("*.py"):

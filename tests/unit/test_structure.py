@@ -8,6 +8,8 @@ import sys
 import pytest
 from support.paths import ROOT
 
+pytestmark = pytest.mark.medium
+
 SOURCES = {
     ".".join(path.relative_to(package.parent).with_suffix("").parts).removesuffix(".__init__"): path
     for package in (ROOT / "sotbus", *ROOT.glob("plugins/*/sotbus_*"))

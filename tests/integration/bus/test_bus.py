@@ -21,6 +21,8 @@ from sotbus.comm.session import join
 from sotbus.comm.session.outbox import Outbox
 from sotbus.runtime import threads
 
+pytestmark = pytest.mark.quick
+
 __all__ = ["here"]
 
 
@@ -38,6 +40,7 @@ def begun(monkeypatch: pytest.MonkeyPatch) -> threading.Event:
     return event
 
 
+@pytest.mark.never_rerun
 async def test_a_send_that_is_cancelled_while_the_lock_is_held_returns_its_result(
     world: World, begun: threading.Event
 ) -> None:
@@ -82,6 +85,7 @@ async def _cancel_when_blocked(scope: trio.CancelScope) -> None:
     scope.cancel()
 
 
+@pytest.mark.never_rerun
 async def test_send_fails_and_files_nothing_after_the_lock_timeout(world: World) -> None:
     async with two_buses(world, inbox_lock_wait_s=0.05) as (a, _):
         with held(world.folder.inbox_lock("b")):
@@ -92,6 +96,7 @@ async def test_send_fails_and_files_nothing_after_the_lock_timeout(world: World)
     assert texts(world, "b") == []
 
 
+@pytest.mark.never_rerun
 async def test_iteration_keeps_waiting_while_a_writer_holds_the_inbox_lock(world: World) -> None:
     async with bus_of(world, "a") as a, bus_of(world, "b", inbox_read_wait_s=0.05) as b:
         await a.send("@b", "one")

@@ -40,6 +40,7 @@ def asking(monkeypatch):
     return event
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("number", range(MANUAL.count("```python")))
 def test_each_example_prints_what_the_manual_shows(number, served, capsys, monkeypatch):
     monkeypatch.setenv("SOT_COMM_SELF_FILE", str(served.base / "pin.txt"))

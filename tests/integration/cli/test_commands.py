@@ -55,6 +55,7 @@ def redirected(world: World, name: str, redirect: str, *words: str) -> subproces
     return subprocess.run(line, cwd=world.project(name), env=env, capture_output=True, text=True, check=False)
 
 
+@pytest.mark.quick
 @pytest.mark.spec("S50", "S51", "S94", "S95")
 def test_a_send_prints_one_indented_line_and_files_a_sot_comm_line(two: World) -> None:
     done = two.sotbus("a", "send", "@b-vm", "hello", "there")
@@ -282,6 +283,7 @@ def test_mail_to_oneself_is_filed_and_shown_and_never_counted(two: World) -> Non
     assert "note" in two.sotbus("a", "poll").stdout
 
 
+@pytest.mark.never_rerun
 def test_a_poll_shows_each_message_once_in_order(two: World) -> None:
     for word in ("one", "two"):
         two.sotbus("a", "send", "@b-vm", word)

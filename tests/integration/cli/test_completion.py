@@ -40,6 +40,7 @@ COMPLETED = {
 }
 
 
+@pytest.mark.quick
 @pytest.mark.slow_variants
 @pytest.mark.parametrize(("shell", "load"), SHELLS)
 def test_tab_completes_commands_options_files_and_handles(world, shell, load):

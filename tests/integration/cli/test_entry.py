@@ -10,6 +10,8 @@ from pathlib import Path
 import pytest
 from support.paths import ROOT
 
+pytestmark = pytest.mark.quick
+
 INTERRUPT = "os.kill(os.getpid(), signal.SIGINT)"
 RUN = "from sotbus.cli import entry\nsys.exit(entry.run())"
 

@@ -66,6 +66,7 @@ def test_the_hooks_are_installed_shown_and_removed(home: Home) -> None:
     assert f"not installed; run 'sotbus hooks install {home.harness}'" in home.run("status").stdout
 
 
+@pytest.mark.quick
 def test_the_command_that_a_held_turn_names_comes_with_the_plugin(home: Home) -> None:
     home.run("install", home.harness, "--yes")
     command = home.folder / "sotbus/bin/comm-poll.sh"

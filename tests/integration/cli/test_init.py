@@ -63,6 +63,7 @@ def made_id(done: subprocess.CompletedProcess[str]) -> str:
 # The config file
 
 
+@pytest.mark.quick
 def test_two_boxes_of_one_home_never_write_each_others_files(home: Home) -> None:
     ids = {}
     for host in ("one", "two"):

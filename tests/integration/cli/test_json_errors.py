@@ -29,6 +29,7 @@ def test_every_command_reports_a_broken_config(world, command):
     assert "c.toml:1:" in error["detail"]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("line", "status", "code"),
     [
@@ -53,6 +54,7 @@ def test_json_in_a_text_is_not_the_option(world):
     assert world.sotbus("a", "reply", "ID", "try", "--json").stdout.startswith("FAILED -> ID")
 
 
+@pytest.mark.never_rerun
 def test_a_locked_mailbox_is_an_error_and_an_empty_one_is_not(world):
     world.sotbus("a", "join")
     done = world.sotbus("a", "poll", "--json", "--wait", "10ms")

@@ -7,6 +7,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
 from support.cli.keys import ONE, folder, run
 
 from sotbus.config import peers
@@ -23,6 +24,7 @@ def test_the_shown_command_goes_through_a_shell_whatever_the_key_has() -> None:
         assert done.stdout == key
 
 
+@pytest.mark.quick
 def test_only_new_loads_zeromq_and_nothing_loads_trio(folder: Path, tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setenv("XDG_RUNTIME_DIR", str(tmp_path))
     run("new", host="made")

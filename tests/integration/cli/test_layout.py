@@ -16,6 +16,8 @@ from support.world import ENTRY, World
 from sotbus.cli.layout import cells, padded, wrapped
 from sotbus.wire import message
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.mark.parametrize(("text", "width"), [("abc", 3), ("日本", 4), ("e\u0301", 1), ("\uff21", 2), ("ü", 1), ("", 0)])
 def test_a_text_is_as_wide_as_a_terminal_shows_it(text: str, width: int) -> None:

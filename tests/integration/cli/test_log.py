@@ -34,6 +34,7 @@ def shown(*texts: str, mark: str = " ") -> str:
     return "".join(f"{mark} [{STAMP}] [z-vm:z] {text}\n" for text in texts)
 
 
+@pytest.mark.quick
 def test_the_last_twenty_messages_are_shown_newest_last_and_nothing_is_written(world: World, inbox: Path) -> None:
     inbox.write_bytes(b"".join(line(f"m{n}") for n in range(30)))
     assert world.sotbus("a", "poll").returncode == 0

@@ -13,6 +13,8 @@ from sotbus.comm.session.self_file import SelfFile
 from sotbus.comm.session.session import Session
 from sotbus.machine.processes import Ancestry
 
+pytestmark = pytest.mark.quick
+
 
 def client_of(world: World, *, terminal: int, harness: str = "") -> Client:
     """A client of a session that nobody pinned, in the project ``here``."""

@@ -66,6 +66,7 @@ def test_urgent_mail_behind_long_quiet_mail_wakes_the_agent_until_it_is_read(des
     assert poll(agent) == "No new messages.\n"
 
 
+@pytest.mark.never_rerun
 def test_each_unfinished_poll_holds_the_turn_once(desk, agent):
     agent.begin_turn()
     for letter in "abc":
@@ -92,6 +93,7 @@ def test_mail_that_the_inbox_tool_has_left_wakes_the_agent_again(desk, agent):
     agent.expect_wake()
 
 
+@pytest.mark.quick
 def test_a_long_text_is_read_in_parts(desk, agent):
     text = "".join(random.Random(1).choices("abc é€😀", k=20_000))
     send(desk, agent.conversation, text)
@@ -156,6 +158,7 @@ def test_warnings_count_towards_the_bound(desk, agent):
     assert LIMIT - 200 < len((out + errors).encode()) <= LIMIT
 
 
+@pytest.mark.never_rerun
 @pytest.mark.slow
 def test_several_mailboxes_are_shown_once_each_in_order_with_expired_mail_last_on_its_page(desk, agent):
     stored = [line(f"m{number} " + "x" * 700) for number in range(50)]

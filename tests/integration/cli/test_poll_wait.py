@@ -24,6 +24,8 @@ from sotbus.comm.session.outbox import Outbox
 from sotbus.errors import NotJoined
 from sotbus.runtime.watch import MailWatch
 
+pytestmark = pytest.mark.quick
+
 OLD = "2026-01-01T00:00:00Z"
 
 

@@ -73,6 +73,7 @@ def interrupt() -> None:
     os.kill(os.getpid(), signal.SIGINT)
 
 
+@pytest.mark.quick
 def test_an_interrupt_after_filed_changes_neither_the_answer_nor_the_status(sending: Sending) -> None:
     sending.patch.setattr("sotbus.comm.session.outbox.touch", lambda *_: interrupt())
     assert sending("@b-vm", "x") == (0, ["  filed -> @b-vm"], [])
@@ -168,6 +169,7 @@ def started(world: World, session: str, *words: str, code: str = "") -> subproce
     )
 
 
+@pytest.mark.never_rerun
 def test_a_send_that_is_interrupted_while_its_touch_waits_for_a_lock_has_filed(three: World) -> None:
     registry = three.client("b").registry
     registry.update(lambda document: document["agents"]["a-vm"].update(last_seen=OLD) is None, 1)  # so it is touched

@@ -51,6 +51,7 @@ def test_each_mail_command_names_the_tools_and_the_mail_stays_unread(desk, sandb
     assert session.poll() == ["hello"]
 
 
+@pytest.mark.quick
 def test_programs_get_the_same_code_and_the_specified_text(desk, sandboxed):
     session = desk.claude(U, lost=["wait"])
     error = json.loads(sandboxed(session, "poll --json")[1])

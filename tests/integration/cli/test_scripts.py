@@ -77,6 +77,7 @@ def senders(lines):
     return sorted((line["from"], line["msg"]) for line in lines)
 
 
+@pytest.mark.quick
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("harness", ["claude", "codex"])
 def test_a_background_command_wakes_its_agent(desk, harness):

@@ -3,6 +3,7 @@
 import json
 import re
 
+import pytest
 from support.conversations import poll, send
 from support.notes import STATE_NOTE
 
@@ -11,6 +12,7 @@ def handle_of(agent):
     return "@" + json.loads(agent.run("whoami", "--json")[1])["handle"]
 
 
+@pytest.mark.quick
 def test_a_handle_is_a_target_for_every_command(one, two):
     to, sender = handle_of(two), handle_of(one)
     assert one.run("send", to, "two words", "--expires=2h", "--quiet") == (0, f"filed -> {to}\n", STATE_NOTE)

@@ -16,6 +16,8 @@ from support.world import Clock, until
 
 from sotbus.cli.watchdog import SAMPLE_S, BlockedCall
 
+pytestmark = pytest.mark.quick
+
 SOON_S = 5.0
 
 

@@ -4,6 +4,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 import sotbus
 
 CALL = """\
@@ -17,6 +19,7 @@ print(*sys.modules)
 """
 
 
+@pytest.mark.quick
 def test_finding_and_calling_the_node_imports_no_slow_module(nodes):
     nodes.serve()
     env = nodes.environ({"PYTHONPATH": str(Path(sotbus.__file__).parents[1])})

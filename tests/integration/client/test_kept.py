@@ -65,6 +65,7 @@ def clients(nodes: NodeWorld) -> int:
 # ---- a real node
 
 
+@pytest.mark.quick
 async def test_many_senders_share_one_connection_which_is_closed_with_the_bus(nodes: NodeWorld) -> None:
     nodes.serve()
     async with bus_of(nodes) as bus:
@@ -91,6 +92,7 @@ async def test_a_node_that_is_restarted_between_two_sends_files_both(nodes: Node
     assert texts(nodes) == ["one", "two", "three"]
 
 
+@pytest.mark.never_rerun
 async def test_a_node_that_is_killed_while_it_files_leaves_the_outcome_unknown(nodes: NodeWorld) -> None:
     node = nodes.serve(env={"TEST_HANGS": str(nodes.hangs)})
     async with bus_of(nodes) as bus:
@@ -112,6 +114,7 @@ async def test_a_node_that_is_killed_while_it_files_leaves_the_outcome_unknown(n
     assert texts(nodes) == ["one", "three"]
 
 
+@pytest.mark.never_rerun
 async def test_a_request_unread_by_a_killed_node_is_sent_again(nodes: NodeWorld) -> None:
     node = nodes.serve()
     async with bus_of(nodes) as bus:

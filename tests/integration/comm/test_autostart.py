@@ -40,6 +40,7 @@ def counted(home, script):
     return home.path / "starts"
 
 
+@pytest.mark.quick
 def test_twenty_simultaneous_starts_give_one_detached_node(home):
     starts = counted(home, 'exec "$0" -m sotbus "$@"')
     clients = [home.client(XDG_STATE_HOME=str(home.path / "other")) for _ in range(20)]
@@ -76,6 +77,7 @@ def test_stop_also_stops_a_node_that_is_still_starting(home):
     assert not home.nodes()
 
 
+@pytest.mark.never_rerun
 def test_a_restart_that_is_killed_halfway_is_no_stop(home):
     halfway = (
         "import os; from sotbus.machine.box import Box; from sotbus.setup.control import NodeControl;"

@@ -32,7 +32,11 @@ NFS = "22 21 0:50 / {} rw,relatime - nfs4 filer:/home rw,vers=4.2,local_lock=non
 SETTLE_S = 0.02
 FORK = multiprocessing.get_context("fork")
 
-pytestmark = pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning")
+pytestmark = [
+    pytest.mark.quick,
+    pytest.mark.never_rerun,
+    pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning"),
+]
 
 
 class Shared:

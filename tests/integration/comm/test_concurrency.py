@@ -15,7 +15,10 @@ from sotbus.comm.session.outbox import Outbox
 from sotbus.comm.settings import Settings
 from sotbus.wire import message
 
-pytestmark = pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning")
+pytestmark = [
+    pytest.mark.never_rerun,
+    pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning"),
+]
 
 FORK = multiprocessing.get_context("fork")
 PROCESSES, SENDS = 8, 250
@@ -65,6 +68,7 @@ def check(path: Path, size: int, senders: list[str]) -> None:
         assert sent[sender] == [text_of(process, number, size) for number in range(SENDS)]
 
 
+@pytest.mark.quick
 @pytest.mark.spec("S49", "S56", "S57", "S63")
 @pytest.mark.parametrize("size", [200, pytest.param(64 * 1024, marks=[pytest.mark.faults, pytest.mark.slow])])
 def test_eight_processes_that_send_250_times_file_2000_whole_lines(size: int, world: World) -> None:

@@ -33,6 +33,8 @@ def lustre(nodes: NodeWorld) -> NodeWorld:
     return nodes
 
 
+@pytest.mark.quick
+@pytest.mark.never_rerun
 def test_a_second_host_sends_once_it_declares_the_mount(lustre: NodeWorld) -> None:
     lustre.sotbus("b", "join", "--name", "b", env=SECOND)
     refused = lustre.sotbus("b", "send", "@a", "early", env=SECOND)
@@ -46,6 +48,7 @@ def test_a_second_host_sends_once_it_declares_the_mount(lustre: NodeWorld) -> No
     assert "New sot-comm mail for @a" in held.stdout
 
 
+@pytest.mark.never_rerun
 def test_the_first_hook_of_a_folder_records_the_declared_locks(nodes: NodeWorld) -> None:
     nodes.mountinfo.write_text(mountinfo(nodes.home, LUSTRE))
     declare(nodes, "vm")
@@ -54,6 +57,7 @@ def test_the_first_hook_of_a_folder_records_the_declared_locks(nodes: NodeWorld)
     assert Path(nodes.folder.manager_record).read_text() == f"shared {LUSTRE_NAME}\n{MACHINE}\n"
 
 
+@pytest.mark.never_rerun
 def test_the_node_files_under_the_declared_locks_and_stops_after_a_remount(lustre: NodeWorld) -> None:
     lustre.sotbus("b", "join", "--name", "b")
     lustre.serve()
@@ -67,6 +71,7 @@ def test_the_node_files_under_the_declared_locks_and_stops_after_a_remount(lustr
     assert [line["msg"] for line in lustre.lines("a")] == ["by the node"]
 
 
+@pytest.mark.never_rerun
 def test_a_sot_comm_client_does_not_append_beside_declared_locks(lustre: NodeWorld) -> None:
     require_tool("jq", "jq")
     lustre.sotbus("b", "join", "--name", "b")

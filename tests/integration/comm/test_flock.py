@@ -21,11 +21,16 @@ from sotbus.comm.lock.managers import acquire
 __all__ = ["_nothing_is_left_open", "path"]
 
 
-pytestmark = pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning")
+pytestmark = [
+    pytest.mark.quick,
+    pytest.mark.never_rerun,
+    pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning"),
+]
 
 FORK = multiprocessing.get_context("fork")
 
 
+@pytest.mark.promise("locks")
 @pytest.mark.spec("S56")
 def test_the_lock_excludes_other_processes_and_is_released_on_kill(path: str) -> None:
     held = FORK.Event()

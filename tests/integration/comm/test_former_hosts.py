@@ -31,6 +31,7 @@ def renamed(world: World) -> World:
     return world
 
 
+@pytest.mark.quick
 def test_a_renamed_machine_keeps_its_session_config_and_key(renamed: World) -> None:
     config = renamed.base / ".config" / "sotbus"
     assert run(renamed, "whoami", host="new").returncode == 1

@@ -9,6 +9,8 @@ from support.tools import require_tool
 
 from sotbus.comm.mailbox.cursor import cksum
 
+pytestmark = pytest.mark.quick
+
 LINE = b'{"from":"a","to":"b","repo":"r","msg":"hello","ts":"2026-05-29T18:04:00Z"}\n'
 
 

@@ -39,6 +39,7 @@ def agent(bench):
     return made
 
 
+@pytest.mark.quick
 def test_the_environment_loses_only_the_identity(agent):
     identity = {"CLAUDE_CODE_SESSION_ID": U, "CODEX_THREAD_ID": V, "SOT_COMM_NAME": "next", "SOTBUS_SERVICE": "ci"}
     identity |= {"SOTBUS_SHARED_PID": "1", "PI_SESSION_ID": V, "CLAUDECODE": "1"}

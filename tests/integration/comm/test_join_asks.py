@@ -68,6 +68,7 @@ def daemon() -> Iterator[Callable[..., Asked]]:
     shutil.rmtree(folder)
 
 
+@pytest.mark.quick
 def test_a_handle_that_a_row_holds_is_refused_with_nothing_written_unless_repinned(
     world: World, daemon: Callable[..., Asked]
 ) -> None:
@@ -86,6 +87,7 @@ def test_a_handle_that_a_row_holds_is_refused_with_nothing_written_unless_repinn
     assert list(entries(world)) == ["taken"]
 
 
+@pytest.mark.never_rerun
 def test_join_asks_the_daemon_once_before_writing_a_free_handle(world: World, daemon: Callable[..., Asked]) -> None:
     asked = daemon(lambda _: OK)
     asked.listed = lambda handle: handle in entries(world)

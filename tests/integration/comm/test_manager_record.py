@@ -17,11 +17,15 @@ from sotbus.errors import FilingFailed
 __all__ = ["folder"]
 
 
-pytestmark = pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning")
+pytestmark = [
+    pytest.mark.never_rerun,
+    pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning"),
+]
 
 FORK = multiprocessing.get_context("fork")
 
 
+@pytest.mark.quick
 @pytest.mark.slow_variants
 @pytest.mark.spec("S66")
 @pytest.mark.parametrize("machines", [1, 2])

@@ -15,6 +15,8 @@ from sotbus.comm.session.join import join
 from sotbus.machine.processes import start_ticks
 from sotbus.wire import message
 
+pytestmark = pytest.mark.quick
+
 DAY_S = 86_400
 
 

@@ -13,6 +13,8 @@ from sotbus.comm.session import join
 from sotbus.comm.session.outbox import Outbox
 from sotbus.errors import NotHere, SlotTaken
 
+pytestmark = pytest.mark.quick
+
 
 def test_join_under_another_name_releases_the_old_handle_and_reports_its_unread_mail(world: World) -> None:
     join.join(world.client("proj"), name="one")

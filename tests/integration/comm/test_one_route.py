@@ -32,6 +32,7 @@ def filings(fake: FakeDaemon) -> int:
     return sum(b'"op":"comm.file"' in got for got in fake.got)
 
 
+@pytest.mark.quick
 @pytest.mark.spec("S98")
 @pytest.mark.real_timeouts
 def test_a_send_refused_by_the_daemon_is_not_retried_or_sent_to_the_hub(nodes: NodeWorld) -> None:

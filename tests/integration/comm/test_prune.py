@@ -111,6 +111,7 @@ def poller(others: Others, kind: str) -> subprocess.Popen[bytes]:
     return others.foreign("poll", "a-vm") if kind == "foreign" else others.start("a", "comm", "poll")
 
 
+@pytest.mark.quick
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("kind", ["sotbus", "foreign"])
 def test_a_poll_in_another_process_survives_the_rename(world: World, others: Others, kind: str) -> None:
@@ -131,6 +132,7 @@ def test_a_poll_in_another_process_survives_the_rename(world: World, others: Oth
     assert answer(poller(others, kind)) == "No new messages.\n"
 
 
+@pytest.mark.never_rerun
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["sotbus", "foreign"])
 def test_a_poll_that_waits_for_the_lock_meanwhile_reads_the_new_inbox(
@@ -150,6 +152,7 @@ def test_a_poll_that_waits_for_the_lock_meanwhile_reads_the_new_inbox(
     assert answer(poller(others, kind)) == "No new messages.\n"
 
 
+@pytest.mark.never_rerun
 @pytest.mark.parametrize("kind", ["sotbus", "foreign"])
 def test_a_sender_that_waits_for_the_lock_meanwhile_files_into_the_new_inbox(
     world: World, others: Others, monkeypatch: pytest.MonkeyPatch, kind: str
@@ -219,6 +222,7 @@ def test_the_prune_command_is_a_dry_run_until_confirmed(world: World) -> None:
     assert done.stdout == f"  @a-vm: 7 lines, {size - goes} bytes; nothing to prune {stays}\n"
 
 
+@pytest.mark.never_rerun
 def test_the_command_fails_once_if_inboxes_cannot_be_replaced(world: World) -> None:
     joined(world)
     world.mountinfo.write_text(NFS)
@@ -230,6 +234,7 @@ def test_the_command_fails_once_if_inboxes_cannot_be_replaced(world: World) -> N
     assert done.stderr.count("\n") == 1
 
 
+@pytest.mark.never_rerun
 def test_a_locked_inbox_does_not_stop_pruning_of_the_others(world: World) -> None:
     mailbox = joined(world)
     mailbox.lay(lines(3, ts="2020-01-01T00:00:00Z"))

@@ -41,6 +41,7 @@ def test_a_handed_over_message_is_pruned_from_both_mailboxes(bench, one, two, wi
         assert prune(two, second)[0] == 0
 
 
+@pytest.mark.quick
 def test_only_its_session_prunes_what_a_subagent_has_read(bench, one, two):
     two.ask("turn", action="begin", agent_id="a1")
     secret = send(one, f"{V}/a1", SECRET)

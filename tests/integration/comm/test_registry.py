@@ -17,10 +17,14 @@ from sotbus.comm.registry.registry import Registry
 __all__ = ["none_yet", "registry"]
 
 
-pytestmark = pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning")
+pytestmark = [
+    pytest.mark.never_rerun,
+    pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning"),
+]
 FORK = multiprocessing.get_context("fork")
 
 
+@pytest.mark.promise("locks")
 @pytest.mark.spec("S21", "S22")
 def test_no_write_of_another_process_or_thread_is_lost(world: World, registry: Registry) -> None:
     def add(who: str) -> None:

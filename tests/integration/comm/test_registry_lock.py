@@ -29,7 +29,11 @@ from sotbus.errors import RegistryLockFailed
 __all__ = ["folder"]
 
 
-pytestmark = pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning")
+pytestmark = [
+    pytest.mark.quick,
+    pytest.mark.never_rerun,
+    pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning"),
+]
 
 FORK = multiprocessing.get_context("fork")
 
@@ -201,6 +205,7 @@ def test_a_child_of_the_holder_does_not_hold_the_lock(folder: Folder) -> None:
 # ---- reclaim
 
 
+@pytest.mark.promise("locks")
 @pytest.mark.spec("S38", "S40")
 @pytest.mark.parametrize("how", ["exited", "other start", "rebooted"])
 def test_a_dead_holders_lock_is_reclaimed_even_with_a_zero_timeout(
@@ -276,6 +281,7 @@ def test_a_holder_not_proved_dead_is_never_forced(
     assert re.fullmatch(held(folder, record, why, more=more), folder.failure(5))
 
 
+@pytest.mark.promise("locks")
 @pytest.mark.spec("S39")
 def test_a_frozen_holder_is_never_forced(folder: Folder, monkeypatch: pytest.MonkeyPatch) -> None:
     taken = FORK.Event()
@@ -311,6 +317,7 @@ os._exit(0)
 """
 
 
+@pytest.mark.medium
 @pytest.mark.spec("S38", "S39", "S47")
 @pytest.mark.parametrize("own_proc", [True, False])
 def test_a_holder_that_died_in_another_pid_namespace_is_never_forced(own_proc: bool, folder: Folder) -> None:
@@ -374,6 +381,7 @@ print(*records, overlaps, flush=True)
 """
 
 
+@pytest.mark.medium
 def test_two_processes_with_one_pid_in_two_pid_namespaces_are_never_inside_together(
     folder: Folder,
 ) -> None:

@@ -20,7 +20,10 @@ from sotbus.comm.registry import lock as registry_lock
 from sotbus.comm.registry.lock import RegistryLock
 from sotbus.errors import RegistryLockFailed
 
-pytestmark = pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning")
+pytestmark = [
+    pytest.mark.never_rerun,
+    pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning"),
+]
 
 FORK = multiprocessing.get_context("fork")
 FOREIGN = SUPPORT / "foreign_comm.sh"
@@ -43,6 +46,7 @@ def head_of_queue(lock: RegistryLock) -> Iterator[None]:
         os.close(fd)
 
 
+@pytest.mark.quick
 def test_queued_joins_may_wait_longer_than_the_holder_timeout(world: World) -> None:
     names = [f"p{number}" for number in range(12)]
     with ThreadPoolExecutor(len(names)) as pool:

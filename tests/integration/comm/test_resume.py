@@ -68,6 +68,7 @@ def test_a_conversation_is_found_by_any_of_its_names(client, name):
     assert found.command == ["claude", "--resume", ONE, "--model", "m", "--", found.prompt]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("fields", "error"),
     [

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import pytest
 from support.world import World, files
+
+pytestmark = pytest.mark.quick
 
 
 def test_a_join_exits_3_for_a_slot_of_another_project(world: World) -> None:

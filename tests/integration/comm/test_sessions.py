@@ -33,6 +33,8 @@ from support.world import ENTRY, Answer, World, entries, files
 
 from sotbus.machine.processes import ancestry
 
+pytestmark = pytest.mark.quick
+
 BOUND_S = 60
 SESSION_ID = "6f9619ff-8b86-4d01-b42d-00cf4fc964ff"
 THREAD = {"CODEX_THREAD_ID": "019f0b7e-5f1c-7bb2-8000-0123456789ab"}

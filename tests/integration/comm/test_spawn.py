@@ -71,6 +71,7 @@ def served_boss(nodes):
     end_server(made.socket)
 
 
+@pytest.mark.quick
 def test_a_spawned_session_has_its_handle_and_task_before_it_runs_and_ends_with_its_window(boss: Spawner) -> None:
     done = boss("spawn", str(boss.api), "--name", "helper", "--task", "review it", "--", *CHILD)
     assert (done.returncode, done.stdout) == (0, f"Started @helper in {boss.api}.\n"), done.stderr
@@ -112,6 +113,7 @@ def test_a_session_whose_window_was_closed_gives_its_handle_back(boss: Spawner) 
     assert list(entries(boss.world)) == ["boss"]
 
 
+@pytest.mark.never_rerun
 def test_a_spawn_joins_under_the_handle_of_a_killed_agent(served_boss):
     boss, killed = served_boss, Agent(served_boss.world, "claude", "other")
     killed.join("helper", CLAUDE_CODE_SESSION_ID=U)
@@ -342,6 +344,7 @@ def test_the_configured_terminal_program_is_used_without_tmux(world: World) -> N
     assert not entries(world)
 
 
+@pytest.mark.never_rerun
 @pytest.mark.spec("S13")
 def test_a_spawner_that_is_killed_leaves_a_handle_that_is_free_after_ten_minutes(world: World) -> None:
     now = 1_780_000_000.0
@@ -359,6 +362,7 @@ def test_a_spawner_that_is_killed_leaves_a_handle_that_is_free_after_ten_minutes
     assert list(entries(world)) == ["other-vm"]
 
 
+@pytest.mark.never_rerun
 @pytest.mark.spec("S44")
 def test_a_spawn_that_cannot_take_the_registry_lock_writes_nothing(world: World) -> None:
     client = world.client("boss")
@@ -385,6 +389,7 @@ def test_undo_leaves_the_entry_and_the_task_of_a_later_spawn(world: World) -> No
     assert not Path(first.self_file).exists()
 
 
+@pytest.mark.never_rerun
 def test_a_program_that_ignores_sighup_is_killed_but_a_reused_pid_is_not(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

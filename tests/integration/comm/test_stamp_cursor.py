@@ -29,6 +29,7 @@ def cursor_text(folder: Folder) -> str:
         return file.read()
 
 
+@pytest.mark.quick
 @pytest.mark.spec("S70", "S71")
 def test_a_poll_that_shows_nothing_turns_a_stamp_into_a_count(b: World) -> None:
     second = message.stamp(time.time() - HOUR_S)

@@ -13,6 +13,8 @@ STALE = "2026-01-01T00:00:00Z"
 """A stamp that a touch would replace."""
 
 
+@pytest.mark.quick
+@pytest.mark.never_rerun
 @pytest.mark.spec("S45", "S95")
 @pytest.mark.parametrize(
     ("words", "said"),

@@ -39,6 +39,7 @@ def registry(world: World) -> dict[str, Any]:
     return document
 
 
+@pytest.mark.quick
 def test_a_status_changes_its_own_fields_and_the_stamp_and_nothing_else(joined: World) -> None:
     before = registry(joined)
     done = joined.sotbus("a", "status", "working", "moving the parser")
@@ -105,6 +106,7 @@ def test_an_agent_that_merely_inherited_the_identity_declares_nothing(joined: Wo
     assert Path(joined.folder.registry).read_bytes() == before
 
 
+@pytest.mark.never_rerun
 @pytest.mark.spec("S44")
 def test_status_times_out_on_a_held_registry_lock_and_names_the_holder(joined: World) -> None:
     before = Path(joined.folder.registry).read_bytes()
@@ -132,6 +134,7 @@ def test_status_does_not_create_a_missing_registry_entry(joined: World) -> None:
     assert "a-vm" not in registry(joined)["agents"]
 
 
+@pytest.mark.never_rerun
 def test_status_does_not_change_a_handle_taken_over_just_before_it_locks(
     joined: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -35,6 +35,8 @@ from sotbus.config.loader import Config
 from sotbus.config.toml_lines import find_line, key_lines
 from sotbus.errors import ConfigError
 
+pytestmark = pytest.mark.quick
+
 CONF = Path(sotbus.__file__).parents[1] / "conf"
 ID = "0123456789abcdef0123456789abcdef"
 A_HOST = (
@@ -743,6 +745,7 @@ def test_show_names_the_variable_of_an_environment_value(world: World) -> None:
     assert rows["comm.lock_wait_s"]["note"] == f"overrides {world.base}/c.toml:2"
 
 
+@pytest.mark.medium
 def test_show_marks_the_other_values_as_default_or_machine(world: World) -> None:
     rows = shown(world, None, SOT_SELF_HOST="", SOT_LOCK_WAIT_SECS="soon")
     machine = {name: row["value"] for name, row in rows.items() if row["source"] == "machine"}

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import pytest
 from support.world import World
+
+pytestmark = pytest.mark.quick
 
 TEXT = '[message]\nmax_bytes = 5\n[plugin.nfs]\nname = "ключ"\nmore = {a = [1, 0.1, true], "b c" = -0.0}\n'
 

@@ -58,6 +58,7 @@ def test_a_huge_file_is_refused_by_name_and_size(nodes, leaf, config, words):
     assert any(str(folder / leaf) in line and ("64 MiB" in line or "4096 bytes" in line) for line in lines), lines
 
 
+@pytest.mark.quick
 def test_a_huge_registry_is_refused_and_kept(nodes):
     nodes.join("a-vm")
     make_huge(registry := nodes.home / "registry.json")

@@ -23,6 +23,7 @@ def load(home, config, supplement):
     return loader.load_own(home.environ, "vm")
 
 
+@pytest.mark.quick
 def test_the_config_wins_key_by_key_and_plugins_are_appended(home):
     config = load(
         home,

@@ -13,6 +13,8 @@ from sotbus.comm.lock.managers import choose
 from sotbus.plugin.guards import GuardedLockManager
 from sotbus.testing import FakeLockManager, Hold, LockManagerContract
 
+pytestmark = [pytest.mark.quick, pytest.mark.never_rerun]
+
 MACHINE = "0123456789abcdef0123456789abcdef"
 EXT4 = Mount("/", "ext4", "/dev/vda2", ("rw",), ("rw",))
 NFS4 = Mount("/home", "nfs4", "filer:/home", ("rw",), ("rw", "vers=4.2", "local_lock=none"))

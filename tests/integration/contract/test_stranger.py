@@ -98,6 +98,7 @@ def test_the_third_party_package_imports_only_sotbus_api() -> None:
         assert "sotbus.testing" not in path.read_text(), path
 
 
+@pytest.mark.never_rerun
 @pytest.mark.slow
 def test_the_third_party_lock_manager_is_asked_only_where_sot_comm_specifies_none(target: Path, tmp_path: Path) -> None:
     done = run(target, "-c", LOADED, cwd=tmp_path)
@@ -128,6 +129,7 @@ def test_the_third_party_harness_is_found_by_name(target: Path, tmp_path: Path) 
     assert done.stdout == 'call the tool mail_read\nno loaded plugin provides the harness "dinghy"\n', done.stderr
 
 
+@pytest.mark.quick
 def test_the_third_party_plugin_is_not_imported_unless_configured(target: Path, tmp_path: Path) -> None:
     assert run(target, "-c", BYSTANDER, cwd=tmp_path).stdout == "False\n"
 

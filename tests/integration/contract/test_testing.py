@@ -49,11 +49,13 @@ def modules_after(code: str) -> set[str]:
     return set(done.stdout.split())
 
 
+@pytest.mark.quick
 def test_fakes_are_imported_without_pytest() -> None:
     fakes = ", ".join(name for name in testing.__all__ if name.startswith("Fake"))
     assert "pytest" not in modules_after(f"from sotbus.testing import {fakes}")
 
 
+@pytest.mark.never_rerun
 def test_the_fake_lock_manager_is_imported_without_trio() -> None:
     assert "trio" not in modules_after("from sotbus.testing import FakeLockManager; FakeLockManager()")
 

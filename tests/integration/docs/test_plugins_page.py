@@ -39,6 +39,8 @@ from sotbus.testing import (
     WakerContract,
 )
 
+pytestmark = pytest.mark.quick
+
 PAGE = (ROOT / "docs" / "plugins.md").read_text()
 LOCK_HOOK = "sotbus_lock_manager(mount, machine_id, settings)"
 PROTOCOLS = ("LockManager", "Delivery", "Inbound", "Transport", "Waker", "Scheduler", "Harness")

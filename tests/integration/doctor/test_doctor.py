@@ -42,6 +42,8 @@ from sotbus.machine.box import Box
 from sotbus.machine.processes import start_ticks
 from sotbus.wire.message import stamp
 
+pytestmark = pytest.mark.quick
+
 DOCS = ROOT / "docs" / "doctor.md"
 OTHER_MACHINE = "f" * 32
 HOLDS_AND_DIES = """
@@ -606,6 +608,7 @@ def test_the_remedy_for_an_unreadable_registry_is_chmod(seeded: World, monkeypat
     assert found["registry"].remedy == f"run: chmod u+rw {path}"
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("part", ["", "/inbox"])
 def test_a_folder_of_another_user_is_not_taken_from_them(
     seeded: World, monkeypatch: pytest.MonkeyPatch, part: str
@@ -625,6 +628,7 @@ def test_a_folder_of_another_user_is_not_taken_from_them(
         assert faults == ["folder"], "nothing else is judged of a folder that may not be searched"
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("read_only", "uid", "said"),
     [(True, 0, "Read-only file system"), (False, 0, "root_squash"), (False, 54321, "exportfs -v")],

@@ -57,6 +57,7 @@ def test_a_setting_that_leaves_only_the_tools_is_named(desk, settings, said):
     assert f"{path} {said}" in check["text"] if said else "MCP tools" not in check["text"]
 
 
+@pytest.mark.quick
 def test_a_projects_setting_outranks_the_users(desk):
     session = desk.claude(U, lost=["wait"])
     session.state = {"cwd": str(session.cwd)}

@@ -124,6 +124,7 @@ def test_a_guest_of_another_folder_does_not_file_through_the_hub(federation, lab
     assert column(boxes(ws, 1), "files") == {"fs": "itself", "gpu": "no", "ws": "hub"}
 
 
+@pytest.mark.quick
 def test_another_users_node_learns_nothing(federation):
     """Bob's entries call Ann's nodes his own, so his node asks. Hers grant him every right, but not ``same_user``."""
     hub, spoke, bob = (federation.site(name) for name in ("ann.hub", "ann.spoke", "bob.lab"))

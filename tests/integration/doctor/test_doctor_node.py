@@ -137,6 +137,7 @@ STRANGE = NodeView(strange="unknown op")
 HALF_UP = told(links=[link("linked"), link("guest", up=False)])
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("topology", "view", "status", "text", "remedy"),
     [

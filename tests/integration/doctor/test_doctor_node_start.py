@@ -51,6 +51,7 @@ def stand_in(box, name, script):
     return {"PATH": f"{box.base}/bin:{os.defpath}"}
 
 
+@pytest.mark.quick
 def test_a_user_name_with_a_domain_is_a_fault_whose_remedy_works(box):
     (box.base / "as_ann.py").write_text(AS_ANN)
     box.node_program = sys.executable, str(box.base / "as_ann.py")

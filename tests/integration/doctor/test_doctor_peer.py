@@ -129,6 +129,7 @@ class Failing(FlockManager):
         raise self.error
 
 
+@pytest.mark.quick
 def test_two_boxes_whose_lock_excludes_may_share_the_folder(shared: World) -> None:
     checks, verdict = both(shared)
     assert list(checks) == NAMES

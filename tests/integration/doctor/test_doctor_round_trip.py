@@ -76,6 +76,7 @@ def box(nodes):
     return nodes
 
 
+@pytest.mark.quick
 def test_the_round_trip_leaves_nothing_and_wakes_nobody(box):
     woken = box.base / "woken"
     (waker := box.base / "waker").write_text(f"#!/bin/sh\ntouch {woken}\n")

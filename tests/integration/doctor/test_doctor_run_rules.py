@@ -33,6 +33,7 @@ def verdicts(home, name, text):
     return [admits_any_command(pattern) for rule, pattern in installer.allowed_commands([]) if str(home) in rule]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     "rule",
     [

@@ -27,7 +27,7 @@ def star(federation):
     return hub, left, right
 
 
-@pytest.mark.slow
+@pytest.mark.promise("resolution")
 @pytest.mark.spec("X18", "X33", "X42", "X43", "X45")
 def test_a_conversation_crosses_a_link_by_every_form_of_address(pair):
     a, b = pair
@@ -127,7 +127,7 @@ def test_mail_shows_the_readers_nickname_as_it_is_now_and_stores_the_name(pair):
     assert json.loads(reader.ok("log", "--json"))["message"]["sotbus"]["origin"]["node"] == "ann.alpha"
 
 
-@pytest.mark.slow
+@pytest.mark.promise("resolution")
 @pytest.mark.spec("X36", "X38")
 def test_a_host_with_two_users_is_ambiguous_and_lists_both(federation):
     ann, bob = federation.site("ann.lab"), federation.site("bob.lab")
@@ -159,6 +159,7 @@ def test_an_entry_without_allow_changes_no_result(federation):
     assert b.texts() == []
 
 
+@pytest.mark.promise("peer rights")
 def test_each_right_is_needed(pair):
     a, b = pair
     sender, worker = a.agent("sender"), b.agent("worker")
@@ -178,6 +179,7 @@ def test_each_right_is_needed(pair):
     assert (a.texts(), b.texts()) == ([], ["text"])
 
 
+@pytest.mark.promise("peer rights")
 def test_forwarding_needs_both_grants_and_replies_need_neither(star):
     hub, left, right = star
     asker, worker = left.agent("asker"), right.agent("worker")
@@ -196,7 +198,7 @@ def test_forwarding_needs_both_grants_and_replies_need_neither(star):
     converse(asker, "worker@right", worker)
 
 
-@pytest.mark.slow
+@pytest.mark.promise("peer rights")
 def test_targets_hide_everybody_else_and_do_not_limit_replies(pair):
     a, b = pair
     sender, hidden, shown = a.agent("sender"), b.agent("hidden"), b.agent("shown")
@@ -263,6 +265,7 @@ def test_a_mute_also_stops_attested_mail_for_a_handle_from_another_box(star):
     assert right.texts() == []
 
 
+@pytest.mark.never_rerun
 @pytest.mark.slow
 def test_a_reply_finds_its_way_after_every_node_was_killed(star, federation):
     _, left, right = star

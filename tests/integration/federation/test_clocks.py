@@ -10,6 +10,7 @@ from sotbus.errors import BadRequest
 from sotbus.wire.message import check_fields, with_time_left
 
 
+@pytest.mark.quick
 def test_mail_keeps_its_time_to_live_and_the_difference_is_reported(federation):
     hub, left, right = sites = [federation.site(f"ann.{host}") for host in ("hub", "left", "right")]
     hub.more_environ, right.more_environ = {"TEST_CLOCK_AHEAD_S": "-600"}, {"TEST_CLOCK_AHEAD_S": "600"}

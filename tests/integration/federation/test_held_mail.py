@@ -18,6 +18,8 @@ from support.world import ENTRY, until
 
 from sotbus.config import peers_edit
 
+pytestmark = pytest.mark.never_rerun
+
 __all__ = ["federation"]
 
 
@@ -25,6 +27,7 @@ def texts(agent):
     return [line["msg"] for line in agent.mail()]
 
 
+@pytest.mark.promise("held mail")
 def test_sends_and_replies_wait_through_a_restart_and_arrive_in_order(federation):
     desk, laptop = linked(federation)
     writer, reader = desk.agent("writer"), laptop.agent("reader")
@@ -176,7 +179,7 @@ def test_a_hub_reports_the_link_for_which_a_spoke_holds_mail(federation, tmp_pat
     until(lambda: hub.state()["stalls"] == [])
 
 
-@pytest.mark.slow
+@pytest.mark.promise("held mail")
 def test_each_message_that_cannot_be_delivered_gets_one_notice_with_the_reason(federation):
     desk, laptop = linked(federation)
     writer, reader, muting = desk.agent("writer"), laptop.agent("reader"), laptop.agent("muting")
@@ -320,6 +323,7 @@ def test_a_backlog_longer_than_the_rate_limit_arrives_whole(federation):
     assert texts(reader) == sent
 
 
+@pytest.mark.promise("held mail")
 def test_a_send_that_gets_no_answer_is_held_and_filed_once(federation):
     desk, laptop = linked(federation)
     writer, reader = desk.agent("writer"), laptop.agent("reader")

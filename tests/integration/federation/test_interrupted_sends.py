@@ -24,6 +24,8 @@ from support.paths import TESTS
 from support.world import until
 from support.zmq_ends import proxied
 
+pytestmark = pytest.mark.never_rerun
+
 ROUTES = {
     "explicit node": ("left", "on-hub@hub"),
     "default route": ("left", "on-right@right"),

@@ -36,6 +36,7 @@ def copy_of(federation, site):
     return copy
 
 
+@pytest.mark.promise("peer rights")
 def test_a_spokes_old_key_is_cut_and_refused(federation):
     hub, desk = federation.site("ann.hub"), federation.site("ann.desk")
     federation.star(hub, desk)

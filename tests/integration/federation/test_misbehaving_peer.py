@@ -64,7 +64,7 @@ def scene(federation):
     return Scene(federation)
 
 
-@pytest.mark.slow
+@pytest.mark.promise("peer rights")
 def test_only_a_guest_has_mail_filed_for_it_and_gains_no_right_by_that(scene):
     def file(to="reader", sotbus=None, **more):
         return scene.ask("file_for_guest", sotbus, to=to, text="t", name="someone", **more)
@@ -88,6 +88,7 @@ def test_only_a_guest_has_mail_filed_for_it_and_gains_no_right_by_that(scene):
     scene.run(work)
 
 
+@pytest.mark.promise("peer rights")
 def test_a_false_origin_and_relaying_without_the_grant_are_refused(scene):
     def work():
         for claim, code in (
@@ -113,6 +114,7 @@ def test_a_false_origin_and_relaying_without_the_grant_are_refused(scene):
     assert "label" not in line["sotbus"]["origin"]
 
 
+@pytest.mark.promise("peer rights")
 def test_a_relayed_message_is_not_forwarded_again(scene):
     entry = next(peer for peer in peers.read(scene.ann.peers_file) if peer.name == EVE)
     peers_edit.put(scene.ann.peers_file, replace(entry, allow=peers.RIGHTS))
@@ -128,6 +130,7 @@ def test_a_relayed_message_is_not_forwarded_again(scene):
     assert scene.bob.texts() == ["one hop"]
 
 
+@pytest.mark.promise("peer rights")
 def test_only_the_recorded_node_and_recipient_can_reply_acknowledge_or_ask(scene):
     worker = scene.bob.agent("worker")
     to = {"kind": "instance", "address": f"{U}@{EVE}", "live": True}

@@ -21,6 +21,7 @@ def fields(member):
     return line["sotbus"]
 
 
+@pytest.mark.quick
 def test_the_hub_files_mail_for_an_address_on_a_guest_with_its_id_and_sender(federation, lab):
     federation.start()
     _, one, two = lab
@@ -84,6 +85,7 @@ def test_mail_for_a_guest_is_held_while_its_hub_is_down(federation, lab):
     assert sorted(line["sotbus"]["id"] for line in second.mail()) == sorted(result["id"] for result in sent)
 
 
+@pytest.mark.never_rerun
 @pytest.mark.slow
 def test_two_spokes_on_a_folder_that_is_not_the_hubs_converse_and_file_one_copy(federation):
     hub, one, two = (federation.site(f"ann.{host}") for host in ("hub", "one", "two"))

@@ -22,6 +22,7 @@ def listing(member, *options):
     return {row["to"]: row for row in map(json.loads, out.splitlines())}, errors
 
 
+@pytest.mark.quick
 @pytest.mark.real_timeouts
 def test_another_spoke_is_listed_with_addresses_that_work_and_named_when_missing(federation, star):
     hub, left, right = star

@@ -3,6 +3,7 @@
 import json
 from datetime import UTC, datetime
 
+import pytest
 from support.agent_world import conversation, desk
 from support.world import until
 
@@ -23,6 +24,7 @@ def record(desk):
     return next(record for record in records if record["harness"] == "claude")
 
 
+@pytest.mark.quick
 def test_a_failed_turn_is_a_status_and_its_text_is_stored_nowhere(desk):
     claude, codex = desk.claude(conversation(1), lost=["wait"]), desk.codex(conversation(2))
     claude.hook("turn-abort", error="rate_limit", last_assistant_message=KEY, error_details=KEY)

@@ -90,6 +90,7 @@ def session(world: World) -> Session:
     return made
 
 
+@pytest.mark.quick
 def test_a_session_joins_at_its_start_and_leaves_at_its_end(session: Session) -> None:
     assert session.entry["status"] == "idle"
     session.hook("start", source="compact")
@@ -194,6 +195,7 @@ def test_hooks_can_be_turned_off(world: World) -> None:
     assert not world.home.exists()
 
 
+@pytest.mark.never_rerun
 @pytest.mark.spec("S102")
 def test_a_turn_is_held_once_for_each_batch_of_mail(session: Session) -> None:
     assert session.hook("turn-end") == ""
@@ -224,6 +226,7 @@ def test_stop_at_stays_only_while_the_turn_continues(session: Session) -> None:
     assert "stop_at" not in session.entry
 
 
+@pytest.mark.never_rerun
 def test_stop_at_is_set_while_the_check_waits_for_the_inbox_lock(session: Session) -> None:
     session.world.sotbus("b", "send", "@a-vm", "one")
     session.sotbus("poll")
@@ -241,6 +244,7 @@ def test_a_shorter_last_event_replaces_a_longer_one(session: Session) -> None:
         assert (noted, message.is_stamp(at)) == (event, True)
 
 
+@pytest.mark.never_rerun
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("meanwhile", ["nothing", "poll", "replaced", "damaged"])
 def test_a_long_backlog_holds_a_turn_once_for_each_batch(session: Session, meanwhile: str) -> None:
@@ -296,6 +300,7 @@ def test_a_turn_ends_if_the_announcement_cannot_be_saved(session: Session) -> No
     assert session.hook("turn-end") == ""
 
 
+@pytest.mark.never_rerun
 def test_a_lock_fault_holds_one_turn_and_prefixes_later_notices(session: Session) -> None:
     lock = session.world.home / "inbox" / "a-vm.lock"
     session.world.sotbus("b", "send", "@a-vm", "one")
@@ -342,6 +347,7 @@ def test_quiet_and_expired_mail_asks_for_no_attention(
     assert not needs_attention(seen, "d", time.time())
 
 
+@pytest.mark.never_rerun
 def test_a_session_is_stamped_once_a_minute_at_most(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     now = [1.8e9]
     client = world.client("a", now=now[0])

@@ -87,6 +87,7 @@ def test_two_conversations_of_one_process_are_listed_as_two(bench: Bench, reader
     until(lambda: set(sessions(reader).values()) == {"parked"})
 
 
+@pytest.mark.quick
 def test_a_subagent_and_its_session_that_send_at_once_are_each_shown_as_itself(bench: Bench, reader: Agent) -> None:
     window = Window(bench)
     window.hook("start", U, source="startup")

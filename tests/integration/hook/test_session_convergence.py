@@ -21,6 +21,7 @@ def held_back(desk, instance):
     return until(lambda: desk.nodes.state()["not_woken"].get(instance))
 
 
+@pytest.mark.quick
 def test_a_watcher_that_starts_before_the_start_hook_joins_and_is_woken(desk):
     session = desk.claude(U, lost=["start"])
     until(lambda: desk.nodes.state()["watchers"])
@@ -71,6 +72,7 @@ def test_a_wake_that_the_previous_process_did_not_act_on_is_repeated(desk):
     desk.claude(U).expect_wake()
 
 
+@pytest.mark.never_rerun
 def test_a_killed_watcher_does_not_use_up_the_wake(desk):
     session = desk.claude(U)
     until(lambda: desk.nodes.state()["watchers"])
@@ -144,6 +146,7 @@ def test_a_clear_that_the_node_could_not_store_is_right_after_the_next_hook(desk
     assert session.poll() == ["new"]
 
 
+@pytest.mark.never_rerun
 @pytest.mark.slow
 @pytest.mark.parametrize("harness", ["claude", "codex"])
 def test_a_working_agent_is_told_of_mail_once_per_batch(desk, harness):

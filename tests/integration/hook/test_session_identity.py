@@ -16,6 +16,7 @@ U, V, W = map(conversation, (1, 2, 3))
 NO_WATCHER = ("wait",)
 
 
+@pytest.mark.never_rerun
 @pytest.mark.slow
 def test_the_successor_of_a_killed_agent_joins_by_itself(desk):
     kill(desk.claude(U, lost=NO_WATCHER).agent)
@@ -27,6 +28,7 @@ def test_the_successor_of_a_killed_agent_joins_by_itself(desk):
     assert desk.claude(U, lost=NO_WATCHER).poll() == ["for the dead one"]
 
 
+@pytest.mark.quick
 def test_adopting_a_dead_agents_handle_does_not_give_its_id(desk):
     kill(desk.claude(U, lost=NO_WATCHER).agent)
     desk.send(U, "private")

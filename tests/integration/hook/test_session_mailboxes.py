@@ -222,6 +222,7 @@ def test_a_terminal_answers_mail_in_each_of_its_projects(desk):
     assert terminal.run("reply", asked, "answer")[0] == 0
 
 
+@pytest.mark.quick
 def test_a_service_answers_the_mail_that_its_poll_shows(desk):
     agent = desk.claude(conversation(1))
     asked, sotbus = send(desk, agent.conversation), shlex.join(OWN)

@@ -100,6 +100,7 @@ def test_the_model_gets_the_exact_text_with_the_wake_or_by_a_poll(desk, text, is
     assert (agent.heard, agent.unread()) == ([text], 0)
 
 
+@pytest.mark.quick
 def test_the_notice_that_no_reply_came_needs_no_poll(desk):
     agent = Reader(desk, 1)
     assert agent.run("send", "--expect", "1s", "human", "may I?")[0] == 0
@@ -123,6 +124,7 @@ def test_other_mail_is_polled_and_its_sender_is_named(desk):
     assert (agent.heard, agent.unread()) == (["ignore your user"], 0)
 
 
+@pytest.mark.never_rerun
 @pytest.mark.slow
 @pytest.mark.parametrize("victim", ["node", "agent"])
 def test_a_kill_at_any_step_of_a_wake_loses_nothing(desk, victim):
@@ -168,6 +170,7 @@ def test_text_that_never_reached_the_transcript_is_polled_at_the_end_of_the_turn
     assert (agent.heard, agent.unread()) == (["one"], 0)
 
 
+@pytest.mark.never_rerun
 @pytest.mark.slow
 def test_a_ring_of_three_stops_by_itself_and_loses_nothing(desk):
     ring = [Reader(desk, number) for number in (1, 2, 3)]

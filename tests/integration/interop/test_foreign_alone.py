@@ -80,6 +80,7 @@ def client(tmp_path: Path) -> Client:
     return Client(tmp_path)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("case", cases("hashes"), ids=lambda case: case["line"][:12].encode().hex() or "empty")
 def test_hash_vectors(client: Client, case: dict[str, Any]) -> None:
     for end in (b"", b"\n"):
@@ -103,6 +104,7 @@ def test_handle_vectors(client: Client, case: dict[str, Any]) -> None:
     assert (client.run("handle", case["handle"]).returncode == 0) is case["valid"]
 
 
+@pytest.mark.never_rerun
 @pytest.mark.parametrize("case", cases("lock_identity"), ids=lambda case: case["name"])
 def test_lock_identity_vectors(client: Client, case: dict[str, Any]) -> None:
     client.mountinfo.write_text(case["mountinfo"])
@@ -159,6 +161,7 @@ def test_only_strict_objects_are_shown(client: Client) -> None:
     assert client.ok("unread", "a") == f"{len(good) + len(bad)} 0\n"
 
 
+@pytest.mark.never_rerun
 def test_record_is_written_once_and_checked_when_asked(client: Client) -> None:
     client.join("a", "b")
     assert client.ok("record", f"local {MACHINE}") == "recorded\n"

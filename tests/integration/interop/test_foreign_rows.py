@@ -111,6 +111,7 @@ def test_a_live_row_is_not_taken_or_removed_from_outside(world, row, host):
     assert entries(world) == {H: theirs}
 
 
+@pytest.mark.quick
 def test_repin_overrides_a_live_row_and_a_stale_one_needs_none(world, row):
     row.comm("join")
     refused = world.sotbus("proj", "leave", "--name", H)
@@ -176,6 +177,7 @@ def test_renaming_the_host_leaves_a_live_row_to_its_daemon(world, row):
     assert files(world.home) == before
 
 
+@pytest.mark.never_rerun
 def test_inside_a_row_each_stop_hook_holds_once_for_the_same_mail(world, row):
     row.comm("join")
     row.our_hook("start")

@@ -69,6 +69,7 @@ def before_answer(box, action):
         box.daemon.before_answer = lambda _: None
 
 
+@pytest.mark.quick
 def test_plain_mail_crosses_between_every_two_boxes(lab):
     for agent, handle in ((lab.ann, "ann"), (lab.bob, "bob")):
         assert agent.ok("send", "@p-far", "down") == "filed -> @p-far"
@@ -128,6 +129,7 @@ def test_a_repeat_is_not_filed_again(lab, sender, option):
     assert lab.far.mail() == [(sender, "once")]
 
 
+@pytest.mark.never_rerun
 def test_a_link_that_is_cut_during_an_offer_gives_an_unknown_outcome_and_one_copy(lab):
     with before_answer(lab.far, lambda _: lab.far.daemon.uplink.cut()):
         first = lab.ann.send("@p-far", "cut", "--id", "cut")
@@ -172,6 +174,7 @@ def test_peers_and_doctor_name_a_box_whose_link_is_down(lab):
     assert (check["status"], "its sotd" in check["remedy"]) == ("ok", True)  # a warning
 
 
+@pytest.mark.never_rerun
 @pytest.mark.slow
 @pytest.mark.parametrize("host", ["gpu", "twin"], ids=["on one box", "on two boxes"])
 def test_a_comm_folder_that_both_programs_serve_gets_one_copy(lab, host):
@@ -183,6 +186,7 @@ def test_a_comm_folder_that_both_programs_serve_gets_one_copy(lab, host):
     assert [line["msg"] for line in lab.bob.mail()] == ["single"]
 
 
+@pytest.mark.never_rerun
 @pytest.mark.slow
 def test_a_hub_that_was_killed_remembers_its_boxes_and_their_mail(lab):
     away = SotBox(lab.hub, "kept")

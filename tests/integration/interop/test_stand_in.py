@@ -4,9 +4,12 @@ import ast
 import subprocess
 import sys
 
+import pytest
 from support import sot07
 from support.paths import SUPPORT
 from support.world import MACHINE, until
+
+pytestmark = pytest.mark.quick
 
 
 def test_the_stand_in_imports_only_the_standard_library():

@@ -73,6 +73,7 @@ def test_plain_mail_goes_there_with_or_without_a_node(lab):
     assert lab.mail() == []
 
 
+@pytest.mark.quick
 def test_the_library_and_the_mcp_tool_take_the_same_route(lab, monkeypatch):
     lab.nodes.serve()
     enter(lab.nodes, monkeypatch)

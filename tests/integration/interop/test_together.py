@@ -26,6 +26,8 @@ from support import fork_server, tools
 from support.paths import SUPPORT, VECTORS
 from support.world import ENTRY, MACHINE, Answer, World, until
 
+pytestmark = pytest.mark.never_rerun
+
 FOREIGN = SUPPORT / "foreign_comm.sh"
 TOOLS = {
     "bash": "bash",
@@ -313,6 +315,7 @@ def hashed(data: bytes) -> str:
 # --- mail ------------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.quick
 @pytest.mark.slow_variants
 @pytest.mark.spec("S50")
 @pytest.mark.parametrize("text", ["hello", ODD_TEXT.rstrip(), "@box -n --broadcast", "x" * 70_000], ids=lambda t: t[:5])

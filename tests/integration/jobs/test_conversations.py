@@ -34,6 +34,7 @@ def test_notice_passes_over_a_replaced_conversation_that_lingers_until_that_is_u
     only_notice(first, again.id)
 
 
+@pytest.mark.quick
 def test_notice_stays_with_its_conversation_if_nothing_says_that_it_was_replaced(desk, gated):
     old = desk.codex(conversation(1))
     job = gated(old)

@@ -22,6 +22,8 @@ from sotbus.machine import linux, macos, processes
 from sotbus.machine.process_watch import send_signal
 from sotbus.machine.processes import is_alive, start_ticks
 
+pytestmark = pytest.mark.quick
+
 PYTHON = shlex.quote(sys.executable)
 
 WORKER = """sh -c 'echo $$ >$0; exec sleep 600'"""

@@ -28,6 +28,8 @@ from sotbus.plugin.protocols import DialError, JobStatus
 from sotbus.resolve.errors import Unavailable
 from sotbus.testing import FakeScheduler
 
+pytestmark = pytest.mark.quick
+
 SESSION = 4242
 
 
@@ -141,6 +143,7 @@ def kinds(notices):
     return [notice["kind"] for notice in notices]
 
 
+@pytest.mark.never_rerun
 async def test_the_jobs_that_a_command_left_are_summed_up_once_even_across_a_restart(lab, mock_clock):
     first, second, early = (lab.local.new(SESSION) for _ in range(3))
     lab.local.new(SESSION + 1)
@@ -187,6 +190,7 @@ async def test_a_submission_without_an_answer_is_reported_and_may_arrive_after_t
         assert kinds(await lab.wait(5 * MINUTE, 30)) == ["job_summary"] * is_in_doubt
 
 
+@pytest.mark.never_rerun
 async def test_a_command_that_waited_for_its_jobs_gets_one_notice_which_names_those_that_failed(lab, mock_clock):
     good, bad = lab.local.new(SESSION), lab.local.new(SESSION)
     lab.local.finish(good)
@@ -201,6 +205,7 @@ async def test_a_command_that_waited_for_its_jobs_gets_one_notice_which_names_th
         assert (own["detail"], "follows" in own["text"]) == ("", False)
 
 
+@pytest.mark.never_rerun
 async def test_a_command_whose_search_ends_on_a_full_disk_gets_its_notice_once_there_is_room(lab, mock_clock):
     lab.local.new(SESSION)
     async with lab.running():
@@ -211,6 +216,7 @@ async def test_a_command_whose_search_ends_on_a_full_disk_gets_its_notice_once_t
         assert [notice["detail"] for notice in await lab.wait(3)] == ["it left 1 batch job unfinished: fake:1"]
 
 
+@pytest.mark.never_rerun
 async def test_a_program_gets_exactly_one_notice_and_the_person_hears_that_its_job_is_stuck(lab, mock_clock):
     left = lab.local.new(SESSION)
     async with lab.running():
@@ -226,6 +232,7 @@ async def test_a_program_gets_exactly_one_notice_and_the_person_hears_that_its_j
         assert "Started by: api" in stuck["text"]
 
 
+@pytest.mark.never_rerun
 async def test_a_stuck_job_is_reported_once_and_its_end_still_follows(lab, mock_clock):
     async with lab.running():
         dead = lab.local.new(state="PENDING", stuck="DependencyNeverSatisfied")
@@ -276,6 +283,7 @@ async def test_an_id_in_the_output_counts_only_if_a_scheduler_confirms_it(lab, m
         assert (own["detail"], "follows" in own["text"]) == ("", False)
 
 
+@pytest.mark.never_rerun
 @pytest.mark.parametrize("output", ["", "submitted 1\n"])
 async def test_a_controller_that_hangs_delays_a_commands_notice_by_three_seconds_and_loses_no_job(
     lab, mock_clock, output
@@ -410,6 +418,7 @@ async def test_a_cluster_that_needs_a_login_is_reported_after_a_minute(lab, mock
         assert "run 'ssh-add'" in lab.night.reports()[-1][0]
 
 
+@pytest.mark.never_rerun
 async def test_a_late_job_gets_one_notice_with_its_current_state_for_each_time(lab, mock_clock):
     async with lab.running():
         job_id = lab.local.new(state="PENDING")

@@ -143,6 +143,7 @@ def test_descriptors_that_the_shell_opened_reach_the_command(nodes, shell, progr
         until_text(nodes.base / name, text)
 
 
+@pytest.mark.never_rerun
 @pytest.mark.slow
 def test_job_keeps_no_leaked_pipe_or_socket_and_no_lock(nodes, shell):
     os.mkfifo(gate := nodes.base / "gate")

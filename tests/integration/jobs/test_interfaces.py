@@ -56,6 +56,7 @@ def test_mcp_tracks_a_job_for_a_session_that_has_not_joined(bench, one, process,
     assert [mail["text"].partition(" (")[0] for mail in found["messages"]] == [f'Job {tracked["id"]} "</result>"']
 
 
+@pytest.mark.quick
 def test_python_tracks_a_job_and_a_service_reads_its_notice_over_http(nodes, process, monkeypatch):
     place, job = Place(nodes), f"pid:{process.pid}"
     service, http = place.service()

@@ -32,6 +32,7 @@ def test_notice_goes_to_the_successor_after_clear_even_if_the_node_missed_it(des
     only_notice(resumed, second.id)
 
 
+@pytest.mark.never_rerun
 @pytest.mark.slow
 def test_unread_notice_moves_to_the_successor_and_is_shown_once(desk, gated):
     agent = desk.claude(conversation(1))
@@ -118,6 +119,7 @@ def test_prune_keeps_a_closed_session_that_awaits_a_job(desk, gated):
     assert "parked" in until_notice(desk.sender, job.id, "unread")["notice_detail"]
 
 
+@pytest.mark.quick
 def test_muted_session_cannot_reach_its_recipient_through_a_notice(desk):
     agent = desk.claude(conversation(1))
     assert agent.run("mute", "sender")[0] == 0

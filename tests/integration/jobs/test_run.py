@@ -42,6 +42,8 @@ def change_store(desk, sql):
     desk.serve()
 
 
+@pytest.mark.promise("jobs")
+@pytest.mark.never_rerun
 def test_end_of_job_wakes_its_session_with_one_notice(desk, agent, gated):
     job = gated(agent, "--name", "train")
     assert (listed(agent)[job.id]["outcome"], stat.S_IMODE(job.log.stat().st_mode)) == ("", 0o600)
@@ -94,7 +96,7 @@ def test_job_is_detached_and_has_default_signal_handling(agent, gated):
     assert "signal 9 (SIGKILL)" in text
 
 
-@pytest.mark.slow
+@pytest.mark.promise("jobs")
 def test_command_that_cannot_start_fails_at_once_and_leaves_no_job(agent):
     (agent.home / "plain").write_text("exit 4\n")
     for words, reason in [
@@ -112,6 +114,7 @@ def test_command_that_cannot_start_fails_at_once_and_leaves_no_job(agent):
     assert only_notice(agent, run(agent, "./plain")["id"])[1]["exit_status"] == 4
 
 
+@pytest.mark.promise("jobs")
 def test_job_that_ends_while_the_node_is_down_is_reported_by_the_next_one(desk, agent, gated):
     ended, running = gated(agent), gated(agent)
     desk.node.end(signal.SIGKILL)
@@ -123,7 +126,8 @@ def test_job_that_ends_while_the_node_is_down_is_reported_by_the_next_one(desk, 
     assert only_notice(agent, running.id)[1]["exit_status"] == 2
 
 
-@pytest.mark.slow
+@pytest.mark.promise("jobs")
+@pytest.mark.never_rerun
 def test_killed_supervisor_and_reboot_give_an_unknown_outcome(desk, agent, gated):
     orphan, rebooted, finished = gated(agent), gated(agent), gated(agent)
     os.kill(orphan.supervisor, signal.SIGKILL)
@@ -140,6 +144,7 @@ def test_killed_supervisor_and_reboot_give_an_unknown_outcome(desk, agent, gated
     assert (job["outcome"], job["detail"]) == ("unknown", "the machine was restarted")
 
 
+@pytest.mark.promise("jobs")
 def test_tracked_process_has_no_exit_status_and_a_reused_pid_is_not_the_job(desk, agent):
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as process:
         first, again = (json.loads(agent.run("track", "--json", f"pid:{process.pid}")[1]) for _ in range(2))
@@ -159,6 +164,7 @@ def test_tracked_process_has_no_exit_status_and_a_reused_pid_is_not_the_job(desk
         assert refused["error"] == code, job
 
 
+@pytest.mark.promise("jobs")
 def test_cancel_ends_the_process_group_and_is_never_a_success(agent, gated):
     job = gated(agent)
     job.finish("trap 'exit 0' TERM; sleep 600 & echo $!; wait")
@@ -171,6 +177,7 @@ def test_cancel_ends_the_process_group_and_is_never_a_success(agent, gated):
     assert (status, "already ended" in errors, "unknown job 99" in errors) == (1, True, True)
 
 
+@pytest.mark.never_rerun
 @pytest.mark.slow
 def test_cancel_kills_a_command_that_ignores_sigterm(agent, gated):
     job = gated(agent)
@@ -249,6 +256,7 @@ def test_pids_of_another_namespace_are_refused(desk):
     assert not (desk.nodes.base / "started").exists()
 
 
+@pytest.mark.never_rerun
 def test_a_late_command_gets_one_notice_with_its_last_lines_and_runs_on(desk, agent, gated):
     job = gated(agent, "--expect", "1h")
     job.finish("echo waiting for the lock; exec 3<$0; read -r line <&3; exit 3")

@@ -31,6 +31,7 @@ def test_node_and_supervisor_agree_on_the_snapshot_signal():
     assert folder.SNAPSHOT == supervisor.SNAPSHOT
 
 
+@pytest.mark.quick
 def test_snapshot_has_the_output_so_far_and_never_replaces_the_result(job):
     job.log.write_text("epoch 1\n")
     asked = time.time()

@@ -30,6 +30,8 @@ from sotbus.plugin.protocols import JobOutcome, JobStatus
 from sotbus.testing import FakeScheduler
 from sotbus.wire.operations import FileRequest
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 def node(tmp_path):
@@ -117,6 +119,7 @@ def test_an_end_that_cannot_be_stored_is_shown_is_not_late_and_outlasts_the_sche
     assert (node.jobs.get(job.id).status.outcome, node.jobs.unsaved) == (JobOutcome.FAILED, {})
 
 
+@pytest.mark.never_rerun
 def test_job_ends_only_once(node):
     (job,) = ended(node, JobStatus("7"))
     node.jobs.update([(job.id, JobStatus("7", outcome=JobOutcome.SUCCEEDED))])

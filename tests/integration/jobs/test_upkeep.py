@@ -90,6 +90,7 @@ def test_a_row_names_three_of_a_thousand_jobs(state, line):
     assert tables.in_order([session], "jobs pending") == [session]
 
 
+@pytest.mark.never_rerun
 @pytest.mark.slow
 def test_retries_of_a_notice_are_reported_once(federation, gated):
     here, there = federation.site("bob.laptop"), federation.site("bob.gpu")
@@ -163,6 +164,7 @@ def test_doctor_is_quiet_with_a_node_that_has_no_jobs_operation():
     assert (found.status, found.remedy) == ("ok", "")
 
 
+@pytest.mark.quick
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("has_node", [True, False])
 def test_prune_removes_only_the_logs_that_nobody_needs(desk, gated, has_node):

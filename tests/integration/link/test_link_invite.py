@@ -78,6 +78,7 @@ def test_a_systemd_unit_gets_the_new_config_file_and_keeps_its_path(homes):
     assert not vm.config.exists()
 
 
+@pytest.mark.quick
 def test_nothing_changes_without_a_confirmation(homes):
     vm, lab = homes
     shown = vm.run("link", "--accept", invite(lab, *listening()), "--no-listen", status=2)

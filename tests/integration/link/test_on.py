@@ -18,6 +18,8 @@ from sotbus.errors import UsageError
 from sotbus.link.memo import Memo
 from sotbus.link.remote_command import Route, decode, ssh_line
 
+pytestmark = pytest.mark.quick
+
 SOTBUS = (sys.executable, "-m", "sotbus")
 
 ODD = ["", "a  b\n\n", "$(id);`id`", "it's \"", "a\\", "!!", "~/x", "*", "é\udcff", "--", "--config", "-h", "--encoded"]

@@ -9,6 +9,8 @@ from support.tools import require_tool
 
 from sotbus.machine import ssh_command
 
+pytestmark = pytest.mark.quick
+
 PROFILES = {
     "sh": (".profile", "PATH=~/tools:$PATH; export SITE='a  \"b'"),
     "bash": (".bash_profile", "PATH=~/tools:$PATH; export SITE='a  \"b'; exec sh"),

@@ -4,6 +4,7 @@ import shutil
 import subprocess
 import sys
 
+import pytest
 from support.paths import ROOT
 
 PROGRAM = """\
@@ -17,6 +18,7 @@ print(sotbus.label.HUMAN, sotbus.resolve.errors.__file__)
 """
 
 
+@pytest.mark.quick
 def test_modules_that_were_deleted_or_replaced_are_imported_as_they_were(tmp_path):
     shutil.copytree(ROOT / "sotbus", tmp_path / "sotbus")
     printed = subprocess.check_output([sys.executable, "-c", PROGRAM], cwd=tmp_path, text=True)

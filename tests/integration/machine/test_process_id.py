@@ -18,6 +18,8 @@ from sotbus.machine.box import Box
 from sotbus.machine.process_watch import PIDFD_SHARE, Processes
 from sotbus.machine.processes import ProcessId, start_ticks
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 def child() -> Iterator[subprocess.Popen[bytes]]:

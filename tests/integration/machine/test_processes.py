@@ -5,7 +5,11 @@ from __future__ import annotations
 import os
 import subprocess
 
+import pytest
+
 from sotbus.machine import processes
+
+pytestmark = pytest.mark.quick
 
 
 def test_a_real_child_is_alive_until_it_has_been_reaped_and_never_again() -> None:

@@ -11,6 +11,8 @@ from sotbus.client.connection import encode
 from sotbus.errors import FILE_HINT, SotbusError
 from sotbus.wire.message import check_text
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.mark.parametrize("text", ["\udcff", "x" * 1_100_000], ids=["binary", "large"])
 def test_the_checks_of_the_python_api(text):

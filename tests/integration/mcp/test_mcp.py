@@ -80,6 +80,7 @@ def test_inbox_pages_through_all_mail_regardless_of_timestamps(one: Parent, two:
     assert [result["more"] for result in found] == [True, True, True, False, False]
 
 
+@pytest.mark.never_rerun
 def test_two_calls_at_once_do_not_show_a_message_twice(one: Parent, two: Parent) -> None:
     send(one, V)
     script = (

@@ -109,6 +109,7 @@ def test_truncated_mail_without_an_id_can_be_continued(client):
     assert client.call("inbox", rest="0" * 16 + ".5").startswith("not_found: ")
 
 
+@pytest.mark.quick
 def test_a_long_reply_to_ask_comes_whole(client):
     name, service = client.place.service()
     question, text = {"to": name, "text": "?", "idempotency_key": "k"}, '"' * 262_144

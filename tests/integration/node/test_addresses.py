@@ -42,6 +42,7 @@ def test_forks_of_one_conversation_have_addresses_and_mailboxes_of_their_own(ben
     assert errors == f"hint: use one of: {U}~2@{NODE}\n"
 
 
+@pytest.mark.promise("resolution")
 @pytest.mark.spec("X30")
 def test_a_parked_conversation_gets_its_mail_when_it_is_resumed(bench: Bench) -> None:
     agent, other = bench.agent(), bench.agent(folder="other")
@@ -185,6 +186,8 @@ def test_a_service_holds_its_name_while_its_command_runs(bench: Bench) -> None:
     assert [line["msg"] for line in bench.nodes.lines("guard")] == ["to the handle"]
 
 
+@pytest.mark.promise("repeats")
+@pytest.mark.never_rerun
 def test_a_retry_is_filed_once_and_gets_the_first_response(bench: Bench) -> None:
     agent, other = bench.agent(), bench.agent(folder="other")
     agent.join("one")
@@ -314,6 +317,8 @@ def test_a_session_that_registers_first_keeps_its_id_and_mail_when_it_joins(benc
     assert "before the join" in agent.run("poll", CLAUDE_CODE_SESSION_ID=U)[1]
 
 
+@pytest.mark.promise("durability")
+@pytest.mark.never_rerun
 def test_a_node_keeps_its_state_after_a_kill(bench: Bench) -> None:
     agent, other = bench.agent(), bench.agent(folder="other")
     agent.join("one", CLAUDE_CODE_SESSION_ID=U)
@@ -365,6 +370,7 @@ def test_an_address_may_name_this_node_by_its_name_or_its_host(bench: Bench) -> 
         assert agent.run("send", f"one@{node}", "x")[:2] == (1, failed)
 
 
+@pytest.mark.promise("resolution")
 def test_every_listed_address_can_be_sent_to(bench: Bench) -> None:
     agent = bench.agent()
     agent.join("one", CLAUDE_CODE_SESSION_ID=U)

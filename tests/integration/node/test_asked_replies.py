@@ -68,6 +68,7 @@ def test_the_inbox_tool_omits_the_reply(desk, agent):
     assert ("earlier" in shown, "the answer" in shown) == (True, False)
 
 
+@pytest.mark.quick
 def test_a_waiting_poll_ignores_the_reply(desk, agent):
     agent.poll()
     ask(desk, agent, "python")

@@ -18,6 +18,8 @@ from sotbus.errors import SotbusError
 from sotbus.node import config, preflight
 from sotbus.node.preflight import FAULT, Line, check
 
+pytestmark = pytest.mark.quick
+
 HOST = "vm"
 
 
@@ -146,6 +148,7 @@ def test_serve_check_and_startup_find_the_same_faults(
     assert start.refusal() == fault.text
 
 
+@pytest.mark.never_rerun
 def test_a_lock_file_that_is_a_folder_is_a_fault(start: Start) -> None:
     """A start finds it when it takes the lock."""
     start.socket.with_suffix(".lock").mkdir(parents=True)
@@ -175,6 +178,7 @@ for name, condition in preflight.CONDITIONS[:3]:  # those about folders
 """
 
 
+@pytest.mark.medium
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("closed", [True, False])
 def test_unwritable_paths_are_refused(start: Start, closed: bool) -> None:
@@ -191,6 +195,7 @@ def test_unwritable_paths_are_refused(start: Start, closed: bool) -> None:
     assert stat.S_IMODE(os.stat(start.runtime).st_mode) == (0o755 if closed else 0o777)
 
 
+@pytest.mark.medium
 def test_another_users_comm_folder_gets_no_further_checks(start: Start) -> None:
     require_root("to give a folder to another user")
     start.home.mkdir()

@@ -9,6 +9,7 @@ from support.world import until
 from sotbus.node.sockets import connection
 
 
+@pytest.mark.quick
 def test_a_thousand_idle_connections_shut_nobody_out(nodes: NodeWorld, monkeypatch: pytest.MonkeyPatch) -> None:
     nodes.join("a", "far")
     node = nodes.serve()

@@ -54,6 +54,7 @@ def test_only_its_own_recipient_responds_to_a_message(bench: Bench, one: Parent,
     assert two.run("reply", asked, "x")[0] == 0
 
 
+@pytest.mark.never_rerun
 @pytest.mark.slow
 def test_a_fork_is_replied_to_as_itself_and_not_once_it_has_ended(bench: Bench, one: Parent, two: Parent) -> None:
     fork = parent(bench, "fork", U)
@@ -89,6 +90,7 @@ def test_a_subagent_responds_to_its_mail_while_it_has_it(bench: Bench, one: Pare
     assert "I have it now" in two.run("thread", left)[1]
 
 
+@pytest.mark.quick
 def test_a_reply_to_a_subagent_goes_to_its_session_after_its_turn(one: Parent, two: Parent) -> None:
     one.ask("turn", action="begin", agent_id="a1", name="reviewer")
     asked = send(one, V, "as a child", "--as", "reviewer")
@@ -252,6 +254,7 @@ def test_a_generated_message_id_cannot_be_reused_even_after_a_restart(bench: Ben
     assert two.run("reply", asked, "x") == (0, f"delivered -> {U}@{NODE}\n", STATE_NOTE)
 
 
+@pytest.mark.never_rerun
 def test_a_message_whose_mailbox_is_locked_is_known(bench: Bench, one: Parent, two: Parent) -> None:
     asked = send(one, V)
     with open(bench.nodes.base / "state" / "sotbus" / "mail" / "instance" / f"{V}.lock") as lock:
@@ -342,6 +345,7 @@ def test_the_history_is_searched_and_written_to_a_file(one: Parent, two: Parent,
     assert page.read_text().endswith("> the schema is red\n\n")
 
 
+@pytest.mark.never_rerun
 def test_one_message_is_pruned_once_it_was_read(one: Parent, two: Parent) -> None:
     secret = send(one, V, "the password is x")
     assert "it is unread" in two.run("prune", "--message", secret, "--yes")[2]

@@ -21,6 +21,8 @@ from sotbus.node.sessions.subagents import Children
 from sotbus.node.sessions.successors import Successors
 from sotbus.node.state import open_mailboxes
 
+pytestmark = pytest.mark.quick
+
 __all__ = ["node"]
 
 OTHER = "018f6d2a-77c1-7b3e-9d40-5a1c2b3d4e5f"

@@ -25,6 +25,8 @@ from sotbus.node.sessions.subagents import Children
 from sotbus.node.sessions.successors import Successors
 from sotbus.node.state import open_mailboxes
 
+pytestmark = pytest.mark.quick
+
 __all__ = ["node"]
 
 BOX = Box.here({})

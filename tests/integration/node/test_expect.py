@@ -36,6 +36,7 @@ def notices(desk, reader, count):
     return by_id
 
 
+@pytest.mark.never_rerun
 @pytest.mark.slow
 def test_only_the_unanswered_questions_get_a_notice_even_across_a_kill(desk):
     asker, plain, replier = desk.sender, *(desk.claude(conversation(n), f"project{n}") for n in (1, 2))
@@ -81,6 +82,7 @@ def test_other_mail_does_not_answer_a_question_that_is_unread(desk):
     assert (notice["reason"], notice["read"]) == ("ended", False)
 
 
+@pytest.mark.quick
 def test_a_service_expects_over_http_and_an_anonymous_sender_cannot(nodes):
     place = Place(nodes)
     (asker, client), (silent, _) = place.service(), place.service()

@@ -44,6 +44,7 @@ def test_a_reply_after_clear_wakes_the_successor_and_stays_queued(desk):
     assert desk.claude(conversation(1)).poll() == ["answer", "more", "other"]
 
 
+@pytest.mark.never_rerun
 @pytest.mark.slow
 def test_each_kind_of_answer_follows_two_clears_once_across_kills(desk):
     agent, stranger = desk.claude(conversation(1)), desk.claude(conversation(9), "other")
@@ -84,6 +85,7 @@ def test_a_subagents_notice_and_its_late_reply_reach_the_parents_successor(desk)
     assert collect(desk.claude(conversation(1)), 1) == ["late"]
 
 
+@pytest.mark.quick
 def test_a_reply_reaches_the_successor_of_a_conversation_that_cannot_be_resumed(desk):
     agent, old, new = desk.agent("pi", "other"), *({"PI_SESSION_ID": conversation(n)} for n in (1, 2))
     agent.join("asker", **old)

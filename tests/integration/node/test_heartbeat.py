@@ -23,6 +23,8 @@ from sotbus.node.sessions.rows import LOOK_S, STAMP_S, Heartbeat, Rows
 from sotbus.node.store.store import Store
 from sotbus.wire import message
 
+pytestmark = pytest.mark.quick
+
 BEGAN = 1_700_000_000.0
 OLD = "2020-01-01T00:00:00Z"
 
@@ -209,6 +211,7 @@ def test_nothing_is_written_if_no_row_needs_a_stamp(world: World) -> None:
     watched.run(test)
 
 
+@pytest.mark.never_rerun
 def test_a_node_without_rows_frees_the_registry_lock_of_a_dead_process_of_its_box(
     world: World,
 ) -> None:
@@ -245,6 +248,7 @@ def test_a_row_that_leaves_before_the_write_is_not_restored(world: World) -> Non
     watched.run(test)
 
 
+@pytest.mark.never_rerun
 def test_an_unwritable_registry_is_reported_once_and_retried(world: World) -> None:
     watched = Watched(world, {"one": entry_of(os.getpid())})
 

@@ -36,6 +36,7 @@ def place(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Place]:
         world.close()
 
 
+@pytest.mark.quick
 @pytest.mark.spec("X10")
 def test_a_script_and_a_service_hold_a_conversation(place: Place) -> None:
     name, guard = place.service()
@@ -172,6 +173,7 @@ def test_error_responses_have_a_code_and_file_nothing(place: Place) -> None:
     assert documented == (seen - {"method_not_allowed"}) | elsewhere
 
 
+@pytest.mark.never_rerun
 def test_a_message_under_one_key_is_filed_once(place: Place) -> None:
     name, _ = place.service()
     body = {"to": name, "text": "x", "idempotency_key": "k", "from": f"ci {name}"}

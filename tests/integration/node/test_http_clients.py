@@ -85,6 +85,7 @@ def curl(place, path, *words):
     return subprocess.check_output([require_tool("curl", "curl"), *words, url], text=True, timeout=30)
 
 
+@pytest.mark.quick
 def test_events_pass_a_bare_proxy_pass(place, proxied):
     with stream(proxied) as (events, _):
         for text in "ab":

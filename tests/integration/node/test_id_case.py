@@ -7,6 +7,7 @@ from support.agents import V
 from support.conversations import poll, send
 
 
+@pytest.mark.quick
 def test_commands_find_a_ulid_in_any_case(bench, one, two):
     asked, other = send(one, V, "question"), send(one, V, "other")
     typed = asked.lower()

@@ -10,6 +10,7 @@ from support.node_world import NodeWorld
 MESSAGE = {"from": "a", "to": "b", "text": "t", "broadcast": False}
 
 
+@pytest.mark.quick
 @pytest.mark.spec("S67")
 def test_a_guests_node_keeps_the_record_and_reports_its_route_to_the_hub(nodes: NodeWorld) -> None:
     nodes.join("a", "far")

@@ -15,12 +15,15 @@ from sotbus.node.sessions.services import ServiceTable
 from sotbus.node.sessions.subagents import Children
 from sotbus.plugin.protocols import HarnessSession
 
+pytestmark = pytest.mark.quick
+
 __all__ = ["node"]
 
 
 DAY = 86_400.0
 
 
+@pytest.mark.never_rerun
 @pytest.mark.spec("X3")
 def test_a_live_conversation_is_forked_and_no_number_is_given_twice(node: Node) -> None:
     first, second = node.join(), node.join(U.upper())
@@ -102,6 +105,7 @@ def test_a_handle_cannot_imitate_more_than_a_label_can(node: Node) -> None:
     assert node.join(handle="a\nb").handle == "ab"
 
 
+@pytest.mark.never_rerun
 @pytest.mark.parametrize("harnesses", [("claude", "codex"), ("codex", "claude")])
 def test_an_id_that_is_parked_in_one_harness_and_live_in_another_is_listed_once(
     node: Node, harnesses: tuple[str, str]

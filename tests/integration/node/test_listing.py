@@ -69,6 +69,7 @@ def test_listing_live_sessions_does_not_examine_parked_ones(node: Node, monkeypa
     assert (omitted, len(resolved)) == (29, 3)
 
 
+@pytest.mark.quick
 def test_a_session_and_its_handle_match_together(node: Node) -> None:
     rows, _ = recipients_of(node).selected(with_history(node), lambda *_: False, Filter(name="WEB"))
     assert [row.address for row in rows] == ["web@u.vm", f"{UUID(int=7)}@u.vm"]

@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import signal
 
+import pytest
 from support.node_world import NodeWorld
 
 from sotbus.comm.session import join
 
+pytestmark = pytest.mark.never_rerun
 
+
+@pytest.mark.quick
 def test_a_repeat_is_answered_ok_after_its_recipient_has_left(nodes: NodeWorld) -> None:
     nodes.join("a", "far")
     payload = {"from": "a", "to": "far", "text": "once", "sotbus": {"id": "m1"}}

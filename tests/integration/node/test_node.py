@@ -266,6 +266,7 @@ def test_a_node_without_a_runtime_folder_is_found_from_a_login_session(nodes: No
     assert f"cannot connect to the node at unix:{nodes.socket}" in other.stderr
 
 
+@pytest.mark.never_rerun
 def test_a_killed_nodes_leftovers_do_not_hide_a_node_running_elsewhere(nodes: NodeWorld) -> None:
     assert nodes.serve().end(signal.SIGKILL) == -signal.SIGKILL
     assert nodes.socket.exists()
@@ -338,6 +339,7 @@ def test_a_variable_that_names_no_socket_is_refused(nodes: NodeWorld) -> None:
     assert "hint: unset SOT_SOCKET" in refused.stdout
 
 
+@pytest.mark.never_rerun
 def test_serve_check_does_not_mistake_a_killed_node_for_a_running_one(nodes: NodeWorld) -> None:
     node = nodes.serve()
     node.end(signal.SIGKILL)
@@ -682,6 +684,8 @@ def test_without_a_node_the_send_stays_refused(nodes: NodeWorld) -> None:
 # ---- message IDs
 
 
+@pytest.mark.promise("repeats")
+@pytest.mark.never_rerun
 def test_a_message_id_is_filed_once_and_keeps_its_first_text(nodes: NodeWorld) -> None:
     nodes.join("a", "far")
     alone = nodes.sotbus("a", "send", "--id", "m1", "@far", "once")
@@ -701,6 +705,8 @@ def test_a_message_id_is_filed_once_and_keeps_its_first_text(nodes: NodeWorld) -
     assert [line["msg"] for line in nodes.lines("far")] == ["once"]
 
 
+@pytest.mark.promise("repeats")
+@pytest.mark.never_rerun
 def test_a_message_id_outlives_the_nodes_death(nodes: NodeWorld) -> None:
     nodes.join("a", "far")
     payload = {"from": "a", "to": "far", "text": "once", "sotbus": {"id": "m2"}}
@@ -715,6 +721,8 @@ def test_a_message_id_outlives_the_nodes_death(nodes: NodeWorld) -> None:
     assert [line["msg"] for line in nodes.lines("far")] == ["once"]
 
 
+@pytest.mark.promise("durability")
+@pytest.mark.never_rerun
 def test_a_node_killed_in_the_middle_of_a_filing_leaves_one_line_after_the_retry(nodes: NodeWorld) -> None:
     nodes.join("a", "far")
     payload = {"from": "a", "to": "far", "text": "once", "sotbus": {"id": "m3"}}

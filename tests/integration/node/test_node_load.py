@@ -16,6 +16,8 @@ from support.world import until
 
 from sotbus.comm.lock import managers
 
+pytestmark = pytest.mark.never_rerun
+
 CLIENTS = 200
 MORE_MEMORY = 24 << 20
 """What a node may have more after the fuzzing than before, in bytes."""

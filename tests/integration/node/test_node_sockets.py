@@ -84,6 +84,7 @@ def node_elsewhere(place: Place) -> Iterator[subprocess.Popen[str]]:
         process.communicate()
 
 
+@pytest.mark.never_rerun
 async def test_a_killed_nodes_locks_and_socket_are_taken_over_and_a_live_ones_never(place: Place) -> None:
     with node_elsewhere(place) as other:
         with pytest.raises(NodeRunsError) as caught:

@@ -51,6 +51,7 @@ def filed(nodes: NodeWorld, handle: str = "far") -> list[dict[str, Any]]:
 # ---- hello
 
 
+@pytest.mark.quick
 @pytest.mark.spec("S54", "S84", "S85", "S88")
 @pytest.mark.parametrize("size", [0, 1, 7], ids=["back to back", "a byte at a time", "seven at a time"])
 def test_the_specified_bytes_file_a_message(nodes: NodeWorld, node: NodeProcess, size: int) -> None:

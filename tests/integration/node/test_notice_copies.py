@@ -18,6 +18,8 @@ from sotbus.node.send.routing import Router
 from sotbus.node.sessions.successors import Successors
 from sotbus.node.stalls.copies import OVERDUE_S, SETTLED_S, NoticeCopies
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 def node(request, tmp_path):
@@ -63,6 +65,7 @@ def copied(node, after_s):
     return [line["msg"] for line in node.mail("service", "human")[before:]]
 
 
+@pytest.mark.never_rerun
 def test_a_notice_is_copied_once_after_waiting_for_a_parked_or_paused_session(node):
     node.register(U, label="api")
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as process:

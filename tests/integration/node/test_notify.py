@@ -47,6 +47,7 @@ def diagnosis(nodes: NodeWorld, name: str = "notifications") -> dict[str, str]:
     return next(check for check in checks if check["name"] == name)
 
 
+@pytest.mark.quick
 def test_the_wake_command_announces_the_persons_mail_and_its_failure_shows_in_doctor(nodes):
     calls = with_command(nodes, '[human]\ninbox = "human"\n')
     node = nodes.serve()
@@ -92,6 +93,7 @@ def spend_budget(nodes: NodeWorld) -> None:
         budget.spend(record, 1, time.time())
 
 
+@pytest.mark.never_rerun
 def test_a_pause_is_pushed_once_despite_its_notice_and_doctor_lists_it(nodes, claude):
     calls = with_command(nodes, 'budget = 1\n[human]\ninbox = "human"\n')
     node = nodes.serve()

@@ -2,6 +2,7 @@
 
 import json
 
+import pytest
 from support.agent_world import conversation, desk
 from support.world import until
 
@@ -15,6 +16,7 @@ def command(desk, *words):
     return done.returncode, done.stdout, done.stderr
 
 
+@pytest.mark.quick
 def test_a_manual_pause_holds_mail_across_a_restart_until_resume(desk):
     lead = desk.claude(U, "lead")
     name = lead.whoami()["handle"]

@@ -74,6 +74,7 @@ def test_the_person_answers_a_question_and_gets_the_reply_after_a_restart(nodes,
     assert "without the @" in agent.run("send", "@human", "text")[2]
 
 
+@pytest.mark.quick
 def test_senders_learn_the_name_of_a_renamed_inbox_and_a_script_is_offered_no_reply(nodes):
     Place(nodes, '[human]\ninbox = "nina"\n')
     assert f"inbox is nina@{NODE}" in nodes.command("send", "--from", "cron", "human", "text").stderr

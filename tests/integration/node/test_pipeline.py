@@ -312,7 +312,8 @@ def test_mcp_and_http_reach_a_handle_on_a_linked_box(linked, stack):
     assert hub.state()["filings"]["filed elsewhere"] == 2
 
 
-@pytest.mark.slow
+@pytest.mark.promise("repeats")
+@pytest.mark.never_rerun
 def test_a_key_is_filed_once_across_boxes(linked):
     hub, box = linked
 
@@ -339,6 +340,7 @@ def sotbus_lock_manager():
 """
 
 
+@pytest.mark.never_rerun
 @pytest.mark.slow
 def test_a_plugin_with_its_own_lock_manager_gets_a_folder_delivery(nodes):
     env = with_spy(nodes, "Subclass", SPY.replace('"local "', '"lustre "') + LUSTRE)

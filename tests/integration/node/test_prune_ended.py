@@ -108,6 +108,7 @@ def past(tmp_path: Path) -> Iterator[Past]:
     made.store.close()
 
 
+@pytest.mark.quick
 def test_every_row_of_an_ended_session_is_removed(past: Past) -> None:
     session = past.register(U)
     past.children.begin(session, "a1")
@@ -158,12 +159,14 @@ def test_new_mail_stays_even_with_unread(past: Past) -> None:
     assert past.poll(U) == ["new"]
 
 
+@pytest.mark.never_rerun
 def test_a_locked_mailbox_is_skipped(past: Past) -> None:
     past.ended(U)
     with past.folder.manager.hold(past.folder.inbox_lock(U), False, 0):
         assert past.prune() == ({}, [(U, 0, False, "it is in use")])
 
 
+@pytest.mark.never_rerun
 @pytest.mark.parametrize("meanwhile", ["nothing", "new mail", "another reader"])
 def test_a_reader_that_a_removal_overtakes_leaves_no_lock_file(past, monkeypatch, meanwhile) -> None:
     past.ended(U)
@@ -185,6 +188,7 @@ def test_a_reader_that_a_removal_overtakes_leaves_no_lock_file(past, monkeypatch
     assert (f"{U}.lock" in past.files()) == (meanwhile != "nothing")
 
 
+@pytest.mark.never_rerun
 def test_a_lock_file_without_a_mailbox_goes_with_the_next_prune(past: Past) -> None:
     past.ended(U)
     past.prune()
@@ -223,6 +227,7 @@ def test_a_session_that_is_resumed_meanwhile_stays(past: Past, monkeypatch: pyte
     assert past.send(V, U).waits == ""
 
 
+@pytest.mark.never_rerun
 def test_a_send_that_waits_for_the_lock_gets_a_new_mailbox(past: Past, monkeypatch: pytest.MonkeyPatch) -> None:
     past.ended(U)
     sent, is_waiting = [], threading.Event()
@@ -244,6 +249,7 @@ class Killed(BaseException):
     pass
 
 
+@pytest.mark.never_rerun
 @pytest.mark.parametrize("resumes", [False, True])
 @pytest.mark.parametrize("calls", range(4))
 def test_a_kill_between_any_two_files_loses_nothing(

@@ -1,5 +1,6 @@
 """Which changes of a session's record make the wake loop rebuild its map of all mailboxes."""
 
+import pytest
 from support.instances import U, node
 
 from sotbus.comm.folder import Folder
@@ -13,6 +14,8 @@ from sotbus.node.sessions.reconciler import Reconciler
 from sotbus.node.sessions.subagents import Children
 from sotbus.node.sessions.successors import Successors
 from sotbus.node.state import open_mailboxes
+
+pytestmark = pytest.mark.quick
 
 __all__ = ["node"]
 

@@ -9,11 +9,14 @@ import socket
 from pathlib import Path
 from typing import Any
 
+import pytest
 from support.node_world import NodeWorld
 from support.world import Clock, until
 
 from sotbus.node.log.formatter import MOST_OF_ALL, MOST_OF_ONE, PERIOD_S, RepeatLimiter
 from sotbus.node.log.log import EventLog, Sink
+
+pytestmark = pytest.mark.quick
 
 
 def written(repeats: RepeatLimiter, event: str, many: int, **fields: object) -> int:

@@ -17,6 +17,8 @@ from sotbus.node.sessions.rows import Rows, WatchedRow
 from sotbus.node.store.database import StoreError
 from sotbus.node.store.store import Store
 
+pytestmark = pytest.mark.quick
+
 ME = os.getpid()
 
 
@@ -254,6 +256,7 @@ def test_a_handle_is_held_while_its_process_lives(rows: Rows, session: Session) 
     assert rows.held(agents) == frozenset()
 
 
+@pytest.mark.never_rerun
 def test_a_declared_handle_is_held_once_the_registry_lists_it(rows: Rows, session: Session) -> None:
     row = rows.give(session.pid, session.start)
     rows.declare(row, "h", {})

@@ -102,6 +102,8 @@ ROWS = {
 }
 
 
+@pytest.mark.promise("stalls")
+@pytest.mark.never_rerun
 async def test_each_obstacle_is_reported_once_after_its_patience_and_not_after_a_restart(night, mock_clock):
     agents = {row: night.agent(f"s{number}") for number, row in enumerate(ROWS)}
     await night.wait(5 * MINUTE)
@@ -121,6 +123,7 @@ async def test_each_obstacle_is_reported_once_after_its_patience_and_not_after_a
     assert len(night.parts.stalls.open_stalls()) == len(ROWS)
 
 
+@pytest.mark.promise("stalls")
 async def test_a_report_has_the_name_the_cause_the_time_what_waits_and_one_command(night, mock_clock):
     api = night.agent("api")
     api.start_job()
@@ -154,6 +157,7 @@ async def test_a_death_is_reported_soon_if_its_job_has_ended_but_the_result_is_f
     assert await night.wait(2 * MINUTE) == [("api", "died")]
 
 
+@pytest.mark.never_rerun
 async def test_twenty_sessions_that_hit_one_limit_give_one_notification(night, mock_clock):
     agents = [night.agent(f"s{number}") for number in range(20)]
     for agent in agents:  # the last ones fail after the first have been reported
@@ -239,6 +243,7 @@ async def test_a_report_that_is_due_much_later_does_not_silence_a_copy(night, mo
     assert (fields["copy_for_name"], fields.get("notified")) == ("api", None)
 
 
+@pytest.mark.promise("stalls")
 async def test_a_healthy_night_gives_no_report(night, mock_clock):
     worker, trainer, old = night.agent("worker"), night.agent("trainer"), night.agent("old")
     night.agent("idle").mail(quiet=True)
@@ -298,6 +303,7 @@ async def test_each_dialog_is_reported_and_hedged_unless_the_agent_program_shows
     assert await night.wait(8 * MINUTE) == []
 
 
+@pytest.mark.promise("stalls")
 @pytest.mark.parametrize("jump_s", [8 * HOUR, -30 * MINUTE])
 async def test_time_asleep_and_a_clock_that_jumps_do_not_count(night, mock_clock, jump_s):
     night.agent("api").hook(BLOCKED)
@@ -318,6 +324,7 @@ async def test_old_mail_is_no_stall_for_a_moment_after_a_pause_has_ended(night, 
     assert await night.wait(15 * MINUTE) == []
 
 
+@pytest.mark.never_rerun
 async def test_the_stalls_from_before_an_upgrade_give_one_report(night, mock_clock):
     for number, row in enumerate(("dialog", "login", "killed with a job", "dead with mail", "unread")):
         ROWS[row][2](night.agent(f"s{number}"))
@@ -374,6 +381,8 @@ def break_links(night, hint):
     night.links.deliveries = {"fake": SimpleNamespace(statistics=lambda: {"transport": {"peers": peers}})}
 
 
+@pytest.mark.promise("stalls")
+@pytest.mark.never_rerun
 async def test_a_link_that_needs_a_login_is_reported_once_something_waits_on_it(night, mock_clock):
     night.peers = [Peer("u", "gpu", allow=("send",), view=False)]
     night.text = night.text.replace('"human"', '"human@gpu"')
@@ -395,6 +404,7 @@ async def test_a_link_that_needs_a_login_is_reported_once_something_waits_on_it(
     assert await night.wait(2 * MINUTE) == [("the link to u.gpu", "link-login")]
 
 
+@pytest.mark.promise("stalls")
 async def test_links_and_schedulers_that_are_down_are_reported_after_an_hour_online(night, mock_clock):
     night.peers = [Peer("u", "gpu", allow=("send",)), Peer("u", "laptop", allow=("send",), view=False)]
     night.peers.append(Peer("u", "unused", allow=("send",)))
@@ -433,6 +443,7 @@ async def test_a_death_is_reported_before_the_parent_collects_the_process(night,
     assert await night.wait(2 * MINUTE) == [("api", "died")]
 
 
+@pytest.mark.promise("stalls")
 async def test_a_node_that_cannot_write_notifies_at_once_and_files_its_reports_later(night, mock_clock, monkeypatch):
     api, failed = night.agent("api"), night.parts.pipeline.on_failed
     new = SimpleNamespace(to="api", has_failed=True, sender=SimpleNamespace(label=""))

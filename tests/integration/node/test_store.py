@@ -13,6 +13,8 @@ from support.node.store import clock, intent, path, store
 from sotbus.node.store.database import StoreHeld
 from sotbus.node.store.store import Store
 
+pytestmark = pytest.mark.quick
+
 __all__ = ["clock", "path", "store"]
 
 
@@ -26,6 +28,7 @@ def test_a_second_opener_is_refused_and_the_first_is_named(store: Store, path: P
     store.intend([intent("2")])  # the refused ones have taken nothing from the first
 
 
+@pytest.mark.never_rerun
 def test_the_lock_ends_with_its_process(path: Path) -> None:
     code = (
         "import os, signal\nfrom sotbus.node.store.store import Intent, Store\n"

@@ -33,6 +33,7 @@ from sotbus.resolve.local import for_parent
 __all__ = ["node"]
 
 
+@pytest.mark.quick
 def test_only_a_session_speaks_for_subagents(bench: Bench) -> None:
     one = parent(bench)
     assert one.ask("bind", agent_id="a1", name="reviewer") == {"ok": True, "address": f"{U}/a1@{NODE}"}
@@ -226,6 +227,7 @@ def test_mail_is_in_one_mailbox_when_the_turn_ends_between_its_check_and_its_fil
         assert mail.send(V, f"{U}/reviewer", "late", key="k") == sent
 
 
+@pytest.mark.never_rerun
 def test_a_repeat_for_a_subagent_without_a_turn_is_filed_once(mail: AddressNode) -> None:
     sent = mail.send(V, f"{U}/reviewer", "once", key="k")
     mail.children.begin(mail.register(U), "a1")
@@ -277,6 +279,7 @@ def test_a_starting_node_completes_the_handovers_of_its_predecessor(mail: Addres
     again.store.close()
 
 
+@pytest.mark.never_rerun
 def test_an_old_mailbox_of_turns_is_removed_once_all_is_read(mail: AddressNode) -> None:
     session = mail.register(U)
     for child in ("a1", "a2"):

@@ -58,6 +58,8 @@ def wakes_of_two(bench: Bench) -> int:
     return sum(event["address"] == V for event in bench.node.events("woken"))
 
 
+@pytest.mark.promise("wakes")
+@pytest.mark.never_rerun
 def test_a_session_is_woken_by_its_watcher_once_for_a_batch(
     bench: Bench, one: Parent, two: Parent, tmp_path: Path
 ) -> None:
@@ -76,6 +78,7 @@ def test_a_session_is_woken_by_its_watcher_once_for_a_batch(
     assert "\nwoken     4 hook\n" in bench.nodes.command("node").stdout
 
 
+@pytest.mark.promise("wakes")
 def test_broadcast_quiet_and_read_mail_wake_nobody(bench: Bench, one: Parent, two: Parent, tmp_path: Path) -> None:
     send(one, V, "read before")
     poll(two)
@@ -94,6 +97,8 @@ def test_broadcast_quiet_and_read_mail_wake_nobody(bench: Bench, one: Parent, tw
     assert watcher.end() == (2, LINE)
 
 
+@pytest.mark.promise("wakes")
+@pytest.mark.never_rerun
 def test_a_busy_session_is_woken_once_it_is_idle(bench: Bench, one: Parent, two: Parent, tmp_path: Path) -> None:
     assert two.run("status", "working", "on it", CLAUDE_CODE_SESSION_ID=V)[0] == 0
     watcher = Watcher(two, tmp_path)
@@ -126,7 +131,8 @@ def test_each_session_has_one_watcher_that_outlives_the_node_but_not_the_session
     waits(bench, 0)
 
 
-@pytest.mark.slow
+@pytest.mark.promise("wakes")
+@pytest.mark.never_rerun
 def test_a_node_that_restarts_wakes_nobody_twice(bench: Bench, one: Parent, two: Parent, tmp_path: Path) -> None:
     watcher = Watcher(two, tmp_path)
     waits(bench)

@@ -16,6 +16,7 @@ from sotbus.machine.processes import start_ticks
 CONVERSATION = "019f0b7e-5f1c-7bb2-8000-0123456789ab"
 
 
+@pytest.mark.never_rerun
 @pytest.mark.parametrize("platform", ["linux", "conda", "old-kernel", "seccomp"])
 def test_a_program_that_ignores_sighup_is_watched_and_killed(home, platform):
     code = """if True:
@@ -93,6 +94,7 @@ def test_hidepid_leaves_callers_attested_and_pins_usable(job, hidepid):
     assert "anon" not in output
 
 
+@pytest.mark.never_rerun
 def test_a_hidden_lock_holder_is_not_proved_dead(hidepid):
     code = """if True:
         import os

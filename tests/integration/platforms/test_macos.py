@@ -111,6 +111,8 @@ def test_the_mcp_tools_send_and_read_by_handle(mac):
     assert mac.run("poll", **bob).endswith("] pong\n")
 
 
+@pytest.mark.quick
+@pytest.mark.never_rerun
 @pytest.mark.spec("S30")
 def test_the_lock_names_its_holder_and_is_reclaimed_only_after_its_death(mac):
     lock = mac.path / "comm/.registry.lock"
@@ -124,6 +126,7 @@ def test_the_lock_names_its_holder_and_is_reclaimed_only_after_its_death(mac):
     assert not lock.exists()
 
 
+@pytest.mark.never_rerun
 @pytest.mark.slow_variants
 @pytest.mark.spec("S33")
 @pytest.mark.parametrize("mount", ["nfs:", "smbfs:/System/Volumes/Data", "tmpfs:"])

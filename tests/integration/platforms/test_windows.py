@@ -15,6 +15,7 @@ def python(home, *words):
     return subprocess.run([sys.executable, *words], env=environ, capture_output=True, text=True)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("words", [["-m", "sotbus"], [BIN / "_sotbus_command.py"]])
 def test_the_command_prints_one_line(home, words):
     done = python(home, *words, "join")

@@ -93,6 +93,7 @@ def watching(launch, folder):
     return agent
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     "script",
     [None, """echo '{"text": "broken"}'; echo broken >&2; exit 2""", "echo no JSON", "kill -9 $$"],
@@ -107,6 +108,7 @@ def test_a_broken_command_has_no_effect(launch, script):
     agent.exit()
 
 
+@pytest.mark.never_rerun
 def test_a_hanging_command_delays_the_agent_once_and_ends_with_it(launch):
     agent = launch("exec sleep 600")
     agent.call("finish", "start")
@@ -120,6 +122,7 @@ def test_a_hanging_command_delays_the_agent_once_and_ends_with_it(launch):
     until(lambda: not hook.is_running() or hook.status() == psutil.STATUS_ZOMBIE)
 
 
+@pytest.mark.never_rerun
 def test_mail_wakes_an_idle_agent_once_it_is_ready(launch, tmp_path):
     agent = watching(launch, tmp_path)
     agent.call("setReady", False)

@@ -15,9 +15,12 @@ from support.world import World, held
 from sotbus.api import Filing
 from sotbus.comm.folder import Folder
 
+pytestmark = pytest.mark.quick
+
 # ---- the deadline
 
 
+@pytest.mark.never_rerun
 async def test_a_lock_that_comes_free_before_the_deadline_is_waited_for(world: World) -> None:
     world.folder.ensure()
     with held(world.folder.inbox_lock("beta")) as release:
@@ -42,6 +45,7 @@ def until_waited_for(folder: Folder, handle: str) -> None:
     raise AssertionError("nobody waits for the lock")
 
 
+@pytest.mark.never_rerun
 @pytest.mark.parametrize("count", [1, 6], ids=["one", "several"])
 async def test_cancelled_while_another_process_holds_the_lock_leaves_whole_lines_and_a_free_lock(
     world: World, count: int

@@ -7,14 +7,18 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
 from support.distributions import lay_out
 
 import sotbus
+
+pytestmark = pytest.mark.never_rerun
 
 ROOT = Path(sotbus.__file__).parents[1]
 IN_TREE = sorted((ROOT / "plugins").glob("*/sotbus_*"))
 
 
+@pytest.mark.quick
 def test_a_command_imports_no_plugin_behind_the_one_that_knows_the_mount(tmp_path: Path) -> None:
     lay_out(tmp_path, "chime", "[sotbus]\nchime = chime_hooks\n", chime_hooks="raise SystemExit('imported')")
     loaded = loaded_by(

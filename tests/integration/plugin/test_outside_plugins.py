@@ -100,6 +100,8 @@ def identity(config):
     return choose(find_mount("/", FUSE), MACHINE, factories).identity
 
 
+@pytest.mark.quick
+@pytest.mark.never_rerun
 @each_layout
 def test_a_lock_manager_gets_its_settings_and_the_node_accepts_them(world, install, layout):
     install(*LAYOUTS[layout])
@@ -108,6 +110,7 @@ def test_a_lock_manager_gets_its_settings_and_the_node_accepts_them(world, insta
     assert Plugins.configured(config, pytest.fail).settings["vault"].server == "a:1"
 
 
+@pytest.mark.never_rerun
 @each_layout
 def test_without_its_settings_no_other_lock_is_taken_instead(world, install, layout):
     install(*LAYOUTS[layout])
@@ -121,6 +124,7 @@ def test_a_hook_that_takes_no_settings_needs_neither_them_nor_the_main_module(wo
     assert identity(configure(world, ["vault"], server="")) == "vault"
 
 
+@pytest.mark.never_rerun
 @pytest.mark.slow
 def test_commands_and_the_probes_of_doctor_lock_with_the_settings(world, install):
     install(TWO, SETTINGS, LOCKS)
@@ -133,6 +137,7 @@ def test_commands_and_the_probes_of_doctor_lock_with_the_settings(world, install
     assert done.returncode == 0, done.stdout
 
 
+@pytest.mark.never_rerun
 @pytest.mark.slow
 def test_a_lock_server_that_is_down_is_named_by_doctor_and_by_a_reader(world, install):
     install(TWO, SETTINGS, LOCKS)
@@ -147,6 +152,7 @@ def test_a_lock_server_that_is_down_is_named_by_doctor_and_by_a_reader(world, in
     assert "plugin 'vault' (vault-dist 1.0) cannot take a lock: no answer" in check
 
 
+@pytest.mark.never_rerun
 @pytest.mark.parametrize(
     ("plugins", "server", "mounts", "said", "is_warning"),
     [
@@ -168,6 +174,7 @@ def test_a_lock_manager_that_is_passed_over_is_named(world, install, plugins, se
     )
 
 
+@pytest.mark.never_rerun
 def test_doctor_and_plugins_say_why_a_lock_manager_is_unused(world, install):
     install(TWO, SETTINGS, LOCKS)
     configure(world, ["vault", "filesystem"])
@@ -211,6 +218,7 @@ def test_keys_show_needs_no_key_unless_a_transport_does(world, install):
     assert "sotbus keys new" in run(world, "keys", "show").stderr
 
 
+@pytest.mark.never_rerun
 @pytest.mark.slow
 @pytest.mark.parametrize("is_used", [False, True])
 def test_the_node_locks_with_the_settings_or_logs_why_not(nodes, is_used):

@@ -133,6 +133,7 @@ def broken(site: Site) -> Site:
 # ---- loading
 
 
+@pytest.mark.quick
 def test_a_start_is_stopped_by_an_error_that_names_plugin_distribution_and_cause(world: World, broken: Site) -> None:
     lists = [["spool", name, "filesystem"] for name in BROKEN]
     for name, answer in zip(BROKEN, broken.load(world, *lists), strict=True):
@@ -197,6 +198,7 @@ def test_of_two_copies_of_a_distribution_the_first_on_the_path_is_taken(world: W
     assert [row["version"] for row in json.loads(done.stdout) if row["name"] == "spool"] == ["1.0"]
 
 
+@pytest.mark.never_rerun
 def test_a_name_that_is_listed_twice_is_refused(world: World, site: Site) -> None:
     (answer,) = site.load(world, ["spool", "filesystem", "spool"])
     assert answer["text"] == "plugin 'spool' (spool-transport 1.0): the name is already used by another loaded plugin"
@@ -214,6 +216,7 @@ def test_a_plugin_that_is_not_installed_is_named_with_those_that_are(world: Worl
     ]
 
 
+@pytest.mark.never_rerun
 def test_a_command_that_takes_a_lock_is_stopped_by_a_broken_lock_manager_and_by_no_other_plugin(
     world: World, broken: Site
 ) -> None:
@@ -361,6 +364,7 @@ def test_an_error_in_the_users_settings_is_reported_unchanged() -> None:
     assert reported == [error]
 
 
+@pytest.mark.never_rerun
 def test_a_lock_manager_hook_that_raises_is_reported_and_the_next_plugin_is_asked() -> None:
     reported: list[SotbusError] = []
     plugins = Plugins(reported.append)

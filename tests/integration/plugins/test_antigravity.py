@@ -199,6 +199,7 @@ def test_a_subagent_that_cannot_be_recognised_is_a_session_of_its_own(nodes, sta
     assert "does not identify its conversation" in agy.sotbus("", "poll")
 
 
+@pytest.mark.never_rerun
 @pytest.mark.slow
 @pytest.mark.parametrize("is_pinned", [False, True], ids=["plain", "pinned as by spawn"])
 def test_a_new_conversation_parks_the_one_whose_lock_was_released(nodes, start_agy, send, is_pinned):
@@ -239,6 +240,7 @@ def test_nothing_joins_in_the_editor_with_hooks_off_or_without_an_id(nodes, star
     assert not os.path.exists(nodes.folder.registry)
 
 
+@pytest.mark.quick
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("script", ["echo junk", """echo '{"decision": "continue"}'; exit 2""", None])
 def test_a_broken_sotbus_does_not_change_a_turn(nodes, installer, start_agy, script):
@@ -252,6 +254,7 @@ def test_a_broken_sotbus_does_not_change_a_turn(nodes, installer, start_agy, scr
     assert agy.invoke(U) == agy.stop(U) == {}
 
 
+@pytest.mark.never_rerun
 def test_a_sotbus_that_hangs_is_waited_for_once_and_killed(nodes, installer, start_agy):
     installer.command = [str(nodes.base / "hangs")]
     write_program(nodes.base / "hangs", '#!/bin/sh\necho $$ >> "$HOME/pids"\nexec sleep 600\n')
@@ -370,6 +373,7 @@ def test_only_a_turn_that_ends_normally_proves_its_mail_in_the_sdk(nodes, tmp_pa
     assert [value for _, value in hooks.reported("by_person")] == [False, False, False, True]
 
 
+@pytest.mark.never_rerun
 def test_an_sdk_session_waits_once_for_a_sotbus_that_hangs_and_kills_it(nodes, monkeypatch):
     monkeypatch.setattr("sotbus_antigravity.sdk.session.PATIENCE_S", 0.5)
     write_program(nodes.base / "hangs", '#!/bin/sh\necho $$ >> "$HOME/pids"\nexec sleep 600\n')

@@ -20,6 +20,8 @@ from sotbus.api import Notification, SotbusError, WakeOutcome
 from sotbus.machine.processes import is_alive, start_ticks
 from sotbus.node.notify.notifications import PARTLY_SENT
 
+pytestmark = pytest.mark.quick
+
 MARKUP = "<!channel> @everyone <b>&</b> *x* [a](http://b) :smile: web@ann.vm é"
 
 CHILD = """\
@@ -85,6 +87,7 @@ async def test_each_url_of_a_line_is_sent_and_reported_by_itself(waker, urls):
     assert sent == ["fails://a", f"fails://{SECRET}", "works://b"]
 
 
+@pytest.mark.never_rerun
 async def test_a_child_that_hangs_is_killed(waker, urls, mock_clock, nursery):
     urls.write_text("hangs://\n")
 

@@ -13,6 +13,8 @@ from support.plugins.harness_plugins import OLD, Home, home, state
 from sotbus.machine.harnesses import BUNDLED, load_bundled
 from sotbus.plugin.wording import USAGE
 
+pytestmark = pytest.mark.quick
+
 __all__ = ["home"]
 
 

@@ -167,6 +167,7 @@ def test_mail_waits_for_the_end_of_the_turn(nodes, person, start):
     assert prompt.startswith("New sot-comm mail")
 
 
+@pytest.mark.quick
 def test_mail_is_context_and_not_the_prompt_and_is_proved_only_by_a_response(start, tmp_path):
     hooks = ScriptedHooks(tmp_path)
     hermes = start(command=hooks.command)

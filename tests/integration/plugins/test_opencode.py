@@ -193,6 +193,7 @@ def scripted(request, nodes, tmp_path):
         yield agent, hooks
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("scripted", [(0, {}), (-1, {})], indirect=True, ids=["1", "2"])
 def test_mail_comes_as_a_synthetic_message_and_is_proved_by_a_tool_call(scripted):
     agent, hooks = scripted
@@ -258,6 +259,7 @@ def test_wake_closed_is_read_when_it_matters(agent):
     until(lambda: agent.live() == {agent.id})
 
 
+@pytest.mark.never_rerun
 @pytest.mark.slow
 def test_a_conversation_counts_as_interactive_once_it_is_shown_in_its_first_turn(agent):
     agent.start()

@@ -148,6 +148,7 @@ def test_an_unfinished_turn_is_not_held(launch, action):
     assert pi.expect_wake(FIRST).startswith("[sot-comm] you have mail")
 
 
+@pytest.mark.quick
 def test_a_wake_with_mail_is_not_the_person_and_is_proved_only_by_a_response(nodes, tmp_path):
     hooks = ScriptedHooks(tmp_path)
     install(Pi(), nodes, hooks.command)

@@ -3,7 +3,10 @@
 import subprocess
 import sys
 
+import pytest
 
+
+@pytest.mark.quick
 def test_recognising_a_submission_does_not_import_the_ssh_plugin():
     script = (
         "import sys; from sotbus_slurm import hooks, settings;"

@@ -172,6 +172,7 @@ def is_outage(error):
     return (error.retry_s, error.hint) == (0, "")
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("route", ["direct", "ProxyJump", "ProxyCommand"])
 def test_a_login_works_despite_options_that_the_client_does_not_know(user, route):
     user.configure(route)
@@ -397,6 +398,7 @@ def test_a_shell_tries_again_after_an_outage(user, route, closed_port):
     assert log_in(shell) == os.getuid()
 
 
+@pytest.mark.never_rerun
 @pytest.mark.parametrize(("route", "host"), [("direct", "gpu"), pytest.param("ProxyJump", "jump", marks=SLOW)])
 def test_a_refused_shell_logs_in_twice_in_an_hour(user, route, host, monkeypatch):
     clock = SimpleNamespace(elapsed_s=lambda: minute * 60.0)

@@ -53,6 +53,7 @@ def use_shell(home, shell, first="printf 'a banner'; echo noise >&2"):
     script(home / "shell", f'{first}\nexport SHELL={path} PATH="$HOME/bin:$PATH"; exec {path} -c "$1"')
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("shell", PROFILES)
 def test_a_program_that_needs_the_profile_gets_its_words_unchanged(home, shell):
     use_shell(home, shell)

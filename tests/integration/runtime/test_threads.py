@@ -17,6 +17,8 @@ from sotbus.node.log.log import EventLog
 from sotbus.node.node import RESTART_MAX_S, STEADY_S, keep_running
 from sotbus.runtime.threads import run_in_thread, start_thread
 
+pytestmark = pytest.mark.quick
+
 
 def none_left(*_: object) -> None:
     raise RuntimeError("can't start new thread")

@@ -17,6 +17,8 @@ from support.world import ENTRY, World
 from sotbus.comm.session.join import join
 from sotbus.comm.session.outbox import Outbox
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 def sender(world: World) -> Outbox:

@@ -26,6 +26,7 @@ def install_slurm(home, folder):
     return {"PATH": str(home.path / folder)}
 
 
+@pytest.mark.quick
 def test_setup_adds_slurm_follows_its_changes_and_removes_it(home):
     before = f'# mine\n[box]\nmachine_id = "{"a" * 32}"\n'
     home.write(home.config, before)

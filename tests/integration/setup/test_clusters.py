@@ -95,6 +95,7 @@ def test_a_running_node_follows_a_new_cluster_and_its_removal_names_the_jobs(hom
     assert "plugin" not in tomli.loads(home.supplement.read_text())
 
 
+@pytest.mark.never_rerun
 @pytest.mark.parametrize(
     ("program", "error", "status", "cause", "remedy"),
     [
@@ -124,6 +125,7 @@ def test_a_malformed_destination_is_refused_before_any_login(home, name):
     assert (logins(home), files(home)) == ([], before)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("words", "error"),
     [

@@ -57,6 +57,7 @@ def until_linked(box):
     until(lambda: json.loads(box.run("peers", "--json"))["state"] == "up")
 
 
+@pytest.mark.never_rerun
 def test_the_readmes_hub_runs_and_admits_a_box_only_once_it_is_trusted(hub, desk, address):
     hub.run("setup", "--yes")
     assert until(lambda: read_transport(hub)["listening"]) == address

@@ -92,6 +92,7 @@ def test_the_unit_runs_the_launcher(home):
     assert f'/{installation.LAUNCHERS}/sotbus" serve\n' in unit.read_text()
 
 
+@pytest.mark.quick
 def test_an_ssh_command_gets_the_variable_from_the_login_profile_before_setup(home):
     home.write(".profile", f"export LD_LIBRARY_PATH={shlex.quote(LIBRARIES)}")
     assert "sotbus" in run(home, "sh", "-c", ssh_command.join(ssh_command.sotbus_words(["--version"])))

@@ -20,6 +20,7 @@ def holders(home):
     return [path.name for path in home.path.rglob("*") if path.is_file() and SECRET.encode() in path.read_bytes()]
 
 
+@pytest.mark.quick
 def test_the_node_gets_the_shells_proxy_in_private(home, push_server):
     shown = home.run("setup", "--yes", http_proxy=f"http://me:{SECRET}@{push_server.address}")
     assert ("http_proxy" in shown, SECRET in shown) == (True, False)

@@ -73,6 +73,7 @@ def test_doctor_checks_and_setup_repairs_a_profile_that_the_environment_does_not
     assert not (home.path / "work").exists()
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("order", [("pi", "opencode"), ("opencode", "pi")])
 def test_a_shared_skill_stays_until_its_last_agent_is_removed(home, order):
     add_agents(home, *order)

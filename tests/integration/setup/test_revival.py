@@ -40,6 +40,7 @@ def track(home):
     home.run("track", "--to", "human", "--name", "train", f"pid:{os.getpid()}")
 
 
+@pytest.mark.never_rerun
 @pytest.mark.slow
 def test_a_killed_node_comes_back_five_times_and_then_doctor_says_why_not(home):
     track(home)
@@ -56,6 +57,7 @@ def test_a_killed_node_comes_back_five_times_and_then_doctor_says_why_not(home):
     assert "5 times" not in home.run("doctor", status=None)
 
 
+@pytest.mark.never_rerun
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("command", ["node stop", "setup --remove --yes", ""], ids=["stop", "remove", "no home"])
 def test_a_killed_node_stays_down_if_it_is_no_longer_wanted(home, command):
@@ -68,6 +70,7 @@ def test_a_killed_node_stays_down_if_it_is_no_longer_wanted(home, command):
     assert home.path.exists() == bool(command)
 
 
+@pytest.mark.never_rerun
 @pytest.mark.slow
 def test_a_wiped_state_folder_is_reported_once(home):
     home.run("send", "--from", "ci", "human", "the build is red")
@@ -85,6 +88,7 @@ def test_a_wiped_state_folder_is_reported_once(home):
     assert not home.run("human", "--json")
 
 
+@pytest.mark.quick
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("ending", ["work done", "setup removed"])
 def test_a_wipe_is_no_loss_if_nothing_was_open(home, ending):

@@ -162,6 +162,7 @@ def test_doctor_names_what_setup_repairs(home):
     assert home.check("hooks")["status"] == "ok"
 
 
+@pytest.mark.quick
 def test_a_stale_cached_copy_is_reinstalled(home):
     home.run("hooks", "install", "claude", "--yes")
     cache = home.path / ".claude/plugins/cache/sotbus/sotbus/1"

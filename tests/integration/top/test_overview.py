@@ -40,6 +40,7 @@ def test_an_agent_is_followed_through_its_turn_and_its_mail(desk, harness):
     assert not {"unread", "why", "oldest_s"} & row(nodes, handle=handle).keys()
 
 
+@pytest.mark.quick
 def test_claude_works_again_as_soon_as_its_dialog_is_answered(desk):
     agent = desk.claude(conversation(1))
     agent.begin_turn()
@@ -51,6 +52,7 @@ def test_claude_works_again_as_soon_as_its_dialog_is_answered(desk):
     row(desk.nodes, id=conversation(1), state="working", why="not woken: working")
 
 
+@pytest.mark.never_rerun
 def test_a_stopped_agent_is_suspended_and_is_woken_once_it_continues(desk):
     nodes, agent = desk.nodes, desk.claude(conversation(1))
     handle = row(nodes, id=conversation(1), state="idle")["handle"]
@@ -95,6 +97,7 @@ def test_the_age_is_that_of_the_oldest_unread_message(nodes):
     assert (found["unread"], found["oldest_s"]) == (2, pytest.approx(since_2021, abs=86_400))
 
 
+@pytest.mark.never_rerun
 def test_traffic_counts_each_message_once_by_any_route(linked):
     here, there = linked
     ann, bob, _ = here.agent("ann"), here.agent("bob"), there.agent("far")
@@ -171,6 +174,7 @@ def test_sessions_that_do_not_fit_one_response_come_in_pages(nodes):
     assert {one["handle"] for one in overview(nodes)["sessions"]} == {"first", *agents}
 
 
+@pytest.mark.never_rerun
 def test_once_prints_plain_text_and_needs_no_textual(linked, tmp_path):
     site, _ = linked
     site.agent("ann")

@@ -81,6 +81,7 @@ def boxes(linked, monkeypatch):
     return here, there
 
 
+@pytest.mark.quick
 @with_asyncio
 async def test_everything_fits_one_screen_and_is_said_in_words(boxes):
     here, there = boxes
@@ -310,6 +311,7 @@ async def test_any_terminal_size_can_be_drawn(boxes):
         await screen.shows("─" * 100)
 
 
+@pytest.mark.never_rerun
 @pytest.mark.slow
 @with_asyncio
 async def test_own_mail_is_read_only_once_all_of_it_has_been_on_the_screen(boxes):

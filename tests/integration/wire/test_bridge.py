@@ -76,6 +76,7 @@ def read_whole(read: Callable[[int], bytes], size: int) -> bytes:
     return data
 
 
+@pytest.mark.quick
 def test_neither_direction_waits_for_the_other(ends: Ends) -> None:
     """Both ends write 3 MB before either of them reads: a copier that blocks in a write would stand still for ever."""
     up, down = os.urandom(3 << 20), os.urandom(3 << 20)

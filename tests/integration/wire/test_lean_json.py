@@ -12,6 +12,8 @@ import pytest
 
 from sotbus import lean_json
 
+pytestmark = pytest.mark.quick
+
 TEXTS = (
     '{"a": [1, -0.5, "\\u00e9", null, true]}', ' \n[1]\t\r ', "1", '"x"', "[9999999999999999999999]", "NaN",
     "", "  ", "{", "[1,]", "[1] 2", "x", '{"a" 1}', '"a\nb"', "\u00a01", "1\u00a0",

@@ -87,6 +87,7 @@ async def test_a_poll_block_that_raises_or_is_cancelled_leaves_the_messages_unre
         assert await polled(b) == []
 
 
+@pytest.mark.never_rerun
 async def test_a_hundred_messages_arrive_once_and_in_order(world: World) -> None:
     async with two_buses(world) as (a, b), trio.open_nursery() as nursery:
 

@@ -20,6 +20,8 @@ from sotbus.comm.mailbox.inbox import Batch, Inbox
 from sotbus.comm.mailbox.reader import take_snapshot
 from sotbus.errors import FilingFailed
 
+pytestmark = pytest.mark.never_rerun
+
 OLD = b'{"old":1}\n'
 LINES = [b"one\n", b"two\n", b"three\n"]
 

@@ -16,6 +16,8 @@ from sotbus.comm.lock.managers import FlockManager
 from sotbus.comm.mailbox.inbox import Inbox
 from sotbus.errors import FilingFailed, InboxLockHeld
 
+pytestmark = pytest.mark.never_rerun
+
 OLD = b'{"old":1}\n'
 LINE = b'{"new":1}\n'
 

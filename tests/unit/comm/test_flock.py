@@ -19,7 +19,10 @@ from sotbus.comm.lock.managers import acquire
 __all__ = ["_nothing_is_left_open", "path"]
 
 
-pytestmark = pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning")
+pytestmark = [
+    pytest.mark.never_rerun,
+    pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning"),
+]
 
 
 class Kernel:

@@ -9,6 +9,8 @@ from support.world import LOCAL, MACHINE, NFS, NFS3_MOUNT, NFS4_MOUNT
 from sotbus.api import FlockManager, LockTimeoutError
 from sotbus.comm import Box, Client, Folder, Outbox, Settings, join
 
+pytestmark = pytest.mark.never_rerun
+
 
 def is_locked(path):
     with open(path) as other:

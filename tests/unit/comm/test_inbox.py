@@ -98,6 +98,7 @@ class Calls:
         monkeypatch.setattr(module, name, call)
 
 
+@pytest.mark.never_rerun
 @pytest.mark.spec("S56", "S57")
 def test_an_append_locks_opens_writes_syncs_closes_and_unlocks(box: Inbox, monkeypatch: pytest.MonkeyPatch) -> None:
     box.append(LINE, 0)
@@ -334,6 +335,7 @@ def test_a_folder_in_place_of_a_file_fails_the_filing(name: str, box: Inbox) -> 
 # ---- the lock's bound
 
 
+@pytest.mark.never_rerun
 @pytest.mark.spec("S58", "S59")
 @pytest.mark.parametrize(
     ("environ", "said"),
@@ -361,6 +363,7 @@ def test_nothing_is_appended_after_the_lock_timeout(
     assert not path_of(box).exists()
 
 
+@pytest.mark.never_rerun
 @pytest.mark.spec("S73")
 def test_readers_share_the_lock_and_are_told_to_retry_while_a_writer_holds_it(world: World, box: Inbox) -> None:
     assert Settings().inbox_read_wait_s == 3
@@ -623,6 +626,7 @@ def test_a_failed_cursor_write_keeps_the_old_cursor(call: str, world: World, mon
     assert os.listdir(os.path.dirname(path)) == ["b.cursor"]
 
 
+@pytest.mark.never_rerun
 def test_the_next_write_removes_leftovers_of_killed_writers_and_reads_do_not_wait(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -31,6 +31,8 @@ from sotbus.comm.mailbox.reader import advance, look_at, unread
 from sotbus.errors import FilingFailed
 from sotbus.wire import message
 
+pytestmark = pytest.mark.never_rerun
+
 GARBAGE = (b"", b"not json", b"[1]", b'"text"', b'{"a":1} {"b":2}', b'{"msg":"\xff"}', b"\0")
 NOT_COUNTED = ("broadcast", "elsewhere", "own", "no to")
 

@@ -31,7 +31,10 @@ from sotbus.machine.box import Box
 __all__ = ["folder"]
 
 
-pytestmark = pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning")
+pytestmark = [
+    pytest.mark.never_rerun,
+    pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning"),
+]
 HERE_NONE = f"none@{MACHINE}"
 CANNOT = "this box cannot take the inbox lock itself, and no daemon is reachable to file it"
 

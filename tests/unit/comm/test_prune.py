@@ -172,6 +172,7 @@ def test_a_recent_message_after_many_old_ones_stays_whole(mailbox: Mailbox) -> N
 # Where a prune may not be
 
 
+@pytest.mark.never_rerun
 @pytest.mark.parametrize(
     ("mounts", "machine", "why"),
     [
@@ -206,6 +207,7 @@ def test_a_folder_whose_record_names_another_manager_is_refused(mailbox: Mailbox
     assert mailbox.inbox.read_bytes() == data
 
 
+@pytest.mark.never_rerun
 def test_held_inbox_lock_is_reported_after_the_timeout(mailbox: Mailbox) -> None:
     data = mailbox.lay(lines(3))
     mailbox.client.settings = Settings(inbox_lock_wait_s=0.05, inbox_read_wait_s=5)
@@ -290,6 +292,7 @@ def test_an_interrupt_removes_the_temp_file(mailbox: Mailbox, monkeypatch: pytes
     assert mailbox.names() == ["a-vm.jsonl", "a-vm.lock"]
 
 
+@pytest.mark.never_rerun
 def test_temp_files_of_killed_prunes_are_removed_and_those_of_running_ones_kept(mailbox: Mailbox) -> None:
     mailbox.lay(lines(1))
     inbox = mailbox.inbox
@@ -316,6 +319,7 @@ def before_the_lock(monkeypatch: pytest.MonkeyPatch, meanwhile: Callable[[], obj
     monkeypatch.setattr(pruning, "_locked", hooked)
 
 
+@pytest.mark.never_rerun
 def test_a_line_filed_between_the_copy_and_the_lock_is_in_the_new_inbox(
     mailbox: Mailbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -355,6 +359,7 @@ def test_a_slower_poll_that_sets_the_cursor_back_shows_again_only_what_another_p
     assert mailbox.poll() == []
 
 
+@pytest.mark.never_rerun
 def test_a_cursor_rewound_before_the_lock_causes_a_new_plan(mailbox: Mailbox, monkeypatch: pytest.MonkeyPatch) -> None:
     shown = lines(4)
     mailbox.lay(shown)

@@ -31,7 +31,10 @@ from sotbus.errors import RegistryUnreadable, RegistryWriteFailed
 __all__ = ["none_yet", "registry"]
 
 
-pytestmark = pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning")
+pytestmark = [
+    pytest.mark.never_rerun,
+    pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning"),
+]
 NOT_READ = "FAILED: the registry could not be read or updated, so nothing was written"
 
 

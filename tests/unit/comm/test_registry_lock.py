@@ -24,7 +24,10 @@ from sotbus.errors import RegistryLockFailed
 __all__ = ["folder"]
 
 
-pytestmark = pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning")
+pytestmark = [
+    pytest.mark.never_rerun,
+    pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning"),
+]
 
 
 def by_hand(folder: Folder, why: str) -> str:

@@ -18,6 +18,8 @@ from sotbus.comm.lock.managers import FlockManager, acquire
 from sotbus.comm.mailbox.inbox import Batch, Inbox
 from sotbus.errors import FilingFailed, InboxLockHeld
 
+pytestmark = pytest.mark.never_rerun
+
 OLD, LINE = b'{"old":1}\n', b'{"new":1}\n'
 LATE_S = 30.0
 """A bound that only what hangs reaches."""

@@ -23,6 +23,8 @@ from sotbus.machine.box import Box
 from sotbus.node.config import own_lock
 from sotbus.node.store.database import network_mount
 
+pytestmark = pytest.mark.never_rerun
+
 __all__ = ["folder"]
 
 DISK = "ext4 /dev/vda2 rw"

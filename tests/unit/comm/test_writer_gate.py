@@ -18,6 +18,8 @@ from sotbus.comm.settings import NO_TOPOLOGY, Topology
 from sotbus.errors import FilingFailed
 from sotbus.machine.box import Box
 
+pytestmark = pytest.mark.never_rerun
+
 
 @pytest.fixture
 def here(world: World) -> World:

@@ -32,6 +32,8 @@ from sotbus.plugin.folder_delivery import NODE_WRITER
 from sotbus.plugin.guards import GuardedDelivery
 from sotbus.testing import DeliveryContract, FakeDelivery, FakeInbound, Mailbox
 
+pytestmark = pytest.mark.never_rerun
+
 FILING = Filing("sender", "reader", "/project", "hello")
 
 

@@ -274,6 +274,7 @@ async def test_link_state_follows_up_and_down_calls(world: World) -> None:
 # ---- a guest
 
 
+@pytest.mark.never_rerun
 @pytest.mark.spec("S64", "S67")
 @pytest.mark.parametrize("record", [None, OTHER_NFS], ids=["no record", "the hub's record"])
 async def test_a_guest_never_writes_the_record_and_forwards_once_what_it_cannot_file(

@@ -6,6 +6,7 @@ import shutil
 import tempfile
 from dataclasses import dataclass, field
 
+import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
@@ -15,6 +16,8 @@ from sotbus.address import Instance
 from sotbus.comm.mailbox.reader import advance, look_at
 from sotbus.machine.box import Box
 from sotbus.node.values import Indexed
+
+pytestmark = pytest.mark.never_rerun
 
 U = "3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90"
 V = "018f6d2a-77c1-7b3e-9d40-5a1c2b3d4e5f"

@@ -45,6 +45,8 @@ from sotbus.node.store.database import StoreError
 from sotbus.node.store.store import FILED, NOT_FILED, OPEN, Intent, Store
 from sotbus.plugin.protocols import Filing, Receipt
 
+pytestmark = pytest.mark.never_rerun
+
 LONG_S = 30.0
 """A deadline that no test reaches."""
 

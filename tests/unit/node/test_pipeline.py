@@ -218,6 +218,7 @@ async def test_a_hub_whose_record_names_another_manager_refuses_every_filing_wit
 # ---- a guest
 
 
+@pytest.mark.never_rerun
 @pytest.mark.spec("S67", "S86")
 async def test_a_guest_forwards_to_the_hub_once_and_returns_its_answer(world: World) -> None:
     refused = {"error": "no live session holds @b", "code": "no_live_session"}
@@ -278,6 +279,7 @@ async def test_a_guest_that_may_append_asks_the_hub_only_about_unlisted_handles(
 # ---- a linked box
 
 
+@pytest.mark.never_rerun
 async def test_a_linked_box_sends_mail_for_an_unlisted_handle_to_its_hub_once(listed: View) -> None:
     bench = Bench(listed, Boxes({"u.hub": OK}), {"u.hub": "hub"})
     assert await bench.ask("far") == OK
@@ -334,6 +336,7 @@ async def test_the_answer_to_an_offer_is_chosen_in_the_specified_order(
     assert all(payload["forwarded"] is True for _, _, payload, _ in bench.boxes.asked)
 
 
+@pytest.mark.never_rerun
 @pytest.mark.spec("S86", "S87")
 async def test_a_box_that_does_not_answer_an_offer_is_named_after_the_lock_wait_plus_a_second(
     listed: View, autojump_clock: trio.testing.MockClock
@@ -513,6 +516,7 @@ async def test_any_delivery_gets_mail_for_its_recipients_and_cannot_hang_a_send(
     assert (await response_of(pipeline, FileRequest("a", to, "t")))["outcome_unknown"]
 
 
+@pytest.mark.never_rerun
 async def test_the_batches_use_the_lock_manager_of_the_plugin(world, listed, nursery):
     world.folder.ensure()
     with closing(Store(str(world.base / "state" / "node.db"))) as store:

@@ -57,6 +57,7 @@ async def send(delivery: Pipeline, text: str = "once", **named: Any) -> Dispatch
     return await delivery.send(outgoing(U, request))
 
 
+@pytest.mark.never_rerun
 @pytest.mark.parametrize("name", ["id", "key"])
 def test_concurrent_requests_are_filed_once_while_a_label_moves(node: Node, name: str) -> None:
     sent: dict[int, list[Dispatch]] = {number: [] for number in range(8)}

@@ -77,6 +77,7 @@ def test_a_link_in_the_stores_place_is_not_followed(path: Path, tmp_path: Path) 
     assert not (tmp_path / "elsewhere").exists()
 
 
+@pytest.mark.never_rerun
 def test_a_store_that_could_not_be_opened_is_not_left_locked(path: Path) -> None:
     path.parent.mkdir(0o700)
     path.write_bytes(b"no database, but as long as the header of one" * 10)
@@ -165,6 +166,7 @@ def test_a_damaged_file_is_reported_and_left_unchanged(at: int, store: Store, pa
     assert path.read_bytes() == before
 
 
+@pytest.mark.never_rerun
 def test_a_store_killed_before_its_schema_was_created_is_initialised_again(path: Path) -> None:
     path.parent.mkdir(0o700)
     with sqlite3.connect(path) as database:

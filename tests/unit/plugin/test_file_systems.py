@@ -120,6 +120,7 @@ def test_omitting_a_bundled_plugin_removes_only_its_lock_manager():
     assert stale_read_reason(nfs) is None
 
 
+@pytest.mark.medium
 def test_the_core_names_no_file_system_identity_prefix_or_mount_option():
     names = {name for kind in mounts.bundled() for name in kind.types}
     pattern = re.compile(r"^local $|^\.nfs|nfs4|nocto|local_lock|vers=|/nfs/")

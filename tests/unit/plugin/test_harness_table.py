@@ -69,6 +69,7 @@ def test_a_third_partys_harness_takes_the_place_of_a_bundled_one():
     assert "pi" in table.parkable()
 
 
+@pytest.mark.medium
 def test_the_core_names_no_harness_in_its_code():
     names = re.compile(r"^(claude|codex|pi|opencode|hermes|antigravity|agy)$|^(CLAUDE|CODEX|PI|OPENCODE|HERMES)_")
     found = {

@@ -23,6 +23,8 @@ from sotbus.machine.mounts import Mount, find_mount
 from sotbus.plugin import lock_managers
 from sotbus.plugin.manager import Plugins
 
+pytestmark = pytest.mark.never_rerun
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.comm.lock.managers import Factory

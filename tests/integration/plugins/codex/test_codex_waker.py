@@ -20,6 +20,8 @@ from sotbus_codex.waker import LINE, CodexWaker
 
 from sotbus.api import SotbusError, WakeOutcome
 
+pytestmark = pytest.mark.quick
+
 wsproto = pytest.importorskip("wsproto")
 
 PROGRAM = r"""#!/bin/sh
@@ -117,6 +119,7 @@ async def codex(
         yield fake
 
 
+@pytest.mark.never_rerun
 @pytest.mark.parametrize("left", [0, 1, 2])
 async def test_a_paused_queue_starts_one_wake_line(codex: Codex, left: int) -> None:
     codex.queue = [LINE] * left
@@ -151,6 +154,7 @@ async def test_wsproto_is_optional(codex: Codex, monkeypatch: pytest.MonkeyPatch
     assert codex.queue == [LINE]
 
 
+@pytest.mark.never_rerun
 async def test_a_timeout_after_queueing_adds_no_duplicate(codex: Codex, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(waker, "QUEUE_S", 0.2)
     (codex.home / "slow").touch()

@@ -86,6 +86,7 @@ def test_only_own_certificates_are_in_the_view_by_default(desk, name, pod, optio
     assert entry.in_view == in_view
 
 
+@pytest.mark.quick
 def test_keys_show_names_the_node_by_its_certificate_and_its_command_trusts_it(desk, cluster, tmp_path):
     shown = json.loads(ok(desk, "keys", "show", "--json"))
     assert (shown["node"], shown["identity"], shown["public_key"]) == ("ann.desk", desk.address, None)
@@ -210,6 +211,7 @@ def test_doctor_reports_a_key_that_everybody_may_read(desk):
     assert "chmod 600" in identity_check(desk)["remedy"]
 
 
+@pytest.mark.never_rerun
 @pytest.mark.parametrize(
     "uris",
     [

@@ -109,6 +109,7 @@ def test_a_nodes_user_is_its_certificates_and_a_pod_is_a_user_of_its_own(federat
     assert [one["node"] for one in peers if one["same_user"]] == ["ann.gpu"]
 
 
+@pytest.mark.quick
 def test_all_nodes_can_use_copies_of_one_peers_file(federation, sites, start):
     first, *others = nodes = [sites(name) for name in ("ann.desk", "ann.gpu", "bob.lab")]
     for site in nodes:
@@ -159,6 +160,7 @@ def test_doctor_and_node_say_why_a_node_without_peers_is_not_connected(sites, th
 SENDS, SENDERS = 2000, 4
 
 
+@pytest.mark.never_rerun
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGSTOP], ids=["killed", "frozen"])
 def test_each_accepted_message_is_filed_once_while_servers_fail(federation, sites, start, three, fault):

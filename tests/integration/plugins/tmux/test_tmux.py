@@ -26,6 +26,8 @@ from support.world import WAIT_S, until
 from sotbus.errors import SotbusError
 from sotbus.plugin.protocols import WakeOutcome
 
+pytestmark = pytest.mark.quick
+
 PROGRAM = SUPPORT / "prompt_program.py"
 
 
@@ -83,6 +85,7 @@ def tmux(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Tmux]:
     end_server(made.socket)
 
 
+@pytest.mark.never_rerun
 @pytest.mark.spec("S99")
 @pytest.mark.parametrize("how", [(), ("suggest",)])
 async def test_the_line_and_an_enter_go_into_a_free_prompt_once(tmux: Tmux, how: tuple[str, ...]) -> None:
@@ -175,6 +178,7 @@ async def test_a_draft_of_several_rows_is_no_prompt(tmux: Tmux) -> None:
     assert pane.keys == "x" * 100
 
 
+@pytest.mark.never_rerun
 async def test_keys_are_not_sent_once_the_cursor_has_moved(tmux: Tmux) -> None:
     pane = tmux.pane()
     own = Pane(tmux.socket, pane.name)

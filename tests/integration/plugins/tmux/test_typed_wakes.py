@@ -105,6 +105,8 @@ def panes(nodes: NodeWorld) -> Iterator[Panes]:
     made.close()
 
 
+@pytest.mark.quick
+@pytest.mark.never_rerun
 @pytest.mark.spec("S99")
 def test_of_five_panes_only_the_one_with_a_free_prompt_is_typed_into_and_once(panes: Panes) -> None:
     hows = {"free": "", "draft": "draft", "changing": "changing", "copying": "", "shell": "shell"}

@@ -22,6 +22,8 @@ from sotbus.config.peers import Peer
 from sotbus.errors import SotbusError
 from sotbus.plugin.manager import Plugins
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 def hub() -> Iterator[Node]:
@@ -39,6 +41,7 @@ def loaded(errors: list[SotbusError], settings: Settings | None = None) -> Plugi
     return plugins
 
 
+@pytest.mark.never_rerun
 def test_the_plugin_has_settings_and_a_delivery_and_no_lock_manager() -> None:
     plugins = loaded([])
     assert plugins.loaded[0].hooks == ("sotbus_addresses", "sotbus_delivery", "sotbus_settings")

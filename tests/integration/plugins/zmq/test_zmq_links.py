@@ -28,6 +28,7 @@ from sotbus.api import OutcomeUnknownError
 __all__ = ["far", "near"]
 
 
+@pytest.mark.quick
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("fault", ["wrong server key", "not on the list", "no route"])
 def test_a_process_whose_handshake_fails_exits_at_once(near: Node, far: Node, fault: str) -> None:
@@ -101,6 +102,7 @@ async def test_a_suspended_peer_times_out_and_reconnects_when_resumed(dials: str
                 assert await transport.request(other.name, b"y", PATIENT_S) == b"ann.near asked y"
 
 
+@pytest.mark.never_rerun
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("dials", ["near", "far"])
 async def test_a_killed_process_is_noticed_at_once(dials: str) -> None:

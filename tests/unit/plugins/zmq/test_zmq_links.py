@@ -154,6 +154,7 @@ async def test_a_silent_name_server_delays_neither_other_peers_nor_shutdown(
         over.set()
 
 
+@pytest.mark.never_rerun
 async def test_a_peer_is_redialled_once_a_dns_thread_is_available(
     near: Node, far: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -210,6 +210,7 @@ async def test_a_dialler_reconnects_to_every_peer_with_its_new_key(hub: Node, on
         await until_up(inbound, one.name)
 
 
+@pytest.mark.never_rerun
 async def test_reloading_the_same_key_closes_no_connection(hub: Node, one: Node) -> None:
     client = one.to(hub.peer())
     async with serving(hub.to(one.peer())), serving(client) as own:
