@@ -12,7 +12,7 @@ from lab.in_box_sharing import Scenario, Seen, ask, check_fresh_read, on_server,
 from lab.job import Job
 from lab.lab import Lab
 
-pytestmark = pytest.mark.lab
+pytestmark = [pytest.mark.lab, pytest.mark.never_rerun]
 
 WRITERS, SENDS = 4, 500
 """Writers on each box, and how many lines each files."""

@@ -36,6 +36,7 @@ def make_tests(layout):
         def test_top_shows_a_failed_job_on_every_other_box(self, matrix):
             matrix.check_needs()
 
+        @pytest.mark.never_rerun
         @pytest.mark.parametrize("cell", cells(layout), ids=str)
         def test_mail(self, matrix, cell):
             matrix.check(cell)

@@ -26,8 +26,6 @@ from support.tools import require_module, skip_or_fail
 
 import sotbus
 
-pytestmark = pytest.mark.slow  # make versions runs them
-
 ROOT = Path(__file__).parents[2]
 PLUGINS = {path.name for path in (ROOT / "plugins").glob("*/sotbus_*")}
 

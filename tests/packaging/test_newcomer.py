@@ -20,8 +20,6 @@ from support.tmux import end_server
 from support.tools import require_module, require_tool
 from support.world import until
 
-pytestmark = pytest.mark.slow  # make versions runs it
-
 ROOT = Path(__file__).parents[2]
 README = (ROOT / "README.md").read_text()
 PROGRAM = ROOT / "tests/support/prompt_program.py"

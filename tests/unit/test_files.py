@@ -44,7 +44,7 @@ def device(path: Path) -> str:
 
 
 Make = Callable[[Path], str]
-EACH = pytest.mark.parametrize("make", [fifo, unix_socket, device])
+EACH = pytest.mark.parametrize("make", [fifo, unix_socket, pytest.param(device, marks=pytest.mark.medium)])
 
 
 @EACH

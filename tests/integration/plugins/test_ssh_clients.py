@@ -1,6 +1,6 @@
 """Real OpenSSH clients against a real sshd: the reason for a failure, and the delay after it.
 
-``SOTBUS_TEST_SSH`` lists more clients, separated by colons. Only the system's client runs in ``make test``.
+``SOTBUS_TEST_SSH`` lists more clients, separated by colons. They run in ``make slow``.
 """
 
 import os
