@@ -290,7 +290,7 @@ def test_a_process_left_behind_by_a_session_cannot_send_as_it(bench: Bench) -> N
     assert json.loads(until(lambda: answer.exists() and answer.read_text()))["code"] == "op_denied"
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="needs root, to make a pid namespace")
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 def test_a_caller_in_another_pid_namespace_may_list_and_sends_anonymously(bench: Bench) -> None:
     """Its ancestors end at the top of that namespace, so that a harness outside of it cannot be seen."""
     bench.agent().join("one", CLAUDE_CODE_SESSION_ID=U)

@@ -326,7 +326,7 @@ def test_a_loopback_listener_accepts_only_this_user(nodes: NodeWorld) -> None:
     assert client.get("/v1/recipients", host=f"rebound.example:{port}").error == (403, "op_denied")
     assert client.get("/v1/recipients", host=f"localhost:{port}", origin=f"http://localhost:{port}").status == 200
     if os.geteuid() != 0:
-        pytest.skip("only root can be another user")
+        pytest.skip("needs root")
     done = subprocess.run([sys.executable, "-c", NOBODY, str(port)], capture_output=True, text=True, check=False)
     assert "200" not in done.stdout
     assert until(lambda: place.node.events("client refused"))[0]["uid"] == 65534

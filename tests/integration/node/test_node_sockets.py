@@ -34,7 +34,7 @@ from sotbus.node.sockets.node_lock import (
 __all__ = ["base", "path", "place"]
 
 
-as_root = pytest.mark.skipif(UID != 0, reason="only root can act as another user")
+as_root = pytest.mark.skipif(UID != 0, reason="needs root")
 
 
 @as_root
