@@ -207,6 +207,7 @@ def test_a_spoke_says_that_an_old_hub_cannot_list_the_other_spokes(link):
     assert (status, "old" in out, "other spokes are not listed: its sotbus is too old" in errors) == (0, True, True)
 
 
+@pytest.mark.before("b5dc04f")
 def test_doctor_and_top_name_the_box_that_is_too_old(link):
     both = link(*RIGHTS, "--same-user")
     boxes = {box["node"]: box for box in refusal(both.new, "doctor --all --json")}
@@ -215,6 +216,14 @@ def test_doctor_and_top_name_the_box_that_is_too_old(link):
     assert [box["files"] for box in boxes.values()] == ["itself"]
     (need,) = both.new.json("top")[0]["needs"]
     assert (need["kind"], need["node"], need["cause"]) == ("unchecked", both.old_node, "too_old")
+
+
+@pytest.mark.since("b5dc04f")
+def test_top_checks_a_box_of_the_other_version(link):
+    both = link(*RIGHTS, "--same-user", old_options=(*RIGHTS, "--same-user"))
+    for session in (both.old, both.new):
+        [shown] = session.json("top")
+        assert (shown["needs"], bool(shown["boxes"])) == ([], True)
 
 
 MOUNTED = """
@@ -258,6 +267,10 @@ def test_a_new_guest_that_cannot_append_gets_the_mail_that_it_got_before_from_an
         boss("send", "worker@guest", "from the hub")
         worker("send", "boss@guest", "from the guest")
         assert (texts(worker), texts(boss)) == (["from the hub"], ["from the guest"])
+        if release.commit != "ebf5243":
+            far("send", "worker@guest", "forwarded")
+            assert texts(worker) == ["forwarded"]
+            return
         assert "upgrade sotbus on ann.hub" in refusal(far, "send --json worker@guest forwarded")["hint"]
         assert texts(worker) == []
         old, *_ = refusal(worker, "doctor --all --json")
