@@ -11,6 +11,7 @@ import hashlib
 import http.client
 import json
 import re
+import shlex
 import socket
 import sqlite3
 import sys
@@ -126,7 +127,7 @@ def handed_over(line: str) -> str:
 def turn(session: Session, event: str) -> None:
     """What a harness does when a subagent's turn begins or ends."""
     given = json.dumps({"session_id": OTHER, "cwd": "/", "agent_id": "a1", "agent_type": "reviewer"})
-    hook = f"printf %s '{given}' | {sys.executable} -m sotbus hook {event} --harness claude"
+    hook = f"printf %s '{given}' | {shlex.quote(sys.executable)} -m sotbus hook {event} --harness claude"
     status, out, errors = session.command("sh", "-c", hook)
     if status != 0 or errors:
         sys.exit(f"the hook {event} failed: {out}{errors}")

@@ -38,7 +38,7 @@ def test_a_suite_passes_without_the_optional_fields_and_names_them_in_its_skips(
     (tmp_path / "test_mine.py").write_text(WITHOUT_OPTIONAL_FIELDS)
     done = run(tmp_path, "-m", "pytest", "-q", "-rs", cwd=tmp_path)
     assert done.returncode == 0, done.stdout
-    skips = re.findall(r"^SKIPPED \[(\d+)\] \S+ needs (\S+),", done.stdout, re.MULTILINE)
+    skips = re.findall(r"^SKIPPED \[(\d+)\] .+?: needs (\S+),", done.stdout, re.MULTILINE)
     assert sorted(skips) == [("1", "Mailbox.box"), ("8", "Ends.outage")], done.stdout
 
 

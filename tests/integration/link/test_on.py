@@ -1,5 +1,6 @@
 """``sotbus on``, through a real sshd and each login shell."""
 
+import grp
 import json
 import os
 import pty
@@ -11,7 +12,7 @@ from contextlib import suppress
 
 import pytest
 from support.sshd import Sshd
-from support.tools import require_tool
+from support.tools import require_root, require_tool
 
 from sotbus.cli import commands
 from sotbus.errors import UsageError
@@ -23,6 +24,16 @@ pytestmark = pytest.mark.quick
 SOTBUS = (sys.executable, "-m", "sotbus")
 
 ODD = ["", "a  b\n\n", "$(id);`id`", "it's \"", "a\\", "!!", "~/x", "*", "é\udcff", "--", "--config", "-h", "--encoded"]
+
+
+def require_terminals():
+    """Skip unless sshd can allocate a terminal, which it must give to the group ``tty`` if the kernel has not."""
+    screen, terminal = os.openpty()
+    group = os.fstat(terminal).st_gid
+    os.close(terminal)
+    os.close(screen)
+    if group != grp.getgrnam("tty").gr_gid:
+        require_root("for sshd's terminals, since /dev/pts is not mounted with the group tty")
 
 
 def through(shell, home, program, words):
@@ -65,6 +76,7 @@ def test_only_an_own_box_with_a_destination_is_reached(federation):
 
 @pytest.mark.slow
 def test_a_command_runs_there_with_pipes_or_the_terminal(federation, tmp_path):
+    require_terminals()
     here, gpu = map(federation.site, ("ann.vm", "ann.gpu"))
     federation.star(gpu, here)
     gpu.more_config += '[human]\ninbox = "human"\n'
