@@ -67,7 +67,7 @@ def test_each_kind_of_hang_fails_only_its_own_test(tmp_path, workers):
     output = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False).stdout
     hung = {"test_sync", "test_trio", "test_blocked_loop", "test_own_loop", "test_cleanup", "test_teardown"}
     expected = {*(("FAILED", name) for name in hung), ("ERROR", "test_teardown"), ("PASSED", "test_afterwards")}
-    assert set(re.findall(r"^([A-Z]+) \S*::(\w+)", output, re.MULTILINE)) == expected, output
+    assert set(re.findall(r"^([A-Z]+) .*?::(\w+)", output, re.MULTILINE)) == expected, output
     assert hung <= {path.name for path in tmp_path.iterdir()}
     assert "# the planted hang" in output
 
