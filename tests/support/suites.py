@@ -41,7 +41,9 @@ def pytest_collection_modifyitems(config, items):
     _mark_slow_variants(items)
     suite = config.getoption("suite")
     if suite:
-        items[:] = [item for item in items if find_suite(item) == suite]
+        others = {item for item in items if find_suite(item) != suite}
+        config.hook.pytest_deselected(items=list(others))
+        items[:] = [item for item in items if item not in others]
 
 
 def _mark_slow_variants(items):
