@@ -18,7 +18,10 @@ if TYPE_CHECKING:
 PLUGIN = "plugin"
 """The parent table of the plugins' tables, ``[plugin.NAME]``."""
 
-FORMER_NAMES = {"node.key_file": (PLUGIN, "zmq", "key_file")}
+DEFAULT_TRANSPORT = "zmq"
+"""The transport plugin that identifies a node by its key file."""
+
+FORMER_NAMES = {"node.key_file": (PLUGIN, DEFAULT_TRANSPORT, "key_file")}
 """The locations that some config keys had in earlier releases. Both the old and the new location are read."""
 
 _awaited: set[str] = set()

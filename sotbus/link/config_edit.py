@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from sotbus.config.editing import ConfigEdit
+from sotbus.config.schema import DEFAULT_TRANSPORT
 
-DEFAULT = "zmq"
+DEFAULT = DEFAULT_TRANSPORT
 """The name of the default transport plugin, which ``sotbus link`` sets up.
 
 It also validates the peer addresses that no other plugin handles.

@@ -14,6 +14,7 @@ from sotbus.comm.mailbox.state_folder import open_work_path, state_path
 from sotbus.comm.session.autostart import stop_marker
 from sotbus.config import common_file, editing, key_file, loader, peers, variables
 from sotbus.config.node_name import own_user
+from sotbus.config.schema import DEFAULT_TRANSPORT
 from sotbus.errors import ConfigError, PluginError
 from sotbus.machine import confinement
 from sotbus.machine.mounts import find_mount, of_mount
@@ -326,7 +327,8 @@ def _plan_first_key(plan: SetupPlan, node: NodeControl) -> None:
     folder = loader.config_folder(os.environ)
     host = node.box.declared_host
     path = key_file.key_path(node.config.node_key_file, folder, host)
-    listens = "zmq" in node.config.plugins and "listen" in node.config.plugin_tables.get("zmq", {})
+    settings = node.config.plugin_tables.get(DEFAULT_TRANSPORT, {})
+    listens = DEFAULT_TRANSPORT in node.config.plugins and "listen" in settings
     if not listens or os.path.lexists(path) or peers.read(peers.peers_file(folder, host)):
         return
 

@@ -29,7 +29,7 @@ def sotbus_addresses(host: str, settings: object) -> Addresses:
 def sotbus_delivery(box: BoxFacts) -> Delivery:
     """Return the ``Delivery`` object that sends messages to this box's peers over ZeroMQ.
 
-    *Errors*: BadRequest for an unusable key file, conflicting peers, or a listener without a key or without peers.
+    *Errors*: BadRequest for an unusable key file, conflicting peers, or a listener without a key.
     """
     from sotbus.api import LinkDelivery
     from sotbus_zmq.transport import ZmqTransport
