@@ -52,7 +52,7 @@ def run_run(given: Namespace) -> int:
         command = command._replace(may_submit=submission.may_submit_over_ssh(command, schedulers.values()))
         _announce(client, "started", control.start(client, command), given)
     else:
-        pin_code()  # a command such as "sbatch --wait" returns only when its job has ended
+        pin_code()  # a submission may wait long for its controller or for a login
         show = output.err if given.json else output.answer
         job = submission.submit(client, command, kind, schedulers[kind], lambda line: show(output.shown(line)))
         _announce(client, "tracking", job, given)

@@ -20,8 +20,8 @@ LONG = "long " * 8000
 
 SBATCH = """\
 #!/bin/sh
-echo "Submitted batch job $$"
 read _ <gate
+echo "Submitted batch job $$"
 """
 
 COMMANDS = {
@@ -43,7 +43,7 @@ COMMANDS = {
     "poll-ack": ("ebf5243", "terminal", "poll --ack --wait 600"),
     "poll-late": ("3c96f41", "terminal", "poll --wait 8"),
     "poll-left": ("3c96f41", "terminal", "poll --wait 600"),
-    "sbatch": ("ebf5243", "terminal", "run -- sbatch --wait job.sh"),
+    "sbatch": ("ebf5243", "terminal", "run -- sbatch job.sh"),
 }
 """The release since which each command survives an upgrade, the program that runs it, and its arguments.
 
