@@ -41,10 +41,12 @@ def pytest_collection():
 
 
 @pytest.fixture(autouse=True, scope="session")
-def private_default_socket():
-    """A client in this process must not reach the node of whoever runs the tests."""
+def private_home_and_socket():
+    """No test may reach the config, the mail or the node of whoever runs it."""
     with tempfile.TemporaryDirectory(dir="/tmp") as folder, pytest.MonkeyPatch.context() as patch:
-        patch.delenv("XDG_RUNTIME_DIR", raising=False)
+        for name in [name for name in os.environ if name.startswith("XDG_")]:
+            patch.delenv(name)
+        patch.setenv("HOME", folder)
         patch.setattr("sotbus.machine.runtime_folder.RUN_USER", folder)
         patch.setattr("sotbus.machine.runtime_folder.TMP", folder)
         yield

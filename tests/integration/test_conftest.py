@@ -20,6 +20,7 @@ def test_it():
     assert signal.SIG_IGN not in map(signal.getsignal, (signal.SIGHUP, signal.SIGINT))
     assert ancestry(os.getpid()).layers() == []
     assert "CODEX_THREAD_ID" not in os.environ
+    assert "their-home" not in os.environ["HOME"] + os.environ.get("XDG_CONFIG_HOME", "")
     pytest.exit("isolated", 42)
 """
 
@@ -35,11 +36,12 @@ atexit.register(print, signal.getsignal(signal.SIGCHLD))
 def test_a_run_below_an_agent_sees_nothing_of_it_and_keeps_its_exit_status(tmp_path):
     (tmp_path / "test_inner.py").write_text(INNER)
     script = 'trap "" INT HUP; "$0" -m pytest -q -p conftest --rootdir . test_inner.py; exit $?'
+    theirs = dict.fromkeys(("HOME", "XDG_CONFIG_HOME"), str(tmp_path / "their-home")) | {"CODEX_THREAD_ID": "x"}
     done = subprocess.run(
         ["codex", "-c", script, sys.executable],
         executable="/bin/sh",
         cwd=tmp_path,
-        env={**os.environ, "PYTHONPATH": str(TESTS), "CODEX_THREAD_ID": "x", "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
+        env={**os.environ, **theirs, "PYTHONPATH": str(TESTS), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
         capture_output=True,
         text=True,
     )

@@ -27,6 +27,7 @@ COMMANDS = (
 @pytest.fixture
 def sandboxed(desk):
     """Run a command as both agents do: in a new pid namespace, with a read-only home and no way to the node."""
+    require_tool("mount", "mount")
     unshare = (require_tool("unshare", "util-linux"), "--map-root-user", "--pid", "--fork", "--mount-proc")
     if subprocess.run([*unshare, "true"], capture_output=True).returncode:
         skip_or_fail("needs user namespaces")

@@ -14,7 +14,8 @@ from support.paths import SUPPORT, VECTORS
 from support.tools import require_tool
 
 CLIENT = SUPPORT / "foreign_comm.sh"
-TOOLS = ("bash", "jq", "flock", "link", "cksum", "sync", "truncate", "stat")
+TOOLS = {"bash": "bash", "jq": "jq", "flock": "util-linux"}
+TOOLS |= dict.fromkeys(("link", "cksum", "sync", "truncate", "stat"), "coreutils")
 MACHINE = "0123456789abcdef0123456789abcdef"
 # A mount that proves fresh reads, so that the reclaim tests do not depend on what the test folder lies on.
 EXT4 = "21 1 254:2 / / rw,relatime shared:1 - ext4 /dev/vda2 rw\n"
@@ -27,8 +28,8 @@ def cases(name: str) -> list[dict[str, Any]]:
 
 @pytest.fixture(autouse=True)
 def _tools() -> None:
-    for tool in TOOLS:
-        require_tool(tool, "see the script's head")
+    for tool, package in TOOLS.items():
+        require_tool(tool, package)
 
 
 class Client:

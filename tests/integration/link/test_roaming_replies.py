@@ -90,6 +90,7 @@ def send_signal(pids, number):
 @pytest.fixture(scope="module")
 def boxes(tmp_path_factory):
     require_tool("sshd", "openssh-server")
+    require_tool("ssh", "openssh-client")
     base = tmp_path_factory.mktemp("roaming")
     with ExitStack() as stack:
         laptop, cluster = (Box(stack, base / name) for name in ("laptop", "cluster"))

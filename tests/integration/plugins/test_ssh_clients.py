@@ -74,6 +74,7 @@ def quick_first(names):
 @pytest.fixture(scope="module")
 def servers(tmp_path_factory):
     require_tool("sshd", "openssh-server")
+    require_tool("ssh", "openssh-client")
     base = tmp_path_factory.mktemp("sshd")
     with (
         Sshd(base / "gpu", {"HOME": base}) as gpu,

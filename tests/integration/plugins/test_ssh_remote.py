@@ -27,6 +27,7 @@ PROFILES = {
 def server(tmp_path_factory):
     """A server that runs ``~/shell`` as the login shell."""
     require_tool("sshd", "openssh-server")
+    require_tool("ssh", "openssh-client")
     base = tmp_path_factory.mktemp("remote")
     environ = {"HOME": base / "home", "SQUEUE_FORMAT": "x", "KEPT": "yes"}
     with Sshd(base / "sshd", environ, 'ForceCommand cd && exec ./shell "$SSH_ORIGINAL_COMMAND"\n') as server:

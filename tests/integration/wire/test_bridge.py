@@ -172,6 +172,7 @@ def test_a_client_that_dials_by_its_command_alone_files_through_the_node(nodes: 
 
 def test_a_sot_comm_box_links_and_sends_through_ssh_and_the_installed_sotd(nodes: NodeWorld) -> None:
     require_tool("sshd", "openssh-server")
+    require_tool("ssh", "openssh-client")
     nodes.join("a")
     shim(nodes)
     nodes.serve()
@@ -195,6 +196,7 @@ def test_a_sot_comm_box_links_and_sends_through_ssh_and_the_installed_sotd(nodes
 @pytest.mark.slow
 def test_a_reverse_tunnel_to_the_place_of_sotd_reaches_a_node_that_listens_there(nodes):
     require_tool("sshd", "openssh-server")
+    require_tool("ssh", "openssh-client")
     listens, far = nodes.runtime / "sot" / "sessions" / "sot.sock", nodes.runtime / "far"
     for folder in (listens.parent, far, nodes.config / "sotbus"):
         folder.mkdir(0o700, parents=True)
