@@ -28,15 +28,13 @@ CURSOR_MOVES = 150
 
 def start_senders(lab: Lab, shared: str, writers: int, sends: int, mutant: str = "") -> dict[str, Job]:
     """Senders a0, b0, a1, ... on their boxes, ready and then let go together."""
-    jobs = {
-        f"{box}{number}": lab.box(box).start(
-            in_box_sharing.send_many, shared=shared, name=f"{box}{number}", to="reader", count=sends, mutant=mutant
+    jobs = {}
+    for number, box in itertools.product(range(writers), "ab"):
+        name = f"{box}{number}"
+        jobs[name] = lab.box(box).start(
+            in_box_sharing.send_many, shared=shared, name=name, to="reader", count=sends, mutant=mutant
         )
-        for number in range(writers)
-        for box in ("a", "b")
-    }
-    for job in jobs.values():
-        assert job.note() == "ready"
+        assert jobs[name].note() == "ready"  # in a slow guest, joins at the same time outlast the registry's timeout
     for job in jobs.values():
         job.send("go\n")
     return jobs
