@@ -73,6 +73,12 @@ def text(value: Any) -> str:
     raise ValueError("a quoted string")
 
 
+def public_keys(value: Any) -> dict[str, str]:
+    if isinstance(value, dict) and all(isinstance(item, str) for item in value.values()):
+        return value
+    raise ValueError('a table of node names and public keys, both in quotes, such as { "bob.fs" = "KEY" }')
+
+
 def plugin_names(value: Any) -> tuple[str, ...]:
     expected = 'a list of unique plugin names, such as ["filesystem"]'
     if not isinstance(value, list) or not all(isinstance(name, str) for name in value):

@@ -166,6 +166,9 @@ class Config:
     node_key_file = setting(
         "node.key_file", key.absolute_path, None, "the key pair that identifies this node to its peers"
     )
+    all_boxes = setting(
+        "link.all_boxes", key.public_keys, None, "colleagues' hubs whose link covers all boxes, each with its key"
+    )
 
     def __init__(self, path: str | None = None, supplement: str | None = None) -> None:
         self.path, self.supplement = path, supplement

@@ -199,6 +199,8 @@ class Peer:
     via: str | None = field(
         default=None, metadata=_key(_via, "the transport plugin of this link, such as ssh, if it uses no public key")
     )
+    all_boxes: bool = False
+    """Whether the peer is a colleague's hub whose link covers all boxes; see :mod:`sotbus.config.all_boxes`."""
 
     @property
     def name(self) -> str:

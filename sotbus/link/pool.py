@@ -46,6 +46,7 @@ from sotbus.setup.plan import SetupPlan
 HOST_KEYS = (
     ("box",),
     ("topology",),
+    ("link",),
     ("http", "listen"),
     *(("node", key) for key in ("state", "socket", "agent_socket", "key_file", "autostart")),
 )

@@ -112,9 +112,9 @@ class Setup:
             awaits_peers=self.in_pool,
         )
 
-    def read_peers(self) -> tuple[Peer, ...]:
-        """Read the peers file again. *Errors*: ConfigError."""
-        return self.own.read_peers(self.peers_path, self.plugins)
+    def read_peers(self, grants: Mapping[str, str] | None = None) -> tuple[Peer, ...]:
+        """Read the peers file again; see :meth:`OwnNode.read_peers`. *Errors*: ConfigError."""
+        return self.own.read_peers(self.peers_path, self.plugins, grants)
 
 
 def read(

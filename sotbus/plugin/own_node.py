@@ -12,6 +12,8 @@ from sotbus.package import BUNDLED_PLUGINS, bundled_plugins
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Mapping
+
     from sotbus.comm.context import Context
     from sotbus.config.loader import Config
     from sotbus.config.peers import Peer
@@ -33,6 +35,7 @@ class OwnNode:
 
     def __init__(self, config: Config, declared_host: str, identity: Identity | None) -> None:
         self.identity = identity
+        self._config = config
         self._declared_host = declared_host
         if identity is None:
             self.user, self.host = own_user(config, declared_host), declared_host
@@ -67,17 +70,22 @@ class OwnNode:
     def name(self) -> str:
         return f"{self.user}.{self.host}"
 
-    def read_peers(self, path: str, plugins: Plugins) -> tuple[Peer, ...]:
+    def read_peers(self, path: str, plugins: Plugins, grants: Mapping[str, str] | None = None) -> tuple[Peer, ...]:
         """Read a peers file and return its peers. *Errors*: ConfigError.
 
         If a peer's address contains an identity (a name from a credential such as a certificate), the peer's ``owner``
         is taken from it. An entry with this node's own identity is left out, so that all nodes can use copies of one
         file.
+
+        :param grants: the value of ``[link] all_boxes``, if it may have changed since the config was read.
         """
         from sotbus.config import peers
+        from sotbus.config.all_boxes import apply_grants
 
+        if grants is None:
+            grants = self._config.all_boxes or {}
         found = (self.complete(peer, plugins) for peer in peers.read(path, lambda p: self.peer_problem(p, plugins)))
-        return tuple(peer for peer in found if peer is not None)
+        return apply_grants([peer for peer in found if peer is not None], grants, self.user)
 
     def complete(self, peer: Peer, plugins: Plugins) -> Peer | None:
         """Return an entry with what follows from the identity in its address, or None if that is this node's own.

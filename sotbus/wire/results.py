@@ -67,6 +67,9 @@ class Hello(Result):
 
     ``allow`` is missing if the link cannot be used for mail to addresses. A node of release 0.1.0 returns only
     ``role``. ``time`` is the Unix time on the responding node's clock; older nodes omit it.
+
+    ``all_boxes`` says whether the responding node has linked all boxes with the caller. It is sent only to the role
+    ``peer``, and not by releases before 0.5.0.
     """
 
     role: str = ""
@@ -75,6 +78,7 @@ class Hello(Result):
     version: str = ""
     allow: list[str] | None = None
     time: float | None = None
+    all_boxes: bool | None = None
 
 
 class PeerStatus(Result):
@@ -86,6 +90,9 @@ class PeerStatus(Result):
     ``hint`` is as in :class:`LinkStatus`.
 
     ``clock_ahead_s`` is how far the peer's clock is ahead of this node's, negative if it is behind, or None if unknown.
+
+    ``all_boxes`` says whether this node has linked all boxes with the peer. ``all_boxes_granted`` says whether the peer
+    has done so with this node; it is None if the peer is down or too old.
     """
 
     node: str
@@ -106,6 +113,8 @@ class PeerStatus(Result):
     clock_ahead_s: float | None = None
     hint: str = ""
     held: HeldSummary | None = None
+    all_boxes: bool = False
+    all_boxes_granted: bool | None = None
 
 
 class Peers(Result):

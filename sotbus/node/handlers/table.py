@@ -196,6 +196,8 @@ class NodeService:
         hello = results.Hello(role=peer.role, version=__version__, time=time.time())
         if peer.allow is not None:
             hello.update(node=self.name, caller=peer.name, allow=[*peer.allow])
+            if peer.role == PEER:
+                hello["all_boxes"] = peer.all_boxes
         return hello
 
     async def peers(self, request: ops.PeersRequest, _: Caller, __: float) -> results.Peers:

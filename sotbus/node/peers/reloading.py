@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from sotbus.config import loader
 from sotbus.errors import ConfigError, SotbusError
 from sotbus.files import is_there
 from sotbus.runtime.threads import run_in_thread
@@ -98,10 +99,18 @@ class Reloading:
                 f"{setup.peers_path} is missing; keeping the current peers",
                 hint="to remove all peers, create an empty file at that path",
             )
-        peers = setup.read_peers()
+        peers = setup.read_peers(self._read_grants())
         facts = setup.facts(peers)
         setup.plugins.check_carriers(facts, self._links.deliveries)
         over_links = [
             (name, delivery) for name, delivery in self._links.deliveries.items() if hasattr(delivery, "prepare")
         ]
         return peers, [delivery.prepare(setup.plugins.facts_for(facts, name)) for name, delivery in over_links]
+
+    def _read_grants(self) -> dict[str, str]:
+        """Read ``[link] all_boxes`` again. An invalid config keeps the current grants, and delays no peer's removal."""
+        config = self._setup.config
+        try:
+            return loader.load(config.path, None, config.supplement).all_boxes or {}
+        except ConfigError:
+            return {name: peer.public_key for name, peer in self._links.peers.items() if peer.all_boxes}

@@ -127,6 +127,8 @@ async def contact_peer(links: Links, peer: Peer) -> PeerStatus:
         in_view=peer.in_view,
         blocks_bare_names=peer.in_view and LIST not in (granted or ()),
         clock_ahead_s=None if trip_s is None else _clock_ahead_s(hello, trip_s),
+        all_boxes=peer.all_boxes,
+        all_boxes_granted=hello.all_boxes,
     )
 
 
