@@ -11,6 +11,8 @@ import sys
 from contextlib import suppress
 
 import pytest
+from sotbus_ssh.address import SshAddress
+from support.logins import UNKNOWN_HOST, login, refused_login
 from support.sshd import Sshd
 from support.tools import require_root, require_tool
 
@@ -62,16 +64,51 @@ def test_arguments_that_no_shell_could_take_are_refused():
         ssh_line(Route("gpu", "gpu", "gpu"), ["x" * 100_000])
 
 
-def test_only_an_own_box_with_a_destination_is_reached(federation):
-    here, gpu, other = map(federation.site, ("ann.vm", "ann.gpu", "bob.lab"))
+def test_only_an_own_box_is_reached(federation):
+    here, gpu, unmarked, bob, eve = map(federation.site, ("ann.vm", "ann.gpu", "ann.old", "bob.lab", "eve.gpu"))
     federation.star(here, gpu)
-    federation.link(here, other)
+    for other in (unmarked, bob, eve):
+        here.trust(other)
     here.configure()
     Memo(ssh={"bob.lab": ["lab", ""]}).save(str(here.settings / "vm.links.json"))
-    for box, words in (("gpu", "no recorded ssh destination"), ("lab", "not marked as your own"), ("x", ": ann.gpu")):
-        done = here.command("on", box, "jobs")
-        assert (done.returncode, words in done.stderr) == (1, True), done.stderr
+    assert login(here, "gpu") == ("ann@gpu", ["jobs"])
+    for box in ("lab", "bob.lab", "eve.gpu", "eve@gpu", "bob.gpu", "bob.vm", "x"):
+        assert refused_login(here, box).endswith("choose one of: ann.gpu\n")
+    assert "keys trust ann.old --same-user" in refused_login(here, "old")
     assert here.command("on", "vm", "--version").stdout.startswith("sotbus 0.")
+    here.trust(bob, nickname="gpu")
+    assert "bob.lab" in refused_login(here, "gpu")
+
+
+@pytest.mark.parametrize(
+    ("address", "settings", "destination"),
+    [
+        (None, UNKNOWN_HOST, "ann@gpu"),
+        ("tcp://127.0.0.2:7710", "hostname 127.0.0.1", "ann@gpu"),
+        ("tcp://127.0.0.2:7710", f"{UNKNOWN_HOST}\nproxyjump gate", "ann@gpu"),
+        ("tcp://127.0.0.2:7710", UNKNOWN_HOST, "ann@127.0.0.2"),
+        (str(SshAddress("cluster", "'/my env/sotbus'")), "", "cluster"),
+        (str(SshAddress("ssh://a17@cluster:2222")), "", "ssh://a17@cluster:2222"),
+    ],
+)
+def test_without_a_record_the_destination_follows_from_the_entry(federation, address, settings, destination):
+    here, gpu = map(federation.site, ("ann.vm", "ann.gpu"))
+    here.trust(gpu, same_user=True, address=address)
+    here.configure()
+    assert login(here, "ann.gpu", settings) == (destination, ["jobs"])
+
+
+@pytest.mark.medium
+def test_another_spoke_is_reached_through_the_hub_although_a_colleague_shares_its_host(federation):
+    hub, here, gpu, bob = map(federation.site, ("ann.fs", "ann.ws1", "ann.gpu1", "bob.gpu1"))
+    federation.star(hub, here, gpu)
+    federation.link(here, bob)
+    federation.start()
+    for box in ("gpu1", "ann.gpu1"):
+        assert login(here, box) == ("ann@fs", ["on", "ann.gpu1", "jobs"])
+    assert login(hub, "ann.gpu1") == ("ann@gpu1", ["jobs"])
+    for site in (hub, here, gpu):
+        refused_login(site, "bob.gpu1")
 
 
 @pytest.mark.slow

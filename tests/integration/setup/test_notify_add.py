@@ -141,7 +141,8 @@ def test_linked_boxes_are_changed_only_on_request_and_each_by_itself(federation,
     federation.star(here, desk, gpu)
     here.configure()
     gpu.configure()
-    Memo(ssh={"ann.gpu": ["gpu", shlex.join(SOTBUS)]}).save(str(here.settings / "vm.links.json"))
+    ways = {"ann.gpu": ["gpu", shlex.join(SOTBUS)], "ann.desk": ["gpu", "/missing/sotbus"]}
+    Memo(ssh=ways).save(str(here.settings / "vm.links.json"))
     far = {name: value for name, value in gpu.environ().items() if name.startswith(("SOT", "XDG", "HOME"))}
     with Sshd(tmp_path / "sshd", far | {"no_proxy": "127.0.0.1"}) as sshd:
         environ = here.environ({"PATH": f"{sshd.bin}:{os.environ['PATH']}", "no_proxy": "*"})

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 import tomli
 from cryptography.hazmat.primitives import serialization
+from support.logins import login, refused_login
 from support.nats_cluster import DAY_S, Cluster, address
 from support.nats_site import NatsSite
 
@@ -267,3 +268,12 @@ def test_an_invalid_setting_is_named(desk, line):
     desk.configure()
     said = refusal(desk, "config", "check")
     assert (f"[plugin.nats] {key}" in said, "hunter2" in said) == (True, False), said
+
+
+def test_the_certificates_decide_on_which_boxes_a_command_may_run(desk):
+    for name in ("ann.desk", "ann.gpu", "bob.gpu", "ann.ci"):
+        ok(desk, "keys", "trust", name, "--address", address(name, pod=name == "ann.ci"), "--allow", "send,list")
+    for box in ("gpu", "ann.gpu"):
+        assert login(desk, box) == ("ann@gpu", ["jobs"])
+    for box in ("bob.gpu", "ann.ci"):
+        assert refused_login(desk, box).endswith("choose one of: ann.gpu\n")
