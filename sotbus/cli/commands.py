@@ -1290,6 +1290,8 @@ def _link(parser: Parser) -> None:
         "  sotbus link gpu --roaming         link from a laptop that is often offline\n"
         "  sotbus link gpu --via ssh         open no port; the node keeps an ssh login open\n"
         "  sotbus link --invite              print a command for another person to run, then run theirs\n"
+        "  sotbus link --invite >> lab.txt   add your hub to a lab's list\n"
+        "  sotbus link --accept-file lab.txt --all-boxes\n"
         "  sotbus link bob@lab --peer --allow reply\n\n"
         "exit status: 0 success, 1 declined or failed, 2 usage error",
     )
@@ -1299,9 +1301,11 @@ def _link(parser: Parser) -> None:
     parser.add(
         "--accept", "link with the node that printed this invitation", metavar="INVITATION", nargs="+", group=form
     )
+    parser.add("--accept-file", "link with everybody new in this list of invitations", metavar="FILE", group=form)
     parser.flag("--stdio", SUPPRESS, group=form)
     _add_remote(parser)
     parser.flag("--peer", "the other node belongs to another person", default=None)
+    parser.flag("--all-boxes", "let all the other person's boxes reach all of yours; both hubs need it", default=None)
     parser.add("--nickname", "a short name for the other node", metavar="NAME", type=_peer_value("nickname"))
     parser.add(
         "--allow",

@@ -29,6 +29,8 @@ OLDER = {
     "lock": "",
     "folder_owner": "",
     "knows_inbox": False,
+    "knows_all_boxes": False,
+    "all_boxes": [],
 }
 """The values of the facts that older releases do not send."""
 
@@ -56,6 +58,7 @@ class Facts:
     :param lock: the box's lock manager for its comm folder.
     :param folder_owner: if the box cannot file, the host that has set its comm folder up; ``""`` if unknown.
     :param knows_inbox: whether the box's release has ``link --inbox``.
+    :param knows_all_boxes: whether the box's release has ``link --all-boxes``.
 
     *Errors*: ValueError or BadRequest for an invalid value.
     """
@@ -82,6 +85,7 @@ class Facts:
     lock: str = ""
     folder_owner: str = ""
     knows_inbox: bool = True
+    knows_all_boxes: bool = True
 
     def __post_init__(self) -> None:
         peers.split_node_name(self.name, self.user)
@@ -118,7 +122,9 @@ class Facts:
 
     def to_json(self) -> dict[str, Any]:
         holds = {peer.name: peer.hold for peer in self.peers if peer.hold}  # apart, for releases that reject the key
-        return vars(self) | {"peers": write_peers(replace(peer, hold=None) for peer in self.peers), "holds": holds}
+        entries = write_peers(replace(peer, hold=None) for peer in self.peers)
+        granted = [peer.name for peer in self.peers if peer.all_boxes]
+        return vars(self) | {"peers": entries, "holds": holds, "all_boxes": granted}
 
     @classmethod
     def from_json(cls, value: object) -> Facts:
@@ -128,7 +134,11 @@ class Facts:
             field.name: convert(bool if field.type == "bool" else str, given[field.name]) for field in fields(cls)
         }
         holds = {name: peers.KEYS["hold"].read(hold) for name, hold in convert(dict, given["holds"]).items()}
-        values["peers"] = tuple(replace(peer, hold=holds.get(peer.name)) for peer in read_peers(values["peers"]))
+        granted = convert(list[str], given["all_boxes"])
+        values["peers"] = tuple(
+            replace(peer, hold=holds.get(peer.name), all_boxes=peer.name in granted)
+            for peer in read_peers(values["peers"])
+        )
         return cls(**values)
 
 

@@ -70,7 +70,7 @@ def install(plan: SetupPlan, node: NodeControl, hub: str, say: Callable[[str], N
 def _link(node: NodeControl, hub: str, say: Callable[[str], None]) -> str:
     try:
         with ExitStack() as stack, closing(LocalBox(node.box)) as local:
-            Pairing(local, stack, say, lambda: None).link(hub, "", Options())
+            Pairing(local, stack, say, lambda _: False).link(hub, "", Options())
     except SotbusError as error:
         pool = f"sotbus setup --pool '{hub},{node.box.declared_host}'"
         error.hint = f"{error.hint}. " * bool(error.hint) + (

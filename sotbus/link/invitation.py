@@ -16,6 +16,14 @@ from sotbus.link.facts import Facts
 
 VERSION = "v1"
 
+SEND = "Send this line to the other person. It contains no secret."
+VERIFY = "They will see the key fingerprint {}; verify it over another channel."
+CONNECT = "They will connect to {}. If they know this box by another name, invite again with --address."
+NEXT = "Then run the line that their 'sotbus link --invite' prints."
+
+EXPLANATIONS = (SEND, VERIFY, CONNECT, NEXT)
+"""The sentences around an invitation. Lists contain them, so keep their wording, and begin any new line with ``#``."""
+
 _LINK_LABEL = re.compile(r"(<[^<>|]*)\|[^<>]*>")
 """A chat program's ``<ADDRESS|LABEL>``."""
 
@@ -36,15 +44,23 @@ def write(box: Facts, address: str) -> str:
     return ",".join((VERSION, box.user, box.host, address, key))
 
 
-def read(text: str) -> tuple[Facts, str]:
+def has_beginning(text: str) -> bool:
+    """Check whether an invitation begins anywhere in a text."""
+    return f"{VERSION}," in text.lower()
+
+
+def read(text: str, *, is_alone: bool = False) -> tuple[Facts, str]:
     """Parse an invitation, and return the inviting node's description and the address at which to connect to it.
 
     The address is ``""`` if that node does not listen. The text may be the whole command, as a mail or chat program
     has wrapped and decorated it. *Errors*: BadRequest.
+
+    :param is_alone: refuse a text that has another invitation, or a part of one, before the last.
     """
     visible = "".join(character for character in text if unicodedata.category(character) != "Cf")
     plain = _DECORATION.sub("", _LINK_LABEL.sub(r"\1", re.sub("[\u2010\u2011]", "-", visible)))
-    if found := _FIELDS.search(plain):
+    found = _FIELDS.search(plain)
+    if found and not (is_alone and has_beginning(plain[: found.start()])):
         user, host, address, key = found.groups()
         with suppress(ValueError, BadRequest):
             if not address or endpoints.can_dial(address):

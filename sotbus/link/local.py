@@ -21,10 +21,11 @@ from sotbus.comm.session import autostart
 from sotbus.comm.session.pool import card_path, members
 from sotbus.comm.settings import HUB, PEER
 from sotbus.config import common_file, documents, editing, key_file, loader, peers, peers_edit
+from sotbus.config.all_boxes import apply_grants
 from sotbus.config.pool_cards import read_card
 from sotbus.errors import ConfigError, SotbusError
 from sotbus.files import read_whole
-from sotbus.link import config_edit, endpoints, folder_owner, inbox_state, pool_stamp, probes, transports
+from sotbus.link import config_edit, endpoints, folder_owner, grants, inbox_state, pool_stamp, probes, transports
 from sotbus.link.facts import Facts, may_reach, read_peers
 from sotbus.link.memo import Memo, memo_path
 from sotbus.machine import NO_NODE, installation, system, user_manager
@@ -37,7 +38,7 @@ from sotbus.setup import defaults, libraries, node_steps, node_variables
 from sotbus.setup.control import NodeControl
 from sotbus.setup.plan import SetupPlan
 from sotbus.wire.operations import PeersRequest, StatusRequest
-from sotbus.wire.results import LinkStatus
+from sotbus.wire.results import LinkStatus, PeerStatus
 
 LOCK_WAIT_S = 60.0
 """How long to wait for another ``sotbus link`` that is changing this box."""
@@ -107,9 +108,19 @@ class LocalBox:
         """This node's key pair. A newly generated one is saved only with a link or an invitation."""
         return key_file.load_key_pair(self._key_file) if os.path.lexists(self._key_file) else key_file.KeyPair.new()
 
+    @cached_property
+    def _own(self) -> OwnNode:
+        return OwnNode.of(self.node.config, self.node.box.declared_host)
+
+    def _read_peers(self) -> tuple[peers.Peer, ...]:
+        """Read the peers file, and mark the entries whose grant for all boxes counts."""
+        entries = peers.read(self._peers)
+        keys = self.node.config.all_boxes
+        return apply_grants(entries, keys, self._own.user) if keys else entries
+
     def facts(self) -> dict[str, object]:
         config, box, folder = self.node.config, self.node.box, self.node.client.folder
-        own, access = OwnNode.of(config, box.declared_host), folder_owner.FolderAccess.of(folder, box)
+        own, access = self._own, folder_owner.FolderAccess.of(folder, box)
         on_own_disk, configs = config.own_folder or access.on_own_disk, loader.config_folder(os.environ)
         obstacle = (
             "" if on_own_disk else folder_owner.obstacle(box, self._config, configs, access.record, access.can_file)
@@ -121,7 +132,7 @@ class LocalBox:
                 self._key.public,
                 hub=config.hub or "",
                 listen=self._listen,
-                peers=peers.read(self._peers),
+                peers=self._read_peers(),
                 config=self._config,
                 supplement=self._supplement,
                 copy_of=self._common if config.path == self._common else "",
@@ -239,33 +250,58 @@ class LocalBox:
         memo.save(self._memo)
         self._save_key()
 
-    def add(self, entry: str, hub: str, listen: str, ssh: list[str], own_folder: bool = False) -> None:
-        """Write this box's settings for a new link: its key file, its peers file and its config.
+    def add(self, entries: str, hub: str, listen: str, ssh: list[str], own_folder: bool = False) -> None:
+        """Write this box's settings for new links: its key file, its peers file and its config.
 
         The config is written last: it may tell the node to listen, which fails until the key is saved.
 
-        :param entry: the other node's entry for the peers file, as TOML text. It replaces an entry that has the same
-            key under another name.
+        :param entries: the other nodes' entries for the peers file, as TOML text; all use the same transport. Each
+            replaces an entry that has the same key under another name.
         :param hub, listen, own_folder: the values for the config (see :class:`sotbus.link.facts.Change`).
         :param ssh: the ssh destination and the remote command that reach the other box, or an empty list.
         """
-        [peer] = read_peers(entry)
-        own, host = OwnNode.of(self.node.config, self.node.box.declared_host), self.node.box.declared_host
+        added = read_peers(entries)
+        first = added[0]
+        own, host = self._own, self.node.box.declared_host
         if hub.lower() == own.host.lower() != host.lower():
             raise ConfigError(
                 f"the node {own.name} cannot be a hub on the box {host}: a hub's name must match its box's host name",
                 hint=f"set SOT_SELF_HOST={own.host} on that box, or link with --peer",
             )
-        plugin = peer.via or config_edit.DEFAULT
+        plugin = first.via or config_edit.DEFAULT
         # Other processes refuse a config file with a plugin's table until that plugin is enabled.
         source = self.node.config.source(("plugin", plugin))
         is_refused = plugin not in self.node.config.plugins and source and source.path != self.node.config.supplement
         if not is_refused:
             self._initialise()
         self._begin()
-        if peer.public_key:
+        if first.public_key:
             self._save_key()
         memo = self.memo
+        before = self._read_peers()
+        self._save_grants(before)  # first, so that no stale grant ever matches a new entry
+        replaced = [self._put(peer, memo) for peer in added]
+        self._ensure_config(memo)
+        edit = partial(config_edit.add, hub, listen, own_folder=own_folder, plugin=plugin)
+        memo.added = sorted({*memo.added, *editing.edit(self._config, self._supplement, edit)})
+        self._save_grants(grants.with_entries(before, added, own.user))
+        if listen:
+            memo.callers = sorted({*memo.callers, *(peer.name for peer in added)})
+        if ssh:
+            memo.ssh[first.name] = ssh
+        if any(old and old.via != first.via for old in replaced):
+            self._remove_unused(memo, peers.read(self._peers))
+        memo.save(self._memo)
+        if is_refused:
+            self._initialise()
+        self.node.reload()
+        # Another plugin may lack a reload, and a login needs this shell's variables.
+        self._needs_restart = first.via not in (None, config_edit.DEFAULT, endpoints.FALLBACK) or bool(
+            first.via and first.address and node_variables.differing(self.node.record)
+        )
+
+    def _put(self, peer: peers.Peer, memo: Memo) -> peers.Peer | None:
+        """Write an entry, in place of any with its key. Return the one that had its name."""
         for old in peers.read(self._peers):
             if old.public_key and old.public_key == peer.public_key and not old.is_called(peer.name):
                 peers_edit.remove(self._peers, old.name)
@@ -274,22 +310,22 @@ class LocalBox:
                 if old.is_called(node) and self.node.config.human_inbox == memo.inbox:
                     memo.inbox = f"{name}@{peer.name}"
                     self._set_inbox(memo, memo.inbox)
-        replaced = peers_edit.put(self._peers, peer)
-        self._ensure_config(memo)
-        edit = partial(config_edit.add, hub, listen, own_folder=own_folder, plugin=plugin)
-        memo.added = sorted({*memo.added, *editing.edit(self._config, self._supplement, edit)})
-        memo.callers = sorted({*memo.callers, peer.name}) if listen else memo.callers
-        memo.ssh |= {peer.name: ssh} if ssh else {}
-        if replaced and replaced.via != peer.via:
-            self._remove_unused(memo, peers.read(self._peers))
-        memo.save(self._memo)
-        if is_refused:
-            self._initialise()
+        return peers_edit.put(self._peers, peer)
+
+    def grant(self, keys: dict[str, str]) -> None:
+        """Let the links with these peers cover all boxes.
+
+        :param keys: the public key that the user was shown, for each peer's name.
+        """
+        self._begin()
+        entries = apply_grants(self._read_peers(), keys, self._own.user)
+        if not keys.items() <= grants.granted_keys(entries).items():
+            raise SotbusError("the peers file changed during linking", hint="run this command again")
+        self._save_grants(entries)
         self.node.reload()
-        # Another plugin may lack a reload, and a login needs this shell's variables.
-        self._needs_restart = peer.via not in (None, config_edit.DEFAULT, endpoints.FALLBACK) or bool(
-            peer.via and peer.address and node_variables.differing(self.node.record)
-        )
+
+    def _save_grants(self, entries: Sequence[peers.Peer]) -> None:
+        editing.edit(self._config, self._supplement, partial(grants.save, entries))
 
     def _ensure_config(self, memo: Memo) -> None:
         if not os.path.lexists(self._config):
@@ -350,13 +386,14 @@ class LocalBox:
         self._remove([name])
 
     def _remove(self, nodes: Sequence[str]) -> None:
-        memo, rest = self.memo, [peer for peer in peers.read(self._peers) if not any(map(peer.is_called, nodes))]
+        memo, rest = self.memo, [peer for peer in self._read_peers() if not any(map(peer.is_called, nodes))]
 
         def remains(node: str) -> bool:
             return node not in nodes and may_reach(rest, node)
 
         if not may_reach(rest, memo.inbox.partition("@")[2]):
             self._reopen_inbox(memo)
+        self._save_grants(rest)
         self._remove_unused(memo, rest)
         for name in nodes:
             peers_edit.remove(self._peers, name)
@@ -490,6 +527,15 @@ class LocalBox:
                 raise SotbusError(f"no answer from {name}: {peer.detail}", hint=hint)
             time.sleep(POLL_S)
 
+    def contact(self, names: Sequence[str], wait_s: float) -> list[PeerStatus]:
+        """Greet those of these peers that are connected within ``wait_s`` seconds. Only for local callers."""
+        wait_until(lambda: self._links_up().issuperset(names), wait_s)
+        found = []
+        for name in sorted(self._links_up().intersection(names)):
+            with suppress(SotbusError):
+                found += autostart.make_node_client(self.node.client).call(PeersRequest(name)).peers
+        return [status for status in found if status.state == "up"]
+
     def await_others(self, wait_s: float) -> None:
         """Wait at most ``wait_s`` seconds for the links that were up before :meth:`restart` to reconnect."""
         wait_until(lambda: self._were_up <= self._links_up(), wait_s)
@@ -549,6 +595,7 @@ class LocalBox:
             raise SotbusError("another 'sotbus link' is changing this box", hint="try again when it is done") from None
         self._lock.callback(lock.release)
         self._has_begun = True
+        self.node.reload()  # another run may have changed the grants while the user read the plan
         # They are restored in reverse order.
         for path in (self._memo, self._key_file, self._peers, self._supplement, self._config):
             self._undo.callback(_restore, path, _content(path))

@@ -9,10 +9,9 @@ from contextlib import ExitStack
 from dataclasses import dataclass, replace
 
 from sotbus.comm.settings import HUB
-from sotbus.config.key_file import fingerprint
 from sotbus.config.peers import Peer
-from sotbus.errors import BadRequest, SotbusError
-from sotbus.link import endpoints, inbox_rights, invitation, planning, probes, report, selection, ssh, survey
+from sotbus.errors import SotbusError
+from sotbus.link import endpoints, grants, inbox_rights, planning, probes, report, selection, ssh, survey
 from sotbus.link.config_edit import DEFAULT
 from sotbus.link.facts import Change, Facts, may_reach
 from sotbus.link.local import AUTOSTART, UNIT, LocalBox
@@ -21,7 +20,7 @@ from sotbus.link.side import Side
 from sotbus.link.single_inbox import SingleInbox
 from sotbus.link.transports import LinkTransport
 from sotbus.resolve.nodes import may_select
-from sotbus.text import counted, quoted
+from sotbus.text import counted
 
 UP_S = 15.0
 """How long a new link may take to come up."""
@@ -29,11 +28,11 @@ UP_S = 15.0
 LOGIN_UP_S = 100.0
 """The same for a plugin's transport, which may have to log in."""
 
-INVITED_UP_S = 3.0
-"""How long to wait for the link after accepting an invitation; the other person may not have accepted yet."""
-
 OTHERS_S = 10.0
 """How long to wait for the other links of a restarted node. The peers that dial it pause before reconnecting."""
+
+Confirm = Callable[[bool], bool]
+"""Asks whether to go on, and raises if not. Given True, it also offers all boxes, and returns that choice."""
 
 
 @dataclass
@@ -42,13 +41,12 @@ class Pairing:
 
     :param stack: closes the ssh connections.
     :param say: shows a line, which may contain text from another box.
-    :param confirm: asks whether to go on, and raises if not.
     """
 
     local: LocalBox
     stack: ExitStack
     say: Callable[[str], None]
-    confirm: Callable[[], None]
+    confirm: Confirm
 
     def __post_init__(self) -> None:
         self.here = Side.of(self.local)
@@ -83,7 +81,10 @@ class Pairing:
                 self._remember(there)
                 if options.inbox:
                     hub = self._reach_hub(there.facts, [], way, options)  # only it knows what it forwards
-                    self._show(self._change([], self._plan_inbox(there, hub, options)))
+                    inbox = self._plan_inbox(there, hub, options)
+                    self._show_plan([], inbox)
+                    self.confirm(False)
+                    self._show(self._change([], inbox))
                 return
             spoke, joining = there.facts, [here]  # the hub may have unlinked this box while it was off
         names = " and ".join(side.facts.name for side in joining)
@@ -234,11 +235,24 @@ class Pairing:
             self.say(f"The nodes will be linked as peers, because {reason}.")
             if not planning.are_foreign(first.facts, second.facts, options):
                 self._say_how_to_change_hubs(first.facts, second.facts)
+        self._show_plan(halves, inbox)
+        is_plain = not all(change.entry.all_boxes for change in changes)
+        if self.confirm(is_plain and all(grants.can_offer(side.facts, [change.entry]) for side, change in halves)):
+            self._pair(first, second, replace(options, all_boxes=True), way, inbox)
+            return
         notes = self._change(halves, inbox, transport, (way if transport else None) or second.ssh)
         self.say(f"Linked {first.facts.name} and {second.facts.name}. Check it at any time with 'sotbus peers'.")
         if transport and transport.method.dial and changes[1].entry.view:
             notes.append("- If this box sleeps or travels, link again with --roaming, or bare names fail meanwhile.")
         self._show(notes)
+
+    def _show_plan(self, halves: Sequence[tuple[Side, Change]], inbox: SingleInbox | None) -> None:
+        changes = dict(halves)
+        if inbox:
+            inbox.check_rights(changes)
+        for side in dict.fromkeys([*changes, *(inbox.sides if inbox else ())]):
+            lines = list(inbox.describe(side)) if inbox else []
+            self._show(report.describe(side.facts, changes.get(side), side.title, lines))
 
     def _change(
         self,
@@ -247,7 +261,7 @@ class Pairing:
         transport: LinkTransport | None = None,
         way: Sequence[str] = (),
     ) -> list[str]:
-        """Show the plan, and once it is confirmed, change all boxes or none. Return notes for the user.
+        """Change all boxes or none. Return notes for the user.
 
         :param halves: the two ends of the link; empty if only the inbox changes.
         :param way: the ssh destination and the remote command to record for this box's new peer.
@@ -255,12 +269,6 @@ class Pairing:
         changes = dict(halves)
         others = [side for side in inbox.sides if side not in changes] if inbox else []
         sides = [*changes, *others]
-        if inbox:
-            inbox.check_rights(changes)
-        for side in sides:
-            lines = list(inbox.describe(side)) if inbox else []
-            self._show(report.describe(side.facts, changes.get(side), side.title, lines))
-        self.confirm()
         try:
             # The hub is first, so that it claims a shared comm folder; the listener starts before it is dialled.
             for side, change in sorted(halves, key=lambda half: half[1].entry.role == HUB):
@@ -302,74 +310,11 @@ class Pairing:
 
     def _round_trip(self, side: Side, entry: Peer, wait_s: float) -> None:
         seconds = side.round_trip(entry.name, wait_s)
-        self.say(f"{side.facts.name} -> {entry.name}: round trip {seconds * 1000:.1f} ms")
+        self.say(report.round_trip(side.facts.name, entry.name, seconds))
 
     def _show(self, lines: Iterable[str]) -> None:
         for line in lines:
             self.say(line)
-
-    def invite(self, options: Options) -> None:
-        """Print an invitation, a line that the user sends to the owner of the box to be linked.
-
-        Both owners must exchange invitations. This box opens no port until its user accepts the one sent in return.
-        """
-        listen, address = self._offer(options)
-        self.here.do("invite", listen, address)
-        self.here.do("commit")
-        self._show_invitation(address)
-        if address:
-            self.say(
-                f"They will connect to {address}. If they know this box by another name, invite again with --address."
-            )
-        self.say("Then run the line that their 'sotbus link --invite' prints.")
-
-    def _offer(self, options: Options) -> list[str]:
-        """Return the address that this box will listen on, and the address that the other box should dial."""
-        if not options.listen:
-            return ["", ""]
-        listen = self.here.choose_listen(options.port)
-        bound, port = endpoints.split(listen)
-        host = options.address or (os.uname().nodename if bound in endpoints.ALL_INTERFACES else bound)
-        if not endpoints.can_dial(address := endpoints.join(host, port)):
-            raise BadRequest(f"{quoted(host)} is not a host name", hint="give one with --address")
-        return [endpoints.join("::", port) if ":" in host and not self.here.facts.listen else listen, address]
-
-    def _show_invitation(self, address: str) -> None:
-        own = self.here.facts
-        self.say("Send this line to the other person. It contains no secret.")
-        self.say(f"  {shlex.join(['sotbus', 'link', '--accept', invitation.write(own, address)])}")
-        self.say(f"They will see the key fingerprint {fingerprint(own.public_key)}; verify it over another channel.")
-
-    def accept(self, text: str, options: Options) -> None:
-        here, (other, other_address) = self.here, invitation.read(text)
-        here.do("require_control")
-        promised = self.local.memo.invited
-        is_new = not promised or bool(options.address or options.port or not options.listen)
-        listen, address = self._offer(options) if is_new else promised
-        if listen and here.facts.listen:
-            listen = here.facts.listen
-        elif listen:
-            here.choose_listen(endpoints.split(listen)[1])  # another program may have taken the port
-        if listen and endpoints.split(listen)[0] == "*" and not _is_ipv4(endpoints.split(address)[0]):
-            listen = endpoints.join(probes.wildcard(), endpoints.split(listen)[1])
-        change = planning.plan_invited(here.facts, other, other_address, listen, options)
-        self._show(report.describe(here.facts, change, here.title))
-        self.confirm()
-        here.add(change)
-        notes = here.restart()
-        here.do("commit")
-        here.do("invite", listen, address)
-        here.do("commit")
-        here.do("await_others", OTHERS_S)
-        try:
-            self._round_trip(here, change.entry, INVITED_UP_S)
-        except SotbusError:
-            self.say(f"This side is ready. The link comes up within a minute after {other.name} accepts your line.")
-            self._show_invitation(address)
-            self.say("'sotbus peers' shows the link, or why it is down.")
-        else:
-            self.say(f"Linked {here.facts.name} and {other.name}. Check it at any time with 'sotbus peers'.")
-        self._show(f"- {note}" for note in notes)
 
     def unlink(self, node: str, destination: str | None, command: str) -> None:
         """Remove the link with ``node`` on this box, and also on the other box if ssh can reach it.
@@ -395,6 +340,11 @@ class Pairing:
         cut_off = [sender for side, name in halves for sender in self._reach_senders(side, name, there)]
         for side, name in halves:
             self.say(f"On {side.facts.name} ({side.title}): remove {name} and any settings that no other link needs.")
+            if (removed := side.facts.entry_called(name)) and removed.all_boxes:
+                self.say(f"  No box of {removed.user} will reach yours through it.")
+                for peer in _without(side.facts, name):
+                    if peer.user == removed.user:
+                        self.say(f"  {peer.name} keeps its own link, until you run 'sotbus unlink {peer.name}'.")
             if held := side.held_for(name):
                 self.say(
                     f"  {counted(held, 'message')} held for it will be returned undelivered; see 'sotbus held' there."
@@ -404,7 +354,7 @@ class Pairing:
                 self.say(f"  It gets its own inbox back, instead of {state.configured}.")
         for side in cut_off:
             self.say(f"On {side.facts.name} ({side.title}): give it its own inbox back.")
-        self.confirm()
+        self.confirm(False)
         for side in cut_off:  # first, so that the command can be repeated if this fails
             side.do("keep_inbox", [])
             side.do("commit")
@@ -467,7 +417,3 @@ def _restart_warnings(halves: Sequence[tuple[Side, Change]], transport: LinkTran
                 f"- On {hub.facts.host}: nothing starts the node after a reboot, so the link stays down until you use "
                 "sotbus there. Run 'sotbus node restart' from an @reboot line in its crontab."
             )
-
-
-def _is_ipv4(host: str) -> bool:
-    return endpoints.is_ip(host) and ":" not in host

@@ -14,6 +14,7 @@ from sotbus.config.key import is_dotted
 from sotbus.config.key_file import fingerprint
 from sotbus.config.peers import FORWARD, LIST, MAX_NICKNAME, RELAYED, REPLY, SEND, Peer
 from sotbus.errors import BadRequest
+from sotbus.link import grants
 from sotbus.link.config_edit import DEFAULT
 from sotbus.link.endpoints import FALLBACK
 from sotbus.link.facts import Change, Facts
@@ -55,6 +56,7 @@ class Options:
     listen: bool = True
     via: str = ""
     inbox: bool = False
+    all_boxes: bool = False
 
 
 @dataclass(frozen=True)
@@ -179,7 +181,7 @@ def plan(
         if options.roaming and (box is (hub or second) or not (box is first and options.view)):
             entry = replace(entry, view=False)
         listen = routes[box.name].listen if box is listener else ""
-        planned = Change(entry, hub.host if hub else "", listen)
+        planned = Change(_with_grant(box, other, entry, options), hub.host if hub else "", listen)
         if role == HUB and not same_folder and box.needs_own_folder:
             planned = replace(planned, own_folder=not box.folder_obstacle, folder_obstacle=box.folder_obstacle)
         return _with_renames(box, other, planned)
@@ -205,7 +207,15 @@ def plan_invited(own: Facts, other: Facts, address: str, listen: str, options: O
             f"neither {own.name} nor {other.name} offers to listen; nothing was changed",
             hint="on a box that the other can reach, run 'sotbus link --invite' without --no-listen",
         )
-    return _with_renames(own, other, Change(entry, listen=listen))
+    return _with_renames(own, other, Change(_with_grant(own, other, entry, options), listen=listen))
+
+
+def _with_grant(box: Facts, other: Facts, entry: Peer, options: Options) -> Peer:
+    """Return the entry of ``box`` for ``other``, with the grant for all boxes if it gets or keeps that."""
+    if options.all_boxes:
+        return grants.grant(box, entry)
+    old = box.entry_for(other)
+    return replace(entry, all_boxes=old is not None and grants.is_inherited(old, entry))
 
 
 def _hub_host(box: Facts, other: Facts) -> str:
@@ -247,7 +257,8 @@ def _choose_hub(
 
     def merit(box: Facts) -> tuple[bool, ...]:
         owns_folder = (box.on_own_disk, box.can_file) if same_folder else ()
-        return (*owns_folder, not (options.roaming and box is first), box.name in routes)
+        has_grants = any(peer.all_boxes for peer in box.peers)  # a spoke would lose them
+        return (*owns_folder, not (options.roaming and box is first), has_grants, box.name in routes)
 
     hub = max((second, first), key=merit)
     if options.roaming and hub is first:
@@ -335,12 +346,12 @@ def _entry(
 
 def _customized(entry: Peer, options: Options) -> Peer:
     if options.allow is not None:
-        grants = GRANTS[entry.role]
-        if extra := [right for right in options.allow if right not in grants]:
+        rights = GRANTS[entry.role]
+        if extra := [right for right in options.allow if right not in rights]:
             raise BadRequest(
                 f"--allow can only narrow the rights of {entry.name} ({entry.role}), which do not include "
                 f"{', '.join(extra)}",
-                hint=f"choose from {','.join(grants)}; 'sotbus keys trust' can grant more",
+                hint=f"choose from {','.join(rights)}; 'sotbus keys trust' can grant more",
             )
         entry = replace(entry, allow=options.allow)
     if options.nickname is not None:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 from sotbus.comm.settings import GUEST, HUB, LINKED, PEER
 from sotbus.config.key_file import fingerprint
-from sotbus.link import endpoints
+from sotbus.config.peers import Peer
+from sotbus.link import endpoints, grants
 from sotbus.link.facts import Change, Facts
+from sotbus.link.list_planning import ListPlan
 from sotbus.setup.defaults import INBOX
 
 ROLES = {HUB: "this box's hub", LINKED: "a linked box", GUEST: "a guest of this box's comm folder", PEER: "a peer"}
@@ -20,8 +22,59 @@ def describe(box: Facts, change: Change | None, title: str, inbox: Sequence[str]
     :param inbox: the lines about the person's inbox.
     """
     yield f"On {box.name} ({title}):"
-    for topic, text in (*(_link_rows(box, change) if change else ()), *_box_rows(box, inbox)):
-        yield f"  {topic:<8} {text}"
+    if change:
+        yield from _format(_link_rows(box, change))
+    yield from _format(_box_rows(box, inbox))
+
+
+def describe_list(box: Facts, plan: ListPlan, listen: str) -> Iterator[str]:
+    """Yield the plan for a list of invitations, with one line for each person."""
+    yield f"On {box.name} (this box):"
+    yield from _format(_list_rows(box, plan, listen))
+    if plan.changed:
+        yield from _format(_box_rows(box, ()))
+    yield from _format(plan.remarks)
+
+
+def round_trip(node: str, peer: str, seconds: float) -> str:
+    return f"{node} -> {peer}: round trip {seconds * 1000:.1f} ms"
+
+
+def _format(rows: Iterable[tuple[str, str]]) -> Iterator[str]:
+    return (f"  {topic:<8} {text}" for topic, text in rows)
+
+
+def _list_rows(box: Facts, plan: ListPlan, listen: str) -> Iterator[tuple[str, str]]:
+    width = max((len(entry.name) for entry in plan.changed), default=0)
+    for entry in plan.new:
+        yield "trust", f"{entry.name:<{width}}  {fingerprint(entry.public_key)}  {entry.address or 'dials this box'}"
+    for entry in plan.upgraded:
+        yield "extend", f"{entry.name:<{width}}  {fingerprint(entry.public_key)}  to all boxes: {_rights(entry)}"
+    if plan.kept:
+        yield "keep", ", ".join(entry.name for entry in plan.kept)
+    if plan.new:
+        entry = plan.new[0]  # all have the same settings
+        yield "grant", f"{_rights(entry)}, to each new node as a peer (another user)"
+        yield (
+            "names",
+            f"bare names are {'looked up there' if entry.view else 'not looked up there; use NAME@USER.HOST'}",
+        )
+        yield "hold", f"while one is unreachable, mail for it waits here for up to {entry.hold}"
+        yield "port", _port(box, listen)
+    yield from grants.describe(box, plan.changed)
+
+
+def _rights(entry: Peer) -> str:
+    targets = f"; only for {', '.join(entry.targets) or 'no recipient'}" if entry.targets is not None else ""
+    handles = "; also mail to any @handle" if entry.role != PEER else ""
+    return f"{', '.join(entry.allow or ()) or 'nothing'}{targets}{handles}"
+
+
+def _port(box: Facts, listen: str) -> str:
+    if not listen:
+        return "no new port opened" if box.listen else "no port opened"
+    port = endpoints.split(listen)[1]
+    return f"{'keep' if box.listen else 'open'} TCP port {port} on {interfaces(listen)}, for trusted keys only"
 
 
 def interfaces(listen: str) -> str:
@@ -45,9 +98,8 @@ def _link_rows(box: Facts, change: Change) -> Iterator[tuple[str, str]]:
         yield "rename", f"the hub in the config from {change.former_hub} to {change.hub}"
     if entry.public_key:
         yield "key", fingerprint(entry.public_key)
-    targets = f"; only for {', '.join(entry.targets) or 'no recipient'}" if entry.targets is not None else ""
-    handles = "; also mail to any @handle" if entry.role != PEER else ""
-    yield "grant", f"{', '.join(entry.allow or ()) or 'nothing'}{targets}{handles}"
+    yield "grant", _rights(entry)
+    yield from grants.describe(box, [entry])
     route = "; mail for other nodes is routed through it" if entry.default_route else ""
     apart = f"not looked up there, so they work while it is unreachable; use NAME@{entry.nickname or entry.host}"
     yield "names", f"bare names are {'looked up there' if entry.view else apart}{route}"
@@ -57,11 +109,7 @@ def _link_rows(box: Facts, change: Change) -> Iterator[tuple[str, str]]:
         yield "via", entry.via if entry.address else f"{entry.via}; it dials this box"
     if entry.address:
         yield "dial", entry.address
-    if change.listen:
-        where, port = interfaces(change.listen), endpoints.split(change.listen)[1]
-        yield "port", f"{'keep' if box.listen else 'open'} TCP port {port} on {where}, for trusted keys only"
-    else:
-        yield "port", "no new port opened" if box.listen else "no port opened"
+    yield "port", _port(box, change.listen)
     if change.own_folder:
         yield "folder", 'set [topology] folder = "own", because the hub does not share the comm folder'
     elif change.folder_obstacle:

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from sotbus.config.peers import Peer
 from sotbus.errors import BadRequest, SotbusError
-from sotbus.link import endpoints
+from sotbus.link import endpoints, grants
 from sotbus.link.facts import Change, Facts, write_peers
 from sotbus.link.inbox_state import InboxState
 from sotbus.link.local import LocalBox
@@ -85,6 +86,12 @@ class Side:
     def add(self, change: Change, ssh: Sequence[str] = ()) -> None:
         own_folder = [True] if change.own_folder else []  # older releases take no such argument
         self.do("add", write_peers([change.entry]), change.hub, change.listen, list(ssh), *own_folder)
+        self.grant([change.entry])
+
+    def grant(self, entries: Sequence[Peer]) -> None:
+        """Save the grant for all boxes of each entry that has it."""
+        if keys := grants.granted_keys(entries):
+            self.do("grant", keys)
 
     def restart(self) -> list[str]:
         return list(self._ask(lambda value: convert(list[str], value), "restart"))

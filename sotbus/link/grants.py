@@ -1,0 +1,144 @@
+"""Planning, describing and saving the grant of ``sotbus link --all-boxes`` (:mod:`sotbus.config.all_boxes`)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
+
+from sotbus.comm.settings import GUEST, LINKED, PEER
+from sotbus.config.all_boxes import TABLE, apply_grants, is_named_for, why_not_covered, why_not_granted
+from sotbus.config.editing import ConfigEdit
+from sotbus.config.peers import Peer
+from sotbus.errors import BadRequest
+from sotbus.link.facts import Facts
+from sotbus.wire.results import PeerStatus
+
+
+def granted_keys(entries: Iterable[Peer]) -> dict[str, str]:
+    """Return the value of ``[link] all_boxes`` for these entries."""
+    return {peer.name: peer.public_key for peer in entries if peer.all_boxes}
+
+
+def save(entries: Iterable[Peer], config: ConfigEdit) -> None:
+    """Write the grants of these entries, and delete all others, which a later link could otherwise revive."""
+    if keys := granted_keys(entries):
+        config.set(TABLE, keys)
+    else:
+        config.discard(TABLE)
+
+
+def is_inherited(old: Peer, new: Peer) -> bool:
+    """Check whether an entry gets the grant of the one that it replaces. A new key or user needs new consent."""
+    return old.all_boxes and old.public_key == new.public_key and old.user == new.user
+
+
+def with_entries(before: Sequence[Peer], entries: Iterable[Peer], user: str) -> tuple[Peer, ...]:
+    """Return a box's peers after it has added these entries, with the grants that count then.
+
+    :param user: the user in that box's name.
+    """
+    after = list(before)
+    for entry in entries:
+        replaced = [old for old in after if _is_same_node(old, entry)]
+        is_granted = entry.all_boxes or any(is_inherited(old, entry) for old in replaced)
+        after = [old for old in after if old not in replaced]
+        after.append(replace(entry, all_boxes=is_granted))
+    plain = [replace(peer, all_boxes=False) for peer in after]
+    return apply_grants(plain, granted_keys(after), user)
+
+
+def _is_same_node(old: Peer, new: Peer) -> bool:
+    return old.is_called(new.name) or (bool(old.public_key) and old.public_key == new.public_key)
+
+
+def grant(box: Facts, entry: Peer) -> Peer:
+    """Return a planned entry of ``box`` with the grant. *Errors*: BadRequest if it cannot have it."""
+    if not box.knows_all_boxes:
+        raise BadRequest(
+            f"sotbus on {box.name} is too old for --all-boxes; nothing was changed",
+            hint=f"upgrade sotbus on {box.host}, or omit --all-boxes",
+        )
+    others = [peer for peer in box.peers if not _is_same_node(peer, entry)]
+    if reason := why_not_granted(entry, others, box.user):
+        raise BadRequest(
+            f"cannot link all boxes on {box.name}: {reason}; nothing was changed",
+            hint=f"{_refusal_remedy(box, entry, others)}; or omit --all-boxes to link only this node",
+        )
+    return replace(entry, all_boxes=True)
+
+
+def _refusal_remedy(box: Facts, entry: Peer, others: Sequence[Peer]) -> str:
+    if box.hub_entry:
+        return f"link the hub {box.hub_entry.name} instead, with its own invitation"
+    if entry.role != PEER or entry.same_user:
+        return f"if it is another person's, first run 'sotbus unlink {entry.name}'"
+    if not entry.is_federated:
+        return "run 'sotbus link --accept' with its invitation, which adds the default rights"
+    for other in others:
+        if other.all_boxes and other.user.lower() == entry.user.lower():
+            return f"use only the hub of {entry.user}; if {other.name} is linked but is not that hub, unlink it first"
+    return "if it is another person's, one of you must set another name as 'user' under [node] in each box's config"
+
+
+def can_offer(box: Facts, entries: Iterable[Peer]) -> bool:
+    """Check whether ``box`` could give the grant to all these entries."""
+    for entry in entries:
+        try:
+            granted = grant(box, entry)
+        except BadRequest:
+            return False
+        box = replace(box, peers=with_entries(box.peers, [granted], box.user))
+    return True
+
+
+def describe(box: Facts, entries: Sequence[Peer]) -> Iterator[tuple[str, str]]:
+    """Yield the rows of a plan that say what these entries of ``box`` mean for its links of all boxes."""
+    after = with_entries(box.peers, entries, box.user)
+    granted = [entry for entry in entries if entry.all_boxes]
+    if granted:
+        whose = granted[0].user if len(granted) == 1 else "these people"
+        covered = [box.host, *(peer.host for peer in after if not why_not_covered(peer, box.user))]
+        yield "boxes", f"every box of {whose} gets its hub's rights on yours: {', '.join(covered)}, and any added later"
+        yield "", "their mail never counts as your own, and cannot go to an @handle"
+    for entry in granted:
+        if entry.targets is not None:
+            yield "", f"{entry.name} has 'targets', so it still reaches only those recipients on this box"
+    if granted_keys(after):
+        for peer in after if granted else entries:
+            yield from _left_out_rows(box, peer)
+    for old in box.peers:
+        new = next(peer for peer in after if _is_same_node(old, peer))
+        if old.all_boxes and not new.all_boxes:
+            reason = why_not_granted(new, after, box.user) or "its key or user is new; add --all-boxes to keep that"
+            yield "revoke", f"the link with {old.name} will no longer cover all boxes: {reason}"
+
+
+def _left_out_rows(box: Facts, peer: Peer) -> Iterator[tuple[str, str]]:
+    is_spoke = peer.role in (LINKED, GUEST)
+    reason = why_not_covered(peer, box.user)
+    if not reason or not (is_spoke or peer.same_user):
+        return
+    yield "left out", f"colleagues will not reach {peer.name}: {reason}"
+    relink = f"run 'sotbus unlink {peer.name}'"
+    if not is_named_for(peer.name, box.user):
+        if peer.user != box.user:
+            relink += f', set user = "{box.user}" under [node] in its config'
+        if "." in peer.host:
+            relink += ", give it a SOT_SELF_HOST without a dot"
+        relink += ", run 'sotbus setup' there"
+    elif not is_spoke:
+        relink += ", unlink it from any other hub"
+    yield "", f"to include it, {relink}, and link it again"
+
+
+def why_one_sided(status: PeerStatus) -> str:
+    """Say which hub of a link that is up lacks the grant that the other has given; ``""`` if they agree."""
+    if status.all_boxes == bool(status.all_boxes_granted):
+        return ""
+    if not status.all_boxes:
+        return f"{status.node} offers to link all boxes. To accept, link your hub with --all-boxes."
+    if status.all_boxes_granted is None:
+        remedy = f"its sotbus {status.version} is too old. Its owner must upgrade, and link again with --all-boxes"
+    else:
+        remedy = "its owner must link with --all-boxes too"
+    return f"The link with {status.node} does not cover all boxes yet: {remedy}."
