@@ -1,6 +1,9 @@
 """The matrix's table of layouts: boxes, the steps that set them up, and what each box may see of the others."""
 
+import itertools
 from typing import NamedTuple
+
+from netns.examples import follow_examples
 
 
 class Layout(NamedTuple):
@@ -18,6 +21,18 @@ class Layout(NamedTuple):
     """The boxes that have the shared home, but not its comm folder."""
     sot_comm: tuple[str, ...] = ()
     """Further boxes, each with its own disk, that run the stand-in for sot-comm and link to the hub over ssh."""
+
+    def set_up(self, shells):
+        if self.examples:
+            follow_examples(dict(zip(map(shells.get, self.homes), self.examples, strict=True)))
+        for name, step in self.steps:
+            shells[name].run(step)
+
+    def pairs(self):
+        return list(itertools.permutations(self.homes, 2))
+
+    def find_hub(self, _box):
+        return self.hub
 
     def folder(self, box):
         return box if self.homes[box] == "disk" or box in self.own_folder else "shared"
@@ -42,6 +57,66 @@ class Layout(NamedTuple):
         """Whether the person's inbox in the sender's config is on the recipient."""
         return recipient == self.hub and not self.has_inbox(recipient, sender)
 
+
+class People(NamedTuple):
+    """A layout of several Unix users, who share its hosts. Its boxes are named ``USER.HOST``."""
+
+    name: str
+    hosts: dict[str, str]
+    """For each host, where its homes are."""
+    hubs: tuple[str, ...]
+    steps: tuple[tuple[str, str], ...]
+    """Pairs of a box and a shell command, with which each user sets up their own boxes."""
+    later: tuple[tuple[str, str], ...] = ()
+    """The steps that follow once the hubs are linked."""
+    pool: tuple[str, ...] = ()
+
+    sot_comm = ()
+
+    @property
+    def homes(self):
+        boxes = {*self.hubs, *dict(self.steps + self.later)}
+        return {box: self.hosts[box.split(".")[1]] for box in sorted(boxes)}
+
+    def open_shells(self, site):
+        """Return a shell for each box, on a network or site that has the hosts."""
+        shells = {}
+        for box in self.homes:
+            user, host = box.split(".")
+            shells[box] = site.shell(host, user)
+        return shells
+
+    def set_up(self, shells):
+        for name, step in self.steps:
+            shells[name].run(step)
+        link_people([shells[hub] for hub in self.hubs])
+        for name, step in self.later:
+            shells[name].run(step)
+
+    def pairs(self):
+        """Return the pairs of boxes that belong to different users."""
+        pairs = itertools.permutations(self.homes, 2)
+        return [(box, other) for box, other in pairs if self.find_hub(box) != self.find_hub(other)]
+
+    def find_hub(self, box):
+        return next(hub for hub in self.hubs if hub.split(".")[0] == box.split(".")[0])
+
+    def are_people(self, sender, recipient):
+        return SERVICE_ACCOUNT not in (sender, recipient)
+
+    def has_inbox(self, sender, recipient):
+        return self.are_people(sender, recipient) and (recipient in self.hubs or recipient not in self.pool)
+
+
+def link_people(hubs):
+    """Link all boxes of several users, with two commands in the shell of each one's hub."""
+    invitations = "".join(hub.run("sotbus link --invite") for hub in hubs)
+    for hub in hubs:
+        hub.write("lab.txt", invitations)
+        hub.run("sotbus link --accept-file ~/lab.txt --all-boxes --yes")
+
+
+SERVICE_ACCOUNT = "svc.fs"
 
 SETUP = "sotbus setup --yes"
 
@@ -97,4 +172,29 @@ LAYOUTS = (
         hub="ws1",
         examples=("hub", "shared-home", "guest", "linked-box"),
     ),
+)
+
+PEOPLE_ON_SERVER = People(
+    "people_on_server",  # no guest can append
+    {"fs": "server", "ws1": "nfs4", "old": "nfs3", "gpu1": "disk", "laptop": "disk"},
+    hubs=("ann.fs", "bob.fs", SERVICE_ACCOUNT),
+    steps=(
+        ("ann.fs", f"{SETUP} --pool 'fs,ws*'"),
+        ("ann.ws1", SETUP),
+        ("ann.laptop", "sotbus link fs --via ssh --roaming --yes"),
+        ("bob.fs", SETUP),
+        ("bob.old", SETUP),
+        ("bob.gpu1", "sotbus link fs --yes"),
+    ),
+    later=(("ann.gpu1", "sotbus link fs --yes"),),
+    pool=("ann.fs", "ann.ws1"),
+)
+
+PEOPLE_ON_WORKSTATIONS = People(
+    "people_on_workstations",  # both guests append
+    {"ws1": "nfs4", "ws2": "nfs4"},
+    hubs=("ann.ws1", "bob.ws2"),
+    steps=(("ann.ws1", SETUP), ("ann.ws2", "sotbus link ws1 --yes"), ("bob.ws2", f"{SETUP} --pool 'ws*'")),
+    later=(("bob.ws1", SETUP),),
+    pool=("bob.ws1", "bob.ws2"),
 )

@@ -12,7 +12,7 @@ import sys
 from collections.abc import Callable
 from typing import NamedTuple
 
-from layouts.layouts import Layout
+from layouts.layouts import Layout, People
 from layouts.sessions import Agent
 from support.world import until
 
@@ -53,6 +53,33 @@ def ask(sender, recipient, target, text):
         raise AssertionError(f"{error}; ask printed: {asking(None, 0.1)}") from None
     printed = asking(0, sender.timeout_s)
     assert f"re {text}" in printed, printed
+
+
+def ask_and_hear_later(sender, recipient, target, text):
+    """A service answers, and then writes a new message to the sender that it was shown."""
+    yield from ask(sender, recipient, target, text)
+    later = text.replace("/", ":")
+    recipient.terminal.run("send", recipient.terminal.read(text).sender, later, says="delivered")
+    yield
+    sender.terminal.read(later)
+
+
+def receipts(sender, recipient, target, text):
+    sent = json.loads(sender.terminal.run("send", "--json", target, text))
+
+    def read_receipt():
+        printed = sender.terminal.run("message", "--json", sent["id"])
+        assert f"/{recipient.user}/" not in printed, f"it names a path of another user: {printed}"
+        return json.loads(printed)
+
+    assert read_receipt()["state"] == "filed"
+    yield
+    message = recipient.agent.read(text)
+    assert read_receipt()["state"] == "shown"
+    recipient.agent.run("ack", message.id, f"done {text}")
+    receipt = read_receipt()
+    assert receipt["state"] == "acked", receipt
+    assert f"done {text}" in str(receipt), receipt
 
 
 def expect_answer(sender, recipient, target, text):
@@ -196,6 +223,12 @@ def not_found(sender, _recipient, target, text):
     yield
 
 
+def closed_handle(sender, recipient, target, text):
+    sender.terminal.run("send", target, text, status=1)
+    yield
+    assert text not in recipient.terminal.run("log")
+
+
 def all_at_once(_sender, _recipient, _boxes):
     return 0
 
@@ -221,28 +254,46 @@ class Mail(NamedTuple):
     """Whether two boxes have a cell for this mail."""
 
 
+AGENT = "{to.agent.handle}@{to.name}"
+TERMINAL = "{to.terminal.handle}@{to.name}"
+
 MAIL = (
     Mail("send-handle", plain, "@{to.agent.handle}"),
-    Mail("send-address", letter, "{to.agent.handle}@{to.name}"),
+    Mail("send-address", letter, AGENT),
     Mail("ask-handle", ask, "@{to.agent.handle}"),
-    Mail("ask-address", ask, "{to.agent.handle}@{to.name}"),
+    Mail("ask-address", ask, AGENT),
     Mail("ask-bare-name", ask, "{to.agent.handle}", Layout.sees_handles),
     Mail("ask-bare-id", ask, "{to.agent.id}", Layout.sees),
     Mail("ask-id", ask, "{to.agent.id}@{to.name}"),
     Mail("ask-bare-service", ask, "{to.service}", Layout.sees),
     Mail("ask-service", ask, "{to.service}@{to.name}"),
     Mail("expect-answer", expect_answer, "@{to.terminal.handle}"),
-    Mail("expect-notice", expect_notice, "{to.terminal.handle}@{to.name}"),
+    Mail("expect-notice", expect_notice, TERMINAL),
     Mail("expect-state", expect_state, "@{to.agent.handle}", applies=Layout.in_pool),
     Mail("wake-handle", wake, "@{to.agent.handle}", batch=one_for_each_recipient),
-    Mail("wake-address", wake, "{to.agent.handle}@{to.name}", batch=one_for_each_recipient),
-    Mail("job", job, "{to.agent.handle}@{to.name}"),
-    Mail("job-late", late_job, "{to.agent.handle}@{to.name}"),
+    Mail("wake-address", wake, AGENT, batch=one_for_each_recipient),
+    Mail("job", job, AGENT),
+    Mail("job-late", late_job, AGENT),
     Mail("moved", moved, "", applies=Layout.in_pool),
     Mail("person", person, "human@{to.name}", Layout.has_inbox),
     Mail("stall", stall, "", applies=Layout.reports_to),
-    Mail("held", held, "{to.agent.handle}@{to.name}", batch=by_recipient),
+    Mail("held", held, AGENT, batch=by_recipient),
 )
+
+BETWEEN_PEOPLE = (
+    Mail("send-handle", closed_handle, "@{to.terminal.handle}", applies=People.are_people),
+    Mail("send-address", letter, AGENT, applies=People.are_people),
+    Mail("ask-address", ask, AGENT, applies=People.are_people),
+    Mail("ask-service", ask_and_hear_later, "{to.service}@{to.name}"),
+    Mail("receipts", receipts, AGENT, applies=People.are_people),
+    Mail("expect-answer", expect_answer, TERMINAL, applies=People.are_people),
+    Mail("expect-state", expect_state, AGENT, applies=People.are_people),
+    Mail("wake-address", wake, AGENT, batch=one_for_each_recipient, applies=People.are_people),
+    Mail("job", job, AGENT, applies=People.are_people),
+    Mail("person", person, "human@{to.name}", applies=People.has_inbox),
+    Mail("held", held, AGENT, batch=by_recipient),
+)
+"""Mail from each box of a user to each box of every other."""
 
 TO_SOT_COMM = (
     Mail("send-sot-comm", plain_with_sot_comm, "@{to.handle}"),

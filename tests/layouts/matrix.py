@@ -5,13 +5,14 @@ It does not know how boxes are made, so it runs both in namespaces and on real N
 
 import itertools
 import json
+import re
 from contextlib import ExitStack
 from typing import NamedTuple
 
-from layouts.mail import MAIL, TO_SOT_COMM, Mail, not_found
+from layouts.layouts import People
+from layouts.mail import BETWEEN_PEOPLE, MAIL, TO_SOT_COMM, Mail, not_found
 from layouts.sessions import Box, SotCommBox
 from netns.boxes import wait_until
-from netns.examples import follow_examples
 
 
 class Cell(NamedTuple):
@@ -24,9 +25,10 @@ class Cell(NamedTuple):
 
 
 def cells(layout):
-    pairs = list(itertools.permutations(layout.homes, 2))
+    kinds = BETWEEN_PEOPLE if isinstance(layout, People) else MAIL
+    pairs = layout.pairs()
     others = itertools.product(TO_SOT_COMM, layout.homes, layout.sot_comm)
-    own = [Cell(mail, sender, to) for mail in MAIL for to, sender in pairs if mail.applies(layout, sender, to)]
+    own = [Cell(mail, sender, to) for mail in kinds for to, sender in pairs if mail.applies(layout, sender, to)]
     return own + list(itertools.starmap(Cell, others))
 
 
@@ -42,10 +44,7 @@ class Matrix(ExitStack):
         self.layout, self._shells, self._timeout_s, self._errors = layout, shells, timeout_s, {}
 
     def __enter__(self):
-        if self.layout.examples:
-            follow_examples(dict(zip(map(self._shells.get, self.layout.homes), self.layout.examples, strict=True)))
-        for name, step in self.layout.steps:
-            self._shells[name].run(step)
+        self.layout.set_up(self._shells)
         with ExitStack() as stack:
             self.boxes = {name: Box(name, self._shells[name], self._timeout_s) for name in self.layout.homes}
             for box in self.boxes.values():
@@ -63,6 +62,9 @@ class Matrix(ExitStack):
             self.push(stack.pop_all())
         return self
 
+    def hub(self, box):
+        return self.boxes[self.layout.find_hub(box.name)]
+
     def check(self, cell):
         """Raise the cell's error, if it has one. The first call runs its whole batch."""
         if cell not in self._errors:
@@ -71,16 +73,34 @@ class Matrix(ExitStack):
             raise error
 
     def check_needs(self):
-        """Fail a job on the last box, and check that ``top`` on each other one shows it, and has asked every box."""
-        *others, last = self.boxes.values()
-        last.terminal.run("run", "--", "false")
-        wait_until(lambda: "failed" in last.terminal.run("jobs", "--json"), "the end of the job", self._timeout_s)
-        for box in others:
-            found = json.loads(box.terminal.run("top", "--json"))
-            commands = [need["command"] for need in found["needs"] if need["kind"] in ("job", "unchecked")]
-            assert (commands, found["boxes"]) == ([f"sotbus on {last.name} jobs"], len(self.boxes)), found["needs"]
-            assert all("unread" in row or row["local"] for row in found["sessions"])
-        last.terminal.run("poll", "--wait", "30s")
+        """Fail a job on every box. On each, paste the commands that ``top`` prints for those and for unread mail."""
+        for box in self.boxes.values():
+            box.terminal.run("run", "--name", f"job-of-{box.node}", "--", "false")
+        for box in self.boxes.values():
+            wait_until(lambda box=box: "failed" in box.terminal.run("jobs", "--json"), "the job's end", self._timeout_s)
+        for box in self.boxes.values():
+            self._paste_commands(box)
+        for box in self.boxes.values():
+            box.terminal.read(f"job-of-{box.node}")
+
+    def _paste_commands(self, box):
+        hub = self.hub(box)
+        own = [other.node for other in self.boxes.values() if other.user == box.user]
+        expected = {("job", node): f"job-of-{node}" for node in own}
+        expected["mail", hub.node] = f"read-on-{box.node}"
+        hub.agent.run("send", "human", expected["mail", hub.node])
+
+        found = json.loads(box.terminal.run("top", "--json"))
+        assert sorted((need["kind"], need["node"]) for need in found["needs"]) == sorted(expected), found["needs"]
+        assert found["boxes"] == len(own)
+        for row in found["sessions"]:
+            is_own = row["address"].partition("@")[2] in own
+            assert row.get("local") or ("unread" in row) == is_own, row
+
+        commands = re.findall(r"^ +(sotbus .*)", box.terminal.run("top", "--once"), re.MULTILINE)
+        for need, command in zip(found["needs"], commands, strict=True):
+            output = box.shell.run(f"{command} 2>errors || ! cat errors")  # notes there tell of the other boxes
+            assert expected[need["kind"], need["node"]] in output, f"{box.node}$ {command}\n{output}"
 
     def _batch(self, cell):
         names = [*self.boxes, *self._sot_comm]

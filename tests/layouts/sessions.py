@@ -27,14 +27,21 @@ class Shown(NamedTuple):
 
 
 class Box:
-    """:param shell: the user's shell. Its ``box.popen`` starts the driver."""
+    """One user's sessions on a host. Two users' agents and services there have the same names; their terminals do not.
+
+    :param name: what follows the ``@`` in its addresses.
+    :param shell: the user's shell. Its ``box.popen`` starts the driver.
+    """
 
     def __init__(self, name, shell, timeout_s):
         self.name, self.shell, self.timeout_s = name, shell, timeout_s
+        self.user = shell.user
+        self.host = shell.box.name
+        self.node = f"{self.user}.{self.host}"
         self._driver = shell.box.popen(shell.user, "env", "-C", str(TESTS), sys.executable, "-m", "layouts.driver")
-        self.terminal = Session(self, f"term-{name}", "bash", {})
-        self.agent = Agent(self, f"agent-{name}")
-        self.service = f"service-{name}"
+        self.terminal = Session(self, f"term-{name.replace('.', '-')}", "bash", {})
+        self.agent = Agent(self, f"agent-{self.host}")
+        self.service = f"service-{self.host}"
 
     def open_sessions(self):
         self.agent.hook("start")

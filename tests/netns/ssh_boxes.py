@@ -18,7 +18,7 @@ from support.tools import require_tool
 
 from sotbus.config import peers
 
-USERS = {"ann": 1000, "bob": 1001}
+USERS = {"ann": 1000, "bob": 1001, "cy": 1002, "svc": 1003}
 
 PASSWORD = "sesame"
 PASSWORD_HASH = "$6$sotbus$0Gh6XiSBH03vre.igdUuSgOQjp8iVMWkBRGNIjFQhun3BQLFeC3n9UmDi.tXOT7QbWVXpFW0gzSmcm6HwGzGX."

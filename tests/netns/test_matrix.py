@@ -33,7 +33,7 @@ def make_tests(layout):
                 checks = json.loads(box.terminal.run("doctor", "--json", status=None))
                 assert [check for check in checks if check["remedy"]] == [], box.name
 
-        def test_top_shows_a_failed_job_on_every_other_box(self, matrix):
+        def test_each_command_that_top_prints_works(self, matrix):
             matrix.check_needs()
 
         @pytest.mark.never_rerun
