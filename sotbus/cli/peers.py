@@ -52,6 +52,8 @@ def _lines(peer: PeerStatus) -> Iterator[str]:
         rows["its rights"] = (", ".join(peer.allow) or "nothing") + only
         rows["our rights"] = "unknown" if peer.state == "down" else ", ".join(peer.granted or ()) or "nothing"
         rows["bare names"] = "looked up there" if peer.in_view else "not looked up there"
+    if peer.all_boxes or peer.all_boxes_granted:
+        rows["all boxes"] = _describe_all_boxes(peer)
     if peer.blocks_bare_names:
         why = "it is down" if peer.state == "down" else "it does not grant the 'list' right"
         rows["bare names"] = f"BLOCKED, because {why}; add @node to addresses, or set view = false for it"
@@ -64,3 +66,15 @@ def _lines(peer: PeerStatus) -> Iterator[str]:
     if peer.hint:
         rows["remedy"] = peer.hint
     yield from (f"  {title:<11} {text}" for title, text in rows.items())
+
+
+def _describe_all_boxes(peer: PeerStatus) -> str:
+    if not peer.all_boxes:
+        return "linked only there; to join them, accept its invitation again with --all-boxes"
+    if peer.all_boxes_granted:
+        return "linked on both hubs"
+    if peer.state == "down":
+        return "linked here"
+    if peer.all_boxes_granted is None:
+        return f"linked only here; {peer.node} must upgrade sotbus, and link again with --all-boxes"
+    return f"linked only here; {peer.node} must link again with --all-boxes"

@@ -216,6 +216,11 @@ class Peer:
         return self.allow is not None
 
     @property
+    def is_colleague(self) -> bool:
+        """Whether this peer is another user's node."""
+        return self.role == PEER and not self.same_user
+
+    @property
     def in_view(self) -> bool:
         """Whether this node also looks on this peer for the recipient of an address that has no ``@node`` part."""
         return self.is_federated and self.view

@@ -165,6 +165,7 @@ class Node:
                 await Worker(limiter, START_END_S).run(lambda: self._begin(client))
                 state = await steps.run(lambda: load_state(setup, self.store, sessions, client, self.log))
                 await steps.run(lambda: self.links.daemons.load(self.store, self.log))
+                await steps.run(lambda: self.links.known_spokes.load(os.path.dirname(self.setup.store)))
                 record = setup_record(setup.environ, host)
                 self._logins = LoginVariables(await steps.run(setup.plugins.variables), record, self.log)
                 await self._logins.check()
@@ -239,6 +240,7 @@ class Node:
                     standstill.run,
                     sockets.connections.run,
                     self.reloading.run,
+                    router.nodes.spokes.keep_current,
                     PoolFollower(setup, self.log, self.reloading.request, self._retire).run,
                     *self.parts.tasks(),
                     self.parts.waking.follow_notifiers,

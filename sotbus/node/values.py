@@ -247,6 +247,8 @@ class Hop(NamedTuple):
     :param for_guest: a guest has resolved and admitted the message, and this node only appends it. ``peer`` is then the
         node that brought it to the guest, or the guest if the sender is there.
     :param others: for an offer, the hosts of the other boxes that get it.
+    :param all_boxes: ``peer`` is a colleague's hub, and the grant for all boxes covers the message. It may go on to a
+        spoke of this user even if it is ``forwarded``.
     """
 
     peer: str = ""
@@ -255,6 +257,7 @@ class Hop(NamedTuple):
     live_only: bool = False
     for_guest: bool = False
     others: tuple[str, ...] = ()
+    all_boxes: bool = False
 
 
 FIRST_HOP = Hop()

@@ -19,6 +19,7 @@ from sotbus.errors import SotbusError
 from sotbus.label import HUMAN
 from sotbus.setup.control import NodeControl
 from sotbus.setup.record import SetupRecord
+from sotbus.wire.operations import StatusRequest
 
 WAKE = {"wake.text": True, "wake.budget": 30, "wake.retry": True}
 INBOX = "human.inbox"
@@ -69,7 +70,7 @@ def _session_names(node: NodeControl) -> set[str]:
     with suppress(SotbusError, OSError):
         if node.pid():
             daemon = make_node_client(node.client)
-            names.update(row.label for row in daemon.recipients(node.client.box.declared_host))
+            names.update(row.label for row in daemon.recipients(daemon.call(StatusRequest()).node))
     return {name.lower() for name in names}
 
 

@@ -32,6 +32,7 @@ class PeerSend(Request[results.SendResult], op="send", for_agents=False, is_mail
     :param describe: add the recipient's name and state to the result, if the sending node may list recipients.
     :param asker: for a reply that the node must pass on, the full address of the original's sender. A hub needs it for
         mail that two spokes have exchanged through their own shared folder, since it has no record of that.
+    :param all_boxes: the sending hub has linked all boxes with the receiving one.
     """
 
     to: str
@@ -43,6 +44,7 @@ class PeerSend(Request[results.SendResult], op="send", for_agents=False, is_mail
     describe: bool = False
     first: bool = False
     asker: str = ""
+    all_boxes: bool = False
 
 
 class GuestFile(Request[results.Filed], op="file_for_guest", for_agents=False, is_mail=True):
@@ -132,6 +134,20 @@ class PeerRecipients(Request[results.Recipients], op="recipients", for_agents=Fa
     states: bool = False
     node: str = ""
     named: bool = False
+
+
+class PeerAllRecipients(Request[results.Recipients], op="all_recipients", for_agents=False):
+    """A request that the colleague's hub ``hub`` list the recipients on all its boxes, or only on ``node``.
+
+    A spoke sends it to its own hub, which passes it on. The rows have their public details, and the result's ``nodes``
+    names each box. The other fields are as in :class:`PeerRecipients`. Older nodes do not know it.
+    """
+
+    hub: str
+    node: str = ""
+    status: str = ""
+    name: str = ""
+    skip: int = 0
 
 
 class PeerSpokes(Request[results.Spokes], op="spokes", for_agents=False):

@@ -68,8 +68,7 @@ class Hello(Result):
     ``allow`` is missing if the link cannot be used for mail to addresses. A node of release 0.1.0 returns only
     ``role``. ``time`` is the Unix time on the responding node's clock; older nodes omit it.
 
-    ``all_boxes`` says whether the responding node has linked all boxes with the caller. It is sent only to the role
-    ``peer``, and not by releases before 0.5.0.
+    ``all_boxes`` says whether the responding node has linked all boxes with the caller. Releases before 0.5.0 omit it.
     """
 
     role: str = ""
@@ -419,7 +418,10 @@ class Spoke(Result):
 
 
 class Spokes(Result):
+    """A hub's other spokes. ``colleagues`` names the hubs with which it has linked all boxes."""
+
     spokes: list[Spoke]
+    colleagues: list[str] = []
 
 
 class Recipients(Result):

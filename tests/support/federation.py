@@ -30,7 +30,7 @@ class Site(NodeWorld):
         base.mkdir()
         super().__init__(base)
         self.name, self.address = name, address
-        self.user, self.host = name.split(".")
+        self.user, self.host = name.rsplit(".", 1)
         self.settings = self.config / "sotbus"
         self.settings.mkdir(parents=True)
         self.peers_file = str(self.settings / f"{self.host}.peers.toml")
@@ -66,6 +66,13 @@ class Site(NodeWorld):
         """Write the entry for another node, and have a running node read it. One end of each pair dials."""
         keys = {"allow": TALK, "address": other.address if other.name > self.name else None} | keys
         peers_edit.put(self.peers_file, Peer(other.user, other.host, other.key.public, **keys))
+        if self.process is not None:
+            self.process.reload()
+
+    def grant_all_boxes(self, *hubs: Site) -> None:
+        """Replace the grants in the supplement, and have a running node read them."""
+        lines = [f'"{hub.name}" = "{hub.key.public}"\n' for hub in hubs]
+        (self.settings / f"{self.host}.supplement.toml").write_text("[link.all_boxes]\n" + "".join(lines))
         if self.process is not None:
             self.process.reload()
 
@@ -177,6 +184,14 @@ class Federation:
         for spoke in spokes:
             hub.trust(spoke, role=role, allow=(*TALK, "forward"), same_user=True, **keys)
             spoke.trust(hub, role="hub", allow=(*TALK, "relayed"), same_user=True, default_route=True, **keys)
+
+    def join_people(self, *hubs: Site) -> None:
+        """Several people's hubs, as ``sotbus link --all-boxes`` joins them."""
+        for hub in hubs:
+            others = [other for other in hubs if other is not hub]
+            for other in others:
+                hub.trust(other, view=False, hold="7d")
+            hub.grant_all_boxes(*others)
 
     def share_folder(self, owner: Site, mounts: dict[Site, str]) -> None:
         """Have other machines mount a site's comm folder. The owner has it on its own disk unless it mounts it too."""

@@ -39,6 +39,7 @@ TIMEOUTS = {
     "sotbus.node.handlers.recipient_note": ["LOOK_S"],
     "sotbus.node.notify.switch": ["LOOK_S"],
     "sotbus.node.peers.spokes": ["ROAMING_S"],
+    "sotbus.node.peers.view": ["REFRESH_S"],
     "sotbus.node.preflight": ["ASK_S"],
     "sotbus.node.send.deliveries": ["LOOK_S"],
     "sotbus.node.send.first_prompts": ["SCAN_S"],

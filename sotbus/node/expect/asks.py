@@ -12,6 +12,7 @@ import trio
 from sotbus.errors import Refused, SotbusError
 from sotbus.node.messages.lines import ULID
 from sotbus.node.messages.receipts import REPLIED
+from sotbus.node.peers import public
 from sotbus.node.values import in_thread
 from sotbus.resolve.local import ANY_BOX, SUBAGENT
 from sotbus.text import bounded
@@ -87,6 +88,14 @@ class OpenAsks:
                 for crossing in sent
                 if crossing and crossing.peer in (peer.name, ANY_BOX) and "/" not in crossing.sender
             ]
+        return found
+
+    async def filter_for_peer(self, state: RecipientState, peer: Peer, bound_s: float) -> RecipientState:
+        """Reduce a spoke's report on a recipient to what another user's node may see. *Errors*: SotbusError."""
+        found = public.filter_state(state)
+        if asked := state.asking[:MAX_LISTED]:
+            sent = await in_thread(lambda: list(map(self._receipts.crossings.on_link, asked)), bound_s, self._threads)
+            found["asking"] = [crossing.link_id for crossing in sent if crossing and crossing.peer == peer.name]
         return found
 
     async def check_not_mutual(self, message_id: str, asker: Callable[[], Awaitable[Sender]]) -> None:

@@ -21,10 +21,10 @@ from sotbus.label import ANONYMOUS as ANON
 from sotbus.node import standstill
 from sotbus.node.expect import wording
 from sotbus.node.expect.answers import Ends, find_ends, has_answer, note_reading
-from sotbus.node.expect.recipient import CLEARED, SHARED
 from sotbus.node.expect.table import Expectation
 from sotbus.node.messages.receipts import REPLIED, UNKNOWN, message_state
 from sotbus.node.pauses import name_of
+from sotbus.node.peers.public import CLEARED, SHARED
 from sotbus.node.peers.status import link_remedy
 from sotbus.node.sessions.directory import parse_instance
 from sotbus.node.status_fields import read_status

@@ -10,10 +10,11 @@ import trio
 from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session.budget import MANUAL
 from sotbus.comm.session.other_hosts import list_other_hosts
-from sotbus.comm.session.record import BLOCKED, IDLE
-from sotbus.comm.session.status import BUDGET, ENDED, PARKED, PAUSED, SUSPENDED, UNREAD, judge
+from sotbus.comm.session.record import IDLE
+from sotbus.comm.session.status import BUDGET, ENDED, PARKED, PAUSED, UNREAD, judge
 from sotbus.errors import SotbusError
 from sotbus.node.messages.receipts import SHOWN
+from sotbus.node.peers.public import CLEARED, filter_state
 from sotbus.node.send import folder_nodes
 from sotbus.node.standstill import PastTimes
 from sotbus.node.status_fields import add_status
@@ -35,17 +36,11 @@ if TYPE_CHECKING:
     from sotbus.node.wake.status import Statuses
     from sotbus.resolve.directory import RegisteredSession
 
-CLEARED = "cleared"
-"""The state of a recipient that a new conversation has replaced, as by ``/clear``."""
-
 RUNNING = "running"
 """The state of a live recipient that does not report what it is doing, such as a terminal or a service."""
 
 PERSON = "person"
 """The state of the person's inbox."""
-
-SHARED = (ENDED, CLEARED, BLOCKED, SUSPENDED, PAUSED)
-"""The obstacles that are states too. Only these are reported to another user's node."""
 
 ASK_S = 1.0
 """Seconds for which the wakers may be asked whether they reach a recipient."""
@@ -106,15 +101,7 @@ class RecipientStates:
             found = await self._ask_host(host, filed, found, bound_s / 2)
         if self._is_reported(found.id):
             found["reported"] = True
-        if not private:
-            for key in (
-                "status",
-                "jobs",
-                "reported",
-                *(() if found.obstacle in SHARED else ("obstacle", "obstacle_s")),
-            ):
-                found.pop(key, None)
-        return found
+        return found if private else filter_state(found)
 
     def other_host(self, filed: Indexed, snapshot: RegistrySnapshot, last: str = "") -> str:
         """Return the host of a recipient that is an agent on another host of the comm folder, or ``""``. No I/O.

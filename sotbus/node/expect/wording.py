@@ -7,9 +7,10 @@ from typing import TYPE_CHECKING
 from sotbus.comm.registry.handles import is_handle
 from sotbus.comm.session.record import BLOCKED, IDLE, WORKING
 from sotbus.comm.session.status import DIED, ENDED, PAUSED, SUSPENDED, Status, time_of_day
-from sotbus.node.expect.recipient import CLEARED, PERSON, RUNNING, SHARED
+from sotbus.node.expect.recipient import PERSON, RUNNING
 from sotbus.node.messages.receipts import ACKED, EXPIRED, SHOWN, UNKNOWN
 from sotbus.node.notices import OVERDUE, OwnWords
+from sotbus.node.peers.public import CLEARED, SHARED
 from sotbus.node.send.held import NEEDS_PERSON
 from sotbus.node.sessions.directory import parse_instance
 from sotbus.node.status_fields import read_status

@@ -110,7 +110,9 @@ class HeldService:
             return True
         if known := self._nodes.select(selector):
             return node in known
-        return may_select(selector, node) or may_select(node, selector)
+        spokes = self._nodes.spokes
+        is_on_host = may_select(selector, node) and not spokes.on_host(selector)  # one's own box there comes first
+        return is_on_host or spokes.is_same(selector, node)
 
 
 def _held(letter: HeldLetter, why: str, hint: str) -> results.HeldEntry:

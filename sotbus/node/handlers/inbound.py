@@ -125,7 +125,8 @@ class NodeInbound:
             if peer in self._links.names.problems:
                 self.counts["refused"] += 1
                 raise Refused(f"the two nodes disagree on their names; {REMEDY}", "peer_rejected")
-        mailbox = (peer, str(payload.get("to", "")))
+        # Replies and lists have no "to". Those that wait for a silent node must leave room for the others.
+        mailbox = (peer, str(payload.get("to") or payload.get("asker") or op))
         waiting = self._filing[mailbox]
         if waiting > MAX_IN_FLIGHT - self._in_flight[peer]:
             self.counts["busy"] += 1

@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from sotbus.node.send.routing import Router
     from sotbus.node.values import Dispatch, Outgoing
     from sotbus.wire.fields import Result
-    from sotbus.wire.results import NodeStatus, Session
+    from sotbus.wire.results import Listed, NodeStatus, Session
 
 
 KEPT = 20
@@ -222,9 +222,14 @@ class OverviewService:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(list_peers)
             others = await self.needs.elsewhere(deadline - GRACE_S - trio.current_time(), with_rows=True)
-        remote = (row for listing in listed.values() for row in listing.rows)
-        merged = with_remote((entry.row for entry in local), remote, cache(self.needs.box_name))
+        by_colleague: dict[str, list[Listed]] = {"": []}
+        for listing in listed.values():
+            by_colleague.setdefault(listing.colleague, []).extend(listing.rows)
+        box_name = cache(self.needs.box_name)
+        merged = with_remote((entry.row for entry in local), by_colleague.pop(""), box_name)
         rows, needs = with_work(merged, others.rows, self.needs.hint), in_order([*needs, *others.summary.needs])
+        for theirs in by_colleague.values():  # apart, so that nobody's row is merged with another person's
+            rows += with_remote((), theirs, box_name)
         page = _page(rows[skip:], OVERVIEW_PAGE_BYTES - len(json.dumps(needs)))
         events = [*_problems(status, listed, spokes.hub), *self.events.recent()]
         _escape_surrogates(*page, *events)
@@ -284,6 +289,7 @@ def _problems(status: NodeStatus, listed: Mapping[str, Listing], hub: str) -> It
     """Yield an event, without a timestamp, for each current problem with the shared mail folder or a link to a node."""
     if status.folder_trouble:
         yield Event(code="folder", subject="comm folder", detail=status.folder_trouble, hint=DOCTOR_HINT)
+    away = sorted(node for node, listing in listed.items() if listing.colleague and listing.answer.detail)
     for link in status.links:
         problem, hint = link.clash or link.fault, DOCTOR_HINT
         if not link.up:
@@ -297,11 +303,14 @@ def _problems(status: NodeStatus, listed: Mapping[str, Listing], hub: str) -> It
             problem, hint = f"sessions not listed: {answer.detail}", "run 'sotbus peers' to see its state and rights"
         elif not problem and link.node in listed:
             problem, hint = answer.detail, "run 'sotbus top' there to see every box"
-        if problem:
+        if problem and link.node not in away:
             yield Event(code="link", subject=link.node, detail=problem, hint=hint)
         if link.held is not None:
             yield Event(code="link", subject=link.node, detail=link.held.describe(), hint="run 'sotbus held'")
-    for node in sorted(listed.keys() - {link.node for link in status.links}):
+    for node in sorted(listed.keys() - {link.node for link in status.links} - set(away)):
         if (answer := listed[node].answer).status != OK:
             hint = "run 'sotbus peers' on the hub to see its state and rights"
             yield Event(code="link", subject=node, detail=f"sessions not listed: {answer.detail}", hint=hint)
+    if away:
+        detail = f"away, or not listed in full: {', '.join(away)}"[:MAX_EVENT_TEXT]
+        yield Event(code="link", subject="colleagues", detail=detail, hint="run 'sotbus recipients' to see why")

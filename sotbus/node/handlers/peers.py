@@ -15,11 +15,12 @@ from sotbus.comm.settings import GUEST, HUB
 from sotbus.config.peers import FORWARD, LIST, RELAYED, REPLY, SEND
 from sotbus.errors import BadRequest, Conflict, Refused, SotbusError
 from sotbus.node.expect.asks import CHECK_S
+from sotbus.node.handlers.all_recipients import AllRecipients
 from sotbus.node.handlers.recipients import fitted_page
 from sotbus.node.messages.lines import is_made_by
 from sotbus.node.messages.messages import unknown
 from sotbus.node.messages.receipts import ACKED, EXPIRED, MUTED
-from sotbus.node.peers import rights
+from sotbus.node.peers import colleagues, rights
 from sotbus.node.peers.spokes import SpokeRelay
 from sotbus.node.send import folder_nodes
 from sotbus.node.send.reply_path import why_no_reply
@@ -43,6 +44,7 @@ if TYPE_CHECKING:
     from sotbus.wire.peer_operations import (
         GuestFile,
         PeerAck,
+        PeerAllRecipients,
         PeerHolder,
         PeerMessage,
         PeerRecipients,
@@ -84,6 +86,7 @@ class PeerService:
         self._roster = roster
         self._notes = notes
         self._relay = SpokeRelay(self._links, lambda selector: self._router.nodes.select(selector, nicknames=False))
+        self._all_recipients = AllRecipients(self._links, roster, self._router.recipients.own.user)
         self._threads = trio.CapacityLimiter(THREADS)
 
     async def recipients(self, request: PeerRecipients, caller: Caller, bound_s: float) -> results.Recipients:
@@ -101,6 +104,10 @@ class PeerService:
             raise BadRequest("recipients: 'to' must be a name or an ID")
         return await self._roster.matches(peer, wanted, deadline, named=request.named)
 
+    async def all_recipients(self, request: PeerAllRecipients, caller: Caller, bound_s: float) -> results.Recipients:
+        """List all boxes of one person: this user's for a colleague, or a colleague's for a spoke."""
+        return await self._all_recipients.answer(request, self._links.peers[caller.name], bound_s)
+
     async def spokes(self, _: PeerSpokes, caller: Caller, __: float) -> results.Spokes:
         """Name the user's other spokes, for one of them."""
         await trio.lowlevel.checkpoint()
@@ -113,11 +120,12 @@ class PeerService:
         message_id, sender = given["id"], rights.make_peer_sender(given["origin"], peer, self._node)
         with trio.move_on_at(deadline + GRACE_S):
             replied_to, to = None, request.to
+            all_boxes = False
             if "re" in given:
                 replied_to = await self._responded_to(peer, sender, given["re"], request, deadline)
                 to = f"re:{replied_to.message_id}"
-            elif sender.node != peer.name:
-                rights.require(peer, RELAYED)
+            else:
+                all_boxes = colleagues.admit(self._links, peer, sender.node, request)
             if not is_made_by(message_id, sender.node):  # so that no node can use up the IDs of another
                 raise BadRequest(
                     f"the message ID {bounded(message_id)} was not issued by {sender.node}; nothing was filed"
@@ -127,7 +135,7 @@ class PeerService:
             kept = ("exp", "quiet", "notice", "same_user", HELD_FOR, NOTIFIED)
             options = {key: given[key] for key in kept if key in given}
             fields = Outgoing.fields_of(sender, replied_to) | options
-            hop = Hop(peer.name, forwarded=sender.node != peer.name, live_only=request.live_only)
+            hop = Hop(peer.name, forwarded=sender.node != peer.name, live_only=request.live_only, all_boxes=all_boxes)
             new = Outgoing(sender, to, request.text, fields, deadline, replied_to=replied_to, hop=hop)
             new.id, new.assigned_id = (message_id, None) if request.once else (None, message_id)
             new.is_first = request.first and message_id not in self._receipts.recent
@@ -166,7 +174,7 @@ class PeerService:
         if entry.node == self._node:
             await in_thread(partial(self._receipts.ack, [entry.message_id], request.note), bound_s, self._threads)
         else:
-            await self._remote.ack(entry, sender.origin(), request.note, deadline)
+            await self._remote.ack(entry, sender.origin(), request.note, deadline, via=peer.name)
         return results.Acknowledged(ids=[given["re"]])
 
     async def message(self, request: PeerMessage, caller: Caller, bound_s: float) -> results.Receipt:
@@ -184,7 +192,10 @@ class PeerService:
         passed_on = await in_thread(partial(self._receipts.crossings.on_link, given["id"]), bound_s, self._threads)
         with_recipient = request.recipient and peer.may(LIST)
         if passed_on is not None and passed_on.via == peer.name and sender.has_sent(passed_on.indexed()):
-            return await self._remote.receipt(passed_on, deadline - GRACE_S, with_recipient=with_recipient)
+            receipt = await self._remote.receipt(passed_on, deadline - GRACE_S, with_recipient=with_recipient)
+            if receipt.recipient is not None and not peer.same_user:
+                receipt["recipient"] = await self._asks.filter_for_peer(receipt.recipient, peer, bound_s)
+            return receipt
 
         def work() -> results.Receipt | None:
             entry = self._messages.find(given["id"])
@@ -229,7 +240,8 @@ class PeerService:
         rights.require(peer, REPLY)
         got, bound_s, peers = response.got, deadline - trio.current_time(), self._links.peers
         sent = await in_thread(partial(self._receipts.crossings.on_link, link_id), bound_s, self._threads)
-        if sent is not None and rights.may_respond(peer, sender, got, sent, peers.get(sent.peer)):
+        speaks = peer.all_boxes and self._links.speaks_for(peer, sender.node)
+        if sent is not None and rights.may_respond(peer, sender, got, sent, peers.get(sent.peer), speaks=speaks):
             return sent.indexed(got)
         # Handle mail in a shared comm folder never crosses a link, so look for it in the inbox instead.
         snapshot = await self._router.snapshot(deadline)

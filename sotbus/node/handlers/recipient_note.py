@@ -17,6 +17,7 @@ from sotbus.errors import SotbusError
 from sotbus.label import clean
 from sotbus.node.handlers.overview_rows import UP
 from sotbus.node.pauses import name_of
+from sotbus.node.peers import public
 from sotbus.node.sessions.directory import session_label
 from sotbus.node.status_fields import add_status, read_status
 from sotbus.node.values import hung, in_thread
@@ -106,6 +107,8 @@ class RecipientNotes:
             return
         if not private:
             found.status.obstacle = ""
+            if found.status.unwakeable:  # a waker's error may name files
+                found.status.unwakeable = public.WITHHELD
         is_quiet = bool(new.fields.get("quiet"))
         found = found._replace(is_woken=found.is_woken and not is_quiet, awaits=found.awaits or new.is_awaited)
         name = found.name + where if found.name else UNNAMED

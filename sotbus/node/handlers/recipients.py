@@ -15,6 +15,7 @@ import trio
 from sotbus.address import Address, Name
 from sotbus.comm.mailbox import reader
 from sotbus.errors import BadRequest, SotbusError
+from sotbus.node.peers import public
 from sotbus.node.peers.listing import OK, list_nodes
 from sotbus.node.sessions.shortest import ShortestAddresses
 from sotbus.node.values import in_thread
@@ -83,6 +84,7 @@ class Roster:
         selectors = {node: view.selector(node) for node in nodes}
         host = (snapshot.guest and links.hub) or ""
         folder_nodes = (here, host, view.spokes.hub)
+        colleagues = {node: listing.colleague for node, listing in found.items()}
 
         def add_details() -> None:
             own = [listed for listed in page.recipients if listed.address.partition("@")[2] == here]
@@ -90,7 +92,7 @@ class Roster:
             self._sessions.with_states(own, snapshot.agents)
             self._recipients.confirm_labels(own_rows, snapshot.agents, self._router.is_live)
             shortest = ShortestAddresses(
-                rows, here, links.in_view, is_whole, folder_nodes, selectors.__getitem__, self._expand, host
+                rows, here, links.in_view, is_whole, folder_nodes, selectors.__getitem__, self._expand, host, colleagues
             )
             shortest.add_to(page.recipients)
             _fit(page)
@@ -114,6 +116,8 @@ class Roster:
         rows = [row for row in rows if _is_own(row.kind, snapshot)]
         rows, more_omitted = wanted.apply(self._visible(peer, rows, snapshot))
         page = _page(rows, skip, omitted + more_omitted)
+        if not peer.same_user:
+            page["recipients"] = [public.filter_row(row) for row in page.recipients]
 
         def add_details() -> None:
             self._sessions.with_states(page.recipients, snapshot.agents, private=peer.same_user)

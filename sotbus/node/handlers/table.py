@@ -192,12 +192,11 @@ class NodeService:
         """Answer a peer's hello with the role and rights that this node gives it."""
         peer = self.links.peers[caller.name]
         self.links.called[caller.name] = request.role
+        self.pipeline.router.nodes.spokes.note_greeting()
         await trio.lowlevel.checkpoint()
         hello = results.Hello(role=peer.role, version=__version__, time=time.time())
         if peer.allow is not None:
-            hello.update(node=self.name, caller=peer.name, allow=[*peer.allow])
-            if peer.role == PEER:
-                hello["all_boxes"] = peer.all_boxes
+            hello.update(node=self.name, caller=peer.name, allow=[*peer.allow], all_boxes=peer.all_boxes)
         return hello
 
     async def peers(self, request: ops.PeersRequest, _: Caller, __: float) -> results.Peers:
@@ -415,6 +414,7 @@ PEER_OPERATIONS: dict[str, Operation[NodeService, Any]] = {
         _of_peers(peer_ops.GuestFile, PeerService.file_for_guest, frozenset([GUEST])),
         _own(peer_ops.PeerMoved, BOXES, NodeService.moved),
         _of_peers(peer_ops.PeerRecipients, PeerService.recipients),
+        _of_peers(peer_ops.PeerAllRecipients, PeerService.all_recipients),
         _of_peers(peer_ops.PeerSpokes, PeerService.spokes),
         _of_boxes(PeerBox, NODES, BoxService.box),
         _of_boxes(PeerSpokeBoxes, NODES, BoxService.spoke_boxes),

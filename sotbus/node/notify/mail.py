@@ -100,6 +100,6 @@ class MailAlerts:
             far = self._router.nodes.explicit(address) if is_named and node else None
             if far is not None and (peer := self._router.links.peers.get(far.node)) is not None and peer.same_user:
                 # Behind a hub, only a node's full name can show that it is another user's.
-                user, dot, _ = str(far.address).partition("@")[2].partition(".")
-                return not dot or any(own.startswith(f"{user}.") for own in (peer.name, self._router.recipients.node))
+                named = str(far.address).partition("@")[2]
+                return "." not in named or named == peer.name or self._router.nodes.spokes.is_own(named)
         return False

@@ -13,6 +13,7 @@ from sotbus.config.peers import clash
 from sotbus.errors import BadRequest, Refused, SotbusError
 from sotbus.node.log.log import Rate
 from sotbus.node.peers.daemons import Daemons, LinkedDaemon
+from sotbus.node.peers.known_spokes import KnownSpokes
 from sotbus.node.peers.names import NameCheck
 from sotbus.node.process import drop_tracebacks
 from sotbus.node.values import FILE_S
@@ -24,6 +25,7 @@ from sotbus.wire.operations import FileRequest, HelloRequest
 from sotbus.wire.peer_operations import (
     GuestFile,
     PeerAck,
+    PeerAllRecipients,
     PeerHolder,
     PeerMessage,
     PeerMoved,
@@ -52,6 +54,7 @@ DEADLINES_S = {
     PeerSend.op: 5.0,
     PeerMoved.op: 5.0,
     PeerRecipients.op: LIST_S,
+    PeerAllRecipients.op: LIST_S,
     PeerSpokes.op: LIST_S,
     PeerBox.op: LIST_S,
     PeerSpokeBoxes.op: LIST_S,
@@ -88,6 +91,9 @@ class Links:
     - ``offer_s``: the seconds that a linked box has to answer when it is asked to file mail for a handle.
     - ``federated``: the peers that can be reached by ``NAME@NODE`` addresses.
     - ``in_view``: the peers on which names without ``@node`` are looked up.
+    - ``colleagues``: by user, the hubs with which this node has linked all boxes.
+    - ``hellos``: each peer's last response to ``hello``, unchecked.
+    - ``known_spokes``: on a spoke, its hub's last list of the other spokes.
     - ``awaits_peers``: whether peers appear by themselves, as the hosts of a login pool do.
     """
 
@@ -108,6 +114,8 @@ class Links:
         self.hub: str | None = None
         self.awaits_peers = False
         self.up: dict[str, dict[str, float]] = {}
+        self.hellos: dict[str, Mapping[str, object]] = {}
+        self.known_spokes = KnownSpokes()
         self.called: dict[str, str] = {}
         self.asked: dict[str, Rate] = {}
         self.taken: dict[str, Rate] = {}
@@ -123,6 +131,8 @@ class Links:
         self.federated = {name: peer for name, peer in self.peers.items() if peer.is_federated}
         self.in_view = {name: peer for name, peer in self.peers.items() if peer.in_view}
         self.default_route = next((name for name, peer in self.federated.items() if peer.default_route), None)
+        self.colleagues = {peer.user: peer for peer in self.peers.values() if peer.all_boxes}
+        self.hellos = {name: hello for name, hello in self.hellos.items() if name in self.peers}
         self.asked = {name: self.asked.get(name) or Rate() for name in self.peers}
         self.taken = {name: self.taken.get(name) or Rate() for name in self.peers}
         self.called = {name: role for name, role in self.called.items() if name in self.peers}
@@ -136,13 +146,38 @@ class Links:
         """Return whether this node grants a right to a peer."""
         return node in self.federated and self.federated[node].may(right)
 
+    def has_all_boxes(self, node: str) -> bool:
+        """Return whether ``node`` is a colleague's hub with which this node has linked all boxes."""
+        return node in self.peers and self.peers[node].all_boxes
+
+    def colleague_for(self, node: str) -> Peer | None:
+        """Return the colleague's hub that speaks for a node named ``USER.HOST``, with no dot in the host; or None.
+
+        None speaks for a node that is known to be another user's, such as ``ann.lee.gpu`` on ann's host ``lee.gpu``.
+        """
+        hub = self.colleagues.get(node.rpartition(".")[0])
+        if hub is None or node.lower() == self.here.lower():
+            return None
+        for peer in self.peers.values():
+            if peer.name.lower() == node.lower() and not (peer.is_colleague and peer.user == hub.user):
+                return None
+        return hub
+
+    def speaks_for(self, peer: Peer, node: str) -> bool:
+        """Return whether a node is this peer itself, or a box for which it speaks by the grant for all boxes."""
+        return node == peer.name or self.colleague_for(node) == peer
+
     def way_back(self, via: str, origin: str) -> str | None:
         """Choose the peer to send a reply or acknowledgement to, for a message that came from another node.
 
         Prefer ``via``, the peer that delivered the message, and then ``origin``, the sender's node. If neither is a
-        peer that can be reached by address, return the peer that is configured as the default route, or None.
+        peer that can be reached by address, return the hub of that colleague, the default route, or None.
         """
-        return next((node for node in (via, origin) if node in self.federated), self.default_route)
+        for node in (via, origin):
+            if node in self.federated:
+                return node
+        hub = self.colleague_for(origin)
+        return hub.name if hub else self.default_route
 
     def clash(self, node: str) -> str:
         """Describe how the roles (such as hub) that this node and a peer have configured for each other conflict.
@@ -162,6 +197,7 @@ class Links:
         if response.ok and isinstance(role := response.payload.get("role"), str):
             self.called[node] = role
         if node in self.peers and (response.ok or response.code == "unknown_op"):
+            self.hellos[node] = response.payload
             self.names.note(self.peers[node], response.payload)
         return response
 
@@ -201,12 +237,7 @@ class Links:
         if bound_s <= 0:
             raise NotSentError(f"timed out before contacting {node}; nothing was sent")
         response = await self.ask(node, operation, bound_s)
-        if not response.ok:
-            raise _refusal(node, response)
-        try:
-            return operation.result.read(response.payload)
-        except ValueError as error:
-            raise OutcomeUnknownError(f"{node} sent an invalid response ({error}); the outcome is unknown") from None
+        return read_result(node, operation, response)
 
     async def ask(self, node: str, operation: Request[Any], bound_s: float = math.inf) -> Response:
         """Send a request to a peer and return its response, which may be an error response.
@@ -262,6 +293,16 @@ class Links:
             return False
         reaching = [delivery for delivery in self.deliveries.values() if delivery.reaches(destination)]
         return bool(reaching) and all(hasattr(delivery, "ask") for delivery in reaching)
+
+
+def read_result(node: str, operation: Request[R], response: Response) -> R:
+    """Parse a peer's response. *Errors*: Refused with the peer's error code; OutcomeUnknownError if it is invalid."""
+    if not response.ok:
+        raise _refusal(node, response)
+    try:
+        return operation.result.read(response.payload)
+    except ValueError as error:
+        raise OutcomeUnknownError(f"{node} sent an invalid response ({error}); the outcome is unknown") from None
 
 
 def _payload(operation: Request[Any]) -> dict[str, Any]:

@@ -43,11 +43,15 @@ MAX_DETAIL = 200
 
 
 class Listing(NamedTuple):
-    """The recipients that one node listed. ``rows`` is empty unless the status is ``OK``."""
+    """The recipients that one node listed. ``rows`` is empty unless the status is ``OK``.
+
+    ``colleague`` names the node's hub, which may be the node itself, if it was listed over a link for all boxes.
+    """
 
     answer: NodeAnswer
     rows: list[Listed]
     omitted: int = 0
+    colleague: str = ""
 
     def claims(self) -> list[Claim]:
         named = ((listed, parse(listed.address).recipient) for listed in self.rows)
@@ -110,24 +114,29 @@ async def list_node(
             taken += len(page.recipients)
             if taken > most or (page.more and (to or not page.recipients)):
                 raise Refused(f"it lists more than {most} recipients", "too_large")
-            rows += filter(None, (_checked(listed, node, states) for listed in page.recipients))
+            rows += filter(None, (checked_row(listed, node, states) for listed in page.recipients))
             if not page.more:
                 rows, omitted = wanted.apply(rows)  # older nodes ignore the filter
                 return Listing(NodeAnswer(node=node, status=OK), rows, omitted + max(0, page.omitted))
     except SotbusError as error:
         if trio.current_time() >= deadline:
-            return Listing(NodeAnswer(node=node, status=TIMEOUT, detail=f"no answer within {seconds(LIST_S)}"), [])
+            return timed_out(node)
         return failed(node, error, via)
+
+
+def timed_out(node: str) -> Listing:
+    """Build the listing of a node that has not answered in time."""
+    return Listing(NodeAnswer(node=node, status=TIMEOUT, detail=f"no answer within {seconds(LIST_S)}"), [])
 
 
 def failed(node: str, error: SotbusError, via: str = "") -> Listing:
     """Build the listing of a node that could not be queried, directly or through the hub ``via``."""
-    detail = str(error).removeprefix(f"{via or node}: ").removeprefix(f"{node} is ").removesuffix("; nothing was sent")
-    detail = detail.removesuffix("; the outcome is unknown") or "no reason given"
+    detail = str(error).removeprefix(f"{via}: ").removeprefix(f"{node}: ").removeprefix(f"{node} is ")
+    detail = detail.removesuffix("; nothing was sent").removesuffix("; the outcome is unknown") or "no reason given"
     return Listing(NodeAnswer(node=node, status=UNREACHABLE, detail=detail[:MAX_DETAIL]), [])
 
 
-def _checked(listed: Listed, node: str, states: bool) -> Listed | None:
+def checked_row(listed: Listed, node: str, states: bool) -> Listed | None:
     """Sanitise one entry of a peer's recipient list, keeping only known fields.
 
     Return None if the entry is invalid, or names a recipient on another node than that peer.

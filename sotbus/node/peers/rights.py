@@ -28,6 +28,8 @@ def require(peer: Peer, right: str) -> None:
     """Raise Refused with the code ``op_denied`` unless the peer has this right."""
     if not peer.may(right):
         hint = f"ask its owner to add \"{right}\" to allow for {peer.name}, or run 'sotbus link'"
+        if right == RELAYED and peer.is_colleague:
+            hint += " with --all-boxes on both people's hubs"
         raise Refused(f"it does not grant {peer.name} the right '{right}'", "op_denied", hint=hint)
 
 
@@ -41,18 +43,18 @@ def origin_node(origin: Mapping[str, Any], peer: Peer, here: str) -> str:
     node: str = origin["node"]
     if peer.is_called(node):
         return peer.name
-    if not _is_node_name(node) or node.lower() == here.lower():
+    if not is_node_name(node) or node.lower() == here.lower():
         raise BadRequest(f"{peer.name} cannot send on behalf of the node {quoted(node)}; nothing was filed")
     return node
 
 
-def _is_node_name(node: str) -> bool:
+def is_node_name(node: str) -> bool:
     return NODE.fullmatch(node) is not None and "." in node and len(node) <= MAX_NAME
 
 
 def check_node_name(node: str) -> None:
     """Check that a text from a peer is a node's full name. *Errors*: BadRequest."""
-    if not _is_node_name(node):
+    if not is_node_name(node):
         raise BadRequest(f"{quoted(node)} is not the name of a node; nothing was filed")
 
 
@@ -120,7 +122,9 @@ def may_share_folder(one: Peer, other: Peer | None) -> bool:
     return other is not None and other is not one and all(box.role == LINKED and box.same_user for box in (one, other))
 
 
-def may_respond(peer: Peer, sender: Sender, got: str, crossing: Crossing, filer: Peer | None = None) -> bool:
+def may_respond(
+    peer: Peer, sender: Sender, got: str, crossing: Crossing, filer: Peer | None = None, *, speaks: bool = False
+) -> bool:
     """Check that a reply or acknowledgement comes from the peer, node and recipient that the message was sent to.
 
     The peer may have passed mail for a handle on to another box. So for such mail the node is not checked, provided
@@ -131,6 +135,7 @@ def may_respond(peer: Peer, sender: Sender, got: str, crossing: Crossing, filer:
     :param got: the mailbox in which ``sender`` claims to have received the message.
     :param crossing: this node's record of the message.
     :param filer: the peer that the message was sent to.
+    :param speaks: the peer is a colleague's hub, and the sender is on one of its boxes.
     """
     is_offered = crossing.peer == ANY_BOX and peer.role == LINKED
     if is_offered or (crossing.kind == HANDLE and may_share_folder(peer, filer)):
@@ -139,7 +144,9 @@ def may_respond(peer: Peer, sender: Sender, got: str, crossing: Crossing, filer:
         crossing.kind == REMOTE and crossing.node != crossing.peer
     )  # the forwarding node has not said which node it chose
     is_node = may_select(crossing.node, sender.node) if is_selector else crossing.node == sender.node
-    is_node |= crossing.kind in (HANDLE, REMOTE) and peer.may(RELAYED)
+    if peer.all_boxes and not peer.default_route:  # the selector was a full name
+        is_node &= speaks
+    is_node |= crossing.kind in (HANDLE, REMOTE) and (speaks or peer.may(RELAYED))
     return crossing.peer == peer.name and is_node and crossing.was_for(got, str(sender.recipient))
 
 

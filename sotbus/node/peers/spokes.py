@@ -10,11 +10,12 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from sotbus.address import NODE
 from sotbus.comm.settings import GUEST, HUB, LINKED
-from sotbus.config.peers import FORWARD, LIST, MAX_NAME, RELAYED, REPLY, SEND
+from sotbus.config.all_boxes import is_named_for
+from sotbus.config.peers import FORWARD, LIST, RELAYED, REPLY, SEND
 from sotbus.errors import Refused, SotbusError
 from sotbus.node.peers import rights
+from sotbus.node.peers.colleague_listing import list_colleagues
 from sotbus.node.peers.links import LIST_S
 from sotbus.node.peers.listing import OK, UNREACHABLE, Listing, failed, list_node, list_nodes
 from sotbus.resolve.errors import Unavailable, UnknownNode
@@ -59,13 +60,16 @@ class SpokeRelay:
         self._select = select
 
     def names(self, caller: Peer) -> Spokes:
-        """Return the spokes that ``caller`` may list."""
-        return Spokes(
+        """Return the spokes that ``caller`` may list, and the colleagues' hubs."""
+        found = Spokes(
             spokes=[
                 Spoke(node=name, selector=peer.host if self._select(peer.host) == [name] else name)
                 for name, peer in other_spokes(self._links, caller).items()
             ]
         )
+        if self._links.colleagues and caller.same_user and caller.targets is None:
+            found["colleagues"] = sorted(hub.name for hub in self._links.colleagues.values())
+        return found
 
     async def recipients(self, caller: Peer, node: str, deadline: float, wanted: Filter, *, states: bool) -> Listing:
         """Return the recipients of one spoke that ``caller`` may see and send to.
@@ -76,27 +80,34 @@ class SpokeRelay:
             raise UnknownNode(f"unknown node {bounded(node)}")
         if lacks := _lacking_options(spoke):
             raise Unavailable(f"on its hub, run 'sotbus keys trust {node} {lacks}'")
-        await self._check_takes_mail(spoke, deadline)
-        found = await list_node(self._links, node, deadline, wanted=wanted, states=states)
-        if found.answer.status != OK:
-            raise Unavailable(found.answer.detail)
+        found = await list_spoke(self._links, spoke, deadline, wanted, states=states)
         return found if caller.targets is None else Listing(found.answer, _within_targets(caller, found.rows))
 
-    async def _check_takes_mail(self, spoke: Peer, deadline: float) -> None:
-        """Check that a spoke is up and accepts forwarded mail. Its hello says so in every release with addresses."""
-        bound_s = max(0.0, min(deadline - trio.current_time(), LIST_S if spoke.in_view else ROAMING_S))
-        try:
-            with trio.fail_after(bound_s):
-                hello = await self._links.greet(spoke.name)
-            hello.check()
-        except trio.TooSlowError:
-            raise Unavailable(f"no answer within {seconds(bound_s)}") from None
-        except SotbusError as error:
-            raise Unavailable(failed(spoke.name, error).answer.detail) from error
-        granted = hello.payload.get("allow")
-        for right in (LIST, SEND, RELAYED):
-            if not isinstance(granted, list) or right not in granted:
-                raise Unavailable(f"it does not grant its hub the right '{right}'")
+
+async def list_spoke(links: Links, spoke: Peer, deadline: float, wanted: Filter, *, states: bool) -> Listing:
+    """List a spoke for another node. *Errors*: Unavailable if it does not answer, or would refuse forwarded mail."""
+    await _check_takes_mail(links, spoke, deadline)
+    found = await list_node(links, spoke.name, deadline, wanted=wanted, states=states)
+    if found.answer.status != OK:
+        raise Unavailable(found.answer.detail)
+    return found
+
+
+async def _check_takes_mail(links: Links, spoke: Peer, deadline: float) -> None:
+    """Check that a spoke is up and accepts forwarded mail. Its hello says so in every release with addresses."""
+    bound_s = max(0.0, min(deadline - trio.current_time(), LIST_S if spoke.in_view else ROAMING_S))
+    try:
+        with trio.fail_after(bound_s):
+            hello = await links.greet(spoke.name)
+        hello.check()
+    except trio.TooSlowError:
+        raise Unavailable(f"no answer within {seconds(bound_s)}") from None
+    except SotbusError as error:
+        raise Unavailable(failed(spoke.name, error).answer.detail) from error
+    granted = hello.payload.get("allow")
+    for right in (LIST, SEND, RELAYED):
+        if not isinstance(granted, list) or right not in granted:
+            raise Unavailable(f"it does not grant its hub the right '{right}'")
 
 
 def other_spokes(links: Links, caller: Peer) -> dict[str, Peer]:
@@ -143,7 +154,7 @@ def _within_targets(caller: Peer, rows: list[Listed]) -> list[Listed]:
 
 
 class OtherSpokes:
-    """A spoke's side. It remembers the hub's last answer, so that it can name the spokes while the hub is down.
+    """The asking side, which also adds colleagues' boxes. It can name the spokes while the hub is down.
 
     :param select: returns the names of the nodes that a selector matches on this node, which includes itself.
     :param user: the user in this node's name.
@@ -153,8 +164,12 @@ class OtherSpokes:
         self._links = links
         self._user = user
         self._select = select
-        self._known: dict[str, str] = {}
-        self._known_from = ""
+        self._colleagues: list[str] = []
+        self._outdated = trio.Event()
+
+    @property
+    def _known(self) -> dict[str, str]:
+        return self._links.known_spokes.selectors(self.hub)
 
     @property
     def hub(self) -> str:
@@ -175,6 +190,40 @@ class OtherSpokes:
         short = self._known.get(node, "") if node not in self._links.federated else ""
         return node if short and self._select(short) else short
 
+    def on_host(self, host: str) -> list[str]:
+        """Return the other spokes on a host, by the hub's last list."""
+        return [node for node in sorted(self._known) if may_select(host, node)]
+
+    def is_own(self, node: str) -> bool:
+        """Check whether the full name of a node behind the hub is that of one of this user's boxes."""
+        users = [self._user]
+        if self.hub:
+            users.append(self._links.peers[self.hub].user)
+        return node.lower() in map(str.lower, self._known) or any(is_named_for(node, user) for user in users)
+
+    def is_same(self, selector: str, other: str) -> bool:
+        """Check whether two selectors name one node behind a hub. A bare host never stands for a colleague's spoke."""
+        if selector.lower() == other.lower():
+            return True
+        host, node = sorted((selector, other), key=len)
+        return may_select(host, node) and self.is_own(node)
+
+    def note_greeting(self) -> None:
+        """Note a peer's ``hello``, which it sends when its link comes up or its peers have changed.
+
+        Only a spoke with its own link to a colleague needs the hub's list to be current at all times.
+        """
+        has_colleague = any(peer.is_colleague for peer in self._links.federated.values())
+        if has_colleague or not self._links.known_spokes.is_from(self.hub):
+            self._outdated.set()
+
+    async def keep_current(self) -> None:
+        """Fetch the hub's list after each greeting that calls for it, until cancelled."""
+        while True:
+            await self._outdated.wait()
+            self._outdated = trio.Event()
+            await self.names(trio.current_time() + LIST_S)
+
     async def names(self, deadline: float) -> list[str]:
         """Return the names of the other spokes. If the hub does not answer, they are those that it last gave."""
         if not (hub := self.hub):
@@ -183,7 +232,7 @@ class OtherSpokes:
         return [node for node in sorted(self._known) if not self._select(node)]
 
     async def with_peers(self, peers: Sequence[str], deadline: float, wanted: Filter) -> dict[str, Listing]:
-        """List these peers and the other spokes concurrently, with each row's details. The peers come first.
+        """List these peers, the other spokes and colleagues' boxes concurrently, with details. The peers come first.
 
         If the other spokes cannot all be named, the ``detail`` of the hub's answer says so.
         """
@@ -199,8 +248,11 @@ class OtherSpokes:
             if self.hub in peers:
                 spokes, problem = await self._list(hub, "", deadline, wanted)
             elif remedy and hub in peers:
-                names, problem = await self._ask_names(hub, min(deadline, trio.current_time() + LIST_S))
-                problem = "; also, ".join(filter(None, (remedy, problem))) if names or problem else ""
+                listed, problem = await self._ask_names(hub, min(deadline, trio.current_time() + LIST_S))
+                if problem or (listed and (listed.spokes or listed.colleagues)):
+                    problem = "; also, ".join(filter(None, (remedy, problem)))
+            else:
+                spokes = await self._list_colleagues("", deadline, wanted)
         if problem:
             answer = found[hub].answer
             answer["detail"] = (
@@ -208,12 +260,15 @@ class OtherSpokes:
                 if answer.status != OK
                 else f"its other spokes are not listed: {problem}"
             )
-        return {node: found[node] for node in peers} | spokes
+        merged = {node: found[node] for node in peers}
+        for node, listing in spokes.items():
+            merged[node] = _prefer_direct(merged[node], listing) if node in merged else listing
+        return merged
 
     async def selected(self, selector: str, deadline: float, wanted: Filter) -> dict[str, Listing]:
-        """List the other spokes that match a selector. *Errors*: UnknownNode if the hub cannot name its spokes."""
+        """List the nodes behind a hub that match a selector. *Errors*: UnknownNode if this node's hub names none."""
         if not (hub := self.hub):
-            return {}
+            return await self._list_colleagues(selector, deadline, wanted)
         found, problem = await self._list(hub, selector, deadline, wanted)
         if problem and not found:
             hint = f"the spokes of {hub} cannot be listed: {problem}"
@@ -221,7 +276,7 @@ class OtherSpokes:
         return found
 
     async def _list(self, hub: str, selector: str, deadline: float, wanted: Filter) -> tuple[dict[str, Listing], str]:
-        """Return the listing of each spoke, and why the hub did not name its spokes, or ``""``."""
+        """Return the listing of each node behind the hub, and why the hub did not name them, or ``""``."""
         deadline = min(deadline, trio.current_time() + LIST_S)
         problem = await self._learn_names(hub, deadline)
         nodes = [node for node in sorted(self._known) if not self._select(node)]
@@ -237,32 +292,53 @@ class OtherSpokes:
         async with trio.open_nursery() as nursery:
             for node in () if problem else nodes:
                 nursery.start_soon(ask, node)
+            if not problem:
+                found.update(await self._list_colleagues(selector, deadline, wanted))
         return found, problem
+
+    async def _list_colleagues(self, selector: str, deadline: float, wanted: Filter) -> dict[str, Listing]:
+        """List colleagues' boxes, except any whose name selects another node on this box."""
+        hubs = self._colleagues if self.hub else [hub.name for hub in self._links.colleagues.values()]
+        found = await list_colleagues(self._links, hubs, selector, deadline, wanted)
+        return {node: listing for node, listing in found.items() if self._select(node) in ([], [node])}
 
     async def _learn_names(self, hub: str, deadline: float) -> str:
         """Ask the hub for its other spokes, and remember them. Return why that failed, or ``""``."""
-        if hub != self._known_from:
-            self._known, self._known_from = {}, hub
-        names, problem = await self._ask_names(hub, deadline)
-        if names is not None:
-            self._known = names
+        listed, problem = await self._ask_names(hub, deadline)
+        if listed is not None:
+            self._colleagues = list(filter(rights.is_node_name, listed.colleagues[:MAX_SPOKES]))
+            await self._links.known_spokes.replace(hub, _read_selectors(listed), deadline)
         return problem
 
-    async def _ask_names(self, hub: str, deadline: float) -> tuple[dict[str, str] | None, str]:
-        """Return the selector of each other spoke, or None without an answer; and why any are missing, or ``""``."""
+    async def _ask_names(self, hub: str, deadline: float) -> tuple[Spokes | None, str]:
+        """Return the hub's list, or None without an answer; and why any spokes are missing, or ``""``."""
         try:
             response = await self._links.ask(hub, PeerSpokes(), deadline - trio.current_time())
             if response.code == "unknown_op":
                 return None, "its sotbus is too old; upgrade it"
             response.check()
-            spokes = Spokes.read(response.payload).spokes
+            listed = Spokes.read(response.payload)
         except SotbusError as error:
-            return {} if error.code == "op_denied" else None, failed(hub, error).answer.detail
+            return Spokes(spokes=[]) if error.code == "op_denied" else None, failed(hub, error).answer.detail
         except ValueError:
             return None, "it sent an invalid response"
-        names = {
-            spoke.node: spoke.selector if may_select(spoke.selector, spoke.node) and spoke.selector else spoke.node
-            for spoke in spokes[:MAX_SPOKES]
-            if len(spoke.node) <= MAX_NAME and "." in spoke.node and NODE.fullmatch(spoke.node)
-        }
-        return names, f"it has more than {MAX_SPOKES} spokes" if len(spokes) > MAX_SPOKES else ""
+        return listed, f"it has more than {MAX_SPOKES} spokes" if len(listed.spokes) > MAX_SPOKES else ""
+
+
+def _read_selectors(listed: Spokes) -> dict[str, str]:
+    """Return the selector of each spoke with a valid name in a hub's list."""
+    return {
+        spoke.node: spoke.selector if may_select(spoke.selector, spoke.node) and spoke.selector else spoke.node
+        for spoke in listed.spokes[:MAX_SPOKES]
+        if rights.is_node_name(spoke.node)
+    }
+
+
+def _prefer_direct(direct: Listing, through_hub: Listing) -> Listing:
+    """Combine the two listings of a colleague's node that is a peer too. Mail for it takes the direct link."""
+    is_hub = through_hub.colleague == direct.answer.node
+    if is_hub and direct.answer.status == OK and through_hub.answer.status != OK:
+        direct.answer["detail"] = f"its spokes are not listed: {through_hub.answer.detail}"
+    if through_hub.answer.status == OK:  # the colleague's hub has counted for all its boxes
+        direct = direct._replace(omitted=through_hub.omitted)
+    return direct._replace(colleague=through_hub.colleague)

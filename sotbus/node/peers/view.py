@@ -7,7 +7,9 @@ from typing import TYPE_CHECKING
 import trio
 
 from sotbus.address import Address, Instance, Name
+from sotbus.config.all_boxes import is_named_for
 from sotbus.errors import SotbusError
+from sotbus.node.peers.colleagues import missing_grant
 from sotbus.node.peers.links import LIST_S
 from sotbus.node.peers.listing import OK, Listing, list_node, list_nodes
 from sotbus.node.peers.spokes import OtherSpokes
@@ -31,6 +33,9 @@ Using a cached entry does not extend its life.
 """
 
 MAX_CACHED = 10_000
+
+REFRESH_S = 1.0
+"""Seconds that a send waits for the hub's list of spokes, before it relies on the stored one."""
 
 HANDLE_HINT = "'sotbus send @HANDLE TEXT' works across linked boxes"
 
@@ -70,21 +75,52 @@ class View:
                 self._named[selector, nicknames] = found
         return [*found]
 
+    def select_own(self, selector: str) -> list[str]:
+        """Return the nodes that match a name or a host, leaving out those of colleagues."""
+        peers = self._links.federated.values()
+        known = [KnownNode(peer.user, peer.host) for peer in peers if not peer.is_colleague]
+        return select(selector, [self._own, *known])
+
+    def candidates(self, selector: str, *, nicknames: bool = True) -> list[str]:
+        """Return the result of :meth:`select`, and on the host of a colleague's node also this user's spokes there."""
+        nodes = self.select(selector, nicknames=nicknames)
+        if self._is_colleagues_host(selector, nodes):
+            return list(dict.fromkeys([*self.spokes.on_host(selector), *nodes]))
+        return nodes
+
+    async def refresh_candidates(self, selector: str, deadline: float) -> None:
+        """Ask the hub for its spokes, if a new one could change the result of :meth:`candidates`."""
+        if self.spokes.hub and self._is_colleagues_host(selector, self.select(selector)):
+            await self.spokes.names(min(deadline, trio.current_time() + REFRESH_S))
+
+    def _is_colleagues_host(self, selector: str, selected: list[str]) -> bool:
+        """Check whether a selector has matched a colleague's node by its host, not by its name or nickname."""
+        host = selector.lower()
+        for peer in filter(None, map(self._links.federated.get, selected)):
+            is_nickname = host == (peer.nickname or "").lower()
+            if peer.is_colleague and peer.host.lower() == host and not is_nickname:
+                return True
+        return False
+
     def selector(self, node: str) -> str:
         """Return the shortest text that selects a node after the ``@``: its nickname, its host or its name."""
         if through_hub := self.spokes.selector(node):
             return through_hub
         peer = self._links.federated.get(node)
         shorter = (peer.nickname, peer.host) if peer else (self._own.host,)
-        return min((*(text for text in shorter if text and self.select(text) == [node]), node), key=len)
+        return min((*(text for text in shorter if text and self.candidates(text) == [node]), node), key=len)
 
     def unknown(self, selector: str) -> UnknownNode:
         """Build the error for an address whose part after the ``@`` matches no node, with a hint on what to do."""
         links, hint = self._links, f"this node is {self._own.name}"
+        if ungranted := self._behind_colleague(selector):
+            return ungranted
         if named := select(selector, [KnownNode(peer.user, peer.host) for peer in links.peers.values()]):
             hint += f"; run 'sotbus link' to enable addresses on the link to {named[0]}; {HANDLE_HINT}"
         elif other := self._sot_comm_hint(selector):
             hint += f"; {other}"
+        elif links.colleague_for(selector):
+            hint = LIST_HINT
         elif self.spokes.hub:
             hint += f"; its hub {self.spokes.hub} has no such spoke of yours"
         elif self.spokes.remedy:
@@ -97,6 +133,17 @@ class View:
             hint += f"; {HANDLE_HINT}"
         return UnknownNode(f"unknown node {selector}", hint=hint)
 
+    def _behind_colleague(self, selector: str) -> UnknownNode | None:
+        """Build the error for an unknown node of a colleague with whom this hub has not linked all boxes."""
+        links = self._links
+        if links.hub or links.colleague_for(selector) or any(peer.is_called(selector) for peer in links.peers.values()):
+            return None
+        for peer in links.federated.values():
+            if peer.is_colleague and peer.user != self._own.user and is_named_for(selector, peer.user):
+                why = missing_grant(self._own.name, peer.name)
+                return UnknownNode(f"unknown node {selector}; {why}", hint=why.hint)
+        return None
+
     def _sot_comm_hint(self, selector: str) -> str:
         hosts = {daemon.host.lower() for daemon in self._links.linked_daemons().values()}
         return f"{selector} runs sot-comm, which has no addresses; {HANDLE_HINT}" if selector.lower() in hosts else ""
@@ -104,22 +151,24 @@ class View:
     def explicit(self, address: Address, *, forwarding: bool = False) -> ResolvedTarget | None:
         """Return the destination for a ``NAME@NODE`` address, or None if ``NODE`` is this node.
 
-        Mail for an unknown ``NODE`` goes to the peer that is configured as the default route, if there is one.
+        Mail for an unknown ``NODE`` goes to the colleague's hub that speaks for it, or else to the default route.
 
         :param forwarding: true if the request comes from another node. This node's nicknames for its peers and its
             default route are then not used.
 
         *Errors*: Ambiguous, UnknownNode.
         """
-        nodes, route = self.select(address.node, nicknames=not forwarding), self._links.default_route
+        nodes, route = self.candidates(address.node, nicknames=not forwarding), self._links.default_route
         if len(nodes) > 1:
             candidates = [Address(address.recipient, node) for node in nodes]
             raise Ambiguous(f"{len(nodes)} nodes are on the host {address.node}", candidates)
         if nodes:
             return None if nodes[0] == self._own.name else remote(Address(address.recipient, nodes[0]), nodes[0])
+        if hub := self._links.colleague_for(address.node):
+            return remote(address, hub.name)
         if forwarding:
             hint = self._sot_comm_hint(address.node) or "run 'sotbus recipients' to list addresses"
-            raise UnknownNode(f"unknown node {address.node}", hint=hint)
+            raise self._behind_colleague(address.node) or UnknownNode(f"unknown node {address.node}", hint=hint)
         if route is None:
             raise self.unknown(address.node)
         return remote(address, route)
@@ -132,9 +181,8 @@ class View:
         assert isinstance(to.address, Address)
         wanted, node, deadline = to.address.recipient, to.address.node, min(deadline, trio.current_time() + LIST_S)
         if node != to.node:
-            return ResolveResult(
-                to, [("node", f"not a peer; a send would be forwarded by the default route {to.node}")]
-            )
+            carrier = "its hub" if self._links.colleague_for(node) else "the default route"
+            return ResolveResult(to, [("node", f"not a peer; a send would be forwarded by {carrier} {to.node}")])
         listing = await list_node(self._links, node, deadline, str(looked_up(wanted)), named=True)
         steps = [_step(node, listing.claims(), listing.answer.detail)]
         if listing.answer.status != OK:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from sotbus.address import Address, Name
 from sotbus.comm.settings import GUEST, HUB
 from sotbus.config.peers import FORWARD
 from sotbus.errors import Refused
@@ -19,10 +18,15 @@ if TYPE_CHECKING:
 
 
 async def call(router: Router, node: str, request: Request[R], bound_s: float) -> R:
-    """Send a request towards the node or host that it is for. *Errors*: SotbusError."""
-    if (far := router.nodes.explicit(Address(Name(request.op), node))) is None:
+    """Send a request towards the node or host that it is for, and never to a colleague. *Errors*: SotbusError."""
+    links = router.links
+    nodes = router.nodes.select_own(node)
+    if nodes == [router.recipients.node]:
         raise UnknownNode(f"{node} is this node")
-    return await router.links.call(far.node, request, bound_s)
+    peer = nodes[0] if nodes else links.default_route
+    if len(nodes) > 1 or peer is None or links.peers[peer].is_colleague:
+        raise UnknownNode(f"unknown node {bounded(node)}")
+    return await links.call(peer, request, bound_s)
 
 
 async def relay(router: Router, peer: Peer, node: str, request: Request[R], bound_s: float) -> R | None:
@@ -31,7 +35,7 @@ async def relay(router: Router, peer: Peer, node: str, request: Request[R], boun
     *Errors*: SotbusError; Refused if the peer cannot share a comm folder with that node.
     """
     _require(peer.same_user and peer.targets is None)
-    if (nodes := router.nodes.select(node, nicknames=False)) == [router.recipients.node]:
+    if (nodes := router.nodes.select_own(node)) == [router.recipients.node]:
         _require(peer.role in (HUB, GUEST))
         return None
     rights.require(peer, FORWARD)

@@ -254,11 +254,9 @@ class HeldMail:
         return isinstance(target, Address) and bool(target.node)
 
     def _queue(self, peer: str, node: str) -> HeldQueue | None:
-        """Return the queue for a node. Behind a peer, a node's host and its full name share one."""
+        """Return the queue for a node. Behind a peer, the spellings of one node's name share one."""
         for queue in self.queues:
-            is_behind = peer not in (node, queue.node) and (
-                may_select(node, queue.node) or may_select(queue.node, node)
-            )
+            is_behind = peer not in (node, queue.node) and self._router.nodes.spokes.is_same(node, queue.node)
             if queue.peer == peer and (queue.node == node or is_behind):
                 return queue
         return None

@@ -16,12 +16,13 @@ from sotbus.node.messages.crossings import Crossing
 from sotbus.node.messages.held_table import HeldRecord, ReturnRecord
 from sotbus.node.messages.lines import id_on_links
 from sotbus.node.messages.receipts import ACKED, FILED, MAX_NOTE, REPLIED, STATES, UNKNOWN, message_state
+from sotbus.node.peers import colleagues, public
 from sotbus.node.peers.links import WRITE_WAIT_S
 from sotbus.node.peers.listing import is_kind
 from sotbus.node.send.legacy import send_to_peer
 from sotbus.node.values import ANONYMOUS
 from sotbus.plugin.protocols import OutcomeUnknownError
-from sotbus.resolve.errors import Unavailable
+from sotbus.resolve.errors import Unavailable, UnknownNode
 from sotbus.resolve.local import ANY_BOX, HANDLE
 from sotbus.resolve.nodes import may_select
 from sotbus.runtime.threads import run_in_thread
@@ -252,6 +253,7 @@ class Remote:
         request = PeerSend(to, new.text, fields, got, once or new.is_repeatable, live_only, new.describe, new.is_first)
         if new.replied_to and node != sent.node:
             request.asker = sent.address
+        request.all_boxes = self._links.has_all_boxes(sent.node)
 
         async def ask(crossing: Crossing) -> Crossing:
             try:
@@ -259,8 +261,11 @@ class Remote:
             except SotbusError as error:
                 if error.code == NOT_LIVE and not live_only:
                     error.code = Unavailable.code
+                self._reword(error, via=new.hop.peer, peer=sent.node, node=node)
                 raise
             kind, address = result.to.kind, _address_on(node, result.to.address)
+            if address and self._links.colleague_for(node) and address.node.lower() != node.lower():
+                address = None
             if address is None or not (kind == ANONYMOUS or is_kind(kind, address.recipient)):
                 raise OutcomeUnknownError(f"{sent.node} sent an invalid response; the outcome is unknown")
             waits = "" if result.to.live else result.waits[:MAX_WAITS] or "it will be read later"
@@ -274,6 +279,19 @@ class Remote:
         else:
             self._crossings.confirm(done := await ask(recorded))
         return sent._replace(kind=done.kind, mailbox="", address=f"{done.recipient}@{done.node}", waits=done.waits)
+
+    def _reword(self, error: SotbusError, *, via: str, peer: str, node: str) -> None:
+        """Prepare the error of a request for its way back, if the request crosses a link for all boxes.
+
+        :param via: the peer that the request came from, or ``""``.
+        :param peer: the peer that it went to, on its way to ``node``.
+        """
+        if self._links.has_all_boxes(peer):
+            colleagues.reword_refusal(self._links, peer, node, error)
+        elif error.code == UnknownNode.code and "." in node and colleagues.is_too_old(self._links, peer):
+            error.hint += f"; to reach a colleague's spoke, {colleagues.too_old(peer).hint}"
+        if self._links.has_all_boxes(via):
+            public.redact_error(error, peer)
 
     def _is_own(self, peer: str) -> bool:
         return peer in self._links.peers and self._links.peers[peer].same_user
@@ -335,14 +353,20 @@ class Remote:
         self._crossings.confirm(crossing)
         return crossing
 
-    async def ack(self, entry: Indexed, origin: Mapping[str, object], note: str, deadline: float) -> None:
-        """Notify the sender's node that ``origin`` has acknowledged a message."""
+    async def ack(
+        self, entry: Indexed, origin: Mapping[str, object], note: str, deadline: float, via: str = ""
+    ) -> None:
+        """Notify the sender's node that ``origin`` has acknowledged a message. The peer ``via`` brought that here."""
         if (peer := self._links.way_back(entry.via, entry.node)) is None:
             raise Unavailable(f"no link to {entry.node}")
         request = PeerAck({"origin": origin, "re": entry.message_id}, entry.mailbox, note)
         if entry.node != peer:
             request.asker = f"{entry.sender}@{entry.node}"
-        await self._links.call(peer, request, deadline - trio.current_time())
+        try:
+            await self._links.call(peer, request, deadline - trio.current_time())
+        except SotbusError as error:
+            self._reword(error, via=via, peer=peer, node=entry.node)
+            raise
 
     async def ask_receipt(self, crossing: Crossing, deadline: float, *, with_recipient: bool = False) -> Receipt:
         """Ask the node that a message went to for its receipt, and return that unchecked."""
@@ -350,7 +374,11 @@ class Remote:
             raise Unavailable("no box confirmed delivery")
         origin = {"kind": "", "id": crossing.sender, "node": crossing.origin}
         request = PeerMessage({"origin": origin, "id": crossing.link_id}, with_recipient)
-        return await self._links.call(peer, request, deadline - trio.current_time())
+        try:
+            return await self._links.call(peer, request, deadline - trio.current_time())
+        except SotbusError as error:
+            self._reword(error, via=crossing.via, peer=peer, node=crossing.node)
+            raise
 
     async def receipt(self, crossing: Crossing, deadline: float, *, with_recipient: bool = False) -> Receipt:
         """Build the delivery receipt of a message that was sent to another node.

@@ -20,7 +20,7 @@ from sotbus.config.peers import FORWARD, SEND
 from sotbus.errors import BadHandle, BadRequest, FilingFailed, NoLiveSession, NotHere, NoThread, Refused, SotbusError
 from sotbus.label import ANONYMOUS as ANON
 from sotbus.label import HUMAN
-from sotbus.node.peers import rights
+from sotbus.node.peers import colleagues, rights
 from sotbus.node.peers.view import View, remote
 from sotbus.node.sessions.registry_view import UNREADABLE
 from sotbus.node.values import ANONYMOUS, FIRST_HOP
@@ -174,8 +174,10 @@ class Router:
         if isinstance(target, AtHandle):
             if not is_handle(target.name):
                 raise BadHandle(f"not a handle: {quoted(target.name)}")
-        elif target.node and (far := self.nodes.explicit(target)) is not None:
-            return ResolveResult(far)
+        elif target.node:
+            await self.nodes.refresh_candidates(target.node, deadline)
+            if (far := self.nodes.explicit(target)) is not None:
+                return ResolveResult(far)
         found, snapshot = await self._find_fresh(target, hop, deadline)
         if (
             isinstance(target, Address)
@@ -242,12 +244,7 @@ class Router:
         if peer is None:
             raise Refused(f"{hop.peer} is no longer a peer of this node", "peer_rejected")
         if address.node and self.nodes.select(address.node, nicknames=False) != [self.recipients.node]:
-            if hop.forwarded:
-                raise Refused("a message can be forwarded only once; nothing was sent", "no_forward")
-            rights.require(peer, FORWARD)
-            far = self.nodes.explicit(address, forwarding=True)
-            assert far is not None
-            return ResolveResult(far)
+            return ResolveResult(self._forward(address, peer, hop))
         rights.require(peer, SEND)
         found, snapshot = await self._find_fresh(Address(address.recipient, self.recipients.node), hop, deadline)
         outcome = found.outcome
@@ -266,6 +263,23 @@ class Router:
         if hop.live_only and found.destination().waits:
             raise Refused(f"{address.recipient} is not live", NOT_LIVE)
         return found
+
+    def _forward(self, address: Address, peer: Peer, hop: Hop) -> ResolvedTarget:
+        """Choose the next node for a peer's message to another node. *Errors*: SotbusError."""
+        may_forward = peer.may(FORWARD) and not hop.forwarded
+        if hop.all_boxes and not may_forward:
+            spoke = colleagues.find_spoke(self.links, self.recipients.own.user, peer, address)
+            return remote(Address(address.recipient, spoke), spoke)
+        if hop.forwarded:
+            raise Refused("a message can be forwarded only once; nothing was sent", "no_forward")
+        rights.require(peer, FORWARD)
+        far = self.nodes.explicit(address, forwarding=True)
+        assert far is not None
+        if peer.same_user:
+            return replace(far, node=colleagues.choose_carrier(self.links, far.node))
+        if not self.nodes.select(address.node, nicknames=False):  # a colleague's spoke
+            raise colleagues.not_own_box(self.recipients.node, peer.name)
+        return far
 
     def _moved_inbox(self, address: Address, peer: Peer, hop: Hop) -> ResolvedTarget | None:
         """Return the person's inbox on another node, for a spoke of the same user that still expects it on this one.

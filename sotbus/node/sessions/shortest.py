@@ -10,7 +10,7 @@ from sotbus.errors import BadRequest
 from sotbus.resolve.directory import HANDLE, INSTANCE, SUBAGENT
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Container, Iterable, Sequence
+    from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 
     from sotbus.wire.results import Listed
 
@@ -40,6 +40,7 @@ class ShortestAddresses:
     :param selector: returns the shortest text that selects a node after the ``@``.
     :param expand: returns the inbox's full address for a bare name of the person's inbox, and any other name unchanged.
     :param folder_hub: the node that lists the handles of this node's comm folder, if that is another node.
+    :param colleagues: the hub of each colleague's node. Its handles may belong to sessions on that colleague's boxes.
     """
 
     def __init__(
@@ -52,18 +53,21 @@ class ShortestAddresses:
         selector: Callable[[str], str],
         expand: Callable[[str], str] = str,
         folder_hub: str = "",
+        colleagues: Mapping[str, str] | None = None,
     ) -> None:
+        hubs = colleagues or {}
         self._folder_hub = folder_hub
         self._expand = expand
         self._here, self._view, self._is_whole, self._selector = here, view, is_whole, selector
         self._uses = Counter(_name(row).lower() for row in rows if _node(row) == here or _node(row) in view)
         sessions = {row.address: row for row in rows if row.kind == INSTANCE}
-        live = {_name(row): row for row in sessions.values() if row.live}
+        live = {(hubs.get(_node(row), ""), _name(row)): row for row in sessions.values() if row.live}
         self._holders: dict[str, Listed] = {}
         self._handles: dict[str, list[Listed]] = defaultdict(list)
         for row in rows:
             if row.kind == HANDLE:
-                elsewhere = live.get(row.instance) if _node(row) in folder_nodes else None
+                hub = hubs.get(_node(row), "")
+                elsewhere = live.get((hub, row.instance)) if _node(row) == hub or _node(row) in folder_nodes else None
                 if holder := sessions.get(f"{row.instance}@{_node(row)}") or elsewhere:
                     self._holders[row.address] = holder
                     self._handles[holder.address].append(row)

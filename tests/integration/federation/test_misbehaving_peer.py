@@ -1,9 +1,11 @@
 """A peer with a valid key that does not keep to the protocol, against a real node."""
 
+import json
 import time
 from dataclasses import replace
 from itertools import count
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -276,5 +278,47 @@ def test_top_shows_no_command_that_a_peer_has_written(scene):
         }
         assert "\x1b" not in listed
         assert ", 0 with unread mail" in rest
+
+    scene.run(work)
+
+
+def link_all_boxes(scene):
+    [eve] = (peer for peer in peers.read(scene.ann.peers_file) if peer.name == EVE)
+    scene.ann.grant_all_boxes(SimpleNamespace(name=EVE, key=SimpleNamespace(public=eve.public_key)), scene.bob)
+
+
+@pytest.mark.promise("peer rights")
+def test_a_hub_with_all_boxes_speaks_only_for_its_user_and_reaches_no_third_person(scene):
+    def send(node, to="reader"):
+        return scene.ask("send", {"same_user": True}, node=node, to=to, text=node, all_boxes=True)
+
+    def work():
+        assert send("eve.gpu") == "op_denied"
+        link_all_boxes(scene)
+        assert {send(node) for node in ("ann.gpu", "bob.gpu", "eve.lee.gpu", "x.eve.gpu")} == {"op_denied"}
+        for to in ("reader@bob.beta", "reader@bob.gpu", "reader@eve.gpu"):
+            assert {send(EVE, to), send("eve.gpu", to)} == {"unknown_node"}
+        assert scene.ask("comm.file", to="reader", text="forged", **{"from": "x"}) == "op_denied"
+        assert {scene.ask(op) for op in ("spokes", "box", "spoke_boxes")} == {"op_denied"}
+        assert send("eve.gpu") is None
+
+    scene.run(work)
+    [line] = scene.reader.mail()
+    assert (line["msg"], line["sotbus"].get("same_user")) == ("eve.gpu", None)
+
+
+def test_a_hub_with_all_boxes_lists_only_its_users_nodes(scene):
+    nodes = ["eve.gpu", "ann.alpha", "ann.gpu", "bob.gpu", "eve.lee.gpu", "eve.\x1b[2J"]
+    row = {"kind": "service", "label": "", "live": True, "parked": False}
+    scene.responses["all_recipients"] = {
+        "ok": True,
+        "recipients": [row | {"address": f"listed@{node}", "to": "reader"} for node in nodes],
+        "nodes": [{"node": node, "status": "ok"} for node in nodes],
+    }
+
+    def work():
+        link_all_boxes(scene)
+        rows = map(json.loads, scene.reader.ok("recipients", "--json", "--name", "listed").splitlines())
+        assert [row["to"] for row in rows] == ["listed@eve.gpu"]
 
     scene.run(work)

@@ -1,0 +1,95 @@
+"""A hub's handler of ``all_recipients``: it lists its boxes for a colleague, or asks a colleague for its own spoke."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import trio
+
+from sotbus.config.all_boxes import why_not_covered
+from sotbus.config.peers import FORWARD, LIST
+from sotbus.errors import Refused, SotbusError
+from sotbus.node.handlers.recipients import fitted_page
+from sotbus.node.peers import public, rights
+from sotbus.node.peers.colleague_listing import fetch_page
+from sotbus.node.peers.colleagues import covered_spokes, missing_grant
+from sotbus.node.peers.listing import OK, UNREACHABLE, Listing
+from sotbus.node.peers.spokes import list_spoke
+from sotbus.text import bounded
+from sotbus.wire.listing import Filter
+from sotbus.wire.results import NodeAnswer, Recipients
+
+if TYPE_CHECKING:
+    from sotbus.config.peers import Peer
+    from sotbus.node.handlers.recipients import Roster
+    from sotbus.node.peers.links import Links
+    from sotbus.wire.peer_operations import PeerAllRecipients
+
+BOXES_SHARE = 0.75
+"""The part of its time for which a hub waits for its boxes, so that a silent box does not hide the others."""
+
+NO_LIST = "it is offline, or its hub cannot list it"
+"""The public reason why a box is missing. The link's own reason may name hosts and logins."""
+
+
+class AllRecipients:
+    """The handler. ``user`` is the user in this node's name."""
+
+    def __init__(self, links: Links, roster: Roster, user: str) -> None:
+        self._links = links
+        self._roster = roster
+        self._user = user
+
+    async def answer(self, request: PeerAllRecipients, peer: Peer, bound_s: float) -> Recipients:
+        """Return one page. *Errors*: Refused with ``op_denied``; those of the colleague's hub."""
+        rights.require(peer, LIST)
+        if peer.same_user:
+            return await self._ask_colleague(request, peer, bound_s)
+        if not peer.all_boxes:
+            raise missing_grant(self._links.here, peer.name)
+        return await self._list_boxes(request, peer, trio.current_time() + bound_s * BOXES_SHARE)
+
+    async def _ask_colleague(self, request: PeerAllRecipients, spoke: Peer, bound_s: float) -> Recipients:
+        rights.require(spoke, FORWARD)
+        if spoke.targets is not None:
+            raise Refused(f"it limits {spoke.name} to some targets", "op_denied")
+        if why := why_not_covered(spoke, self._user):
+            raise Refused(why, "op_denied")
+        hub = self._links.peers.get(request.hub)
+        if hub is None or not hub.all_boxes:
+            raise missing_grant(self._links.here, bounded(request.hub))
+        return await fetch_page(self._links, hub, request, bound_s)
+
+    async def _list_boxes(self, request: PeerAllRecipients, colleague: Peer, deadline: float) -> Recipients:
+        here = self._links.here
+        wanted = Filter(request.status, request.name)
+        spokes = {}
+        if colleague.targets is None:
+            spokes = {spoke.name: spoke for spoke in covered_spokes(self._links, self._user)}
+        nodes = [node for node in (here, *spokes) if request.node.lower() in ("", node.lower())]
+        found: dict[str, Listing] = {}
+
+        async def ask(node: str) -> None:
+            try:
+                if node == here:
+                    found[node] = await self._list_hub(colleague, deadline, wanted)
+                else:
+                    found[node] = await list_spoke(self._links, spokes[node], deadline, wanted, states=True)
+            except SotbusError:
+                found[node] = Listing(NodeAnswer(node=node, status=UNREACHABLE, detail=NO_LIST), [])
+
+        async with trio.open_nursery() as nursery:
+            for node in nodes:
+                nursery.start_soon(ask, node)
+        rows = [public.filter_row(row) for node in nodes for row in found[node].rows]
+        page = fitted_page(rows, request.skip, sum(listing.omitted for listing in found.values()))
+        page["nodes"] = [found[node].answer for node in nodes]
+        return page
+
+    async def _list_hub(self, colleague: Peer, deadline: float, wanted: Filter) -> Listing:
+        page = await self._roster.for_peer(colleague, 0, deadline, wanted, states=True)
+        rows = list(page.recipients)
+        while page.more:
+            page = await self._roster.for_peer(colleague, len(rows), deadline, wanted, states=True)
+            rows += page.recipients
+        return Listing(NodeAnswer(node=self._links.here, status=OK), rows, page.omitted)

@@ -1,0 +1,107 @@
+"""Queries for the recipients on all boxes of colleagues (docs/links.md, All boxes).
+
+Each colleague gets one request, however many boxes they have, so that lists leave room for mail on a spoke's link.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from typing import TYPE_CHECKING
+
+import trio
+
+from sotbus.errors import Refused, SotbusError
+from sotbus.node.peers import rights
+from sotbus.node.peers.colleagues import too_old
+from sotbus.node.peers.links import LIST_S, read_result
+from sotbus.node.peers.listing import MAX_DETAIL, MAX_ROWS, OK, UNREACHABLE, Listing, checked_row, failed, timed_out
+from sotbus.wire.peer_operations import PeerAllRecipients
+from sotbus.wire.results import NodeAnswer, Recipients
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from sotbus.config.peers import Peer
+    from sotbus.node.peers.links import Links
+    from sotbus.wire.listing import Filter
+    from sotbus.wire.results import Listed
+
+MAX_NODES = 1000
+"""Maximum number of nodes accepted from one colleague."""
+
+
+async def list_colleagues(
+    links: Links, hubs: Iterable[str], node: str, deadline: float, wanted: Filter
+) -> dict[str, Listing]:
+    """List the boxes of these colleagues' hubs concurrently, sorted by node. A spoke asks through its own hub.
+
+    Of a colleague who does not answer, only the hub is named.
+
+    :param node: the full name of the only node to list, or ``""`` for all.
+    """
+    found: dict[str, Listing] = {}
+    deadline = min(deadline, trio.current_time() + LIST_S)
+    user = node.rpartition(".")[0]
+
+    async def ask(hub: str) -> None:
+        request = PeerAllRecipients(hub, node, wanted.status, wanted.name)
+        try:
+            listings = _split_by_node(await _fetch_pages(links, request, deadline))
+        except SotbusError as error:
+            listings = [timed_out(hub) if trio.current_time() >= deadline else failed(hub, error, links.hub or "")]
+        for listing in listings:
+            found[listing.answer.node] = listing._replace(colleague=hub)
+
+    async with trio.open_nursery() as nursery:
+        for hub in hubs:
+            if not node or hub.startswith(f"{user}."):
+                nursery.start_soon(ask, hub)
+    return dict(sorted(found.items()))
+
+
+async def fetch_page(links: Links, hub: Peer, request: PeerAllRecipients, bound_s: float) -> Recipients:
+    """Ask a colleague's hub for one page, and keep only the nodes for which it speaks. *Errors*: SotbusError."""
+    response = await links.ask(hub.name, request, bound_s)
+    if response.code == "unknown_op":
+        raise too_old(hub.name)
+    page = read_result(hub.name, request, response)
+    page["nodes"] = [answer for answer in page.nodes if links.speaks_for(hub, answer.node)]
+    return page
+
+
+async def _fetch_pages(links: Links, request: PeerAllRecipients, deadline: float) -> Recipients:
+    pages = []
+    while True:
+        bound_s = deadline - trio.current_time()
+        hub = links.peers.get(request.hub)
+        if hub is not None and hub.all_boxes:
+            page = await fetch_page(links, hub, request, bound_s)
+        else:
+            page = await links.call(links.hub or "", request, bound_s)
+        pages.append(page)
+        request = request.replace(skip=request.skip + len(page.recipients))
+        if request.skip > MAX_ROWS or (page.more and not page.recipients):
+            raise Refused(f"it lists more than {MAX_ROWS} recipients", "too_large")
+        if not page.more:
+            return Recipients.joined(pages)
+
+
+def _split_by_node(whole: Recipients) -> list[Listing]:
+    """Sanitise a colleague's list. A row counts only if its node is named as having answered."""
+    rows: dict[str, list[Listed]] = defaultdict(list)
+    for listed in whole.recipients:
+        node = listed.address.partition("@")[2]
+        if row := checked_row(listed, node, states=True):
+            rows[node].append(row)
+    listings = []
+    omitted = max(0, whole.omitted)
+    for answer in whole.nodes[:MAX_NODES]:
+        if not rights.is_node_name(answer.node):
+            continue
+        if answer.status == OK:
+            listings.append(Listing(NodeAnswer(node=answer.node, status=OK), rows[answer.node], omitted))
+            omitted = 0  # the number is for all nodes together
+        else:
+            missing = NodeAnswer(node=answer.node, status=UNREACHABLE, detail=answer.detail[:MAX_DETAIL])
+            listings.append(Listing(missing, []))
+    return listings

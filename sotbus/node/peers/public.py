@@ -1,0 +1,82 @@
+"""The parts of listings, receipts and errors that another user's node may see (docs/trust.md, A peer).
+
+A spoke answers its hub in full, so the hub filters what it passes on. Fields are named one by one, which keeps those of
+a later release private.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from sotbus.comm.session.record import BLOCKED
+from sotbus.comm.session.status import ENDED, PAUSED, SUSPENDED
+from sotbus.errors import Refused
+from sotbus.wire.operations import EXPIRED
+from sotbus.wire.results import Listed, RecipientState
+
+if TYPE_CHECKING:
+    from sotbus.errors import SotbusError
+
+ROW_FIELDS = ("kind", "address", "live", "to", "label", "parked", "since", "busy", "instance", "harness", "state")
+
+STATE_FIELDS = ("id", "handle", "state", "successor", "offered")
+
+CLEARED = "cleared"
+"""The state of a recipient that a new conversation has replaced, as by ``/clear``."""
+
+SHARED = (ENDED, CLEARED, BLOCKED, SUSPENDED, PAUSED)
+"""The obstacles that are states too, and so are public."""
+
+VERDICTS = frozenset(
+    {
+        "ambiguous",
+        "conflict",
+        "gone",
+        "mailbox_full",
+        "no_live_session",
+        "not_found",
+        "not_recipient",
+        "op_denied",
+        "rate_limited",
+        "too_large",
+        "unavailable",
+    }
+)
+"""The codes of refusals whose text is about the message or its recipient. Others may name files, mounts or logins."""
+
+HINTS_FOR_SENDER = frozenset({"ambiguous", "rate_limited"})
+"""The codes of refusals whose hint is for the sender. Other hints are for the box's owner."""
+
+WITHHELD = "its owner can see why"
+"""The words that take the place of a private reason."""
+
+
+def filter_row(row: Listed) -> Listed:
+    """Return the public fields of a listed recipient."""
+    return Listed(**{name: value for name, value in row.items() if name in ROW_FIELDS})
+
+
+def filter_state(state: RecipientState) -> RecipientState:
+    """Return the public fields of the state of a message's recipient."""
+    names = list(STATE_FIELDS)
+    if state.obstacle in SHARED:
+        names += ["obstacle", "obstacle_s"]
+    return RecipientState(**{name: value for name, value in state.items() if name in names})
+
+
+def redact_error(error: SotbusError, spoke: str) -> None:
+    """Remove private words from the error of a request to a spoke. What decides whether mail is held remains."""
+    if error.code not in HINTS_FOR_SENDER:
+        error.hint = ""
+    if isinstance(error, Refused) and error.code in VERDICTS:
+        return
+    if f": {EXPIRED}: " in str(error):
+        text = f"{spoke}: {EXPIRED}: the node was suspended or overloaded"
+    elif isinstance(error, Refused):
+        text = f"{spoke}: the request failed, and {WITHHELD}"
+    elif error.outcome_unknown:
+        text = f"{spoke} did not answer"
+    else:
+        text = f"{spoke} is unreachable"
+    outcome = "the outcome is unknown" if error.outcome_unknown else "nothing was sent"
+    error.args = (f"{text}; {outcome}",)

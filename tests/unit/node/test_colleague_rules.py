@@ -1,0 +1,139 @@
+"""The rules of a link for all boxes: when the grant counts, for whom a hub speaks, and what is public."""
+
+from dataclasses import replace
+
+import pytest
+
+from sotbus.address import Name, parse
+from sotbus.config.all_boxes import apply_grants
+from sotbus.config.peers import Peer
+from sotbus.errors import Busy, Refused, SotbusError
+from sotbus.node.messages.crossings import Crossing
+from sotbus.node.peers import colleagues, public, rights
+from sotbus.node.peers.known_spokes import KnownSpokes
+from sotbus.node.peers.links import Links
+from sotbus.node.send.held import is_unreachable
+from sotbus.node.values import Sender
+from sotbus.plugin.protocols import NotSentError, OutcomeUnknownError
+from sotbus.wire.results import RecipientState
+
+TALK = ("send", "reply", "list")
+
+BOB = Peer("bob", "fs", "key", allow=TALK)
+
+
+def colleague(user):
+    return Peer(user, "fs", user, allow=TALK, all_boxes=True)
+
+
+def spoke(user, host):
+    return Peer(user, host, role="linked", allow=TALK, same_user=True)
+
+
+@pytest.mark.parametrize(
+    ("peers", "granted"),
+    [
+        ([BOB], ["bob.fs"]),
+        ([], []),
+        ([replace(BOB, public_key="another")], []),
+        ([replace(BOB, host="renamed")], []),
+        ([replace(BOB, allow=None)], []),
+        ([replace(BOB, same_user=True)], []),
+        ([replace(BOB, role="linked")], []),
+        ([BOB, Peer("ann", "main", role="hub")], []),
+        ([BOB, spoke("bob", "laptop")], []),
+        ([replace(BOB, user="Ann")], []),
+        ([replace(BOB, host="second"), BOB], ["bob.fs"]),
+        ([replace(BOB, user="ann.lee")], ["ann.lee.fs"]),
+    ],
+)
+def test_a_grant_counts_only_for_its_entry_on_a_hub_and_once_for_a_user(peers, granted):
+    grants = dict.fromkeys(("bob.fs", "bob.second", "Ann.fs", "ann.lee.fs"), "key")
+    assert [peer.name for peer in apply_grants(peers, grants, "ann") if peer.all_boxes] == granted
+
+
+@pytest.mark.parametrize(
+    ("node", "hub"),
+    [
+        ("ann.gpu", "ann.fs"),
+        ("ann.lee", "ann.fs"),
+        ("ann.lee.gpu", "ann.lee.fs"),
+        ("ann.gpu.lab", None),
+        ("Ann.gpu", None),
+        ("lee.gpu", None),
+        ("gpu", None),
+        ("bob.gpu", None),
+    ],
+)
+def test_a_hub_speaks_for_its_users_hosts_without_a_dot(node, hub):
+    links = Links({}, [colleague("ann"), colleague("ann.lee")], "bob.fs")
+    assert getattr(links.colleague_for(node), "name", None) == hub
+
+
+def test_ann_lee_does_not_speak_for_the_nodes_of_ann_on_a_dotted_host():
+    lee = colleague("ann.lee")
+    links = Links({}, [lee, spoke("ann", "lee.gpu"), Peer("ann", "lee.desk", allow=TALK)], "ann.lee.hub")
+    assert [host for host in ("GPU", "desk", "HUB", "new") if links.speaks_for(lee, f"ann.lee.{host}")] == ["new"]
+
+
+@pytest.mark.parametrize("node", ["cid.fs", "cid.gpu", "bob.fs", "gpu", "ann.lee.gpu", "ann.stranger", "ann.unmarked"])
+def test_a_colleagues_mail_goes_only_to_own_spokes_that_are_named_in_full(node):
+    others = [Peer("ann", "stranger", allow=TALK), replace(spoke("ann", "unmarked"), same_user=False)]
+    bob = colleague("bob")
+    links = Links({}, [bob, colleague("cid"), spoke("ann", "gpu"), spoke("ann", "lee.gpu"), *others], "ann.fs")
+    assert colleagues.find_spoke(links, "ann", bob, parse("x@ann.GPU")) == "ann.gpu"
+    with pytest.raises(SotbusError, match="unknown node"):
+        colleagues.find_spoke(links, "ann", bob, parse(f"x@{node}"))
+
+
+@pytest.mark.parametrize("kind", ["remote", "handle", "service"])
+def test_a_reply_cannot_come_from_another_users_node_with_a_similar_name(kind):
+    lee = colleague("lee")
+    links = Links({}, [lee], "bob.fs")
+    sent = Crossing("id", "id", "id", "", "me", "bob.fs", "", "lee.fs", kind, "queue", "lee.gpu", "", False, 0)
+
+    def may_respond(node):
+        sender = Sender("service", Name("queue"), node)
+        return rights.may_respond(lee, sender, "queue", sent, speaks=links.speaks_for(lee, node))
+
+    assert list(filter(may_respond, ("lee.gpu", "ann.lee.gpu", "bob.ws"))) == ["lee.gpu"]
+
+
+@pytest.mark.parametrize(("obstacle", "shown"), [("blocked", {"obstacle", "obstacle_s"}), ("limit", set())])
+def test_a_receipt_keeps_only_public_fields(obstacle, shown):
+    private = {"jobs": ["1 train"], "reported": True, "status": {}, "asking": ["id"], "of_a_later_release": 1}
+    state = RecipientState(id="x", state="idle", obstacle=obstacle, obstacle_s=1.0, **private)
+    assert public.filter_state(state).keys() == {"id", "state"} | shown
+
+
+@pytest.mark.parametrize(
+    ("error", "is_outage"),
+    [
+        (NotSentError("ssh to secret failed", hint="ssh secret"), True),
+        (OutcomeUnknownError("secret hung up"), True),
+        (Busy("secret is busy"), True),
+        (Refused("bob.gpu: request expired: secret", "file_failed"), True),
+        (Refused("bob.gpu: cannot open /secret", "file_failed"), False),
+        (Refused("bob.gpu: secret", "of_a_later_release"), False),
+        (Refused("bob.gpu: the service x is down", "unavailable", hint="secret"), False),
+        (Refused("bob.gpu: unknown recipient x", "not_found", hint="secret is open in that project"), False),
+    ],
+)
+def test_an_error_loses_its_private_words_and_still_tells_an_outage_from_a_verdict(error, is_outage):
+    def passed_on(error, by):
+        return Refused(f"{by}: {error}", error.code, hint=error.hint, outcome_unknown=error.outcome_unknown)
+
+    public.redact_error(error, "bob.gpu")
+    at_hub = passed_on(error, "bob.fs")
+    colleagues.reword_refusal(Links({}, [colleague("bob")]), "bob.fs", "bob.gpu", at_hub)
+    assert "secret" not in f"{at_hub} {at_hub.hint}"
+    assert is_unreachable(at_hub, "bob.fs", "bob.gpu") == is_outage
+    assert is_unreachable(passed_on(at_hub, "ann.fs"), "ann.fs", "bob.gpu") == is_outage
+
+
+@pytest.mark.parametrize("content", ["", "[1]", "7", '{"hub": "ann.fs", "selectors": {"ann.gpu": 1}}'])
+def test_a_damaged_list_of_spokes_is_ignored(tmp_path, content):
+    (tmp_path / "spokes.json").write_text(content)
+    known = KnownSpokes()
+    known.load(str(tmp_path))
+    assert known.selectors("ann.fs") == {}
