@@ -264,25 +264,41 @@ def _show(given: Namespace, here: NodeKeyContext) -> int:
     for title, value in rows:
         if value:
             say(f"{title:<11} {output.shown(value)}")
-    if identity:
-        say("to trust this node by its identity, run on the other box:")
-        say(f"  {output.shown(shlex.join([*here.trust_words(''), *here.grant_words()]))}")
-    if public:
-        say("to link two boxes in one step: sotbus link [USER@]HOST, or sotbus link --invite")
-        say("to trust this node manually, run on the other box:")
-        say(f"  {output.shown(shlex.join([*words, *here.grant_words()]))}")
-    elif not identity:
-        say("this node's transports need no key")
-        say(f"to link two boxes in one step: sotbus link [USER@]HOST --via {words[words.index('--via') + 1]}")
-        say("to trust this node manually, run on the other box:")
-        say(f"  {output.shown(shlex.join([*words, *here.grant_words()]))}")
-    say(f"if both boxes are yours, add: --same-user --hold {HOLD}")
-    say("  without --same-user, 'sotbus recipients' and 'top' on a spoke omit your other spokes")
-    say("  without --hold, mail fails while this node is unreachable, instead of waiting")
-    if here.role() is None:
-        say("  this box has no hub, so no mail to @handles crosses the link; 'sotbus link' sets one up")
+    for line in _trust_advice(here, public):
+        say(output.shown(line))
     _hint(here)
     return 0
+
+
+def _trust_advice(here: NodeKeyContext, public: str) -> Iterator[str]:
+    """Yield the commands with which another box trusts this node, and say whose boxes they are for."""
+    identity = here.own.identity
+    role = here.role()
+    words = here.trust_words(public)
+    where = "the other box" if role is None else "your own boxes only"
+    if identity:
+        yield f"to trust this node by its identity, run on {where}:"
+        yield f"  {shlex.join([*here.trust_words(''), *here.grant_words()])}"
+    if public:
+        yield "to link two boxes in one step: sotbus link [USER@]HOST, or sotbus link --invite"
+    elif not identity:
+        yield "this node's transports need no key"
+        yield f"to link two boxes in one step: sotbus link [USER@]HOST --via {words[words.index('--via') + 1]}"
+    if public or not identity:
+        yield f"to trust this node manually, run on {where}:"
+        yield f"  {shlex.join([*words, *here.grant_words()])}"
+        yield f"if both boxes are yours, add: --same-user --hold {HOLD}"
+        yield "  without --same-user, 'sotbus recipients' and 'top' on a spoke omit your other spokes"
+    yield f"  without --hold {HOLD}, mail fails while this node is unreachable, instead of waiting"
+    if role is None:
+        yield "  this box has no hub, so no mail to @handles crosses the link; 'sotbus link' sets one up"
+        return
+    becomes = "hub and default route" if role == HUB else "spoke"
+    yield f"do not give that command to a colleague: this node would become their {becomes}"
+    if identity:
+        yield f"  they need only its name, its --address, and --allow {','.join(GRANTS[PEER])}"
+    else:
+        yield f"  to link with a colleague, run 'sotbus link --invite'{'' if role == HUB else ' on your hub'}"
 
 
 def _hint(here: NodeKeyContext) -> None:

@@ -266,7 +266,8 @@ def test_show_includes_this_boxs_role(
     mounts.write_text(NFS % (home if on_nfs else "/elsewhere"))
     capsys.readouterr()
     assert main(["keys", "show"], Box("vm", "vm", "0" * 32, None, str(mounts))) == 0
-    [line] = [line for line in capsys.readouterr().out.splitlines() if line.startswith("  sotbus keys trust")]
+    [(heading, line)] = re.findall(r"(.*)\n  (sotbus keys trust .*)", capsys.readouterr().out)
+    assert "your own boxes only" in heading
     assert run(*shlex.split(line)[2:], host="other") == 0
     assert peers.read(str(folder / "other.peers.toml"))[0].role == role
 

@@ -277,3 +277,7 @@ def test_the_certificates_decide_on_which_boxes_a_command_may_run(desk):
         assert login(desk, box) == ("ann@gpu", ["jobs"])
     for box in ("bob.gpu", "ann.ci"):
         assert refused_login(desk, box).endswith("choose one of: ann.gpu\n")
+
+
+def test_keys_show_advises_no_mark_that_a_shared_peers_file_would_spread(desk):
+    assert "--same-user" not in ok(desk, "keys", "show")
