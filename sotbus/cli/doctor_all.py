@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections import Counter
+from contextlib import suppress
 from dataclasses import asdict
 from typing import TYPE_CHECKING
 
@@ -45,7 +46,7 @@ def _verdicts(place: Place) -> list[BoxVerdict]:
     try:
         if place.node.status is not None:
             here.node = place.node.status.node
-            return judge(place.node_client.call(BoxesRequest()))
+            return judge(place.node_client.call(BoxesRequest()), _certified(place))
         here.node = place.own_node.name
         if place.node.absent:
             here.state = "down"
@@ -60,6 +61,14 @@ def _verdicts(place: Place) -> list[BoxVerdict]:
         remedy = RESTART_HINT if is_old else error.hint or SEE_DOCTOR
     here.add(FAULT, f"this box cannot ask the others: {text}", remedy)
     return [here]
+
+
+def _certified(place: Place) -> list[str]:
+    """Return the peers whose identities have this node's user."""
+    with suppress(SotbusError):  # the running node keeps its last valid certificate and peers
+        if identity := place.own_node.identity:
+            return [peer.name for peer in place.peers if peer.owner == identity.owner]
+    return []
 
 
 def _print(verdicts: Sequence[BoxVerdict]) -> None:

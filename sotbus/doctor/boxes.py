@@ -14,7 +14,7 @@ from sotbus.doctor.check import FAULT, OK
 from sotbus.wire.boxes import DOWN, TOO_OLD, WITHHELD
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Collection, Sequence
 
     from sotbus.wire.boxes import BoxContact, Boxes, BoxReport
 
@@ -83,8 +83,12 @@ class LinkEnd:
     grants: Sequence[str] | None
 
 
-def judge(boxes: Boxes) -> list[BoxVerdict]:
-    """Return the verdict on each box: the hub first, and the others by name."""
+def judge(boxes: Boxes, certified: Collection[str] = ()) -> list[BoxVerdict]:
+    """Return the verdict on each box: the hub first, and the others by name.
+
+    :param certified: the peers whose identities show that they are the user's. Their remedies omit ``--same-user``,
+        which would also apply to colleagues who get a copy of the peers file.
+    """
     own, hub = boxes.own, next((contact for contact in boxes.contacts if contact.role == HUB), None)
     others = [contact for contact in boxes.contacts if contact is not hub]
     spokes = [contact for contact in others if contact.role != PEER] if hub is None else boxes.spokes
@@ -101,6 +105,11 @@ def judge(boxes: Boxes) -> list[BoxVerdict]:
         verdicts += [BoxVerdict(node, state="unknown") for node in boxes.unchecked]
         _check_as_spoke(here, boxes, hub, has_several)
         verdicts.append(_own_hub(boxes, hub, [verdict for verdict in verdicts if verdict.role != PEER]))
+    for verdict in verdicts:
+        linked_with = hub.node if hub is not None and verdict is here else verdict.node
+        if linked_with in certified:
+            for finding in verdict.findings:
+                finding.remedy = finding.remedy.replace(SAME_USER, "")
     return sorted(verdicts, key=lambda verdict: (verdict.role != HUB, verdict.node))
 
 

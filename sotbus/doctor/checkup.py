@@ -9,6 +9,7 @@ from typing import Any
 
 from sotbus.doctor.check import FAULT, SKIPPED, Check, NotChecked, NotProved
 from sotbus.doctor.checks import agents as agent_checks
+from sotbus.doctor.checks import all_boxes as grant_checks
 from sotbus.doctor.checks import box as box_checks
 from sotbus.doctor.checks import clusters as cluster_checks
 from sotbus.doctor.checks import common_config as common_checks
@@ -71,6 +72,7 @@ def all_checks() -> Sequence[tuple[str, Callable[[Place], Check]]]:
         ("record-manager", lock_checks.record_manager),
         ("node", node_checks.node),
         ("login-pool", pool_checks.login_pool),
+        ("all-boxes", grant_checks.all_boxes),
         ("link-clocks", node_checks.link_clocks),
         ("held-mail", node_checks.held_mail),
         ("linger", node_start.linger),

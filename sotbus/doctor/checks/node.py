@@ -8,7 +8,7 @@ import shlex
 from sotbus.comm.lock import gate
 from sotbus.comm.session.autostart import start_hint
 from sotbus.comm.session.relay import has_boxes
-from sotbus.comm.settings import ENDPOINT, HUB, LINK
+from sotbus.comm.settings import ENDPOINT, HUB, LINK, PEER
 from sotbus.config.loader import setup_record
 from sotbus.doctor.boxes import UPGRADE, hand_over_fault, roaming_remedy
 from sotbus.doctor.check import FAULT, Check, NotChecked, fault, ok, some, warning
@@ -22,6 +22,7 @@ from sotbus.times import DAY_S
 from sotbus.wire.boxes import DOWN, TOO_OLD, BoxesRequest
 from sotbus.wire.message import shown
 from sotbus.wire.operations import PeersRequest
+from sotbus.wire.results import LinkStatus
 
 NONE_NEEDED = "no node is running; none is needed"
 SERVE = "run 'sotbus serve'" if system.may_run_node() else NO_NODE
@@ -42,7 +43,7 @@ def node(place: Place) -> Check:
     """Check that the node runs or could start, and that its peers file is valid.
 
     Also check the links to the peers on which a name without ``@node`` is looked up. While one of those peers is down,
-    every send to such a name fails.
+    every send to such a name fails. That is only a warning for a colleague's node, which the user cannot start.
     """
     if misnamed := next((link for link in place.node.links if link.misnamed), None):
         problem, _, remedy = misnamed.why.rpartition("; ")
@@ -58,14 +59,9 @@ def node(place: Place) -> Check:
         others = ", ".join(link.node for link in down if f" {link.node} " not in found.text)
         return fault(f"{found.text}; also down: {others}", found.remedy) if others else found
     if down:
-        names = [link.node for link in down]
-        reasons = "; ".join(dict.fromkeys(link.why or "no link" for link in down))
-        return fault(
-            f"running (pid {place.node.pid}), but bare names fail while {', '.join(names)} "
-            f"{'are' if names[1:] else 'is'} down: {reasons}",
-            "start each one's node, and run 'sotbus doctor' there; if a box is often switched off, "
-            + roaming_remedy(names, place.box.declared_host),
-        )
+        return _blocks_bare_names(place, down)
+    if stuck := next((link for link in place.node.links if link.hint), None):  # a colleague's
+        return warning(f"running (pid {place.node.pid}), link to {stuck.node} down: {stuck.why}", stuck.hint)
     away = [f"{link.node} ({link.why})" for link in place.node.links if link.role == LINK and not link.up]
     if away and not found.remedy:
         return warning(
@@ -73,6 +69,29 @@ def node(place: Place) -> Check:
             "check that its sotd runs and can log in here with ssh; a box that stays away is forgotten after a day",
         )
     return found
+
+
+def _blocks_bare_names(place: Place, down: list[LinkStatus]) -> Check:
+    """Report the peers in the view that are down."""
+    names = [link.node for link in down]
+    reasons = "; ".join(dict.fromkeys(link.why or "no link" for link in down))
+    text = (
+        f"running (pid {place.node.pid}), but bare names fail while {', '.join(names)} "
+        f"{'are' if names[1:] else 'is'} down: {reasons}"
+    )
+    if all(_is_colleague(place, name) for name in names):
+        name = names[0] if len(names) == 1 else "NAME"
+        return warning(text, f"run 'sotbus keys trust {name} --no-view', and send to a colleague as NAME@NODE")
+    return fault(
+        text,
+        "start each one's node, and run 'sotbus doctor' there; if a box is often switched off, "
+        + roaming_remedy(names, place.box.declared_host),
+    )
+
+
+def _is_colleague(place: Place, name: str) -> bool:
+    """Check whether a peer is another person's node. *Errors*: ConfigError."""
+    return any(peer.name == name and peer.role == PEER and not peer.same_user for peer in place.peers)
 
 
 def hub_obstacle(place: Place, text: str) -> Check | None:
@@ -154,7 +173,7 @@ def _check_running(place: Place) -> Check:
     clash = next((link for link in view.links if link.clash), None)
     if clash is not None:
         return fault(f"running (pid {view.pid}), link to {clash.node}: {clash.clash}", ROLES)
-    if stuck := next((link for link in view.links if link.hint), None):
+    if stuck := next((link for link in view.links if link.hint and not _is_colleague(place, link.node)), None):
         return fault(f"running (pid {view.pid}), link to {stuck.node} down: {stuck.why}", stuck.hint)
     wrong = next((link for link in view.links if link.fault), None)
     if wrong is not None:

@@ -222,3 +222,16 @@ def test_each_accepted_message_is_filed_once_while_servers_fail(federation, site
     assert [(text, outcome) for text, outcome in outcomes.items() if copies[text] not in allowed[outcome]] == []
     assert copies.keys() <= outcomes.keys()
     assert counts["filed"] >= SENDS
+
+
+def test_doctor_ignores_a_colleague_who_is_away_and_advises_no_mark_for_an_own_certificate(federation, sites, start):
+    desk, gpu, bob = map(sites, ("ann.desk", "ann.gpu", "bob.lab"))
+    federation.link(desk, bob)
+    desk.trust(gpu)
+    gpu.trust(desk, allow=("send", "reply"))
+    start()
+    bob.process.end()
+    done = desk.command("doctor", "--all")
+    assert (done.returncode, "bob.lab" in done.stdout) == (0, False)
+    assert "'sotbus keys trust ann.desk --allow send,reply,list'" in done.stdout
+    assert desk.command("doctor").returncode == 0
