@@ -28,6 +28,11 @@ from sotbus.setup.record import SetupRecord
 
 AGAIN = "fix that and run this command again; finished steps are kept"
 
+OTHER_PORT = (
+    "change 'listen' in the config, and the address on the boxes that dial this one; "
+    "each user of a box needs another port, and 'ss -ltn' lists those in use"
+)
+
 
 def run_setup(given: Namespace) -> int:
     choices = (given.permissions, given.systemd, given.state, given.pool, given.cluster, given.no_cluster)
@@ -87,7 +92,9 @@ def run_setup(given: Namespace) -> int:
             if hub:  # after the steps that save this process's copy of the record
                 guest_steps.install(plan, node, hub, partial(_line, "link"), group="test")
             what = "send a message and a reply through the node, between two temporary sessions"
-            plan.add("test", what, partial(_test_node, plan), group="test")  # a failure in a group shows the notes
+            plan.add(
+                "test", what, partial(_test_node, plan, node), group="test"
+            )  # a failure in a group shows the notes
     if not plan.steps:
         output.out("Nothing to remove." if given.remove else "No agent was found, and this container needs no node.")
         return 0
@@ -151,13 +158,15 @@ def _init(*, may_claim: bool = True) -> str:
     return "done"
 
 
-def _test_node(plan: SetupPlan) -> str:
-    """Send a test message, and add a note for each running agent that needs the user."""
+def _test_node(plan: SetupPlan, node: NodeControl) -> str:
+    """Send a test message, check that the node listens, and add a note for each running agent that needs the user."""
     check = round_trip.run(place := place_here())
     if check.status == FAULT:
         raise SotbusError(check.text, hint=check.remedy)
     with suppress(NotChecked):
         plan.notes += [f"Warning: {text}; {remedy}." for text, remedy in after_upgrade(place)]
+    if failure := node.listen_failure():
+        raise SotbusError(f"no other box can reach this node: {failure}", hint=OTHER_PORT)
     return check.text if check.status == OK else f"skipped: {check.text}"
 
 

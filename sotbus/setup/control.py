@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import signal
 import time
+from collections.abc import Mapping
 from contextlib import closing, suppress
 from pathlib import Path
 
@@ -30,6 +31,9 @@ STOP_S = 15.0
 """How long a node may take to finish its requests before it is killed, as in the systemd unit."""
 
 START_S = 60.0
+
+BIND_S = 10.0
+"""How long a node that answers may take to try its listen address."""
 
 RELOAD_S = 12.0
 """How long to wait for a reload, which the node itself abandons after ten seconds."""
@@ -113,6 +117,32 @@ class NodeControl:
             os.kill(pid, signal.SIGHUP)
         return reloaded_at() is not None and wait_until(lambda: (reloaded_at() or 0) >= asked_at, RELOAD_S)
 
+    def listen_failure(self) -> str:
+        """Return why the running node cannot listen on a transport's address, or ``""``.
+
+        Such a node keeps serving its own box. If it has just started, wait for its first attempt.
+        """
+        daemon, _ = self._daemon(recorded=True)
+        plugins = [name for name in self.config.plugins if self.config.plugin_tables.get(name, {}).get("listen")]
+        failures: list[str] = []
+
+        def has_tried() -> bool:
+            status = daemon.call(StatusRequest()).status
+            if status is None or status.plugin_faults is None:
+                return True
+            unbound = [name for name in plugins if _is_unbound(status.deliveries.get(name, {}))]
+            failures.extend(
+                fault.error.removeprefix("raised SotbusError: ")
+                for fault in status.plugin_faults
+                if fault.current and fault.method == "serve" and fault.plugin in unbound
+            )
+            return bool(failures) or not unbound
+
+        if plugins:
+            with suppress(SotbusError):  # a node that does not answer has another problem
+                wait_until(has_tried, BIND_S)
+        return "; ".join(failures)
+
     def stop(self, *, recorded: bool = False, to_restart: bool = False) -> int | None:
         """Stop the node, and keep commands from starting it automatically.
 
@@ -166,6 +196,12 @@ class NodeControl:
                 f"the node did not start: {'; '.join(lines[-2:]) or 'it logged nothing'}",
                 hint=f"see {log} and 'sotbus serve --check', then run 'sotbus setup'",
             )
+
+
+def _is_unbound(statistics: Mapping[str, object]) -> bool:
+    """Check whether a delivery's statistics say that it is not listening. Not every transport tells."""
+    transport = statistics.get("transport")
+    return isinstance(transport, dict) and not transport.get("listening", True)
 
 
 def _mark_stopped(marker: Path, to_restart: bool) -> None:

@@ -351,6 +351,7 @@ def _run(node: NodeControl, environ: Mapping[str, str], unit: str, has_new_setti
     running = environ_at_start(pid).get(launch.FINGERPRINT) if pid else None
     is_same = running == wanted["environ"][launch.FINGERPRINT] and unit == record.unit
     is_same = is_same and not has_new_settings and values == variables.read(record.path)
+    is_same = is_same and not node.listen_failure()  # its next attempt may be far off
     if not is_same:
         node.stop(recorded=True, to_restart=True)
     variables.write(record.path, values)

@@ -37,7 +37,7 @@ NOBODY = Failure("nobody listens", "connection refused, or host unreachable")
 NO_ANSWER = Failure("no answer", "the handshake timed out")
 WRONG_KEY = Failure(
     "wrong server key",
-    "the handshake failed: its key probably differs from the one in the peers file",
+    "the handshake failed: its key probably differs from the one in the peers file, or another node has that port",
 )
 NOT_ON_LIST = Failure("not on its list", "the handshake failed: this node's key is not in its peers file")
 NOT_CURVE = Failure("not a CURVE link", "the handshake failed: the listener is not a sotbus node, or is not encrypted")

@@ -112,3 +112,15 @@ def test_each_example_that_needs_no_certificate_starts_without_peers(hub, addres
     hub.write(".config/sotbus/files.toml", example)
     hub.run("setup", "--yes")
     assert (hub.path / KEY).exists() == ("\nlisten" in example)
+
+
+def test_setup_fails_while_another_users_node_has_the_port(hub, address, tmp_path):
+    hub.run("setup", "--yes")
+    with setup_home(tmp_path, "second") as second:
+        second.environ["SOT_SELF_HOST"] = "files"
+        second.write(".config/sotbus/files.toml", read_example("hub").replace("tcp://*:7710", address))
+        for _ in range(2):
+            assert f"cannot listen on {address}" in second.run("setup", "--yes", status=1)
+        hub.run("node", "stop")
+        second.run("setup", "--yes")
+        assert read_transport(second)["listening"] == address
