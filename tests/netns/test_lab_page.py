@@ -1,6 +1,7 @@
 """The commands of docs/lab.md, in the page's order, on one set of boxes; and other orders of setting up a lab."""
 
 import json
+import sys
 
 import pytest
 from netns.boxes import wait_until
@@ -134,6 +135,38 @@ def test_the_lab_is_set_up_and_changed_as_the_page_says(network):
     lab["ws1"].run("sotbus node stop")
     lab["ws2"].run("SOT_COMM_SELF_FILE=$PWD/moved sotbus send @moved-old 'a v4 client appends'")
     lab["old"].run("SOT_COMM_SELF_FILE=$PWD/moved sotbus send @moved-ws2 'a v3 client does not'", 1)
+
+
+def test_several_people_join_and_leave_as_the_page_says(network):
+    shells = {}
+    for who in ("ann@fs", "ann@ws1", "bob@fs", "bob@gpu1", "svc@fs"):
+        user, host = who.split("@")
+        shells[who] = network.shell(host, user)
+        shells[who].run("ln -s /tmp/lab/list lab.txt" if host == "fs" else "sotbus link fs --yes")
+    ann, bob, service = shells["ann@ws1"], shells["bob@gpu1"], shells["svc@fs"]
+    service.run("(umask 0; mkdir /tmp/lab; touch /tmp/lab/list)")
+    page = page_section("lab.md", "Several people")
+
+    for step in transcript(page):
+        command = step.command.split()[1]
+        if command == "recipients":
+            wait_until(lambda: "train@" in ann.run("sotbus recipients"), "the link")
+        if command == "ask":
+            service.write("gpuq.py", *code_blocks(page, "python"))
+            service.run(f"{sys.executable} ~/gpuq.py >/dev/null 2>&1 &")
+            wait_until(lambda: "gpuq@" in bob.run("sotbus recipients"), "the service")
+        asks = command == "unlink" or "--accept-file" in step.command
+        output = shells[step.who].run(f"{step.command} --yes" if asks else step.command)
+        if step.shown:
+            check_output(step, output)
+        if command == "ask":
+            sender = output.partition("reserved for ")[2].splitlines()[0]
+            service.run(f"sotbus send --from gpuq '{sender}' 'your turn'")
+            assert "your turn" in bob.run("sotbus poll")
+
+    bob.run("sotbus send --no-hold web@ann.ws1 'shut out'", 1)
+    wait_until(lambda: "gpuq@" in ann.run("sotbus recipients"), "the service")
+    assert "reserved for" in ann.run("sotbus ask gpuq@svc.fs again")
 
 
 def test_setup_on_a_client_links_it_with_the_file_server_and_a_lost_hub_can_be_left(network):

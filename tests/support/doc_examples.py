@@ -60,7 +60,7 @@ def code_blocks(text: str, language: str) -> list[str]:
 def transcript(text: str) -> Iterator[Step]:
     """Yield the steps of the ``console`` blocks. A step begins with ``WHO $ COMMAND`` or with ``WHO | OUTPUT``."""
     for block in code_blocks(text, "console"):
-        first, *parts = re.split(r"^(\w+) ([$|]) ", block, flags=re.MULTILINE)
+        first, *parts = re.split(r"^([\w@]+) ([$|]) ", block, flags=re.MULTILINE)
         assert not first, f"output without a command: {first}"
         for who, mark, rest in zip(parts[::3], parts[1::3], parts[2::3], strict=True):
             command, _, shown = rest.partition("\n") if mark == "$" else ("", "", rest)

@@ -80,7 +80,8 @@ def not_own_box(hub: str, node: str) -> Refused:
 
 def is_too_old(links: Links, hub: str) -> bool:
     """Check whether a hub's last greeting was from a release without the grant."""
-    return hub in links.hellos and "all_boxes" not in links.hellos[hub]
+    hello = links.hellos.get(hub, {})
+    return "allow" in hello and "all_boxes" not in hello
 
 
 def covered_spokes(links: Links, user: str) -> list[Peer]:

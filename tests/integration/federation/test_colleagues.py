@@ -9,13 +9,10 @@ import pytest
 from support import held
 from support.agents import U
 from support.federation import NFS3, NFS4, TALK, converse
-from support.jobs import gated
 from support.world import until
 
 from sotbus.config import peers_edit
 from sotbus.wire.message import is_from_own_user
-
-__all__ = ["gated"]
 
 PRIVATE = {"project", "summary", "status", "unread", "unread_since"}
 
@@ -109,17 +106,16 @@ def test_a_parked_conversation_shows_its_project_and_obstacle_only_to_its_user(f
         assert shown == 2 * [site.user == "bob"]
 
 
-def test_a_note_and_a_receipt_show_obstacles_and_jobs_only_to_their_user(federation, lab, gated):
+def test_a_note_and_a_receipt_show_an_obstacle_only_to_its_user(federation, lab):
     federation.start()
     agent = lab.bob_gpu.agent(conversation=U)
-    gated(agent)
     for site in (lab.ann_ws, lab.bob_fs):
         asker = site.agent("asker")
         status, _, note = asker.run("send", "--expect", "1s", agent.address, "question")
         [notice] = until(asker.mail)
         assert (status, "nothing can wake it" in note) == (0, True)
-        assert ("plugin claude" in note) == (site.user == "bob"), note
-        assert ("job" in notice["msg"]) == (site.user == "bob"), notice["msg"]
+        assert ("no hook" in note) == (site.user == "bob"), note
+        assert ("cannot be woken" in notice["msg"]) == (site.user == "bob"), notice["msg"]
 
 
 def test_both_hubs_need_the_grant_and_a_refusal_names_the_one_without_it(federation, lab):
