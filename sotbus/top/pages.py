@@ -62,6 +62,8 @@ def details(session: Session, width: int) -> list[StyledLine]:
 
 def how_to_run(session: Session, words: str) -> str:
     """Say how to run a command on the box of another node's session. Only the user's own boxes tell ``unread``."""
+    if session.colleague:
+        return "ask its owner"
     return f"run '{command_on(session.box, words)}'" if "unread" in session else "run 'sotbus top' there"
 
 

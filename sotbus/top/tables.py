@@ -64,6 +64,8 @@ def age(seconds: float) -> str:
 
 
 def display_name(session: Session) -> str:
+    if session.colleague and session.handle:  # "@name" would reach one's own session of that name
+        return shown(session.handle)
     return shown(f"@{session.handle}" if session.handle else session.label or session.id[:SHORT_ID])
 
 
@@ -91,8 +93,8 @@ def jobs_line(session: Session) -> str:
 def in_order(sessions: Iterable[Session], wanted: str = "") -> list[Session]:
     """Filter and sort sessions for display: first blocked sessions, then paused ones and those with unread mail.
 
-    The person's inbox precedes them all while it has unread mail. A session is kept if it matches every word of
-    ``wanted``.
+    The person's inbox precedes them all while it has unread mail, and colleagues come last. A session is kept if it
+    matches every word of ``wanted``.
     """
     words = wanted.casefold().split()
 
@@ -112,6 +114,7 @@ def in_order(sessions: Iterable[Session], wanted: str = "") -> list[Session]:
     return sorted(
         found,
         key=lambda session: (
+            session.colleague,
             not (session.state == INBOX and session.unread),
             session.state != "blocked",
             not (session.why or session.unread),
@@ -135,14 +138,18 @@ def remedy(session: Session) -> str:
 
 
 def headline(overview: Overview) -> str:
-    sessions = [session for session in overview.sessions if session.kind != "service"]
-    states, services = Counter(session.state for session in sessions), sum(map(_is_service, overview.sessions))
+    own = [session for session in overview.sessions if not session.colleague]
+    sessions = [session for session in own if session.kind != "service"]
+    states, services = Counter(session.state for session in sessions), sum(map(_is_service, own))
     unread = sum(session.unread > 0 for session in overview.sessions)
     is_partial = any(need.kind == UNCHECKED and not need.target for need in overview.needs or ())
     total = counted(len(sessions), "session") + (f", {counted(services, 'service')}" if services else "")
     paused = sum(bool(session.paused) or session.state == "paused" for session in sessions)
     stopped = f"{states['blocked']} blocked" + (f", {paused} paused" if paused else "")
-    return f"{total}: {states['working']} working, {stopped}, {unread}{' known' * is_partial} with unread mail"
+    line = f"{total}: {states['working']} working, {stopped}, {unread}{' known' * is_partial} with unread mail"
+    if others := len(overview.sessions) - len(own):
+        line += f"; colleagues have {others} more"
+    return line
 
 
 class Table:
@@ -154,7 +161,7 @@ class Table:
         columns += ({"HARNESS", *map(program_name, sessions)},)
         widths = [max(map(cells, column)) + 1 for column in columns]
         if width is not None:
-            widths = list(map(min, widths, (max(8, width // 4), max(4, width // 8), 11)))
+            widths = list(map(min, widths, (max(8, width // 4), max(4, width // 5), 11)))
         self._widths = widths
         self.heading = StyledLine(self._row(("NAME", "BOX", "HARNESS"), "STATE", "UNREAD", "OLDEST", "SUMMARY"), "bold")
 

@@ -725,6 +725,7 @@ class Session(Result):
     """A session, service or handle as ``sotbus top`` lists it.
 
     ``kind`` is ``instance`` (a session), ``service`` or ``handle``. ``box`` is the display name of its machine.
+    ``colleague`` is true if the row is another person's, with whose hub all boxes are linked.
 
     ``summary`` and ``why`` are set only if ``local`` is true. Another row has the key ``unread``, and its jobs, only if
     it is on a box of this user that has told them. ``oldest_s`` is the age of the oldest unread message, ``why`` is the
@@ -740,6 +741,7 @@ class Session(Result):
     box: str
     state: str
     local: bool = False
+    colleague: bool = False
     id: str = ""
     handle: str = ""
     label: str = ""

@@ -229,7 +229,9 @@ class OverviewService:
         merged = with_remote((entry.row for entry in local), by_colleague.pop(""), box_name)
         rows, needs = with_work(merged, others.rows, self.needs.hint), in_order([*needs, *others.summary.needs])
         for theirs in by_colleague.values():  # apart, so that nobody's row is merged with another person's
-            rows += with_remote((), theirs, box_name)
+            for row in with_remote((), theirs, box_name):
+                row["colleague"] = True
+                rows.append(row)
         page = _page(rows[skip:], OVERVIEW_PAGE_BYTES - len(json.dumps(needs)))
         events = [*_problems(status, listed, spokes.hub), *self.events.recent()]
         _escape_surrogates(*page, *events)

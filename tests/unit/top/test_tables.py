@@ -6,9 +6,9 @@ from rich.cells import cell_len
 from sotbus.cli.layout import cells
 from sotbus.node.handlers.overview_remote import with_remote
 from sotbus.top.prompt import LineEditor
-from sotbus.top.tables import StyledLine, age, clipped, in_threads, traffic_line
+from sotbus.top.tables import StyledLine, age, clipped, display_name, headline, in_order, in_threads, traffic_line
 from sotbus.top.widgets import wrapped
-from sotbus.wire.results import Listed, PastMessage, Session
+from sotbus.wire.results import Listed, Overview, PastMessage, Session
 
 TEXTS = st.text("ab 日é", max_size=60)
 
@@ -76,3 +76,11 @@ def test_editing_keys(keys, expected):
     for key in keys.split():
         prompt.edit(key)
     assert prompt.around_cursor(40) == expected
+
+
+def test_a_colleagues_session_comes_last_and_is_not_counted_as_ones_own():
+    theirs = Session(kind="instance", box="bob.gpu", state="blocked", handle="train", colleague=True)
+    own = Session(kind="instance", box="gpu", state="idle", handle="train")
+    assert [display_name(session) for session in in_order([theirs, own])] == ["@train", "train"]
+    expected = "1 session: 0 working, 0 blocked, 0 with unread mail; colleagues have 1 more"
+    assert headline(Overview(sessions=[theirs, own])) == expected
