@@ -107,7 +107,7 @@ def test_a_folder_may_begin_with_a_tilde(file: Path, monkeypatch: pytest.MonkeyP
         ("[messages]\n", "1: unknown top-level table or key 'messages'; did you mean 'message'?"),
         (
             "\n\nqqq = 1\n",
-            "3: unknown top-level table or key 'qqq'; choose from: box, comm, http, human, limits, mail, message, "
+            "3: unknown top-level table or key 'qqq'; choose from: box, comm, http, human, limits, link, mail, message, "
             "node, notify, plugin, plugins, spawn, topology, wake",
         ),
         ("max_bytes = 5\n", "1: unknown top-level table or key 'max_bytes'; it belongs in [message]"),
@@ -689,7 +689,7 @@ def test_check_prints_ok_or_every_problem(world: World) -> None:
     done = world.run("--config", broken, "config", "check", cwd=world.base)
     assert (done.returncode, done.stdout) == (1, "")
     assert done.stderr == (
-        f"{broken}:1: unknown top-level table or key 'x'; choose from: box, comm, http, human, limits, mail, "
+        f"{broken}:1: unknown top-level table or key 'x'; choose from: box, comm, http, human, limits, link, mail, "
         f"message, node, notify, plugin, plugins, spawn, topology, wake\n"
         f"{broken}:3: [box] has no key 'y'; choose from: machine_id\n"
     )
