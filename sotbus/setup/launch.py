@@ -6,10 +6,12 @@ import hashlib
 import json
 import os
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
+from sotbus.config import documents
 from sotbus.config.loader import supplement_file
 from sotbus.files import read_whole
 from sotbus.machine import harnesses, installation
@@ -64,11 +66,22 @@ def inherited(environ: Mapping[str, str], renewed: Sequence[str]) -> dict[str, s
 
 
 def fingerprint(value: object, files: Iterable[str]) -> str:
-    """Return a hash of a JSON value, the content of some files, and the installed code. *Errors*: OSError."""
+    """Return a hash of a JSON value, the content of config files, and the installed code. *Errors*: OSError."""
     digest = hashlib.sha256(json.dumps(value).encode())
-    for path in (*map(Path, files), *_source_files()):
+    for file in files:
+        digest.update(_read_settings(file))
+    for path in _source_files():
         digest.update(read_whole(path))
     return digest.hexdigest()[:16]
+
+
+def _read_settings(path: str) -> bytes:
+    """Read a config file without ``[link]``. A reload applies that table, so a new colleague restarts no node."""
+    content = read_whole(path)
+    with suppress(ValueError):  # the node reports an invalid file
+        text = documents.edit_toml(content.decode("utf-8-sig"), lambda settings: settings.pop("link", None))[0]
+        return "\n".join(filter(None, text.splitlines())).encode()
+    return content
 
 
 def _source_files() -> list[Path]:
