@@ -9,13 +9,14 @@ import json
 import os
 import shlex
 from dataclasses import asdict, replace
+from functools import partial
 
 from sotbus.cli import output
 from sotbus.cli.context import this_box
 from sotbus.comm.folder import Folder
 from sotbus.comm.lock.managers import identity_of
 from sotbus.comm.settings import GUEST, HUB, LINKED, PEER, Topology
-from sotbus.config import key_file, peers, peers_edit
+from sotbus.config import all_boxes, documents, key_file, peers, peers_edit
 from sotbus.config import loader as configuration
 from sotbus.config.peers import Peer
 from sotbus.errors import BadRequest, ConfigError, FolderError, SotbusError, UsageError
@@ -320,9 +321,12 @@ def _trust(given: Namespace, here: NodeKeyContext) -> int:
         old = peers_edit.remove(here.peers_file, given.name)
         if old is None:
             raise BadRequest(f"{given.name} is not in {here.peers_file}; nothing was changed")
+        _revoke_all_boxes(here, old)
         output.answer(f"removed     {old.name}")
         return _done(here, servers=not (old.public_key or old.via))
     old, peer = _build_peer(given, here, values)
+    if old is None or (old.public_key, old.user) != (peer.public_key, peer.user):
+        _revoke_all_boxes(here, peer)
     peers_edit.put(here.peers_file, peer)
     way = f"at {peer.address}" if peer.address else "it connects to this box"
     output.answer(f"trusted     {peer.name} ({peer.role}; {way})")
@@ -345,6 +349,16 @@ def _trust(given: Namespace, here: NodeKeyContext) -> int:
         output.err(f"hint: {peers.BOTH_LINKED}")
     is_new = old is None or old.address != peer.address
     return _done(here, servers=is_new and not (peer.public_key or peer.via), revokes=given.replace)
+
+
+def _revoke_all_boxes(here: NodeKeyContext, peer: Peer) -> None:
+    """Delete any grant for all boxes under a peer's name, so that no later entry inherits it."""
+    source = here.config.source(all_boxes.TABLE)
+    if source is None:
+        return
+    for name in filter(peer.is_called, here.config.all_boxes or ()):
+        documents.edit(source.path, partial(documents.discard, keys=(*all_boxes.TABLE, name)), suffix=".toml")
+        output.answer(f"revoked     the grant of {name} for all boxes")
 
 
 def _build_peer(given: Namespace, here: NodeKeyContext, values: dict[str, Any]) -> tuple[Peer | None, Peer]:

@@ -31,6 +31,8 @@ OLDER = {
     "knows_inbox": False,
     "knows_all_boxes": False,
     "all_boxes": [],
+    "inbox": "",
+    "other_spokes": "",
 }
 """The values of the facts that older releases do not send."""
 
@@ -59,6 +61,8 @@ class Facts:
     :param folder_owner: if the box cannot file, the host that has set its comm folder up; ``""`` if unknown.
     :param knows_inbox: whether the box's release has ``link --inbox``.
     :param knows_all_boxes: whether the box's release has ``link --all-boxes``.
+    :param inbox: ``human.inbox`` in the config, or ``""``.
+    :param other_spokes: the names of its hub's other spokes that the box knows of, one on each line.
 
     *Errors*: ValueError or BadRequest for an invalid value.
     """
@@ -86,6 +90,8 @@ class Facts:
     folder_owner: str = ""
     knows_inbox: bool = True
     knows_all_boxes: bool = True
+    inbox: str = ""
+    other_spokes: str = ""
 
     def __post_init__(self) -> None:
         peers.split_node_name(self.name, self.user)
@@ -162,6 +168,11 @@ class Change:
     former_hub: str = ""
     own_folder: bool = False
     folder_obstacle: str = ""
+
+
+def is_same_node(old: Peer, new: Peer) -> bool:
+    """Check whether a new entry replaces an old one, because it has its name or its key."""
+    return old.is_called(new.name) or (bool(old.public_key) and old.public_key == new.public_key)
 
 
 def may_reach(entries: Iterable[Peer], node: str) -> bool:

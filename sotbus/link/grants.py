@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 
-from sotbus.comm.settings import GUEST, LINKED, PEER
-from sotbus.config.all_boxes import TABLE, apply_grants, is_named_for, why_not_covered, why_not_granted
+from sotbus.comm.settings import GUEST, LINKED
+from sotbus.config.all_boxes import TABLE, apply_grants, why_not_covered, why_not_granted
 from sotbus.config.editing import ConfigEdit
 from sotbus.config.peers import Peer
 from sotbus.errors import BadRequest
-from sotbus.link.facts import Facts
+from sotbus.link.facts import Facts, is_same_node
 from sotbus.wire.results import PeerStatus
 
 
@@ -39,16 +39,12 @@ def with_entries(before: Sequence[Peer], entries: Iterable[Peer], user: str) -> 
     """
     after = list(before)
     for entry in entries:
-        replaced = [old for old in after if _is_same_node(old, entry)]
+        replaced = [old for old in after if is_same_node(old, entry)]
         is_granted = entry.all_boxes or any(is_inherited(old, entry) for old in replaced)
         after = [old for old in after if old not in replaced]
         after.append(replace(entry, all_boxes=is_granted))
     plain = [replace(peer, all_boxes=False) for peer in after]
     return apply_grants(plain, granted_keys(after), user)
-
-
-def _is_same_node(old: Peer, new: Peer) -> bool:
-    return old.is_called(new.name) or (bool(old.public_key) and old.public_key == new.public_key)
 
 
 def grant(box: Facts, entry: Peer) -> Peer:
@@ -58,7 +54,7 @@ def grant(box: Facts, entry: Peer) -> Peer:
             f"sotbus on {box.name} is too old for --all-boxes; nothing was changed",
             hint=f"upgrade sotbus on {box.host}, or omit --all-boxes",
         )
-    others = [peer for peer in box.peers if not _is_same_node(peer, entry)]
+    others = [peer for peer in box.peers if not is_same_node(peer, entry)]
     if reason := why_not_granted(entry, others, box.user):
         raise BadRequest(
             f"cannot link all boxes on {box.name}: {reason}; nothing was changed",
@@ -70,7 +66,7 @@ def grant(box: Facts, entry: Peer) -> Peer:
 def _refusal_remedy(box: Facts, entry: Peer, others: Sequence[Peer]) -> str:
     if box.hub_entry:
         return f"link the hub {box.hub_entry.name} instead, with its own invitation"
-    if entry.role != PEER or entry.same_user:
+    if not entry.is_colleague:
         return f"if it is another person's, first run 'sotbus unlink {entry.name}'"
     if not entry.is_federated:
         return "run 'sotbus link --accept' with its invitation, which adds the default rights"
@@ -96,9 +92,9 @@ def describe(box: Facts, entries: Sequence[Peer]) -> Iterator[tuple[str, str]]:
     after = with_entries(box.peers, entries, box.user)
     granted = [entry for entry in entries if entry.all_boxes]
     if granted:
-        whose = granted[0].user if len(granted) == 1 else "these people"
+        whose = f"{granted[0].user}'s" if len(granted) == 1 else "their"
         covered = [box.host, *(peer.host for peer in after if not why_not_covered(peer, box.user))]
-        yield "boxes", f"every box of {whose} gets its hub's rights on yours: {', '.join(covered)}, and any added later"
+        yield "boxes", f"all {whose} boxes get these rights on all of yours: {', '.join(covered)}, and any added later"
         yield "", "their mail never counts as your own, and cannot go to an @handle"
     for entry in granted:
         if entry.targets is not None:
@@ -107,28 +103,23 @@ def describe(box: Facts, entries: Sequence[Peer]) -> Iterator[tuple[str, str]]:
         for peer in after if granted else entries:
             yield from _left_out_rows(box, peer)
     for old in box.peers:
-        new = next(peer for peer in after if _is_same_node(old, peer))
+        new = next(peer for peer in after if is_same_node(old, peer))
         if old.all_boxes and not new.all_boxes:
             reason = why_not_granted(new, after, box.user) or "its key or user is new; add --all-boxes to keep that"
             yield "revoke", f"the link with {old.name} will no longer cover all boxes: {reason}"
 
 
 def _left_out_rows(box: Facts, peer: Peer) -> Iterator[tuple[str, str]]:
-    is_spoke = peer.role in (LINKED, GUEST)
     reason = why_not_covered(peer, box.user)
-    if not reason or not (is_spoke or peer.same_user):
+    if not reason or peer.role not in (LINKED, GUEST):
         return
     yield "left out", f"colleagues will not reach {peer.name}: {reason}"
-    relink = f"run 'sotbus unlink {peer.name}'"
-    if not is_named_for(peer.name, box.user):
-        if peer.user != box.user:
-            relink += f', set user = "{box.user}" under [node] in its config'
-        if "." in peer.host:
-            relink += ", give it a SOT_SELF_HOST without a dot"
-        relink += ", run 'sotbus setup' there"
-    elif not is_spoke:
-        relink += ", unlink it from any other hub"
-    yield "", f"to include it, {relink}, and link it again"
+    steps = [f"run 'sotbus unlink {peer.name}'"]
+    if "." in peer.host:
+        steps.append("run 'sotbus setup --remove' there, give it a SOT_SELF_HOST without a dot")
+    if peer.user != box.user:
+        steps.append(f"set user = \"{box.user}\" under [node] in its config, run 'sotbus setup' there")
+    yield "", f"to include it, {', '.join(steps)}, and link it again"
 
 
 def why_one_sided(status: PeerStatus) -> str:

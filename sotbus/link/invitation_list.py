@@ -29,6 +29,10 @@ _TERMINAL_LINE = re.compile(r"^(sotbus: )?(warning|note|hint): |sotbus link --in
 """A diagnostic of ``--invite``, or that command after a shell's prompt."""
 
 
+_MARKUP = re.compile(r"\ufeff|\x1b\[[0-9;]*[mK]|^```\w*$")
+"""A BOM, of which joined files have several; a terminal's colour code; or a Markdown fence."""
+
+
 class ListedNode(NamedTuple):
     """An invitation and the number of its line. ``address`` is ``""`` if the node does not listen."""
 
@@ -78,12 +82,15 @@ def parse(path: str, data: bytes) -> list[ListedNode]:
 
 def _parse_line(number: int, line: str) -> ListedNode | None:
     """Return the invitation on a line, or None for a line that never had one. *Errors*: BadRequest."""
-    whole = line.replace("\ufeff", "")  # files that were joined have a BOM each
+    whole = _MARKUP.sub("", line)
     text = whole.partition("#")[0]
     if len(text) > MAX_LINE_CHARACTERS:
         raise BadRequest("the line is too long")
     if invitation.has_beginning(text):
-        return ListedNode(number, *invitation.read(text, is_alone=True))
+        node, address = invitation.read(text, is_alone=True)
+        if f",{node.user},{node.host}," not in text:  # reading drops spaces and quotes, which would make another name
+            raise BadRequest("the name is damaged")
+        return ListedNode(number, node, address)
     is_explanation = all(word in _EXPLANATION_WORDS or _FILLER.fullmatch(word) for word in text.split())
     if is_explanation or _TERMINAL_LINE.search(whole):  # root's prompt ends with #
         return None

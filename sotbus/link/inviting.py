@@ -53,7 +53,11 @@ class Inviting:
 
         Both owners must exchange invitations. This box opens no port until its user accepts the one sent in return.
         """
+        if options.listen and not (options.port or self.here.facts.listen):
+            probes.reserve_port()
         offer = self._new_offer(options)
+        if offer.listen and self.here.facts.listen:  # another user may have the configured port
+            self.local.require_port()
         self.here.do("invite", *offer)
         self.here.do("commit")
         self._show_invitation(offer.address)
@@ -125,10 +129,14 @@ class Inviting:
         notes = here.restart()
         here.do("commit")
         here.do("await_others", OTHERS_S)
+        if failure := self.local.node.listen_failure():
+            notes.append(f"Others cannot connect to this box: {failure}")
         return notes
 
     def _report_links(self, names: Sequence[str], wait_s: float) -> list[str]:
         """Say which of these links are up. Return notes on those that do not cover all boxes."""
+        if names and not self.local.node.pid():
+            return ["The node of this box is not running; start it with 'sotbus setup'."]
         answers = self.local.contact(names, wait_s)
         up = [status.node for status in answers]
         if up:

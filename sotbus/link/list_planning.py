@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
 
-from sotbus.comm.settings import PEER
 from sotbus.config.key_file import fingerprint
 from sotbus.config.peers import Peer
 from sotbus.errors import BadRequest
@@ -95,7 +94,7 @@ def _why_skipped(box: Facts, listed: ListedNode, listen: str) -> tuple[str, str]
     who = f"{node.name} (line {listed.line})"
     if node.public_key == box.public_key or node.name == box.name:
         return "differs", f"{who} has only the name or only the key of this box; remove that line"
-    if old and (old.same_user or old.role != PEER):
+    if old and not old.is_colleague:
         return "skip", f"{who} is your own box"
     if node.user == box.user:
         return "skip", f"{who} has your user name; if it is another person's, use 'sotbus link --accept'"
@@ -130,7 +129,7 @@ def _check_unique(listed: ListedNode, invitations: Sequence[ListedNode]) -> None
 
 def _unlisted_rows(box: Facts, invitations: Sequence[ListedNode]) -> Iterator[tuple[str, str]]:
     listed = [box.entry_for(invited.node) for invited in invitations]
-    colleagues = [peer for peer in box.peers if peer.role == PEER and not peer.same_user]
+    colleagues = [peer for peer in box.peers if peer.is_colleague]
     if names := [peer.name for peer in colleagues if peer not in listed]:
         yield "differs", f"linked, but not in the list: {', '.join(names)}; only 'sotbus unlink NODE' removes a link"
 

@@ -17,6 +17,7 @@ from sotbus.client.inbox import InboxClient
 from sotbus.comm.folder import remove_quietly
 from sotbus.comm.lock.flock import LockTimeoutError
 from sotbus.comm.lock.managers import acquire
+from sotbus.comm.mailbox.state_folder import find_state_folder
 from sotbus.comm.session import autostart
 from sotbus.comm.session.pool import card_path, members
 from sotbus.comm.settings import HUB, PEER
@@ -25,13 +26,25 @@ from sotbus.config.all_boxes import apply_grants
 from sotbus.config.pool_cards import read_card
 from sotbus.errors import ConfigError, SotbusError
 from sotbus.files import read_whole
-from sotbus.link import config_edit, endpoints, folder_owner, grants, inbox_state, pool_stamp, probes, transports
+from sotbus.link import (
+    addresses,
+    config_edit,
+    endpoints,
+    folder_owner,
+    grants,
+    inbox_state,
+    pool_stamp,
+    port_marks,
+    probes,
+    transports,
+)
 from sotbus.link.facts import Facts, may_reach, read_peers
 from sotbus.link.memo import Memo, memo_path
 from sotbus.machine import NO_NODE, installation, system, user_manager
 from sotbus.machine.box import Box
 from sotbus.machine.terminals import wait_until
 from sotbus.node.config import read as read_node_setup
+from sotbus.node.peers.known_spokes import KnownSpokes
 from sotbus.plugin.own_node import OwnNode
 from sotbus.plugin.protocols import THEN
 from sotbus.setup import defaults, libraries, node_steps, node_variables
@@ -144,10 +157,20 @@ class LocalBox:
                 needs_own_folder=not on_own_disk,
                 folder_obstacle=obstacle,
                 in_pool=self._in_pool,
+                inbox=config.human_inbox or "",
+                other_spokes="\n".join(self._read_other_spokes()),
                 new_settings="" if self._was_set_up else "\n".join(defaults.describe(defaults.find_missing(self.node))),
             ).to_json()
         except ValueError as error:
             raise ConfigError(f"{config.path}: {error}", hint="correct the file, then try again") from error
+
+    def _read_other_spokes(self) -> list[str]:
+        hub = next((peer for peer in peers.read(self._peers) if peer.role == HUB), None)
+        if hub is None:
+            return []
+        spokes = KnownSpokes()
+        spokes.load(find_state_folder(self.node.client)[0])
+        return list(spokes.selectors(hub.name))
 
     def require_control(self) -> None:
         """Check that ``sotbus link`` can restart this box's node, and raise an error if it cannot.
@@ -216,13 +239,19 @@ class LocalBox:
         try:
             self._probes.enter_context(probes.answering(listen, token))
         except OSError as error:
-            if error.errno == errno.EADDRINUSE and listen == self._listen and self.node.pid():
+            may_be_own = error.errno == errno.EADDRINUSE and listen == self._listen
+            if may_be_own and self.node.pid() and not self.node.listen_failure():
                 return False
             raise SotbusError(
                 f"cannot listen on {listen}: {os.strerror(error.errno or errno.EINVAL)}",
                 hint=f"stop the program that uses the port, or change listen in {self._listen_file}",
             ) from error
         return True
+
+    def require_port(self) -> None:
+        """Check that the node listens on its configured address, or could if it ran."""
+        with self._probes:
+            self.open_port(self._listen, "")
 
     def reach(self, addresses: list[str], token: str) -> str:
         return probes.first_reachable(addresses, token)
@@ -249,6 +278,8 @@ class LocalBox:
         memo.invited = [listen, address]
         memo.save(self._memo)
         self._save_key()
+        if listen and (port := endpoints.split(listen)[1]) in probes.DEFAULT_PORTS:
+            port_marks.mark(port)
 
     def add(self, entries: str, hub: str, listen: str, ssh: list[str], own_folder: bool = False) -> None:
         """Write this box's settings for new links: its key file, its peers file and its config.
@@ -278,13 +309,15 @@ class LocalBox:
         if first.public_key:
             self._save_key()
         memo = self.memo
-        before = self._read_peers()
-        self._save_grants(before)  # first, so that no stale grant ever matches a new entry
+        before = Facts.from_json(self.facts())
+        if pinned := addresses.pin_inbox(before, added):
+            self._set_inbox(memo, pinned)
+        self._save_grants(before.peers)  # first, so that no stale grant ever matches a new entry
         replaced = [self._put(peer, memo) for peer in added]
         self._ensure_config(memo)
         edit = partial(config_edit.add, hub, listen, own_folder=own_folder, plugin=plugin)
         memo.added = sorted({*memo.added, *editing.edit(self._config, self._supplement, edit)})
-        self._save_grants(grants.with_entries(before, added, own.user))
+        self._save_grants(grants.with_entries(before.peers, added, own.user))
         if listen:
             memo.callers = sorted({*memo.callers, *(peer.name for peer in added)})
         if ssh:
@@ -563,6 +596,8 @@ class LocalBox:
     def commit(self) -> None:
         if self._has_new_inbox and self._in_pool:  # only now, because the other hosts' changes cannot be undone
             pool_stamp.renew(self.node.box.declared_host, self.node.record)
+        if self._listen:  # the node holds its port now
+            port_marks.clear(probes.DEFAULT_PORTS)
         self._undo.pop_all()
         self._has_begun = self._has_new_inbox = False
         self._restarted, self._was_set_up = False, self.node.is_recorded

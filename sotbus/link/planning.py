@@ -14,7 +14,7 @@ from sotbus.config.key import is_dotted
 from sotbus.config.key_file import fingerprint
 from sotbus.config.peers import FORWARD, LIST, MAX_NICKNAME, RELAYED, REPLY, SEND, Peer
 from sotbus.errors import BadRequest
-from sotbus.link import grants
+from sotbus.link import addresses, grants
 from sotbus.link.config_edit import DEFAULT
 from sotbus.link.endpoints import FALLBACK
 from sotbus.link.facts import Change, Facts
@@ -105,7 +105,7 @@ def why_peers(first: Facts, second: Facts, options: Options) -> str:
 def nickname_from(destination: str, box: Facts, other: Facts) -> str | None:
     """Return the ssh alias by which ``box`` first links with ``other``, if it is of use as a nickname; else None."""
     alias = destination.rpartition("@")[2]
-    hosts = [box.host, other.host, *(peer.host for peer in box.peers)]
+    hosts = [other.host, *(peer.host for peer in box.peers), *(node.host for node in addresses.known_nodes(box))]
     taken = {host.partition(".")[0].lower() for host in hosts}
     taken |= {peer.nickname.lower() for peer in box.peers if peer.nickname}
     is_valid = is_dotted(alias) and "." not in alias and len(alias) <= MAX_NICKNAME
@@ -180,6 +180,7 @@ def plan(
         # Neither box's bare names depend on a roaming link, unless the roaming box asks for it with --view.
         if options.roaming and (box is (hub or second) or not (box is first and options.view)):
             entry = replace(entry, view=False)
+        addresses.check(box, entry)
         listen = routes[box.name].listen if box is listener else ""
         planned = Change(_with_grant(box, other, entry, options), hub.host if hub else "", listen)
         if role == HUB and not same_folder and box.needs_own_folder:
@@ -207,6 +208,7 @@ def plan_invited(own: Facts, other: Facts, address: str, listen: str, options: O
             f"neither {own.name} nor {other.name} offers to listen; nothing was changed",
             hint="on a box that the other can reach, run 'sotbus link --invite' without --no-listen",
         )
+    addresses.check(own, entry)
     return _with_renames(own, other, Change(_with_grant(own, other, entry, options), listen=listen))
 
 

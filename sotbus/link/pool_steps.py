@@ -64,6 +64,8 @@ def install(
         node_steps.install(plan, node, agents, state, clusters=clusters, before_start=step)
     else:
         details = [f"set up and run the node of {host}, which connects to {first} and opens no port"]
+        if node.config.all_boxes:
+            details.append(f"its links with {', '.join(node.config.all_boxes)} stop covering all boxes: it is no hub")
         plan.add("pool", what, partial(_enrol, plan, node, pool, state), details)
     save = partial(_save, plan, node, pool, old.node if old else {}, is_new_host=not node.record.node)
     plan.add("pool", f"save the pool in {pool_path(hosts.config_folder())}", save)

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from sotbus.comm.folder import make_folders, read_start, refresh_folder, remove_quietly, write_synced
 from sotbus.errors import SotbusError
-from sotbus.link import endpoints
+from sotbus.link import endpoints, port_marks
 from sotbus.machine import system
 
 FIRST_PORT, PORTS = 7710, 100
@@ -27,6 +27,8 @@ CONNECT_S = 3.0
 """How long to wait for a name lookup and a connection; a firewall may drop packets without an answer."""
 
 LAST_PORT = FIRST_PORT + PORTS - 1
+
+DEFAULT_PORTS = range(FIRST_PORT, LAST_PORT + 1)
 
 MARK = ".link-probe."
 
@@ -56,7 +58,7 @@ def free_listen(port: int = 0, host: str = "") -> str:
     :param host: the IP address to listen on; by default a wildcard.
     """
     reason, host = "", host or wildcard()
-    for candidate in [port] if port else (FIRST_PORT + (os.geteuid() + step) % PORTS for step in range(PORTS)):
+    for candidate in [port] if port else _rank_ports():
         try:
             bind(listen := endpoints.join(host, candidate)).close()
         except OSError as error:
@@ -64,6 +66,20 @@ def free_listen(port: int = 0, host: str = "") -> str:
         else:
             return listen
     raise SotbusError(reason, hint="choose another port with --port")
+
+
+def _rank_ports() -> list[int]:
+    from_uid = (FIRST_PORT + (os.geteuid() + step) % PORTS for step in range(PORTS))
+    return sorted(from_uid, key=port_marks.read_state)
+
+
+def reserve_port() -> None:
+    """Mark the default port that :func:`free_listen` will return from now on. *Errors*: SotbusError."""
+    for _ in range(PORTS):
+        port = endpoints.split(free_listen())[1]
+        port_marks.mark(port)
+        if port_marks.read_state(port) != port_marks.FOREIGN:  # else another user was faster
+            return
 
 
 @contextmanager

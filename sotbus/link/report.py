@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from sotbus.comm.settings import GUEST, HUB, LINKED, PEER
 from sotbus.config.key_file import fingerprint
 from sotbus.config.peers import Peer
-from sotbus.link import endpoints, grants
+from sotbus.link import addresses, endpoints, grants
 from sotbus.link.facts import Change, Facts
 from sotbus.link.list_planning import ListPlan
 from sotbus.setup.defaults import INBOX
@@ -53,15 +53,16 @@ def _list_rows(box: Facts, plan: ListPlan, listen: str) -> Iterator[tuple[str, s
     if plan.kept:
         yield "keep", ", ".join(entry.name for entry in plan.kept)
     if plan.new:
-        entry = plan.new[0]  # all have the same settings
-        yield "grant", f"{_rights(entry)}, to each new node as a peer (another user)"
-        yield (
-            "names",
-            f"bare names are {'looked up there' if entry.view else 'not looked up there; use NAME@USER.HOST'}",
-        )
-        yield "hold", f"while one is unreachable, mail for it waits here for up to {entry.hold}"
-        yield "port", _port(box, listen)
+        yield "grant", f"{_rights(plan.new[0])}, to each new node as a peer (another user)"
     yield from grants.describe(box, plan.changed)
+    if not plan.new:
+        return
+    entry = plan.new[0]  # all have the same settings
+    names = "looked up there" if entry.view else "not looked up there; use NAME@USER.HOST"
+    yield "names", f"bare names are {names}"
+    yield from addresses.describe(box, plan.new)
+    yield "hold", f"while one is unreachable, mail for it waits here for up to {entry.hold}"
+    yield "port", _port(box, listen)
 
 
 def _rights(entry: Peer) -> str:
@@ -101,8 +102,10 @@ def _link_rows(box: Facts, change: Change) -> Iterator[tuple[str, str]]:
     yield "grant", _rights(entry)
     yield from grants.describe(box, [entry])
     route = "; mail for other nodes is routed through it" if entry.default_route else ""
-    apart = f"not looked up there, so they work while it is unreachable; use NAME@{entry.nickname or entry.host}"
+    selector = entry.name if entry.is_colleague else entry.host
+    apart = f"not looked up there, so they work while it is unreachable; use NAME@{entry.nickname or selector}"
     yield "names", f"bare names are {'looked up there' if entry.view else apart}{route}"
+    yield from addresses.describe(box, [entry])
     if entry.hold_s:
         yield "hold", f"while it is unreachable, mail for it waits here for up to {entry.hold}"
     if entry.via:

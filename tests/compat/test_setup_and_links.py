@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import shlex
 
 import pytest
 from compat import surface
@@ -107,3 +108,38 @@ def test_a_release_in_its_own_venv_works_with_what_a_new_setup_and_link_write(re
             assert [message["msg"] for message in session.json("poll")] == ["from the command", "from the library"]
             session("send", "@old", "back")
             assert "back" in old("poll")
+
+
+def add_ssh(machine, other):
+    """Give a machine an ``ssh`` that runs its command on the other one."""
+    environ = shlex.join(f"{name}={value}" for name, value in other.environ.items())
+    script = f'[ "$1" != -G ] || exit 0\nfor command; do :; done\nexec env -i {environ} /bin/sh -c "$command"\n'
+    machine.add_program("ssh", f"#!/bin/sh\n{script}")
+
+
+@LATER
+def test_a_release_links_as_a_peer_and_is_named_as_too_old_for_all_boxes(release, tmp_path):
+    with (
+        reserved() as address,
+        Machine(tmp_path / "desk", WORKING_TREE, "desk") as desk,
+        Machine(tmp_path / "lab", release, "lab") as lab,
+        admin(desk) as ann,
+        admin(lab) as bob,
+    ):
+        if "--all-boxes" in bob("link", "--help"):
+            pytest.skip("this release can link all boxes")
+        desk.config.write_text('[node]\nuser = "ann"\n')
+        lab.config.write_text('[node]\nuser = "bob"\n')
+        add_ssh(desk, lab)
+        add_ssh(lab, desk)
+        options = ("--peer", "--yes", "--address", "127.0.0.1", "--port", address.rpartition(":")[2])
+        bob("link", "desk", "--no-listen", *options)
+        ann.begin(f"! sotbus link lab --all-boxes {shlex.join(options)} 2>&1")
+        assert "bob.lab is too old" in ann.output()
+
+        (tmp_path / "lab.txt").write_text(bob("link", "--invite", "--no-listen"))
+        assert "too old" in ann("link", "--accept-file", str(tmp_path / "lab.txt"), "--all-boxes", "--yes")
+        bob("link", "desk", "--no-listen", *options)
+        assert ann.json("peers")[0]["all_boxes"]
+        bob("unlink", "desk", "--yes")
+        assert "all_boxes" not in desk.config.with_name("desk.supplement.toml").read_text()

@@ -95,6 +95,16 @@ def test_a_node_that_does_not_start_leaves_the_previous_files(homes):
     assert vm.nodes() == []
 
 
+def test_no_invitation_offers_a_port_that_another_program_has(homes):
+    vm, _ = homes
+    with socket.create_server(("127.0.0.1", 0)) as other:
+        listen = f"tcp://127.0.0.1:{other.getsockname()[1]}"
+        vm.write(".config/sotbus/vm.toml", f'plugins = ["filesystem", "zmq"]\n[plugin.zmq]\nlisten = "{listen}"\n')
+        vm.run("setup", "--yes", status=1)
+        assert vm.nodes()
+        assert listen in vm.run("link", "--invite", status=1)
+
+
 def test_a_node_with_other_folders_is_not_restarted(homes):
     vm, lab = homes
     vm.run("setup", "--yes")
@@ -108,6 +118,10 @@ def test_a_node_with_other_folders_is_not_restarted(homes):
     [
         (["link"], 2),
         (["link", "gpu", "--invite"], 2),
+        (["link", "gpu", "--all-boxes"], 2),
+        (["link", "--invite", "--all-boxes"], 2),
+        (["link", "--accept-file", "lab.txt", "--replace"], 2),
+        (["link", "--accept-file", "lab.txt"], 1),
         (["link", "--invite", "--allow", "send"], 2),
         (["link", "gpu", "--allow", "everything"], 2),
         (["link", "gpu", "--nickname", "a.b"], 2),
