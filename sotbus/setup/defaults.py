@@ -17,9 +17,9 @@ from sotbus.comm.session.mail import PERSON_CLAIM, read_claim
 from sotbus.config.editing import ConfigEdit
 from sotbus.errors import SotbusError
 from sotbus.label import HUMAN
+from sotbus.plugin.own_node import OwnNode
 from sotbus.setup.control import NodeControl
 from sotbus.setup.record import SetupRecord
-from sotbus.wire.operations import StatusRequest
 
 WAKE = {"wake.text": True, "wake.budget": 30, "wake.retry": True}
 INBOX = "human.inbox"
@@ -70,7 +70,8 @@ def _session_names(node: NodeControl) -> set[str]:
     with suppress(SotbusError, OSError):
         if node.pid():
             daemon = make_node_client(node.client)
-            names.update(row.label for row in daemon.recipients(daemon.call(StatusRequest()).node))
+            own = OwnNode.of(node.config, node.box.declared_host)  # the host alone selects colleagues' nodes too
+            names.update(row.label for row in daemon.recipients(own.name))
     return {name.lower() for name in names}
 
 
