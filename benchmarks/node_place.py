@@ -31,6 +31,7 @@ START_S = 20.0
 NO_QUOTAS = """[limits]
 sender_per_min = 1000000
 anonymous_per_min = 1000000
+peer_per_min = 1000000
 [mail]
 max_unread = 1000000
 max_bytes = 1073741824
@@ -53,9 +54,11 @@ class NodePlace:
     """One node's home below ``base``; :meth:`running` runs it.
 
     :param python: the interpreter whose sotbus runs the node.
+    :param user: the user in the node's name, once it is configured with a transport.
     """
 
-    def __init__(self, base: Path, host: str, python: str = sys.executable) -> None:
+    def __init__(self, base: Path, host: str, python: str = sys.executable, *, user: str = USER) -> None:
+        self.user = user
         self.host, self.base = host, base / host
         self._serve = (python, *SOTBUS[1:], "serve")
         self.comm = self.base / "comm"
@@ -77,7 +80,7 @@ class NodePlace:
     @property
     def name(self) -> str:
         """The node's name."""
-        return f"{USER}.{self.host}"
+        return f"{self.user}.{self.host}"
 
     def sotbus(self, *words: str) -> str:
         """What a command prints. *Errors*: CalledProcessError."""
@@ -93,15 +96,24 @@ class NodePlace:
     def configure_transport(self, plugin: str, hub: str, more: str = "") -> None:
         """Write the config of a node whose links use ``plugin``. :param more: further tables."""
         lines = [f'plugins = ["filesystem", "{plugin}"]', "[topology]", f'hub = "{hub}"', more, SETUP_WAKE, NO_QUOTAS]
+        if self.user != USER:
+            lines += ["[node]", f'user = "{self.user}"']
         (self.config / f"{self.host}.toml").write_text("\n".join(lines) + "\n")
 
     def configure_alone(self, wake: str = SETUP_WAKE) -> None:
         """Write the config of a node without links, which loads the default plugins, and so knows the agents."""
         (self.config / f"{self.host}.toml").write_text(wake + NO_QUOTAS)
 
-    def trust(self, host: str, key: str, role: str, address: str | None = None, more: str = "") -> None:
-        """Add a peer to the peers file. :param more: further lines of its table."""
-        lines = [f'[peers."{USER}.{host}"]', f'user = "{USER}"', f'public_key = "{key}"', f'role = "{role}"', more]
+    def trust(
+        self, host: str, key: str, role: str, address: str | None = None, more: str = "", *, user: str = ""
+    ) -> None:
+        """Add a peer to the peers file.
+
+        :param more: further lines of its table.
+        :param user: its user, if that is not this node's.
+        """
+        user = user or self.user
+        lines = [f'[peers."{user}.{host}"]', f'user = "{user}"', f'public_key = "{key}"', f'role = "{role}"', more]
         if address is not None:
             lines.append(f'address = "{address}"')
         path = self.config / f"{self.host}.peers.toml"
