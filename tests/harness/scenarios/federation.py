@@ -1,11 +1,13 @@
 """Agents on two boxes, which `sotbus link` has linked over loopback."""
 
+import os
 import re
 
 from harness.agents import Claude, Codex, unique
 from harness.scenario import scenario
 from harness.scenarios.mail import MESSAGE_ID
 from harness.terminal import wait_until
+from support.sshd import Sshd
 
 
 def linked_box(box):
@@ -51,3 +53,51 @@ def claude_asks_codex_on_another_box(box):
     codex.tool("reply", id=MESSAGE_ID.search(mail)[0], text=answer)
     codex.end_turn()
     assert answer in claude.next_request().text("tool")
+
+
+def hub_and_spoke(box, user, hosts, port):
+    """Set up and link one person's two boxes. The sandbox has a single account, so the config names the user."""
+    hub, spoke = boxes = [box.another(host) for host in hosts]
+    for other, host in zip(boxes, hosts, strict=True):
+        config = other.home.path / f".config/sotbus/{host}.toml"
+        config.parent.mkdir(parents=True)
+        config.write_text(f'[node]\nuser = "{user}"\n[wake]\ntext = true\n')
+        other.set_up()
+    with Sshd(hub.home.path / "sshd", hub.environ) as sshd:
+        path = f"{sshd.bin}{os.pathsep}{spoke.environ['PATH']}"
+        spoke.run("sotbus", "link", hosts[0], "--address", "127.0.0.1", "--port", port, "--yes", environ={"PATH": path})
+    assert spoke.json("peers")["role"] == "hub"
+    return hub, spoke
+
+
+@scenario()
+def claude_asks_claude_of_a_colleague(box):
+    """Both are on spokes, so the mail passes two hubs."""
+    anns_hub, anns_spoke = hub_and_spoke(box, "ann", ("fs1", "ws1"), "7710")
+    bobs_hub, bobs_spoke = hub_and_spoke(box, "bob", ("fs2", "gpu1"), "7711")
+    hubs = (anns_hub, bobs_hub)
+    invitations = box.home.path / "lab.txt"
+    invitations.write_text("".join(hub.sotbus("link", "--invite", "--address", "127.0.0.1") for hub in hubs))
+    for hub in hubs:
+        hub.sotbus("link", "--accept-file", invitations, "--all-boxes", "--yes")
+    asker, worker = anns_spoke.start(Claude), bobs_spoke.start(Claude)
+    wait_until(lambda: anns_spoke.recipient(worker.id), "the colleague's agent is listed")
+
+    worker.expect_idle()
+    own = bobs_hub.send(worker.address)
+    worker.expect_wake(0)
+    assert own in worker.given_mail(), "its own user's text must come with the wake, over the same link"
+    worker.end_turn()
+
+    question, answer = unique("question"), unique("answer")
+    asker.begin_turn()
+    assert worker.address in asker.tool("list")
+    asker.respond({"run": f"sotbus ask {worker.address} {question}"})
+    worker.expect_wake(1)
+    assert question not in worker.request.text()
+    mail = worker.run("sotbus poll")
+    assert f"{asker.id}@ann.ws1] {question}" in mail
+    worker.run(f"sotbus reply {MESSAGE_ID.search(mail)[0]} {answer}")
+    worker.end_turn()
+    assert worker.given_mail() == ""
+    assert answer in asker.next_request().text("tool")
