@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from sotbus.comm.folder import open_regular
 from sotbus.comm.mailbox.blocks import end_of_last_line, lines_between
+from sotbus.config.all_boxes import is_named_for
 from sotbus.node.messages.receipts import ACKED, SHOWN, UNKNOWN
 from sotbus.node.sessions.directory import parse_instance
 from sotbus.resolve.local import HANDLE
@@ -143,6 +144,7 @@ def _is_from_recipient(expected: Expectation, value: Mapping[str, Any], here: st
         return True
     author = str(origin.get("id")).partition("/")[0]
     is_named = author.lower() in map(str.lower, names)
-    if is_named and parse_instance(author) and message.is_from_own_user(_fields(value)):
+    is_recipients_user = is_handle and node != here and is_named_for(str(origin.get("node")), node.rpartition(".")[0])
+    if is_named and parse_instance(author) and (is_recipients_user or message.is_from_own_user(_fields(value))):
         return True  # on a shared home, it need not run on the node that filed the question
     return node in ("", origin.get("node")) and (is_named or (is_handle and origin.get("label") == name))

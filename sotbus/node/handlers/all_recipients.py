@@ -74,17 +74,22 @@ class AllRecipients:
                 if node == here:
                     found[node] = await self._list_hub(colleague, deadline, wanted)
                 else:
-                    found[node] = await list_spoke(self._links, spokes[node], deadline, wanted, states=True)
+                    found[node] = await self._list_spoke(spokes[node], deadline, wanted)
             except SotbusError:
                 found[node] = Listing(NodeAnswer(node=node, status=UNREACHABLE, detail=NO_LIST), [])
 
         async with trio.open_nursery() as nursery:
             for node in nodes:
                 nursery.start_soon(ask, node)
-        rows = [public.filter_row(row) for node in nodes for row in found[node].rows]
+        rows = [row for node in nodes for row in found[node].rows]
         page = fitted_page(rows, request.skip, sum(listing.omitted for listing in found.values()))
         page["nodes"] = [found[node].answer for node in nodes]
         return page
+
+    async def _list_spoke(self, spoke: Peer, deadline: float, wanted: Filter) -> Listing:
+        whole = await list_spoke(self._links, spoke, deadline, public.widen_filter(wanted), states=True)
+        rows, omitted = wanted.apply([public.filter_row(row) for row in whole.rows])
+        return Listing(whole.answer, rows, whole.omitted + omitted)
 
     async def _list_hub(self, colleague: Peer, deadline: float, wanted: Filter) -> Listing:
         page = await self._roster.for_peer(colleague, 0, deadline, wanted, states=True)

@@ -13,7 +13,6 @@ from sotbus.node.held import wording
 from sotbus.node.messages.lines import canonical_id, id_on_links
 from sotbus.node.values import in_thread
 from sotbus.resolve.errors import NotFound
-from sotbus.resolve.nodes import may_select
 from sotbus.text import bounded
 from sotbus.times import DAY_S
 from sotbus.wire import message, results
@@ -110,9 +109,7 @@ class HeldService:
             return True
         if known := self._nodes.select(selector):
             return node in known
-        spokes = self._nodes.spokes
-        is_on_host = may_select(selector, node) and not spokes.on_host(selector)  # one's own box there comes first
-        return is_on_host or spokes.is_same(selector, node)
+        return self._nodes.spokes.is_same(selector, node)
 
 
 def _held(letter: HeldLetter, why: str, hint: str) -> results.HeldEntry:

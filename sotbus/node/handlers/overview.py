@@ -23,7 +23,7 @@ from sotbus.node.messages.messages import PAGE_BYTES
 from sotbus.node.peers.listing import OK
 from sotbus.node.peers.spokes import ALSO_MISSING
 from sotbus.node.values import GRACE_S, in_thread
-from sotbus.resolve.errors import NotFound
+from sotbus.resolve.errors import NotFound, UnknownNode
 from sotbus.resolve.local import HANDLE, SERVICE
 from sotbus.text import bounded
 from sotbus.wire import message
@@ -105,8 +105,11 @@ class Events:
         and the handle is not here. Or another node sends to a session that its cache lists as live here, but that is
         not live.
 
-        Of the node's own attempts to send a notice, only the first is recorded.
+        Of the node's own attempts to send a notice, only the first is recorded. Another user's typos are not.
         """
+        is_foreign = new.sender.is_remote and not new.fields.get("same_user")
+        if is_foreign and error.code in (NotFound.code, UnknownNode.code):
+            return
         if error.code != NOT_LIVE and not new.has_failed and not (new.hop.offer and error.code == NotHere.code):
             self.refused(new.sender.label or new.sender.name, new.to, error)
 

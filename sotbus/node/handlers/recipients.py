@@ -112,12 +112,13 @@ class Roster:
         """
         snapshot = await self._router.snapshot(deadline, since=trio.current_time())
         is_limited = peer.targets is not None  # such a peer must not learn even the number of hidden recipients
-        rows, omitted = await self._own(snapshot, deadline, EVERYBODY if is_limited else wanted)
+        fetched = wanted if peer.same_user else public.widen_filter(wanted)
+        rows, omitted = await self._own(snapshot, deadline, EVERYBODY if is_limited else fetched)
+        if not peer.same_user:
+            rows = [public.filter_row(row) for row in rows]
         rows = [row for row in rows if _is_own(row.kind, snapshot)]
         rows, more_omitted = wanted.apply(self._visible(peer, rows, snapshot))
         page = _page(rows, skip, omitted + more_omitted)
-        if not peer.same_user:
-            page["recipients"] = [public.filter_row(row) for row in page.recipients]
 
         def add_details() -> None:
             self._sessions.with_states(page.recipients, snapshot.agents, private=peer.same_user)

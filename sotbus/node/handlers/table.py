@@ -192,7 +192,7 @@ class NodeService:
         """Answer a peer's hello with the role and rights that this node gives it."""
         peer = self.links.peers[caller.name]
         self.links.called[caller.name] = request.role
-        self.pipeline.router.nodes.spokes.note_greeting()
+        self.pipeline.router.nodes.spokes.note_greeting(caller.name)
         await trio.lowlevel.checkpoint()
         hello = results.Hello(role=peer.role, version=__version__, time=time.time())
         if peer.allow is not None:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from sotbus.config.all_boxes import is_named_for
 from sotbus.errors import Refused, SotbusError
 from sotbus.node.peers import rights
 from sotbus.node.peers.colleagues import too_old
@@ -19,7 +20,7 @@ from sotbus.wire.peer_operations import PeerAllRecipients
 from sotbus.wire.results import NodeAnswer, Recipients
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Sequence
 
     from sotbus.config.peers import Peer
     from sotbus.node.peers.links import Links
@@ -31,7 +32,7 @@ MAX_NODES = 1000
 
 
 async def list_colleagues(
-    links: Links, hubs: Iterable[str], node: str, deadline: float, wanted: Filter
+    links: Links, hubs: Sequence[str], node: str, deadline: float, wanted: Filter
 ) -> dict[str, Listing]:
     """List the boxes of these colleagues' hubs concurrently, sorted by node. A spoke asks through its own hub.
 
@@ -41,7 +42,6 @@ async def list_colleagues(
     """
     found: dict[str, Listing] = {}
     deadline = min(deadline, trio.current_time() + LIST_S)
-    user = node.rpartition(".")[0]
 
     async def ask(hub: str) -> None:
         request = PeerAllRecipients(hub, node, wanted.status, wanted.name)
@@ -53,10 +53,16 @@ async def list_colleagues(
             found[listing.answer.node] = listing._replace(colleague=hub)
 
     async with trio.open_nursery() as nursery:
-        for hub in hubs:
-            if not node or hub.startswith(f"{user}."):
-                nursery.start_soon(ask, hub)
+        for hub in _find_hubs(hubs, node) if node else hubs:
+            nursery.start_soon(ask, hub)
     return dict(sorted(found.items()))
+
+
+def _find_hubs(hubs: Sequence[str], node: str) -> list[str]:
+    """Return the hubs that may speak for a node, judging by their names. A hub's own host may have dots."""
+    user = node.rpartition(".")[0]
+    exact = [hub for hub in hubs if is_named_for(hub, user)]
+    return exact or [hub for hub in hubs if hub.startswith(f"{user}.")]
 
 
 async def fetch_page(links: Links, hub: Peer, request: PeerAllRecipients, bound_s: float) -> Recipients:

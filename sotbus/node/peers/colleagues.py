@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 def missing_grant(hub: str, other: str) -> Refused:
     """Build the refusal that names the hub that has not linked all boxes with the other."""
-    hint = f"on {hub}, accept the invitation of {other} again, with 'sotbus link --all-boxes'"
+    hint = f"on {hub}, accept the lab's list or the invitation of {other} again, with --all-boxes"
     return Refused(f"{hub} has not linked all boxes with {other}", "op_denied", hint=hint)
 
 

@@ -40,12 +40,9 @@ class KnownSpokes:
             self._record = _Record.read(json.loads(read_whole(self._path)))
             self._saved = self._record
 
-    def is_from(self, hub: str) -> bool:
-        return self._record.hub == hub
-
     def selectors(self, hub: str) -> dict[str, str]:
         """Return the selector of each spoke that this hub has last named."""
-        return self._record.selectors if self.is_from(hub) else {}
+        return self._record.selectors if self._record.hub == hub else {}
 
     async def replace(self, hub: str, selectors: dict[str, str], deadline: float) -> None:
         """Take a hub's new list, and store it if it has changed. If that fails, the next list is stored."""

@@ -9,7 +9,7 @@ import trio
 
 from sotbus.address import parse
 from sotbus.comm.settings import HUB, LINKED, Settings
-from sotbus.config.peers import clash
+from sotbus.config.peers import RELAYED, clash
 from sotbus.errors import BadRequest, Refused, SotbusError
 from sotbus.node.log.log import Rate
 from sotbus.node.peers.daemons import Daemons, LinkedDaemon
@@ -174,10 +174,20 @@ class Links:
         peer that can be reached by address, return the hub of that colleague, the default route, or None.
         """
         for node in (via, origin):
-            if node in self.federated:
+            if node in self.federated and not self._came_through_hub(self.federated[node], via, origin):
                 return node
         hub = self.colleague_for(origin)
         return hub.name if hub else self.default_route
+
+    def _came_through_hub(self, peer: Peer, via: str, origin: str) -> bool:
+        """Check whether a spoke's own link with a colleague cannot have brought a message, so that it has no way back.
+
+        The hub has then filed the message in a comm folder that the spoke shares.
+        """
+        is_spoke = self.hub is not None and self.hub == self.default_route
+        if not (is_spoke and peer.is_colleague) or via in ("", origin):
+            return False
+        return peer.name != via or not peer.may(RELAYED)
 
     def clash(self, node: str) -> str:
         """Describe how the roles (such as hub) that this node and a peer have configured for each other conflict.

@@ -11,6 +11,8 @@ from typing import TYPE_CHECKING
 from sotbus.comm.session.record import BLOCKED
 from sotbus.comm.session.status import ENDED, PAUSED, SUSPENDED
 from sotbus.errors import Refused
+from sotbus.resolve.local import LIST_HINT
+from sotbus.wire.listing import EVERYBODY, Filter
 from sotbus.wire.operations import EXPIRED
 from sotbus.wire.results import Listed, RecipientState
 
@@ -56,6 +58,11 @@ def filter_row(row: Listed) -> Listed:
     return Listed(**{name: value for name, value in row.items() if name in ROW_FIELDS})
 
 
+def widen_filter(wanted: Filter) -> Filter:
+    """Return the filter for rows that still have private fields, whose content a search by name would reveal."""
+    return EVERYBODY if wanted.name else wanted
+
+
 def filter_state(state: RecipientState) -> RecipientState:
     """Return the public fields of the state of a message's recipient."""
     names = list(STATE_FIELDS)
@@ -67,7 +74,7 @@ def filter_state(state: RecipientState) -> RecipientState:
 def redact_error(error: SotbusError, spoke: str) -> None:
     """Remove private words from the error of a request to a spoke. What decides whether mail is held remains."""
     if error.code not in HINTS_FOR_SENDER:
-        error.hint = ""
+        error.hint = LIST_HINT if error.code == "not_found" else ""
     if isinstance(error, Refused) and error.code in VERDICTS:
         return
     if f": {EXPIRED}: " in str(error):

@@ -29,7 +29,7 @@ def require(peer: Peer, right: str) -> None:
     if not peer.may(right):
         hint = f"ask its owner to add \"{right}\" to allow for {peer.name}, or run 'sotbus link'"
         if right == RELAYED and peer.is_colleague:
-            hint += " with --all-boxes on both people's hubs"
+            hint = "to join all their boxes, both people must link their hubs with --all-boxes"
         raise Refused(f"it does not grant {peer.name} the right '{right}'", "op_denied", hint=hint)
 
 

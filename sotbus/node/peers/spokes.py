@@ -39,6 +39,9 @@ ROAMING_S = 1.0
 Such a spoke is usually a laptop, whose link still looks up for a while after it falls asleep.
 """
 
+REFETCH_S = 1.0
+"""Seconds between two background requests for the hub's list. The hub also greets a spoke whenever it lists it."""
+
 MAX_SPOKES = 1000
 """Maximum number of spokes accepted from a hub."""
 
@@ -165,11 +168,13 @@ class OtherSpokes:
         self._user = user
         self._select = select
         self._colleagues: list[str] = []
+        self._is_denied = False
         self._outdated = trio.Event()
 
     @property
     def _known(self) -> dict[str, str]:
-        return self._links.known_spokes.selectors(self.hub)
+        """The spokes to show. Those of a hub that now withholds its list count only in :meth:`on_host`."""
+        return {} if self._is_denied else self._links.known_spokes.selectors(self.hub)
 
     @property
     def hub(self) -> str:
@@ -192,7 +197,8 @@ class OtherSpokes:
 
     def on_host(self, host: str) -> list[str]:
         """Return the other spokes on a host, by the hub's last list."""
-        return [node for node in sorted(self._known) if may_select(host, node)]
+        known = self._links.known_spokes.selectors(self._links.hub or "")
+        return [node for node in sorted(known) if may_select(host, node)]
 
     def is_own(self, node: str) -> bool:
         """Check whether the full name of a node behind the hub is that of one of this user's boxes."""
@@ -202,27 +208,34 @@ class OtherSpokes:
         return node.lower() in map(str.lower, self._known) or any(is_named_for(node, user) for user in users)
 
     def is_same(self, selector: str, other: str) -> bool:
-        """Check whether two selectors name one node behind a hub. A bare host never stands for a colleague's spoke."""
-        if selector.lower() == other.lower():
+        """Check whether two selectors may name one node behind a hub. An own spoke's host names no other node."""
+        host, node = sorted((selector.lower(), other.lower()), key=len)
+        if host == node:
             return True
-        host, node = sorted((selector, other), key=len)
-        return may_select(host, node) and self.is_own(node)
+        if "." in host:  # or the name lee.gpu would match ann.lee.gpu
+            return node == f"{self._user.lower()}.{host}"
+        if own := self.on_host(host):
+            return node in map(str.lower, own)
+        return may_select(host, node)
 
-    def note_greeting(self) -> None:
-        """Note a peer's ``hello``, which it sends when its link comes up or its peers have changed.
-
-        Only a spoke with its own link to a colleague needs the hub's list to be current at all times.
-        """
-        has_colleague = any(peer.is_colleague for peer in self._links.federated.values())
-        if has_colleague or not self._links.known_spokes.is_from(self.hub):
+    def note_greeting(self, peer: str) -> None:
+        """Note a peer's ``hello``. The hub sends one when its link comes up or its peers have changed."""
+        if peer == self._links.hub:
             self._outdated.set()
 
     async def keep_current(self) -> None:
-        """Fetch the hub's list after each greeting that calls for it, until cancelled."""
+        """Fetch the hub's list after its greetings, until cancelled."""
         while True:
             await self._outdated.wait()
             self._outdated = trio.Event()
-            await self.names(trio.current_time() + LIST_S)
+            await self.refresh(trio.current_time() + LIST_S)
+            await trio.sleep(REFETCH_S)
+
+    async def refresh(self, deadline: float) -> None:
+        """Fetch and store the hub's list, if mail for other spokes goes there. A failure keeps the last one."""
+        hub = self._links.hub
+        if hub and hub == self._links.default_route:
+            await self._learn_names(hub, deadline)
 
     async def names(self, deadline: float) -> list[str]:
         """Return the names of the other spokes. If the hub does not answer, they are those that it last gave."""
@@ -298,6 +311,8 @@ class OtherSpokes:
 
     async def _list_colleagues(self, selector: str, deadline: float, wanted: Filter) -> dict[str, Listing]:
         """List colleagues' boxes, except any whose name selects another node on this box."""
+        if self.is_own(selector):
+            return {}
         hubs = self._colleagues if self.hub else [hub.name for hub in self._links.colleagues.values()]
         found = await list_colleagues(self._links, hubs, selector, deadline, wanted)
         return {node: listing for node, listing in found.items() if self._select(node) in ([], [node])}
@@ -316,10 +331,11 @@ class OtherSpokes:
             response = await self._links.ask(hub, PeerSpokes(), deadline - trio.current_time())
             if response.code == "unknown_op":
                 return None, "its sotbus is too old; upgrade it"
+            self._is_denied = response.code == "op_denied"
             response.check()
             listed = Spokes.read(response.payload)
         except SotbusError as error:
-            return Spokes(spokes=[]) if error.code == "op_denied" else None, failed(hub, error).answer.detail
+            return None, failed(hub, error).answer.detail
         except ValueError:
             return None, "it sent an invalid response"
         return listed, f"it has more than {MAX_SPOKES} spokes" if len(listed.spokes) > MAX_SPOKES else ""

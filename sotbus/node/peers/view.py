@@ -90,8 +90,8 @@ class View:
 
     async def refresh_candidates(self, selector: str, deadline: float) -> None:
         """Ask the hub for its spokes, if a new one could change the result of :meth:`candidates`."""
-        if self.spokes.hub and self._is_colleagues_host(selector, self.select(selector)):
-            await self.spokes.names(min(deadline, trio.current_time() + REFRESH_S))
+        if self._links.hub and self._is_colleagues_host(selector, self.select(selector)):
+            await self.spokes.refresh(min(deadline, trio.current_time() + REFRESH_S))
 
     def _is_colleagues_host(self, selector: str, selected: list[str]) -> bool:
         """Check whether a selector has matched a colleague's node by its host, not by its name or nickname."""
@@ -108,6 +108,8 @@ class View:
             return through_hub
         peer = self._links.federated.get(node)
         shorter = (peer.nickname, peer.host) if peer else (self._own.host,)
+        if peer and peer.all_boxes:  # the host alone would look like one of this user's boxes
+            shorter = (peer.nickname or node,)
         return min((*(text for text in shorter if text and self.candidates(text) == [node]), node), key=len)
 
     def unknown(self, selector: str) -> UnknownNode:
@@ -119,8 +121,8 @@ class View:
             hint += f"; run 'sotbus link' to enable addresses on the link to {named[0]}; {HANDLE_HINT}"
         elif other := self._sot_comm_hint(selector):
             hint += f"; {other}"
-        elif links.colleague_for(selector):
-            hint = LIST_HINT
+        elif links.colleagues:
+            hint += f"; name a colleague's box as USER.HOST; {LIST_HINT}"
         elif self.spokes.hub:
             hint += f"; its hub {self.spokes.hub} has no such spoke of yours"
         elif self.spokes.remedy:

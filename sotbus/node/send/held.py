@@ -261,11 +261,22 @@ class HeldMail:
                 return queue
         return None
 
+    def _has_room(self, peer: str, node: str, size: int) -> bool:
+        """Check the limits. Behind the hub, mail for colleagues is counted apart, so it cannot crowd out one's own."""
+        spokes = self._router.nodes.spokes
+
+        def is_colleagues(node: str) -> bool:
+            return peer == spokes.hub and node != peer and "." in node and not spokes.is_own(node)
+
+        queues = [queue for queue in self.queues if queue.peer == peer]
+        queues = [queue for queue in queues if is_colleagues(queue.node) == is_colleagues(node)]
+        count = sum(queue.addresses.total() for queue in queues)
+        return count < self._max_count and size + sum(queue.size for queue in queues) <= self._max_bytes
+
     async def _hold(self, new: Outgoing, sent: Dispatch, attempt: Attempt | None, why: str, at: float) -> Dispatch:
         peer, node = sent.node, sent.address.rpartition("@")[2]
         crossing, line = describe(new, sent, id_on_links(sent.message_id, new.sender.node), node, at)
-        held = self.summary(peer) or HeldSummary(count=0, bytes=0, oldest_s=0)
-        if held.count >= self._max_count or held.bytes + len(line) > self._max_bytes:
+        if not self._has_room(peer, node, len(line)):
             raise HoldFull(
                 f"{why}, and no more mail can be held for {peer} (limit: {self._max_count} messages or "
                 f"{self._max_bytes} bytes); nothing was sent",

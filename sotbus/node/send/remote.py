@@ -281,7 +281,7 @@ class Remote:
         return sent._replace(kind=done.kind, mailbox="", address=f"{done.recipient}@{done.node}", waits=done.waits)
 
     def _reword(self, error: SotbusError, *, via: str, peer: str, node: str) -> None:
-        """Prepare the error of a request for its way back, if the request crosses a link for all boxes.
+        """Prepare the error of a request for its way back, if the request is between two people's boxes.
 
         :param via: the peer that the request came from, or ``""``.
         :param peer: the peer that it went to, on its way to ``node``.
@@ -290,7 +290,8 @@ class Remote:
             colleagues.reword_refusal(self._links, peer, node, error)
         elif error.code == UnknownNode.code and "." in node and colleagues.is_too_old(self._links, peer):
             error.hint += f"; to reach a colleague's spoke, {colleagues.too_old(peer).hint}"
-        if self._links.has_all_boxes(via):
+        asker = self._links.peers.get(via)
+        if asker is not None and asker.is_colleague and self._is_own(peer):
             public.redact_error(error, peer)
 
     def _is_own(self, peer: str) -> bool:

@@ -104,6 +104,8 @@ def test_a_parked_conversation_shows_its_project_and_obstacle_only_to_its_user(f
         rows, _ = listing(member, "--status", "all")
         shown = [bool(PRIVATE & row.keys()) for row in rows if row["parked"]]
         assert shown == 2 * [site.user == "bob"]
+        found = addresses(member, "--status", "all", "--name", "project0")
+        assert len(found) == 2 * (site.user == "bob")
 
 
 def test_a_note_and_a_receipt_show_an_obstacle_only_to_its_user(federation, lab):
@@ -220,6 +222,40 @@ def test_the_answer_of_a_session_on_a_guest_returns_from_any_address_of_its_hand
         converse(web, f"train@{node}", train)
 
 
+@pytest.fixture
+def guest_lab(federation):
+    """Ann's hub and spoke, and a guest of bob's hub. The nodes are not started."""
+    ann_fs, ann_ws = person(federation, "ann", "fs", "ws")
+    bob_fs, guest = person(federation, "bob", "fs", "gpu", role="guest")
+    federation.share_folder(bob_fs, {guest: NFS4})
+    federation.join_people(ann_fs, bob_fs)
+    return ann_fs, ann_ws, guest
+
+
+def test_a_guest_with_earlier_links_replies_the_way_that_the_question_came(federation, guest_lab):
+    ann_fs, ann_ws, guest = guest_lab
+    for site in (ann_fs, ann_ws):
+        federation.link(site, guest, view=False)
+    federation.start()
+    web, train = ann_ws.agent("web"), guest.agent("train")
+    for to in ("train@bob.fs", "train@bob.gpu"):
+        train.ok("reply", web.send(to)["id"], "answer")
+    assert [line["sotbus"]["via"] for line in web.mail()] == ["ann.fs", "bob.gpu"]
+
+
+@pytest.mark.slow
+def test_a_plain_send_from_a_colleagues_guest_counts_as_its_answer(federation, guest_lab):
+    _, ann_ws, guest = guest_lab
+    federation.start()
+    web, train, silent = ann_ws.agent("web"), guest.agent("train"), guest.agent("silent")
+    web.send("train@bob.fs", "question", "--expect", "10s")
+    train.mail()
+    train.ok("send", "web@ann.ws", "answer")
+    ignored = web.send(silent.address, "question", "--expect", "12s")["id"]
+    assert [line["msg"] for line in web.mail()] == ["answer"]
+    assert [line["sotbus"]["notice"]["message"] for line in until(web.mail)] == [ignored]
+
+
 def test_a_colleagues_hub_on_a_guests_host_does_not_hide_the_end_of_ones_own_agent(federation):
     hub, guest = person(federation, "ann", "fs", "gpu", role="guest")
     federation.share_folder(hub, {guest: NFS4})
@@ -237,6 +273,7 @@ def test_a_colleagues_hub_on_a_guests_host_does_not_hide_the_end_of_ones_own_age
 @pytest.mark.never_rerun
 def test_mail_waits_for_a_colleagues_box_and_delays_none_for_ones_own_on_that_host(federation, lab):
     ann_gpu = add_spoke(federation, lab.ann_fs, "ann.gpu")
+    lab.ann_ws.more_config += "[mail]\nmax_held = 1\n"
     federation.start()
     web, own, theirs = lab.ann_ws.agent("web"), ann_gpu.agent("train"), lab.bob_gpu.agent("train")
     service = lab.bob_gpu.agent()
@@ -255,6 +292,11 @@ def test_mail_waits_for_a_colleagues_box_and_delays_none_for_ones_own_on_that_ho
         held.until_drained(lab.ann_ws)
     assert [line["msg"] for line in theirs.mail()] == ["bob.gpu", "bob.fs"]
     assert [line["msg"] for line in own.mail()] == ["own", "own"]
+
+    held.stop(lab.bob_fs, lab.ann_fs)
+    held.stop(ann_gpu, lab.ann_fs)
+    sent = [web.send(to) for to in ("train@bob.gpu", "boss@bob.fs", "train@gpu")]
+    assert [result.get("error") or result["outcome"] for result in sent] == ["held", "hold_full", "held"]
 
 
 @pytest.mark.slow
@@ -295,15 +337,13 @@ def test_two_people_who_wait_for_each_other_are_told(federation, lab):
 def test_the_host_of_ones_own_spoke_never_selects_a_colleague(federation):
     hub, ws = person(federation, "ann", "fs", "ws")
     bob = federation.site("bob.gpu")
-    federation.link(ws, bob, view=False)
     federation.start()
     web, _ = ws.agent("web"), bob.agent("train")
-    assert web.send("train@gpu", "for bob")["outcome"] == "delivered"
-
     gpu = add_spoke(federation, hub, "ann.gpu")
     stored = ws.base / "state" / "sotbus" / "spokes.json"
-    until(lambda: "ann.gpu" in stored.read_text())  # without a send or a list
+    until(lambda: stored.exists() and "ann.gpu" in stored.read_text())  # without a send or a list
     held.stop(hub, ws)
+    federation.link(ws, bob, view=False)
     ws.process.end()
     held.start(ws)
     for name in ("train", "human"):
@@ -317,4 +357,12 @@ def test_the_host_of_ones_own_spoke_never_selects_a_colleague(federation):
     gpu.agent("train")
     assert addresses(web) == {"web", "train@ann.gpu", "train@bob.gpu"}
     assert web.send("train@GPU")["error"] == "ambiguous"
-    assert bob.texts() == ["for bob"]
+    hub.trust(ws, role="linked", allow=("send", "reply", "forward"), same_user=True)
+    assert web.send("train@gpu")["error"] == "ambiguous"
+    ws.trust(hub, role="hub", allow=(*TALK, "relayed"), default_route=True)
+    assert web.send("train@gpu")["error"] == "ambiguous"
+    assert bob.texts() == []
+
+    peers_edit.remove(hub.peers_file, "ann.gpu")
+    hub.trust(ws, role="linked", allow=(*TALK, "forward"), same_user=True)
+    assert web.send("train@gpu")["to"]["address"] == "train@bob.gpu"

@@ -12,6 +12,7 @@ from sotbus.node.messages.crossings import Crossing
 from sotbus.node.peers import colleagues, public, rights
 from sotbus.node.peers.known_spokes import KnownSpokes
 from sotbus.node.peers.links import Links
+from sotbus.node.peers.spokes import OtherSpokes
 from sotbus.node.send.held import is_unreachable
 from sotbus.node.values import Sender
 from sotbus.plugin.protocols import NotSentError, OutcomeUnknownError
@@ -137,3 +138,21 @@ def test_a_damaged_list_of_spokes_is_ignored(tmp_path, content):
     known = KnownSpokes()
     known.load(str(tmp_path))
     assert known.selectors("ann.fs") == {}
+
+
+@pytest.mark.parametrize(
+    ("selector", "other", "is_same"),
+    [
+        ("gpu", "ann.GPU", True),
+        ("mac", "alee.mac", True),
+        ("srv", "bob.srv", True),
+        ("gpu.lab", "ann.gpu.lab", True),
+        ("gpu", "bob.gpu", False),
+        ("lee.srv", "bo.lee.srv", False),
+    ],
+)
+async def test_held_mail_shares_a_queue_only_under_two_names_of_one_node(selector, other, is_same):
+    links = Links({}, [replace(spoke("ann", "fs"), role="hub", default_route=True)], "ann.ws")
+    await links.known_spokes.replace("ann.fs", {"ann.gpu": "gpu", "alee.mac": "mac"}, 0)
+    spokes = OtherSpokes(links, lambda _: [], "ann")
+    assert spokes.is_same(selector, other) == spokes.is_same(other, selector) == is_same
