@@ -107,8 +107,8 @@ def test_a_folder_may_begin_with_a_tilde(file: Path, monkeypatch: pytest.MonkeyP
         ("[messages]\n", "1: unknown top-level table or key 'messages'; did you mean 'message'?"),
         (
             "\n\nqqq = 1\n",
-            "3: unknown top-level table or key 'qqq'; choose from: box, comm, http, human, limits, link, mail, message, "
-            "node, notify, plugin, plugins, spawn, topology, wake",
+            "3: unknown top-level table or key 'qqq'; choose from: box, comm, http, human, limits, link, mail, "
+            "message, node, notify, plugin, plugins, spawn, topology, wake",
         ),
         ("max_bytes = 5\n", "1: unknown top-level table or key 'max_bytes'; it belongs in [message]"),
         ("[message]\nmax_byte = 5\n", "2: [message] has no key 'max_byte'; did you mean 'max_bytes'?"),
