@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import os
-from collections import Counter
+from collections import Counter, deque
 
 import trio
 import zmq
@@ -44,6 +44,9 @@ log = logging.getLogger("sotbus.zmq")
 REFUSED_KEPT = 8
 """How many of the last refused keys the statistics show."""
 
+REFUSALS_LOGGED = 256
+"""How many refusals are remembered, and not logged again. A colleague who is not accepted may dial for weeks."""
+
 MAX_IN_FLIGHT = 128
 """Maximum number of pending requests to one peer."""
 
@@ -80,6 +83,7 @@ class ZmqTransport:
         self._serving: Serving | None = None
         self._refused: Counter[str] = Counter()
         self._refused_keys: dict[str, str] = {}
+        self._logged_refusals: deque[tuple[str, str]] = deque(maxlen=REFUSALS_LOGGED)
         self._book = PeerBook(own_name, max_in_flight)
         self._book.swap(self._validate(peers, own_key))
         if self.settings.listen is not None and own_key is None:
@@ -274,6 +278,7 @@ class ZmqTransport:
         New peers are dialled, removed ones are disconnected at once, and the others keep their connections. A new key
         reconnects every peer. If the list is empty, this node refuses every incoming connection.
         """
+        self._logged_refusals.clear()
         gone, new = self._book.swap(valid)
         for state in gone:
             self._end(state, "removed", "it was removed from the peers file", Reason.REMOVED)
@@ -314,6 +319,9 @@ class ZmqTransport:
         self._refused_keys[shown] = address
         while len(self._refused_keys) > REFUSED_KEPT:
             del self._refused_keys[next(iter(self._refused_keys))]
+        if (shown, address) in self._logged_refusals:
+            return
+        self._logged_refusals.append((shown, address))
         fields = {"event": "key refused", "key_fingerprint": shown, "address": address}
         log.warning("this key is not in the peers file", extra=fields)
 

@@ -6,6 +6,7 @@ import signal
 import pytest
 from support.federation import TALK
 from support.setup_home import setup_home
+from support.world import until
 
 from sotbus.config import peers_edit
 from sotbus.config.key_file import KeyPair
@@ -121,3 +122,16 @@ def test_a_spoke_that_colleagues_cannot_reach_is_named(federation):
     assert (found["status"], found["remedy"]) == ("ok", "")
     assert "annie.laptop is left out" in found["text"]
     assert "ann.ws" not in found["text"]
+
+
+def test_a_colleague_who_is_not_accepted_is_logged_once_on_each_side(federation):
+    ann, bob = map(federation.site, ("ann.fs", "bob.fs"))
+    ann.trust(bob)
+    for site in (bob, ann):
+        site.start()
+        site.process.until_said("READY=1")
+    until(lambda: bob.state()["deliveries"]["zmq"]["transport"]["refused"].get("unknown key", 0) >= 4)
+    for site in (ann, bob):
+        site.process.end()
+    assert len(bob.process.events("key refused")) == 1
+    assert sum("not in its peers file" in event["reason"] for event in ann.process.events("dial failed")) == 1
