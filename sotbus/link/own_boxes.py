@@ -157,8 +157,8 @@ def _route_from_entry(name: str, peer: Peer) -> Route:
     by_name = f"{peer.user}@{peer.host}"
     dialled = endpoints.split(address)[0] if endpoints.can_dial(address) else peer.host
     if dialled == peer.host or _is_known_to_ssh(by_name):
-        return Route(name, peer.host, by_name)
-    return Route(name, peer.host, f"{peer.user}@{dialled}")
+        return Route(name, peer.host, by_name, is_guess=True)
+    return Route(name, peer.host, f"{peer.user}@{dialled}", is_guess=True)
 
 
 def _is_known_to_ssh(destination: str) -> bool:

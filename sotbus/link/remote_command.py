@@ -17,6 +17,9 @@ from sotbus.wire.fields import Result
 MAX_CALL_BYTES = 120_000
 """Maximum size of an encoded call. The remote shell gets its command as one argument, which Linux limits to 128 KiB."""
 
+GUESS_OPTIONS = ("-oConnectTimeout=15",)
+"""The options for a guessed destination. A laptop's firewall would keep ssh waiting silently for minutes."""
+
 _RUN = (
     'h=$1 c=$2; shift 2; trap : INT; "$@" on --encoded "$h" "$c"; s=$?; '
     'case $s in 2|126|127) "$@" on --help </dev/null >/dev/null 2>&1 || '
@@ -32,6 +35,7 @@ class Route(NamedTuple):
     :param host: the host that ``destination`` should lead to. If it leads to another, that one logs in to ``host``.
     :param program: the command that starts sotbus there, or ``""`` to look for it.
     :param onward: the node that is meant, if ``host`` is only its hub.
+    :param is_guess: whether ``destination`` was derived from a name or a TCP address, and may accept no login.
     """
 
     name: str
@@ -39,6 +43,7 @@ class Route(NamedTuple):
     destination: str
     program: str = ""
     onward: str = ""
+    is_guess: bool = False
 
 
 class Call(Result):
@@ -60,7 +65,8 @@ def ssh_line(route: Route, words: Sequence[str], *, terminal: bool = False, may_
     try:
         program = ssh_command.sotbus_words([], shlex.split(route.program))
         remote = ssh_command.with_login_environment(_RUN, [route.host, encoded, *program])
-        return ssh_command.build(route.destination, remote, terminal=terminal)
+        options = GUESS_OPTIONS if route.is_guess else ()
+        return ssh_command.build(route.destination, remote, options, terminal=terminal)
     except ValueError as error:
         why = f"the recorded way to {route.name} is invalid: {error}"
         raise ConfigError(why, hint="run 'sotbus link DESTINATION' again") from None

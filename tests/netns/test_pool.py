@@ -296,6 +296,6 @@ def test_a_laptop_reaches_every_host_and_gets_an_answer_after_its_sleep(network,
         for shell, host in ((laptop, SECOND), (second, FIRST)):
             assert f'"ann.{host}"' in shell.run(f"sotbus on {host} node --json | jq .node")
         assert "unknown job 99" in laptop.run("sotbus on gpu jobs cancel 99", 1)
-        assert "laptop" in first.run("sotbus on laptop human", 255)  # it has no sshd
+        assert "connect to host laptop" in first.run("sotbus on laptop human", 255)  # its firewall drops that
     laptop.run("sotbus unlink gpu --yes")
     assert first.settings() == (FIRST, "tcp://*:7710")
