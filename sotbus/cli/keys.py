@@ -219,6 +219,9 @@ def _revocation_steps(here: NodeKeyContext, public: str, keyed: list[Peer], pool
     yield "On each of them, run this. It keeps the entry's rights, and cuts any connection with the old key:"
     yield f"  {shlex.join(['sotbus', 'keys', 'trust', here.name, public, '--replace'])}"
     yield "If it prints a 'kill -HUP' command, run that too. Then check the links here with 'sotbus peers'."
+    if colleagues := [peer.name for peer in others if peer.name in (here.config.all_boxes or ())]:
+        yield f"That ends a link for all boxes. Run 'sotbus link --invite', and have {', '.join(colleagues)} run:"
+        yield "  sotbus link --accept INVITATION --replace --all-boxes"
     if len(own := [peer for peer in others if peer.same_user]) > 1:
         logins = shlex.join(f"{peer.user}@{peer.host}" for peer in own)
         yield "Or update your own boxes from here, if you can log in to them:"
@@ -358,7 +361,7 @@ def _revoke_all_boxes(here: NodeKeyContext, peer: Peer) -> None:
         return
     for name in filter(peer.is_called, here.config.all_boxes or ()):
         documents.edit(source.path, partial(documents.discard, keys=(*all_boxes.TABLE, name)), suffix=".toml")
-        output.answer(f"revoked     the grant of {name} for all boxes")
+        output.answer(f"revoked     the grant of {name} for all boxes; 'link --accept' with --all-boxes renews it")
 
 
 def _build_peer(given: Namespace, here: NodeKeyContext, values: dict[str, Any]) -> tuple[Peer | None, Peer]:

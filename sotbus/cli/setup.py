@@ -92,9 +92,8 @@ def run_setup(given: Namespace) -> int:
             if hub:  # after the steps that save this process's copy of the record
                 guest_steps.install(plan, node, hub, partial(_line, "link"), group="test")
             what = "send a message and a reply through the node, between two temporary sessions"
-            plan.add(
-                "test", what, partial(_test_node, plan, node), group="test"
-            )  # a failure in a group shows the notes
+            test = partial(_test_node, plan, node)
+            plan.add("test", what, test, group="test")  # a failure in a group shows the notes
     if not plan.steps:
         output.out("Nothing to remove." if given.remove else "No agent was found, and this container needs no node.")
         return 0

@@ -45,10 +45,10 @@ def pin_inbox(box: Facts, entries: Sequence[Peer]) -> str:
 
 def describe(box: Facts, entries: Sequence[Peer]) -> Iterator[tuple[str, str]]:
     """Yield the rows of a plan that name the addresses whose meaning these entries change."""
-    has_spokes = any(peer.role in (LINKED, GUEST) for peer in box.peers)
+    spokes = [peer.name for peer in box.peers if peer.role in (LINKED, GUEST)]
     for host, node in _find_ambiguous(box, entries).items():
-        elsewhere = ", also for [human] inbox on your other boxes" if has_spokes and node != box.name else ""
-        yield "address", f"NAME@{host} becomes ambiguous; write NAME@{node}{elsewhere}"
+        elsewhere = ", also for [human] inbox on your other boxes" if node in spokes else ""
+        yield "address", f"NAME@{host} becomes ambiguous; write NAME@{node} for that node{elsewhere}"
     if pinned := pin_inbox(box, entries):
         yield "", f"change [human] inbox from {box.inbox} to {pinned}"
     for entry in entries:

@@ -58,14 +58,14 @@ def grant(box: Facts, entry: Peer) -> Peer:
     if reason := why_not_granted(entry, others, box.user):
         raise BadRequest(
             f"cannot link all boxes on {box.name}: {reason}; nothing was changed",
-            hint=f"{_refusal_remedy(box, entry, others)}; or omit --all-boxes to link only this node",
+            hint=_refusal_remedy(box, entry, others),
         )
     return replace(entry, all_boxes=True)
 
 
 def _refusal_remedy(box: Facts, entry: Peer, others: Sequence[Peer]) -> str:
     if box.hub_entry:
-        return f"link the hub {box.hub_entry.name} instead, with its own invitation"
+        return f"run this on the hub {box.hub_entry.name} instead, with its own invitation; that covers this box too"
     if not entry.is_colleague:
         return f"if it is another person's, first run 'sotbus unlink {entry.name}'"
     if not entry.is_federated:
@@ -96,6 +96,7 @@ def describe(box: Facts, entries: Sequence[Peer]) -> Iterator[tuple[str, str]]:
         covered = [box.host, *(peer.host for peer in after if not why_not_covered(peer, box.user))]
         yield "boxes", f"all {whose} boxes get these rights on all of yours: {', '.join(covered)}, and any added later"
         yield "", "their mail never counts as your own, and cannot go to an @handle"
+    yield from _ungranted_rows(box, entries, after)
     for entry in granted:
         if entry.targets is not None:
             yield "", f"{entry.name} has 'targets', so it still reaches only those recipients on this box"
@@ -107,6 +108,23 @@ def describe(box: Facts, entries: Sequence[Peer]) -> Iterator[tuple[str, str]]:
         if old.all_boxes and not new.all_boxes:
             reason = why_not_granted(new, after, box.user) or "its key or user is new; add --all-boxes to keep that"
             yield "revoke", f"the link with {old.name} will no longer cover all boxes: {reason}"
+
+
+def _ungranted_rows(box: Facts, entries: Sequence[Peer], after: Sequence[Peer]) -> Iterator[tuple[str, str]]:
+    """Yield the rows that say which boxes the entries without the grant connect."""
+    colleagues = granted_keys(after)
+    is_plain = any(entry.is_colleague and entry.name not in colleagues for entry in entries)
+    if is_plain and box.hub_entry:
+        yield (
+            "warning",
+            f"this links only this spoke, whose mail for them then no longer goes through {box.hub_entry.name}",
+        )
+        yield "", "if your hubs are linked for all boxes, you need no link here"
+    elif is_plain:
+        yield "boxes", "only this box; to join all your boxes with theirs, both of you add --all-boxes"
+    for entry in entries:
+        if colleagues and not why_not_covered(entry, box.user):
+            yield "boxes", f"your colleagues will reach {entry.name} too, through {', '.join(colleagues)}"
 
 
 def _left_out_rows(box: Facts, peer: Peer) -> Iterator[tuple[str, str]]:

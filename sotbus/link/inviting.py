@@ -69,6 +69,8 @@ class Inviting:
 
     def accept(self, text: str, options: Options) -> None:
         here = self.here
+        if os.path.isfile(text):
+            raise BadRequest(f"{quoted(text)} is a file; nothing was changed", hint="use --accept-file for a list")
         other, other_address = invitation.read(text)
         here.do("require_control")
         offer = self._standing_offer(options)
@@ -110,7 +112,8 @@ class Inviting:
             notes = self._apply(plan.new, plan.upgraded, offer)
         notes += self._report_links([entry.name for entry in plan.linked], LISTED_UP_S if plan.changed else 0)
         self._show_notes(notes)
-        if plan.linked and (own is None or own.address != offer.address):
+        is_unlisted = own is None or own.address != offer.address
+        if plan.linked and is_unlisted and not box.hub_entry:  # a spoke's line would clash with its hub's
             self.say("The list lacks the current invitation of this box. Add it, so that the others can accept it:")
             self.say(self._invitation_line(offer.address))
 

@@ -103,7 +103,8 @@ def _why_skipped(box: Facts, listed: ListedNode, listen: str) -> tuple[str, str]
     if not old.public_key:
         return "differs", f"{who} stays linked without a key, over another transport"
     if old.public_key != node.public_key:
-        return _differs(listed, f"has another key, {fingerprint(node.public_key)}", " --replace")
+        options = " --replace --all-boxes" if old.all_boxes else " --replace"
+        return _differs(listed, f"has another key, {fingerprint(node.public_key)}", options)
     if not old.is_called(node.name):
         return _differs(listed, f"is a new name for {old.name}")
     return None

@@ -360,6 +360,10 @@ class Pairing:
             side.do("commit")
             side.do("refresh")
         by_hand = f"To finish, run 'sotbus unlink --local {here.facts.name}' on {entry.host}."
+        if entry.is_colleague:
+            by_hand = (
+                f"To remove their side, {entry.user} runs 'sotbus unlink --local {here.facts.name}' on {entry.host}."
+            )
         for side, name in halves:
             try:
                 side.do("remove", name)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
+from sotbus.comm.settings import HUB
 from sotbus.config.peers import Peer
 from sotbus.errors import BadRequest
 from sotbus.link import endpoints
@@ -18,7 +19,11 @@ def select(peers: Sequence[Peer], node: str, ssh: Mapping[str, Sequence[str]], n
         return found[0]
     names = ", ".join(peer.name for peer in found or peers)
     problem = "matches several nodes" if found else "is not linked with this box"
-    raise BadRequest(f"{quoted(node)} {problem}", hint=f"choose one of: {names}" if names else "")
+    hint = f"choose one of: {names}" if names else ""
+    for peer in peers:
+        if peer.role == HUB and not found:
+            hint += f"; to remove another spoke or a colleague, run this on the hub {peer.name}"
+    raise BadRequest(f"{quoted(node)} {problem}", hint=hint)
 
 
 def matching(

@@ -8,7 +8,7 @@ import shlex
 from sotbus.comm.lock import gate
 from sotbus.comm.session.autostart import start_hint
 from sotbus.comm.session.relay import has_boxes
-from sotbus.comm.settings import ENDPOINT, HUB, LINK, PEER
+from sotbus.comm.settings import ENDPOINT, HUB, LINK
 from sotbus.config.loader import setup_record
 from sotbus.doctor.boxes import UPGRADE, hand_over_fault, roaming_remedy
 from sotbus.doctor.check import FAULT, Check, NotChecked, fault, ok, some, warning
@@ -91,7 +91,7 @@ def _blocks_bare_names(place: Place, down: list[LinkStatus]) -> Check:
 
 def _is_colleague(place: Place, name: str) -> bool:
     """Check whether a peer is another person's node. *Errors*: ConfigError."""
-    return any(peer.name == name and peer.role == PEER and not peer.same_user for peer in place.peers)
+    return any(peer.name == name and peer.is_colleague for peer in place.peers)
 
 
 def hub_obstacle(place: Place, text: str) -> Check | None:

@@ -128,3 +128,9 @@ def test_the_inbox_outlasts_a_colleague_on_its_host(home):
     home.run("join", "--name", "api")
     home.run("send", "human", "still mine")
     assert "still mine" in home.run("human")
+
+
+def test_a_new_key_and_a_list_given_to_accept_name_the_right_command(home):
+    assert "--accept-file" in home.run("link", "--accept", "lab.txt", "--yes", status=1)
+    accept(home, [line("bob")], "--all-boxes", "--yes")
+    assert "--replace --all-boxes" in home.run("keys", "new", "--replace")

@@ -168,3 +168,15 @@ def test_the_plan_for_ten_people_fits_on_a_screen():
     assert len(lines) < 24
     for node in people:
         assert any(node.name in line and fingerprint(node.public_key) in line for line in lines)
+
+
+def test_a_plan_without_the_option_says_which_boxes_it_connects():
+    assert "only this box" in rows(HUB, accept(HUB, BOB), "boxes")
+    assert "only this box" not in rows(GRANTING, accept(GRANTING, BOB), "boxes")
+    assert "no longer goes through ann.fs" in rows(SPOKE, accept(SPOKE, BOB), "warning")
+    assert "will reach ann.gpu1" in rows(GRANTING, pair(GPU, GRANTING)[1], "boxes")
+
+
+def test_the_remedy_for_a_new_key_keeps_the_grant():
+    [(_, remark)] = accept_list(GRANTING, replace(BOB, public_key=NEW_KEY)).remarks
+    assert "--replace --all-boxes" in remark
