@@ -94,12 +94,13 @@ class Site(Lab):
 
     :param venv: the environment whose ``sotbus`` the users have installed.
     :param keep: other folders of the host that the users need, if they lie below ``/tmp``, ``/root`` or ``/home``.
+    :param nodes: the number of nodes to provide memory for; by default one on each box.
     """
 
     preload = ("lab.in_box_site",)
 
-    def __init__(self, kinds, *, options="hard", venv=sys.prefix, keep=()):
-        super().__init__(list(kinds), options=options, memory_mib=512 + 256 * len(kinds))
+    def __init__(self, kinds, *, options="hard", venv=sys.prefix, keep=(), nodes=None):
+        super().__init__(list(kinds), options=options, memory_mib=512 + 256 * (nodes or len(kinds)))
         (self.file_server,) = (name for name, kind in kinds.items() if kind.startswith("server"))
         self.addresses[self.file_server] = server.SERVER_ADDRESS
         self.boxes = {name: SiteBox(name, kind, self.addresses[name]) for name, kind in kinds.items()}

@@ -78,6 +78,13 @@ class People(NamedTuple):
         boxes = {*self.hubs, *dict(self.steps + self.later)}
         return {box: self.hosts[box.split(".")[1]] for box in sorted(boxes)}
 
+    def without_hosts(self, *names):
+        def keep(steps):
+            return tuple((box, step) for box, step in steps if box.split(".")[1] not in names)
+
+        hosts = {host: home for host, home in self.hosts.items() if host not in names}
+        return self._replace(hosts=hosts, steps=keep(self.steps), later=keep(self.later))
+
     def open_shells(self, site):
         """Return a shell for each box, on a network or site that has the hosts."""
         shells = {}
@@ -103,6 +110,9 @@ class People(NamedTuple):
 
     def are_people(self, sender, recipient):
         return SERVICE_ACCOUNT not in (sender, recipient)
+
+    def is_to_guest(self, _sender, recipient):
+        return recipient not in self.hubs and self.homes[recipient] != "disk"
 
     def has_inbox(self, sender, recipient):
         return self.are_people(sender, recipient) and (recipient in self.hubs or recipient not in self.pool)

@@ -257,6 +257,9 @@ class Mail(NamedTuple):
 AGENT = "{to.agent.handle}@{to.name}"
 TERMINAL = "{to.terminal.handle}@{to.name}"
 
+AGENT_AT_HUB = "{to.agent.handle}@{to.hub.name}"
+"""The address under which a guest's agent is listed. Its answer comes from another node than the one that was asked."""
+
 MAIL = (
     Mail("send-handle", plain, "@{to.agent.handle}"),
     Mail("send-address", letter, AGENT),
@@ -291,6 +294,10 @@ BETWEEN_PEOPLE = (
     Mail("wake-address", wake, AGENT, batch=one_for_each_recipient, applies=People.are_people),
     Mail("job", job, AGENT, applies=People.are_people),
     Mail("person", person, "human@{to.name}", applies=People.has_inbox),
+    Mail("ask-at-hub", ask, AGENT_AT_HUB, applies=People.is_to_guest),
+    Mail("receipts-at-hub", receipts, AGENT_AT_HUB, applies=People.is_to_guest),
+    Mail("expect-at-hub", expect_answer, "{to.terminal.handle}@{to.hub.name}", applies=People.is_to_guest),
+    Mail("wake-at-hub", wake, AGENT_AT_HUB, batch=one_for_each_recipient, applies=People.is_to_guest),
     Mail("held", held, AGENT, batch=by_recipient),
 )
 """Mail from each box of a user to each box of every other."""

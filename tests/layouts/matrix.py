@@ -50,6 +50,7 @@ class Matrix(ExitStack):
             for box in self.boxes.values():
                 stack.callback(box.close)
             for box in self.boxes.values():
+                box.hub = self.boxes[self.layout.find_hub(box.name)]
                 box.open_sessions()
             for box in self.boxes.values():
                 box.wait_for_links()
@@ -61,9 +62,6 @@ class Matrix(ExitStack):
                 box.wait_for("linked")
             self.push(stack.pop_all())
         return self
-
-    def hub(self, box):
-        return self.boxes[self.layout.find_hub(box.name)]
 
     def check(self, cell):
         """Raise the cell's error, if it has one. The first call runs its whole batch."""
@@ -84,7 +82,7 @@ class Matrix(ExitStack):
             box.terminal.read(f"job-of-{box.node}")
 
     def _paste_commands(self, box):
-        hub = self.hub(box)
+        hub = box.hub
         own = [other.node for other in self.boxes.values() if other.user == box.user]
         expected = {("job", node): f"job-of-{node}" for node in own}
         expected["mail", hub.node] = f"read-on-{box.node}"

@@ -38,6 +38,7 @@ class Box:
         self.user = shell.user
         self.host = shell.box.name
         self.node = f"{self.user}.{self.host}"
+        self.hub = self
         self._driver = shell.box.popen(shell.user, "env", "-C", str(TESTS), sys.executable, "-m", "layouts.driver")
         self.terminal = Session(self, f"term-{name.replace('.', '-')}", "bash", {})
         self.agent = Agent(self, f"agent-{self.host}")
