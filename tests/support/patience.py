@@ -38,7 +38,7 @@ TIMEOUTS = {
     "sotbus.node.handlers.overview_rows": ["ASK_S"],
     "sotbus.node.handlers.recipient_note": ["LOOK_S"],
     "sotbus.node.notify.switch": ["LOOK_S"],
-    "sotbus.node.peers.spokes": ["ROAMING_S"],
+    "sotbus.node.peers.spoke_relay": ["ROAMING_S"],
     "sotbus.node.peers.view": ["REFRESH_S"],
     "sotbus.node.preflight": ["ASK_S"],
     "sotbus.node.send.deliveries": ["LOOK_S"],

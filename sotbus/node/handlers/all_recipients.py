@@ -14,7 +14,7 @@ from sotbus.node.peers import public, rights
 from sotbus.node.peers.colleague_listing import fetch_page
 from sotbus.node.peers.colleagues import covered_spokes, missing_grant
 from sotbus.node.peers.listing import OK, UNREACHABLE, Listing
-from sotbus.node.peers.spokes import list_spoke
+from sotbus.node.peers.spoke_relay import list_spoke
 from sotbus.text import bounded
 from sotbus.wire.listing import Filter
 from sotbus.wire.results import NodeAnswer, Recipients

@@ -20,7 +20,7 @@ from sotbus.errors import Refused, SotbusError
 from sotbus.files import error_reason
 from sotbus.node.peers import rights
 from sotbus.node.peers.listing import failed
-from sotbus.node.peers.spokes import other_spokes
+from sotbus.node.peers.spoke_relay import other_spokes
 from sotbus.node.peers.status import contact_peer, link_remedy, why_down
 from sotbus.node.send.routing import appender
 from sotbus.node.sessions.registry_view import UNREADABLE

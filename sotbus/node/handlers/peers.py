@@ -21,7 +21,7 @@ from sotbus.node.messages.lines import is_made_by
 from sotbus.node.messages.messages import unknown
 from sotbus.node.messages.receipts import ACKED, EXPIRED, MUTED
 from sotbus.node.peers import colleagues, rights
-from sotbus.node.peers.spokes import SpokeRelay
+from sotbus.node.peers.spoke_relay import SpokeRelay
 from sotbus.node.send import folder_nodes
 from sotbus.node.send.reply_path import why_no_reply
 from sotbus.node.values import GRACE_S, Hop, Indexed, Outgoing, Sender, claimed, hung, in_thread

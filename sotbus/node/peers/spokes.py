@@ -1,4 +1,4 @@
-"""Listing the user's other spokes through their hub (docs/links.md, Forwarding).
+"""The nodes behind hubs: the user's other spokes, and colleagues' boxes (docs/links.md, Forwarding).
 
 A spoke asks its hub for their names, and then for the recipients of each. The lists are only shown: bare names are
 never looked up on these nodes.
@@ -10,34 +10,24 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from sotbus.comm.settings import GUEST, HUB, LINKED
 from sotbus.config.all_boxes import is_named_for
-from sotbus.config.peers import FORWARD, LIST, RELAYED, REPLY, SEND
-from sotbus.errors import Refused, SotbusError
+from sotbus.errors import SotbusError
 from sotbus.node.peers import rights
 from sotbus.node.peers.colleague_listing import list_colleagues
 from sotbus.node.peers.links import LIST_S
 from sotbus.node.peers.listing import OK, UNREACHABLE, Listing, failed, list_node, list_nodes
-from sotbus.resolve.errors import Unavailable, UnknownNode
-from sotbus.resolve.local import HANDLE
+from sotbus.node.peers.spoke_relay import lacking_options
+from sotbus.resolve.errors import UnknownNode
 from sotbus.resolve.nodes import may_select
-from sotbus.text import bounded, seconds
+from sotbus.text import bounded
 from sotbus.wire.peer_operations import PeerSpokes
-from sotbus.wire.results import NodeAnswer, Spoke, Spokes
+from sotbus.wire.results import NodeAnswer, Spokes
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from sotbus.config.peers import Peer
     from sotbus.node.peers.links import Links
     from sotbus.wire.listing import Filter
-    from sotbus.wire.results import Listed
-
-ROAMING_S = 1.0
-"""Seconds in which a spoke outside the hub's view must answer a hello to be listed.
-
-Such a spoke is usually a laptop, whose link still looks up for a while after it falls asleep.
-"""
 
 REFETCH_S = 1.0
 """Seconds between two background requests for the hub's list. The hub also greets a spoke whenever it lists it."""
@@ -50,110 +40,6 @@ ALSO_MISSING = "any other spokes of it are missing too"
 
 AT_ONCE = 32
 """Maximum number of spokes that are listed at once. A hub serves at most 64 such requests of one peer."""
-
-
-class SpokeRelay:
-    """The hub's side. *Errors* of every method: Refused with ``op_denied`` unless the caller may see the spokes.
-
-    :param select: returns the names of the nodes that a selector in forwarded mail matches.
-    """
-
-    def __init__(self, links: Links, select: Callable[[str], list[str]]) -> None:
-        self._links = links
-        self._select = select
-
-    def names(self, caller: Peer) -> Spokes:
-        """Return the spokes that ``caller`` may list, and the colleagues' hubs."""
-        found = Spokes(
-            spokes=[
-                Spoke(node=name, selector=peer.host if self._select(peer.host) == [name] else name)
-                for name, peer in other_spokes(self._links, caller).items()
-            ]
-        )
-        if self._links.colleagues and caller.same_user and caller.targets is None:
-            found["colleagues"] = sorted(hub.name for hub in self._links.colleagues.values())
-        return found
-
-    async def recipients(self, caller: Peer, node: str, deadline: float, wanted: Filter, *, states: bool) -> Listing:
-        """Return the recipients of one spoke that ``caller`` may see and send to.
-
-        *Errors*: UnknownNode; Unavailable if the spoke does not answer, or would refuse forwarded mail.
-        """
-        if (spoke := other_spokes(self._links, caller).get(node)) is None:
-            raise UnknownNode(f"unknown node {bounded(node)}")
-        if lacks := _lacking_options(spoke):
-            raise Unavailable(f"on its hub, run 'sotbus keys trust {node} {lacks}'")
-        found = await list_spoke(self._links, spoke, deadline, wanted, states=states)
-        return found if caller.targets is None else Listing(found.answer, _within_targets(caller, found.rows))
-
-
-async def list_spoke(links: Links, spoke: Peer, deadline: float, wanted: Filter, *, states: bool) -> Listing:
-    """List a spoke for another node. *Errors*: Unavailable if it does not answer, or would refuse forwarded mail."""
-    await _check_takes_mail(links, spoke, deadline)
-    found = await list_node(links, spoke.name, deadline, wanted=wanted, states=states)
-    if found.answer.status != OK:
-        raise Unavailable(found.answer.detail)
-    return found
-
-
-async def _check_takes_mail(links: Links, spoke: Peer, deadline: float) -> None:
-    """Check that a spoke is up and accepts forwarded mail. Its hello says so in every release with addresses."""
-    bound_s = max(0.0, min(deadline - trio.current_time(), LIST_S if spoke.in_view else ROAMING_S))
-    try:
-        with trio.fail_after(bound_s):
-            hello = await links.greet(spoke.name)
-        hello.check()
-    except trio.TooSlowError:
-        raise Unavailable(f"no answer within {seconds(bound_s)}") from None
-    except SotbusError as error:
-        raise Unavailable(failed(spoke.name, error).answer.detail) from error
-    granted = hello.payload.get("allow")
-    for right in (LIST, SEND, RELAYED):
-        if not isinstance(granted, list) or right not in granted:
-            raise Unavailable(f"it does not grant its hub the right '{right}'")
-
-
-def other_spokes(links: Links, caller: Peer) -> dict[str, Peer]:
-    """Return the user's spokes except ``caller``, also those whose entries keep them from being listed.
-
-    *Errors*: Refused unless it may see them.
-    """
-    rights.require(caller, LIST)
-    rights.require(caller, FORWARD)
-    spokes = {name: peer for name, peer in sorted(links.peers.items()) if peer.role in (LINKED, GUEST)}
-    may_be_own = caller.same_user or links.here.startswith(f"{caller.user}.")
-    if spokes.pop(caller.name, None) is None or not may_be_own:  # another user must not learn whether there are any
-        raise Refused(f"it does not count {caller.name} as a spoke of the same user", "op_denied")
-    others = {name: peer for name, peer in spokes.items() if peer.same_user or peer.user == caller.user}
-    if others and not caller.same_user:
-        remedy = f"if both boxes are yours, run 'sotbus keys trust {caller.name} --same-user' there"
-        raise Refused(f"it does not count this node as the same user's; {remedy}", "op_denied")
-    return others
-
-
-def _lacking_options(peer: Peer) -> str:
-    """Return the options of ``keys trust`` that a hub's or a spoke's entry needs for listing through the hub."""
-    needed = {
-        "--same-user": peer.same_user,
-        "--default-route": peer.default_route or peer.role != HUB,
-        f"--allow {SEND},{REPLY},{LIST},{FORWARD}": peer.is_federated or peer.role == HUB,
-    }
-    return " ".join(option for option, is_set in needed.items() if not is_set)
-
-
-def _within_targets(caller: Peer, rows: list[Listed]) -> list[Listed]:
-    """Return the rows that the caller's ``targets`` name. A session and its handles match together."""
-    aliases: dict[str, list[str]] = {}
-    for row in rows:
-        if row.kind == HANDLE:
-            aliases.setdefault(row.instance, []).append(f"@{row.address.partition('@')[0]}")
-
-    def is_target(row: Listed) -> bool:
-        name = row.address.partition("@")[0]
-        others = [row.instance] if row.kind == HANDLE else aliases.get(name.partition("/")[0], [])
-        return rights.may_reach(caller, row.kind, name, *others)
-
-    return [row for row in rows if is_target(row)]
 
 
 class OtherSpokes:
@@ -186,7 +72,7 @@ class OtherSpokes:
     def remedy(self) -> str:
         """How to complete the entry for a hub that has this node's user, but is not :attr:`hub`; otherwise ``""``."""
         entry = self._links.federated.get(self._links.hub or "")
-        if entry and (entry.same_user or entry.user == self._user) and (lacks := _lacking_options(entry)):
+        if entry and (entry.same_user or entry.user == self._user) and (lacks := lacking_options(entry)):
             return f"run 'sotbus keys trust {entry.name} {lacks}' on this box"
         return ""
 

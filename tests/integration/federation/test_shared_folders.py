@@ -42,7 +42,7 @@ def test_guests_converse_with_the_hub_and_among_their_own_sessions(federation, l
     ):
         converse(asker, to, responder)
     assert boss.json("resolve", "first@one")["destination"]["address"] == "first@ann.one"
-    assert "second on ann.two is idle" in first.run("send", "second@two", "text")[2]
+    assert "second on two is idle" in first.run("send", "second@two", "text")[2]
 
 
 @pytest.mark.slow

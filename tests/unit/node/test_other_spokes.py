@@ -5,7 +5,7 @@ import pytest
 from sotbus.config.peers import Peer
 from sotbus.errors import Refused
 from sotbus.node.peers.links import Links
-from sotbus.node.peers.spokes import other_spokes
+from sotbus.node.peers.spoke_relay import other_spokes
 
 
 def test_another_users_spoke_cannot_tell_whether_the_hub_has_others():
