@@ -1,5 +1,6 @@
 """Several Unix users join a lab with ``link --invite`` and ``link --accept-file``."""
 
+import json
 import re
 
 import pytest
@@ -10,6 +11,10 @@ pytestmark = pytest.mark.lab
 
 AT_TERMINAL = "script -qec 'sotbus link --invite >>/tmp/lab.txt' /dev/null"
 ACCEPT = "sotbus link --accept-file /tmp/lab.txt --all-boxes --yes"
+
+
+def read_pid(shell):
+    return json.loads(shell.run("sotbus node --json"))["pid"]
 
 
 def check_mail(sender, recipient, node):
@@ -35,8 +40,10 @@ def test_two_commands_suffice_for_each_kind_of_hub_on_one_host(network, monkeypa
     cy.run(AT_TERMINAL)
     assert len(set(re.findall(r"tcp://lab:\d+", ann.run("cat /tmp/lab.txt")))) == len(hubs)
 
+    running = [read_pid(hub) for hub in (ann, cy)]
     for hub in hubs:
         hub.run(ACCEPT)
+    assert [read_pid(hub) for hub in (ann, cy)] == running  # they listened already
     assert "sotbus-port" not in ann.run("ls /var/tmp")
     check_mail(ann_gpu, bob_gpu, "bob.gpu")
     check_mail(bob_gpu, cy_login, "cy.node1")
