@@ -120,7 +120,8 @@ class OwnBoxes:
 
     def _direct_route(self, name: str, node: str) -> Route | None:
         if node in self._recorded:
-            return Route(name, self._split(node).host, *self._recorded[node])
+            destination, program = self._recorded[node]
+            return Route(name, self._split(node).host, destination, program)
         if node in self._pool:  # the hosts share this installation
             return Route(name, self._pool[node], self._pool[node], ssh_command.join(installation.command()))
         return next((_route_from_entry(name, peer) for peer in self._own_peers if peer.name == node), None)
