@@ -81,6 +81,24 @@ class Message:
         return found if isinstance(found, str) else ""
 
     @property
+    def re(self) -> str:
+        """The ID of the message to which this one replies; ``""`` if it is not a reply."""
+        more = self.raw.get("sotbus")
+        found = more.get("re") if isinstance(more, dict) else None
+        return found if isinstance(found, str) else ""
+
+    @property
+    def expired(self) -> bool:
+        """Whether the time that the sender gave as ``expires_s`` has passed by now."""
+        return message.is_expired(dict(self.raw), message.stamp())
+
+    @property
+    def error(self) -> bool:
+        """Whether this reply reports that its request failed, as when the handler of :meth:`Bus.serve` raises."""
+        more = self.raw.get("sotbus")
+        return isinstance(more, dict) and more.get("error") is True
+
+    @property
     def written(self) -> str:
         """When the message was written, if it was then held on its sender's node until ``ts``; otherwise ``""``."""
         return message.written(self.raw)

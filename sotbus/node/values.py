@@ -379,6 +379,8 @@ class Outgoing:
             fields["exp"] = stamp(time.time() + request.expires_s)
         if request.quiet:
             fields["quiet"] = True
+        if request.error:
+            fields["error"] = True
         to = f"re:{request.re}" if request.re else request.to
         return cls(
             sender, to, request.text, fields, deadline, request.id, request.key, replied_to, may_hold=request.hold

@@ -250,6 +250,7 @@ FIELDS: Mapping[str, Callable[[object], object]] = {
     "origin": _origin,
     "exp": _expiry,
     "quiet": _quiet,
+    "error": _is_true,
     "notice": _notice,
     "same_user": _is_true,
     NOTIFIED: _is_true,

@@ -322,6 +322,7 @@ class SendRequest(Request[results.SendResult], op="send", is_mail=True):
     :param expect_s: send the caller a notice if there is no answer within this many seconds; 0 for never.
     :param describe: add the recipient's name and state to the result, which takes the node longer.
     :param hold: let the message wait on this node if its node is unreachable and the peers file allows that.
+    :param error: mark a reply as the report of a failure.
     """
 
     to: str
@@ -337,6 +338,7 @@ class SendRequest(Request[results.SendResult], op="send", is_mail=True):
     expect_s: int = 0
     describe: bool = False
     hold: bool = True
+    error: bool = False
 
     def may_cross(self) -> bool:
         return not self.to.startswith("@")

@@ -132,7 +132,7 @@ class PeerService:
                 )
             if not request.once and message_id in self._receipts.recent:
                 raise Conflict.of(message_id)
-            kept = ("exp", "quiet", "notice", "same_user", HELD_FOR, NOTIFIED)
+            kept = ("exp", "quiet", "error", "notice", "same_user", HELD_FOR, NOTIFIED)
             options = {key: given[key] for key in kept if key in given}
             fields = Outgoing.fields_of(sender, replied_to) | options
             hop = Hop(peer.name, forwarded=sender.node != peer.name, live_only=request.live_only, all_boxes=all_boxes)
