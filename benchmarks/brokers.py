@@ -157,6 +157,12 @@ def redis(program: str, base: Path, clients: int) -> Iterator[list[socket.socket
         yield sockets
 
 
+def redis_pid(sock: socket.socket) -> int:
+    """Ask a server for its process ID."""
+    sock.sendall(b"INFO server\r\n")
+    return int(_until(sock, b"\r\n\r\n").partition(b"process_id:")[2].split()[0])
+
+
 def redis_message(text: bytes) -> bytes:
     """One message to the stream ``bench``."""
     words = (b"XADD", b"bench", b"*", b"text", text)
