@@ -1,4 +1,4 @@
-"""Contract test suites and fakes for the plugin protocols.
+"""A private bus for the tests of programs, and contract test suites and fakes for the plugin protocols.
 
 A suite is a class of pytest tests. Subclass it under a name that pytest collects, and define its fixtures::
 
@@ -10,8 +10,8 @@ A suite is a class of pytest tests. Subclass it under a name that pytest collect
             return MyLockManager()
 
 The suites need pytest, and those for deliveries, transports and wakers need pytest-trio (the extra ``test``). The fakes
-need neither, because names are imported on first use. See ``docs/write-a-plugin.md`` for a tutorial. ``__all__`` is
-public; the modules below are private.
+and :func:`private_bus` need neither, because names are imported on first use. See ``docs/write-a-plugin.md`` for a
+tutorial. ``__all__`` is public; the modules below are private.
 """
 
 from __future__ import annotations
@@ -36,6 +36,8 @@ if TYPE_CHECKING:
     from sotbus.testing.lock_manager import FakeLockManager as FakeLockManager
     from sotbus.testing.lock_manager import Hold as Hold
     from sotbus.testing.lock_manager_contract import LockManagerContract as LockManagerContract
+    from sotbus.testing.private import PrivateBus as PrivateBus
+    from sotbus.testing.private import private_bus as private_bus
     from sotbus.testing.scheduler import FakeScheduler as FakeScheduler
     from sotbus.testing.scheduler_contract import SchedulerContract as SchedulerContract
     from sotbus.testing.tcp_relay import TcpRelay as TcpRelay
@@ -58,6 +60,7 @@ __all__, __getattr__, __dir__ = public_names(
         "sotbus.testing.harness_contract": "HarnessCall HarnessContract HarnessExamples",
         "sotbus.testing.lock_manager": "FakeLockManager Hold",
         "sotbus.testing.lock_manager_contract": "LockManagerContract",
+        "sotbus.testing.private": "PrivateBus private_bus",
         "sotbus.testing.scheduler": "FakeScheduler",
         "sotbus.testing.scheduler_contract": "SchedulerContract",
         "sotbus.testing.tcp_relay": "TcpRelay",
