@@ -8,7 +8,6 @@ from __future__ import annotations
 import time
 from collections import deque
 from dataclasses import replace
-from itertools import takewhile
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from sotbus.bus.values import Message, Sent, parse_message
@@ -138,10 +137,10 @@ class Part(NamedTuple):
 
 
 class MailboxReader:
-    """A reader of one mailbox's new messages: all at once for a poll, or one at a time for an iterator.
+    """A reader of one mailbox's new messages: all at once for a poll, or one at a time for an iterator or a service.
 
     ``queue`` holds the messages that were read but not yet returned. ``shown`` holds the message that was returned but
-    is not yet marked as read.
+    is not yet marked as read. ``has_more`` is true if :meth:`read_ahead` has stopped before the mailbox's end.
 
     :param owner: if given, each read checks that this is still the session's handle.
     """
@@ -153,8 +152,15 @@ class MailboxReader:
         self._mailbox = mailbox
         self.queue: deque[Part] = deque()
         self.shown: Part | None = None
+        self.has_more = False
+        self._last_queued: Hint | None = None
         self._registry = RegistryFile(mailbox.client)
         self._read_whole: Signature | None = None  # the file's signature when a step last read it to the end
+
+    def look(self) -> Snapshot:
+        """Take a snapshot of the mailbox's unread lines. *Errors*: as :meth:`read`."""
+        self._check_owner()
+        return self._mailbox.read(self.client.notify)
 
     def read(self) -> tuple[Snapshot, list[Message]]:
         """Read the mailbox's unread lines, without marking them as read.
@@ -163,9 +169,9 @@ class MailboxReader:
 
         *Errors*: NotJoined, InboxBusy, SotbusError.
         """
-        self._check_owner()
-        seen = self._mailbox.read(self.client.notify)
-        return seen, [shown for line in seen.lines if (shown := _message_in(seen, line, self.key)) is not None]
+        seen = self.look()
+        found = (_message_in(line, self.key, was_shown) for line, was_shown in seen.flagged_lines())
+        return seen, [mail for mail in found if mail is not None]
 
     def advance(self, seen: Snapshot) -> None:
         """Mark the mailbox lines in ``seen`` as read, by moving the stored read position past them.
@@ -190,13 +196,42 @@ class MailboxReader:
             return
         self._check_owner()
         now = read_signature(self._mailbox.path)
-        is_absent = now is None and _is_absent(self._mailbox.path)
-        if (is_absent or (now is not None and now == self._read_whole)) and self._mailbox.is_ours():
+        if self._is_unchanged(now):
             return
         seen = self._mailbox.read(self.client.notify)
         self.queue = deque(parts(seen, self.key, again=True))
         if not self.queue:
             self.advance(seen)  # skip lines that hold no displayable message
+        self._note_read(now, seen)
+
+    def read_ahead(self) -> None:
+        """Add the next block of messages to ``queue``, although earlier ones are not yet marked as read.
+
+        *Errors*: as :meth:`read`; the next call begins where this one failed.
+        """
+        self._check_owner()
+        self.has_more = False
+        now = read_signature(self._mailbox.path)
+        if self._is_unchanged(now):
+            return
+        seen = self._mailbox.read(self.client.notify, after=self._last_queued)
+        if seen.cursor is not None and seen.cursor.stamp:
+            self.advance(seen.head([]))  # convert the legacy cursor, with which ``after`` is ignored
+        first_block = next(seen.blocks(), b"")
+        head = seen.head(first_block.split(b"\n")[:-1])
+        if head.has_lines:
+            self.queue.extend(parts(head, self.key, again=True))
+            self._last_queued = head.hint
+        self.has_more = head.end < seen.end
+        self._note_read(now, head)
+
+    def _is_unchanged(self, now: Signature | None) -> bool:
+        """Check whether the mailbox, whose file has this signature, certainly has nothing new."""
+        if now is None:
+            return _is_absent(self._mailbox.path) and self._mailbox.is_ours()
+        return now == self._read_whole and self._mailbox.is_ours()
+
+    def _note_read(self, now: Signature | None, seen: Snapshot) -> None:
         size = now[0] if now else None
         self._read_whole = now if size == seen.end else None
 
@@ -221,9 +256,9 @@ def _is_absent(path: str) -> bool:
         return False
 
 
-def _message_in(seen: Snapshot, line: bytes, handle: str) -> Message | None:
+def _message_in(line: bytes, handle: str, was_shown: bool) -> Message | None:
     found = parse_message(line, handle)
-    return replace(found, unread=False) if found and seen.was_shown(line) else found
+    return replace(found, unread=False) if found and was_shown else found
 
 
 def parts(seen: Snapshot, handle: str, *, again: bool = False) -> Iterator[Part]:
@@ -242,13 +277,13 @@ def parts(seen: Snapshot, handle: str, *, again: bool = False) -> Iterator[Part]
     def part(last: Message) -> Part:
         nonlocal begin, before
         piece = Snapshot(begin, b"".join(line + b"\n" for line in group))
-        piece.cursor, piece.inode, piece.marks = before, seen.inode, seen.marks
+        piece.cursor, piece.inode = before, seen.inode
         begin = Position(piece.total, piece.end, piece.last)
         before = Cursor(piece.total, cursor.cksum(piece.last), "")
         return Part(last, piece)
 
-    for line in seen.each_line():
-        found = _message_in(seen, line, handle) if again or not seen.was_shown(line) else None
+    for line, was_shown in seen.flagged_lines():
+        found = _message_in(line, handle, was_shown) if again or not was_shown else None
         if found is not None:
             if shown is not None:
                 yield part(shown)
@@ -286,9 +321,7 @@ def pass_over(client: Client, line: str, child: str = "") -> None:
         return
     box = mark_shown(child_mailboxes(client, child) if child else own_mailboxes(client), reply)
     if box is not None:
-        seen = box.read(client.notify)
-        if lines := list(takewhile(lambda line: not line or seen.was_shown(line), seen.each_line())):
-            reader.advance(box.client, box.key, seen.head(lines))
+        reader.advance(box.client, box.key, box.read(client.notify).shown_head())
 
 
 class Follower:

@@ -105,7 +105,7 @@ def _read_all(history: History) -> Iterator[Shown]:
         for line in history.forwards(start, end):
             value = message.parse(line)
             if value is not None:
-                yield history.handle, history.is_new(start, line), line, value
+                yield history.handle, history.is_new(start), line, value
 
 
 def _read_last(history: History, count: int, wanted: MessageFilter) -> list[Shown]:
@@ -113,7 +113,7 @@ def _read_last(history: History, count: int, wanted: MessageFilter) -> list[Show
     for start, line in history.backwards():
         value = message.parse(line) if line else None
         if value is not None and wanted(value):
-            found.append((history.handle, history.is_new(start, line), line, value))
+            found.append((history.handle, history.is_new(start), line, value))
             if len(found) == count:
                 break
     return found[::-1]

@@ -75,7 +75,7 @@ def _in_order(snapshots: Sequence[Snapshot]) -> Iterator[tuple[int, bytes, dict[
 
 
 def _parsed(index: int, seen: Snapshot) -> Iterator[tuple[int, bytes, dict[str, Any] | None]]:
-    return ((index, line, None if seen.was_shown(line) else message.parse(line)) for line in seen.each_line())
+    return ((index, line, None if was_shown else message.parse(line)) for line, was_shown in seen.flagged_lines())
 
 
 def _count_lines(snapshots: Sequence[Snapshot]) -> int:

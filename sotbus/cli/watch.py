@@ -12,7 +12,7 @@ from functools import partial
 
 import trio
 
-from sotbus.bus.blocking import MailboxReader, keep_live, parts
+from sotbus.bus.blocking import MailboxReader, keep_live
 from sotbus.bus.bus import HEARTBEAT_S
 from sotbus.bus.mail import IDLE_S, follow, get_worker, read_when_free
 from sotbus.cli import messages, output
@@ -131,9 +131,9 @@ async def wait_for_mail(boxes: Sequence[Mailbox], wait_s: float = math.inf) -> l
                 with trio.move_on_after(HEARTBEAT_S):
                     while True:
                         await watch.wait()
-                        read = [await read_when_free(worker, client, reader.key, reader.read) for reader in readers]
-                        if any(next(parts(seen, ""), None) for seen, _ in read):
-                            return [seen for seen, _ in read]
+                        read = [await read_when_free(worker, client, reader.key, reader.look) for reader in readers]
+                        if any(message.parse(line) is not None for seen in read for line in seen.new_lines()):
+                            return read
         finally:
             watch.close()
     return None

@@ -61,7 +61,8 @@ def make_offer(
     *Errors*: SotbusError, OSError.
     """
     offer = Offer()
-    if not client.settings.wake_text or sum(seen.end - seen.start for seen in snapshots) > MAX_READ_BYTES:
+    size = sum(span.end - span.start for seen in snapshots for span in seen.new_spans())
+    if not client.settings.wake_text or size > MAX_READ_BYTES:
         return offer
     lines = [line for line in b"".join(in_order(snapshots)).split(b"\n") if line]  # a parse error would import json
     if not (values := [value for value in map(message.parse, lines) if value is not None]):

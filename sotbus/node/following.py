@@ -190,9 +190,9 @@ class Forwarder:
 
     def _choose(self, name: str, seen: Snapshot, target: str, node: str) -> list[tuple[str, dict[str, Any]]]:
         values, is_awaited = [], self._awaited(name)
-        for line in seen.each_line():
+        for line in seen.new_lines():
             value, token = message.parse(line) or {}, make_token(line, is_move=target == name)
-            if not isinstance(fields := value.get("sotbus"), dict) or seen.was_shown(line) or self._passed.has(token):
+            if not isinstance(fields := value.get("sotbus"), dict) or self._passed.has(token):
                 continue
             if (notice := fields.get("notice")) and (
                 notice.get("kind") == TURN_FAILED or (not node and self._notices.will_redirect(fields["id"]))

@@ -10,7 +10,7 @@ from typing import Any
 
 import trio
 
-from sotbus.comm.mailbox import shown_replies
+from sotbus.comm.mailbox import reader
 from sotbus.jobs.folder import JobFolder
 from sotbus.node.jobs.job import RUN, TrackedJob
 from sotbus.node.jobs.local import LocalJobs
@@ -74,6 +74,6 @@ class JobNode(AddressNode):
 
     def unread(self, session: str) -> list[dict[str, Any]]:
         """Return the lines in a session's mailbox, except those that were withdrawn."""
-        marks = shown_replies.read(self.targets["instance"].folder, session)
-        lines = self.mail("instance", session)
-        return [line for line in lines if shown_replies.mark_for(line["sotbus"]["id"], line["ts"]) not in marks]
+        marks = reader.read_marks(self.targets["instance"].folder, session)
+        withdrawn = {index for span in marks for index in range(span.before, span.last)}
+        return [line for index, line in enumerate(self.mail("instance", session)) if index not in withdrawn]

@@ -18,6 +18,9 @@ if TYPE_CHECKING:
 BLOCK_BYTES = 1 << 20
 """The size of each read when scanning a file forwards."""
 
+BACKWARD_BLOCK_BYTES = 1 << 16
+"""The size of each read when scanning a file backwards: a few screens of lines."""
+
 TAIL_BLOCK_BYTES = 4096
 """The size of each read when searching backwards for the newline before an incomplete last line."""
 
@@ -51,6 +54,28 @@ def lines_between(fd: int, start: int, end: int) -> Iterator[bytes]:
             yield b"".join(parts)
             yield from more[:-1]
             parts = [more[-1]]
+
+
+def lines_backwards(fd: int, start: int, end: int) -> Iterator[tuple[int, bytes]]:
+    """Yield the offset and text of each line between two line boundaries, from the last to the first."""
+    if end <= start:
+        return
+    at = end - 1
+    parts: list[bytes] = []
+    while at > start:
+        block_start = max(start, at - BACKWARD_BLOCK_BYTES)
+        block = b"".join(blocks_between(fd, block_start, at))
+        first, *more = block.split(b"\n")
+        if more:
+            begin = at - len(more[-1])
+            yield begin, b"".join([more[-1], *reversed(parts)])
+            for line in reversed(more[:-1]):
+                begin -= len(line) + 1
+                yield begin, line
+            parts = []
+        parts.append(first)
+        at = block_start
+    yield start, b"".join(reversed(parts))
 
 
 def whole_lines_between(fd: int, start: int, end: int) -> Iterator[bytes]:

@@ -12,25 +12,23 @@ from sotbus.comm.folder import close_quietly, open_regular, refresh_folder, repl
 from sotbus.comm.lock.flock import LockTimeoutError
 from sotbus.comm.lock.gate import reads_under_lock
 from sotbus.comm.mailbox import blocks, cursor, shown_replies
-from sotbus.comm.mailbox.blocks import blocks_between, end_of_last_line, line_before, lines_between, whole_lines_between
+from sotbus.comm.mailbox.blocks import end_of_last_line, line_before, lines_between, whole_lines_between
 from sotbus.comm.mailbox.cursor import Hint, cksum
 from sotbus.comm.mailbox.inbox import Inbox
-from sotbus.comm.mailbox.shown_replies import is_marked
+from sotbus.comm.mailbox.shown_replies import LineSpan, MarksFile
 from sotbus.errors import FolderError, SotbusError
 from sotbus.files import error_reason, is_there
 from sotbus.wire import message, plain_lines
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterator, Sequence
     from contextlib import AbstractContextManager
     from typing import Any
 
     from sotbus.comm.context import Context
+    from sotbus.comm.folder import Folder
     from sotbus.comm.mailbox.cursor import Cursor
-
-BACKWARD_BLOCK_BYTES = 1 << 16
-"""The size of each read when scanning an inbox backwards: a few screens of lines."""
 
 
 class Position:
@@ -134,7 +132,7 @@ class Snapshot:
     line has since been removed or replaced (see :class:`Position`).
 
     ``total`` counts all lines of the inbox. ``last`` is the last line, which occupies bytes ``last_start`` to ``end``
-    of the file with this ``inode``. ``marks`` identify the replies that ``sotbus ask`` has already printed.
+    of the file with this ``inode``. ``marks`` locate the replies that ``sotbus ask`` has already printed.
 
     At most one block of lines is in memory; the others are read from the file on demand. That is safe because lines
     never change.
@@ -152,7 +150,7 @@ class Snapshot:
         self.cut_back = place.cut_back
         self.before = place.last
         self.cursor: Cursor | None = None
-        self.marks: frozenset[bytes] = frozenset()
+        self.marks: Sequence[LineSpan] = ()
         self.inode = 0
         self._first = first
         self._file = file
@@ -177,17 +175,49 @@ class Snapshot:
         for block in self.blocks():
             yield from block[:-1].split(b"\n")
 
-    def was_shown(self, line: bytes) -> bool:
-        """Check whether an unread line is a reply that ``sotbus ask`` has already printed."""
-        return is_marked(line, self.marks)
+    def flagged_lines(self) -> Iterator[tuple[bytes, bool]]:
+        """Yield each line after the cursor, and whether it is a reply that ``ask`` has already shown."""
+        start = self.start
+        for line in self.each_line():
+            yield line, shown_replies.covers(self.marks, start)
+            start += len(line) + 1
+
+    def new_spans(self) -> Iterator[LineSpan]:
+        """Yield the parts of the snapshot between the replies that ``ask`` has already shown. No I/O."""
+        return shown_replies.gaps(self.marks, LineSpan(self.start, self.end, self.offset, self.total))
+
+    def numbered_blocks(self) -> Iterator[tuple[int, bytes]]:
+        """Yield the number of each new block's last line, and the block; see :meth:`new_blocks`."""
+        for span in self.new_spans():
+            number = span.before
+            for block in self._blocks_between(span.start, span.end):
+                number += block.count(b"\n")
+                yield number, block
 
     def new_blocks(self) -> Iterator[bytes]:
-        """Yield the unread lines in blocks, with a blank line for each reply that ``ask`` has already printed."""
-        for block in self.blocks():
-            if self.marks:
-                yield b"\n".join(b"" if self.was_shown(line) else line for line in block.split(b"\n"))
-            else:
-                yield block
+        """Yield the unread lines in blocks. The replies that ``ask`` has already shown are skipped, at no cost."""
+        for span in self.new_spans():
+            yield from self._blocks_between(span.start, span.end)
+
+    def new_lines(self) -> Iterator[bytes]:
+        """Yield the lines of :meth:`new_blocks`, without their newlines."""
+        for block in self.new_blocks():
+            yield from block[:-1].split(b"\n")
+
+    def shown_head(self) -> Snapshot:
+        """Return a snapshot that advances the cursor past the leading replies that ``ask`` has already shown.
+
+        *Errors*: SotbusError.
+        """
+        if self._file is None or not self.marks or self.marks[0].start != self.start:
+            return self.head([])
+        try:
+            start, line = line_before(self._file.fd, self.marks[0].end)
+        except OSError as error:
+            raise _unfinished(error) from error
+        last = Snapshot(Position(self.marks[0].last - 1, start), line + b"\n")
+        last.cursor, last.inode = self.cursor, self.inode
+        return last
 
     def head(self, lines: list[bytes]) -> Snapshot:
         """Return a shorter snapshot that holds only ``lines``, which must be the first lines of this snapshot.
@@ -214,20 +244,30 @@ class Snapshot:
 
         *Errors*: SotbusError if the inbox can no longer be read.
         """
-        if self._first:
-            yield self._first
+        return self._blocks_between(self.start, self.end)
+
+    def _blocks_between(self, start: int, end: int) -> Iterator[bytes]:
+        if loaded := self._first[start - self.start : end - self.start]:
+            yield loaded
         if self._file is None:
             return
         try:
-            yield from whole_lines_between(self._file.fd, self.start + len(self._first), self.end)
+            yield from whole_lines_between(self._file.fd, start + len(loaded), end)
         except OSError as error:
-            raise SotbusError(f"cannot finish reading the inbox: {error.strerror}") from error
+            raise _unfinished(error) from error
 
 
-def take_snapshot(path: str, cursor: Cursor, hint: Hint | None = None) -> Snapshot:
+def _unfinished(error: OSError) -> SotbusError:
+    return SotbusError(f"cannot finish reading the inbox: {error.strerror}")
+
+
+def take_snapshot(
+    path: str, cursor: Cursor, hint: Hint | None = None, find_marks: Callable[[int], list[LineSpan]] = lambda _: []
+) -> Snapshot:
     """Take a snapshot of the inbox at ``path``, using a single descriptor. A missing file has no lines.
 
     :param hint: see :func:`locate_cursor`.
+    :param find_marks: returns the marked lines of the open inbox.
 
     *Errors*: OSError where the file is there and cannot be read.
     """
@@ -236,9 +276,15 @@ def take_snapshot(path: str, cursor: Cursor, hint: Hint | None = None) -> Snapsh
     except FileNotFoundError:
         return Snapshot(Position(0, 0, cut_back=cursor.count == 1 and bool(cursor.hash)), b"")
     place = locate_cursor(file.fd, cursor, hint)
-    first = os.pread(file.fd, blocks.BLOCK_BYTES, place.at)
-    at, lines, end = place.at + len(first), first.count(b"\n"), place.at + first.rfind(b"\n") + 1
-    while first and (block := os.pread(file.fd, blocks.BLOCK_BYTES, at)):
+    marks = find_marks(file.fd)
+    if marks and marks[-1].end > place.at:  # the lines up to there are counted already
+        first = b""
+        at = end = marks[-1].end
+        lines = marks[-1].last - place.count
+    else:
+        first = os.pread(file.fd, blocks.BLOCK_BYTES, place.at)
+        at, lines, end = place.at + len(first), first.count(b"\n"), place.at + first.rfind(b"\n") + 1
+    while at > place.at and (block := os.pread(file.fd, blocks.BLOCK_BYTES, at)):
         if newlines := block.count(b"\n"):
             lines, end = lines + newlines, at + block.rfind(b"\n") + 1
         at += len(block)
@@ -250,7 +296,60 @@ def take_snapshot(path: str, cursor: Cursor, hint: Hint | None = None) -> Snapsh
         seen.end = end
         seen.last_start, seen.last = line_before(file.fd, end)
     seen.inode = os.fstat(file.fd).st_ino
+    seen.marks = marks
     return seen
+
+
+class UnlockedMailbox:
+    """A context manager that reads a mailbox's marks and its cursor, ``read_to``, and takes snapshots without a lock.
+
+    *Errors* of its methods: OSError.
+    """
+
+    def __init__(self, folder: Folder, key: str) -> None:
+        self._folder = folder
+        self._key = key
+        self._marks = MarksFile(folder, key)
+
+    def __enter__(self) -> UnlockedMailbox:
+        self._marks.__enter__()
+        self.read_to = cursor.of(self._folder, self._key)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._marks.__exit__()
+
+    def unread(self) -> Snapshot:
+        """Take a snapshot of the lines after the cursor."""
+        hint = cursor.read_hint(self._folder, self._key)
+        seen = take_snapshot(self._folder.inbox(self._key), self.read_to, hint, self.find_marks)
+        seen.cursor = self.read_to
+        return seen
+
+    def after(self, line: Hint) -> Snapshot:
+        """Take a snapshot of the lines after an unread one. It begins elsewhere if that line has changed."""
+        position = cursor.Cursor(line.count, line.hash, "")
+        return take_snapshot(self._folder.inbox(self._key), position, line, self.find_marks)
+
+    def locate(self, fd: int) -> Position:
+        """Find the cursor's position in the open mailbox."""
+        return locate_cursor(fd, self.read_to, cursor.read_hint(self._folder, self._key))
+
+    def find_marks(self, fd: int) -> list[LineSpan]:
+        """Return the marked lines that follow the cursor in the open mailbox."""
+        if not self._marks:
+            return []
+        place = self.locate(fd)
+        return self._marks.find_spans(fd, place.at, place.count)
+
+
+def read_marks(folder: Folder, key: str) -> list[LineSpan]:
+    """Return the lines after a mailbox's cursor that are marked as shown; none if it cannot be read."""
+    try:
+        with UnlockedMailbox(folder, key) as mailbox, open(open_regular(folder.inbox(key)), "rb", buffering=0) as file:
+            return mailbox.find_marks(file.fileno())
+    except OSError:
+        return []
 
 
 class ReadLock:
@@ -338,14 +437,13 @@ def look_at(
     folder = client.folder
     with locked_for_reading(client, handle, warn, waits=waits):
         refresh_folder(folder.cursors)
-        marks, before = shown_replies.read(folder, handle), cursor.of(folder, handle)
-        if after is not None and not before.stamp and (before.count or 0) < after.count:
-            seen = take_snapshot(folder.inbox(handle), cursor.Cursor(after.count, after.hash, ""), after)
-            if seen.offset == after.count and not seen.cut_back:
-                seen.marks = marks
-                return seen
-        seen = take_snapshot(folder.inbox(handle), before, cursor.read_hint(folder, handle))
-    seen.cursor, seen.marks = before, marks
+        with UnlockedMailbox(folder, handle) as mailbox:
+            before = mailbox.read_to
+            if after is not None and not before.stamp and (before.count or 0) < after.count:
+                seen = mailbox.after(after)
+                if seen.offset == after.count and not seen.cut_back:
+                    return seen
+            seen = mailbox.unread()
     if seen.cut_back:
         client.notify(f"note: the last line read from @{handle}'s inbox was cut back; reading from the line before it")
     return seen
@@ -374,8 +472,7 @@ def advance(client: Context, handle: str, seen: Snapshot) -> None:
         ) from error
     if seen.end >= cursor.HINT_WORTH_BYTES:
         cursor.write_hint(client.folder, handle, seen.hint)
-    if seen.marks:
-        shown_replies.remove_passed(client.folder, handle, seen.end)
+    shown_replies.remove_passed(client.folder, handle, seen.end)
 
 
 def unread(seen: Snapshot, handle: str) -> int:
@@ -430,11 +527,11 @@ class History:
         self.cursor = cursor
         self.new_from = new_from
         self.end = end
-        self.marks: frozenset[bytes] = frozenset()
+        self.marks: Sequence[LineSpan] = ()
 
-    def is_new(self, start: int, line: bytes) -> bool:
-        """Check whether the next poll will show this line, which begins at byte ``start``."""
-        return start >= self.new_from and not shown_replies.is_marked(line, self.marks)
+    def is_new(self, start: int) -> bool:
+        """Check whether the next poll will show the line that begins at byte ``start``."""
+        return start >= self.new_from and not shown_replies.covers(self.marks, start)
 
     def __enter__(self) -> History:
         return self
@@ -450,24 +547,7 @@ class History:
 
     def backwards(self) -> Iterator[tuple[int, bytes]]:
         """Yield each line's start offset and text, from the last line to the first. *Errors*: OSError."""
-        if self.end == 0:
-            return
-        at = self.end - 1
-        parts: list[bytes] = []
-        while at > 0:
-            start = max(0, at - BACKWARD_BLOCK_BYTES)
-            block = b"".join(blocks_between(self.fd, start, at))
-            first, *more = block.split(b"\n")
-            if more:
-                begin = at - len(more[-1])
-                yield begin, b"".join([more[-1], *reversed(parts)])
-                for line in reversed(more[:-1]):
-                    begin -= len(line) + 1
-                    yield begin, line
-                parts = []
-            parts.append(first)
-            at = start
-        yield 0, b"".join(reversed(parts))
+        return blocks.lines_backwards(self.fd, 0, self.end)
 
 
 def open_history(context: Context, handle: str, warn: Callable[[str], None] | None = None) -> History | None:
@@ -482,17 +562,16 @@ def open_history(context: Context, handle: str, warn: Callable[[str], None] | No
     path = folder.inbox(handle)
     with locked_for_reading(context, handle, warn):
         refresh_folder(folder.cursors)
-        before = cursor.of(folder, handle)
-        try:
-            fd = open_regular(path)
-        except FileNotFoundError:
-            return None
-        try:
-            end = end_of_last_line(fd, os.fstat(fd).st_size)
-            new_from = locate_cursor(fd, before, cursor.read_hint(folder, handle)).at
-            history = History(handle, fd, before, new_from, end)
-            history.marks = shown_replies.read(folder, handle)
-            return history
-        except BaseException:
-            os.close(fd)
-            raise
+        with UnlockedMailbox(folder, handle) as mailbox:
+            try:
+                fd = open_regular(path)
+            except FileNotFoundError:
+                return None
+            try:
+                end = end_of_last_line(fd, os.fstat(fd).st_size)
+                history = History(handle, fd, mailbox.read_to, mailbox.locate(fd).at, end)
+                history.marks = mailbox.find_marks(fd)
+                return history
+            except BaseException:
+                os.close(fd)
+                raise

@@ -353,7 +353,7 @@ def merged_lines(streams: Iterable[Iterable[bytes]], *, few: bool = False) -> It
 def in_order(snapshots: Sequence[Snapshot]) -> Iterator[bytes]:
     """Yield the unread lines of several mailboxes, oldest first, as blocks of newline-terminated lines.
 
-    A reply that ``ask`` has already shown is replaced by a blank line.
+    A reply that ``ask`` has already shown is left out.
 
     *Errors*: SotbusError if a mailbox can no longer be read.
     """
@@ -361,7 +361,7 @@ def in_order(snapshots: Sequence[Snapshot]) -> Iterator[bytes]:
     if len(new) == 1:
         yield from new[0].new_blocks()
     elif new:
-        lines = [(line for block in seen.new_blocks() for line in block[:-1].split(b"\n")) for seen in new]
+        lines = [seen.new_lines() for seen in new]
         few = sum(seen.end - seen.start for seen in new) < plain_lines.WORTH_BYTES
         yield from (line + b"\n" for line in merged_lines(lines, few=few))
 
@@ -399,13 +399,12 @@ def needs_attention(seen: Snapshot, handle: str, now_s: float, after: int = 0, p
     """
     if after >= seen.total:
         return False  # the usual case: without this, a long mailbox would be read twice
-    skipped = after - seen.offset
-    for block in seen.new_blocks():
+    for last, block in seen.numbered_blocks():
+        if last <= after:
+            continue
+        skipped = block.count(b"\n") - (last - after)
         if skipped > 0:
-            lines = block.count(b"\n")
-            block, skipped = b"" if lines <= skipped else block.split(b"\n", skipped)[-1], skipped - lines
-            if not block:
-                continue
+            block = block.split(b"\n", skipped)[-1]
         first, _, rest = block.partition(b"\n")
         if _line_needs_attention(first, handle, now_s, pause):
             return True

@@ -444,7 +444,9 @@ class GroupCommit:
     def _room(self, offset: int) -> tuple[float, float]:
         """Return how many more lines and bytes the mailbox accepts. *Errors*: OSError."""
         limit = self._target.unread_limit
-        return (math.inf, math.inf) if limit is None else limit.room(self._target.folder, self._handle, offset)
+        if limit is None:
+            return math.inf, math.inf
+        return limit.room(self._target.folder, self._handle, offset, [filing.line for filing in self._taken])
 
     def _sort(self, offset: int, lines: float, room: float) -> tuple[list[WaitingFiling], list[Intent]]:
         """Choose which messages of the batch to write.

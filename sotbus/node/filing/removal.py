@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 from sotbus.comm.folder import close_quietly, open_regular, sync_folder
 from sotbus.comm.lock import flock
 from sotbus.comm.mailbox import cursor, shown_replies
-from sotbus.comm.mailbox.reader import take_snapshot
+from sotbus.comm.mailbox.reader import read_marks, take_snapshot
 from sotbus.errors import SotbusError
 from sotbus.files import error_reason
 
@@ -79,7 +79,7 @@ def examine(folder: Folder, key: str, lock: LockManager | None, held: ExitStack)
             if lock is not None:
                 flock.fence(fd, 0)  # excludes a writer whose lock file was removed
             found.written_at = os.fstat(fd).st_mtime
-            found.unread = _unread(inbox, position, found.files)
+            found.unread = _unread(folder, key, found.files)
     except flock.LockTimeoutError:
         found.problem = "it is in use"
     except OSError as error:
@@ -89,13 +89,15 @@ def examine(folder: Folder, key: str, lock: LockManager | None, held: ExitStack)
     return found
 
 
-def _unread(inbox: str, position: str, files: Sequence[str]) -> int:
+def _unread(folder: Folder, key: str, files: Sequence[str]) -> int:
     """Count the lines that no reader has been shown, including broadcasts. *Errors*: OSError, SotbusError."""
+    inbox, position = folder.inbox(key), folder.cursor(key)
     source = next((path for path in (position, position + PRUNED) if path in files), None)
     seen = take_snapshot(inbox, cursor.read(source) if source else cursor.Cursor.parse(""))
     if source != position and seen.cut_back:  # the renamed cursor was an earlier mailbox's
         seen = take_snapshot(inbox, cursor.Cursor.parse(""))
-    return sum(1 for block in seen.blocks() for line in block.split(b"\n") if line)
+    seen.marks = read_marks(folder, key)
+    return sum(1 for line in seen.new_lines() if line)
 
 
 def remove(folder: Folder, mailboxes: Sequence[MailboxFiles]) -> None:

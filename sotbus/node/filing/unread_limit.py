@@ -1,6 +1,7 @@
 """The limit on a mailbox's unread mail, so that mail for an absent session cannot fill the disk.
 
-It applies to the mailboxes of session IDs and services, which the node keeps in its own folder.
+It applies to the mailboxes of session IDs and services, which the node keeps in its own folder. Replies that ``ask``
+has returned use no room.
 """
 
 from __future__ import annotations
@@ -9,9 +10,8 @@ import os
 from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.comm.folder import open_regular
-from sotbus.comm.mailbox import cursor
 from sotbus.comm.mailbox.blocks import newlines_between
-from sotbus.comm.mailbox.reader import locate_cursor
+from sotbus.comm.mailbox.reader import UnlockedMailbox
 from sotbus.errors import SotbusError
 
 if TYPE_CHECKING:
@@ -32,15 +32,18 @@ class MailboxFull(SotbusError):
 
 
 class _Count(NamedTuple):
-    """The number of unread ``lines`` between the byte offsets ``start`` and ``end`` of a mailbox.
+    """The number of ``lines`` between the cursor's byte offset, ``start``, and the ``end`` of a mailbox.
 
     ``files`` identifies the cursor file and the inbox file. The count is stale once a read or a prune replaces either.
+    ``shown_lines`` and ``shown_bytes`` measure the replies among them that were marked as shown at the last look.
     """
 
     files: tuple[Signature, int]
     start: int
     end: int
     lines: int
+    shown_lines: int
+    shown_bytes: int
 
 
 class UnreadLimit:
@@ -51,10 +54,11 @@ class UnreadLimit:
         self.max_bytes = max_bytes
         self._counts: dict[str, _Count] = {}
 
-    def room(self, folder: Folder, key: str, end: int) -> tuple[int, int]:
+    def room(self, folder: Folder, key: str, end: int, wanted: Sequence[bytes] = ()) -> tuple[int, int]:
         """Return how many more lines and bytes a mailbox accepts. The caller must hold its lock.
 
         :param end: the length of its file, in bytes.
+        :param wanted: the lines to be filed. As long as they fit, the room that new marks have freed may be left out.
 
         *Errors*: OSError.
         """
@@ -65,11 +69,23 @@ class UnreadLimit:
         files = (read_to, os.stat(path).st_ino)
         if before is not None and (before.files != files or before.end > end):
             before = None
-        count = before if before is not None and before.end == end else _counted(folder, key, files, before, end)
+        if before is not None and before.end == end and self._fits(before, wanted):
+            count = before
+        else:
+            count = _counted(folder, key, files, before, end)
         if len(self._counts) >= COUNTS_KEPT:
             del self._counts[next(iter(self._counts))]
         self._counts[path] = count
-        return self.max_lines - count.lines, self.max_bytes - (end - count.start)
+        return self._left(count)
+
+    def _left(self, count: _Count) -> tuple[int, int]:
+        lines = count.lines - count.shown_lines
+        size = count.end - count.start - count.shown_bytes
+        return self.max_lines - lines, self.max_bytes - size
+
+    def _fits(self, count: _Count, wanted: Sequence[bytes]) -> bool:
+        lines, size = self._left(count)
+        return len(wanted) <= lines and sum(map(len, wanted)) <= size
 
     def note_filed(self, folder: Folder, key: str, lines: Sequence[bytes]) -> None:
         """Add the lines appended since :meth:`room` to the cached count, so that they need not be read back."""
@@ -77,7 +93,7 @@ class UnreadLimit:
         before = self._counts.get(path)
         if before is not None:
             end = before.end + sum(map(len, lines))
-            self._counts[path] = _Count(before.files, before.start, end, before.lines + len(lines))
+            self._counts[path] = before._replace(end=end, lines=before.lines + len(lines))
 
     def refusal(self, key: str) -> MailboxFull:
         """Build the error for a message to a full mailbox."""
@@ -90,16 +106,19 @@ class UnreadLimit:
 
 def _counted(folder: Folder, key: str, files: tuple[Signature, int], before: _Count | None, end: int) -> _Count:
     """Count the unread lines up to byte ``end``, continuing from ``before`` if given. *Errors*: OSError."""
-    fd = open_regular(folder.inbox(key))
-    try:
+    with UnlockedMailbox(folder, key) as mailbox, open(open_regular(folder.inbox(key)), "rb", buffering=0) as file:
+        fd = file.fileno()
+        marks = mailbox.find_marks(fd)
         if before is not None:
-            return before._replace(end=end, lines=before.lines + newlines_between(fd, before.end, end))
-        start = 0
-        if files[0] is not None:
-            start = locate_cursor(fd, cursor.read(folder.cursor(key)), cursor.read_hint(folder, key)).at
-        return _Count(files, start, end, newlines_between(fd, start, end))
-    finally:
-        os.close(fd)
+            start, counted_to, lines = before.start, before.end, before.lines
+        else:
+            place = mailbox.locate(fd)
+            start = place.at
+            counted_to, lines = (marks[-1].end, marks[-1].last - place.count) if marks else (start, 0)
+        lines += newlines_between(fd, counted_to, end)
+    shown_lines = sum(span.last - span.before for span in marks)
+    shown_bytes = sum(span.end - span.start for span in marks)
+    return _Count(files, start, end, lines, shown_lines, shown_bytes)
 
 
 def _signature(path: str) -> Signature:

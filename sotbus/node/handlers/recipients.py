@@ -172,7 +172,7 @@ class Roster:
             with suppress(SotbusError):
                 seen = reader.look_at(self._clients[row.kind], key, lambda _warning: None)
                 if count := reader.unread(seen, key):
-                    first = parse(next((line for line in seen.each_line() if counts(line, key)), b"")) or {}
+                    first = parse(next((line for line in seen.new_lines() if counts(line, key)), b"")) or {}
                     row.update(unread=count, unread_since=str(first.get("ts", "")))
 
 

@@ -7,8 +7,8 @@ from collections import OrderedDict
 from typing import TYPE_CHECKING
 
 from sotbus.comm.folder import open_regular
-from sotbus.comm.mailbox import cursor, shown_replies
-from sotbus.comm.mailbox.reader import look_at
+from sotbus.comm.mailbox import cursor
+from sotbus.comm.mailbox.reader import look_at, read_marks
 from sotbus.comm.mailbox.state_folder import FOLDERS
 from sotbus.errors import BadRequest, SotbusError
 from sotbus.label import ANONYMOUS
@@ -237,7 +237,7 @@ class Receipts:
         :param later: the times of the recipient's acknowledgement and replies, which tighten that bound.
         """
         folder = self._folder(entry)
-        if entry.re and shown_replies.mark_for(entry.message_id, entry.ts) in shown_replies.read(folder, entry.mailbox):
+        if entry.re and any(span.before < entry.number <= span.last for span in read_marks(folder, entry.mailbox)):
             return _fact(SHOWN, min([message.stamp(self._clock()), *later]), "as the result of ask")
         path = folder.cursor(entry.mailbox)
         try:

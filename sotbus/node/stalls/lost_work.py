@@ -248,7 +248,7 @@ class OpenWork:
 def _has_unread(client: Context, key: str) -> bool:
     """Check for unread mail other than reports, since a report never causes another. *Errors*: SotbusError."""
     seen = reader.look_at(client, key, lambda _warning: None)
-    return any(not (seen.was_shown(line) or _is_report(line)) for line in seen.each_line())
+    return not all(map(_is_report, seen.new_lines()))
 
 
 def _is_report(line: bytes) -> bool:

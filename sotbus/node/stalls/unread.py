@@ -8,8 +8,7 @@ from collections import Counter
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from sotbus.comm.mailbox import cursor, shown_replies
-from sotbus.comm.mailbox.reader import take_snapshot
+from sotbus.comm.mailbox.reader import UnlockedMailbox
 from sotbus.comm.session.mail import attention_deadline
 from sotbus.node.jobs.wording import KINDS as JOB_KINDS
 from sotbus.node.messages.passed import make_token
@@ -84,11 +83,10 @@ def filed_at(stamp: str) -> float:
 
 
 def _waking(box: Mailbox, now: str, was_passed: Callable[[str], bool] | None) -> Iterator[Mapping[str, Any]]:
-    folder = box.client.folder
-    seen = take_snapshot(box.path, cursor.of(folder, box.key), cursor.read_hint(folder, box.key))
-    seen.marks = shown_replies.read(folder, box.key)
-    for line in seen.each_line():
+    with UnlockedMailbox(box.client.folder, box.key) as mailbox:
+        seen = mailbox.unread()
+    for line in seen.new_lines():
         if was_passed is not None and was_passed(make_token(line, is_move=False)):
             continue
-        if attention_deadline(line, box.key) > now and not seen.was_shown(line):
+        if attention_deadline(line, box.key) > now:
             yield message.parse(line) or {}

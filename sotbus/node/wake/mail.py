@@ -15,9 +15,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from sotbus.comm.folder import fresh_stat
-from sotbus.comm.mailbox import cursor, shown_replies
+from sotbus.comm.mailbox import shown_replies
 from sotbus.comm.mailbox.cursor import Cursor
-from sotbus.comm.mailbox.reader import take_snapshot
+from sotbus.comm.mailbox.reader import UnlockedMailbox
 from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session.mail import FOREVER, READS, Mailbox, attention_deadline
 from sotbus.comm.session.mailboxes import list_mailboxes, owns_entry
@@ -51,9 +51,7 @@ class Backlog(NamedTuple):
         A message is left out if a newer one expires no earlier, because the newer one causes the wake anyway.
     :param last: the position of the last line, so that the next summary can continue from there.
     :param oldest: the time stamp of the first unread message.
-    :param marks: an identifier for each reply that ``sotbus ask`` has already shown. These do not count as unread.
-    :param clear: the most recent summary of this mailbox that had no unread mail. If ``marks`` changes, ``unread`` may
-        be wrong, so the lines after that summary are counted again.
+    :param shown: the number of replies that ``sotbus ask`` has already shown. These do not count as unread.
     :param asked_at: the time stamp of the first unread message that should wake the session and never expires. Without
         such a message, it is that of the newest one in ``asking``.
     """
@@ -64,8 +62,7 @@ class Backlog(NamedTuple):
     asking: tuple[tuple[int, str], ...] = ()
     last: Hint | None = None
     oldest: str = ""
-    marks: frozenset[bytes] = frozenset()
-    clear: Backlog | None = None
+    shown: int = 0
     asked_at: str = ""
 
     def asks(self, now: str, after: int = 0) -> bool:
@@ -83,26 +80,27 @@ def read_backlog(box: Mailbox, before: Backlog | None, pause: str = "") -> Backl
 
     *Errors*: OSError, SotbusError.
     """
-    folder = box.client.folder
-    marks, read_to = shown_replies.read(folder, box.key), cursor.of(folder, box.key)
-    if before is not None and before.unread and before.marks != marks:
-        before = before.clear
-    if before is not None and before.read_to == read_to and (last := before.last) is not None:
-        seen = take_snapshot(box.path, Cursor(last.count, last.hash, ""), last)
-        if (seen.inode, seen.start, seen.cut_back) == (last.inode, last.end, False):
-            return _extended(before, seen, box.key, marks, pause)
-    seen = take_snapshot(box.path, read_to, cursor.read_hint(folder, box.key))
-    found = _extended(Backlog(read_to, seen.offset), seen, box.key, marks, pause)
+    with UnlockedMailbox(box.client.folder, box.key) as mailbox:
+        read_to = mailbox.read_to
+        if before is not None and before.read_to == read_to and (last := before.last) is not None:
+            seen = mailbox.after(last)
+            is_continued = (seen.inode, seen.start, seen.cut_back) == (last.inode, last.end, False)
+            if is_continued and _count_shown(seen, before.total) == before.shown:
+                return _extended(before, seen, box.key, pause)
+        seen = mailbox.unread()
+    found = _extended(Backlog(read_to, seen.offset), seen, box.key, pause)
     is_exact = not read_to.stamp and seen.offset == (read_to.count or 0)  # else later lines can move the position
     return found if is_exact else found._replace(last=None)
 
 
-def _extended(before: Backlog, seen: Snapshot, key: str, marks: frozenset[bytes], pause: str) -> Backlog:
-    seen.marks = marks
-    total, unread, asking, oldest = before.total, before.unread, before.asking, before.oldest
-    asked_at = before.asked_at
-    for block in seen.new_blocks():
-        total += block.count(b"\n")
+def _count_shown(seen: Snapshot, last: int) -> int:
+    """Count the marked lines between the cursor and the end of line number ``last``."""
+    return sum(min(span.last, last) - span.before for span in seen.marks if span.before < last)
+
+
+def _extended(before: Backlog, seen: Snapshot, key: str, pause: str) -> Backlog:
+    unread, asking, oldest, asked_at = before.unread, before.asking, before.oldest, before.asked_at
+    for total, block in seen.numbered_blocks():
         if count := plain_lines.count_unread(block, key):
             new, latest, lines = [], "", block[:-1].split(b"\n")
             if not unread:
@@ -117,8 +115,8 @@ def _extended(before: Backlog, seen: Snapshot, key: str, marks: frozenset[bytes]
                 lasting = (line for line in lines if attention_deadline(line, key, pause) == FOREVER)
                 asked_at = _first_stamp(lasting if latest == FOREVER else [lines[new[0][0] - total - 1]])
             asking = (*(earlier for earlier in asking if earlier[1] > latest), *reversed(new))
-    last, clear = seen.hint if seen.has_lines else before.last, before.clear if before.unread else before
-    return Backlog(before.read_to, total, unread, asking, last, oldest, marks, clear if unread else None, asked_at)
+    last = seen.hint if seen.has_lines else before.last
+    return Backlog(before.read_to, seen.total, unread, asking, last, oldest, _count_shown(seen, seen.total), asked_at)
 
 
 def _first_stamp(lines: Iterable[bytes]) -> str:

@@ -183,7 +183,7 @@ def test_the_history_is_what_a_poll_would_see(
     seen = take_snapshot(str(world.inbox("a-vm")), cursor.Cursor.parse(text))
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(blocks, "BLOCK_BYTES", block)
-        patch.setattr(reader, "BACKWARD_BLOCK_BYTES", block)
+        patch.setattr("sotbus.comm.mailbox.blocks.BACKWARD_BLOCK_BYTES", block)
         found = open_history(client, "a-vm")
         assert found is not None
         with found:

@@ -12,7 +12,7 @@ from support.address_node import AddressNode
 from support.agents import U, V
 from support.world import WAIT_S
 
-from sotbus.comm.mailbox import shown_replies
+from sotbus.comm.mailbox.reader import read_marks
 from sotbus.comm.session.budget import MANUAL, SPENT, passes_pause
 from sotbus.errors import BadRequest
 from sotbus.jobs.folder import JobFolder
@@ -185,9 +185,9 @@ def test_notice_of_a_failed_turn_stays_with_its_conversation_and_can_be_withdraw
     send_notices(node, ended(node, JobStatus("7")))
     assert [line["sotbus"]["notice"]["kind"] for line in node.mail("instance", V)] == ["job"]
     folder = node.receipts.index.clients["instance"].folder
-    assert not shown_replies.read(folder, U)
+    assert not read_marks(folder, U)
     node.notices.withdraw(number)
-    assert (len(shown_replies.read(folder, U)), node.notices.find([number])) == (1, {})
+    assert (len(read_marks(folder, U)), node.notices.find([number])) == (1, {})
 
 
 def test_notice_is_given_up_after_a_week(node, monkeypatch):
