@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextvars
 import math
 import threading
 import weakref
@@ -16,8 +17,10 @@ from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 import trio
 
 from sotbus.bus import bus as native
-from sotbus.bus.portal import Handoff, Portal
+from sotbus.bus.mail import SHARED_ITERATOR
+from sotbus.bus.portal import HandlerCall, Handoff, Portal, ServiceHandoff
 from sotbus.bus.program import client_maker
+from sotbus.bus.service import call_handler, check_arguments
 from sotbus.bus.values import Message
 from sotbus.client.node import NodeClient
 from sotbus.comm.session.autostart import make_node_client
@@ -25,7 +28,7 @@ from sotbus.errors import BadRequest
 from sotbus.wire.operations import HistoryRequest
 from sotbus.wire.results import Overview, PastMessage
 
-__all__ = ["Bus", "Mail", "Monitor", "open_bus"]
+__all__ = ["Bus", "Mail", "Message", "Monitor", "open_bus"]
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -96,7 +99,7 @@ class Bus:
 
     async def aclose(self) -> None:
         """Close the bus once any send in progress has finished. Other tasks' waiting calls end."""
-        if self._opened is not None:
+        if self._opened is not None and not self._portal.is_forked:
             self._portal.stop()
             await asyncio.to_thread(self._portal.thread.join)
 
@@ -116,9 +119,11 @@ class Bus:
     recipients = _awaitable(native.Bus.recipients)
     list = _awaitable(native.Bus.list)
 
-    async def ask(self, address: str, text: str, wait_s: float = math.inf, *, hold: bool = True) -> Message | None:
+    async def ask(
+        self, address: str, text: str, wait_s: float = math.inf, *, expires_s: float | None = None, hold: bool = True
+    ) -> Message | None:
         """Send a message and return the first reply, or None after ``wait_s`` seconds. See :meth:`sotbus.Bus.ask`."""
-        reply = await self._call(partial(self._bus.ask, address, text, wait_s, hold=hold))
+        reply = await self._call(partial(self._bus.ask, address, text, wait_s, expires_s=expires_s, hold=hold))
         return None if reply is None else self._own(reply)
 
     @asynccontextmanager
@@ -136,25 +141,102 @@ class Bus:
             raise BadRequest(native.CLOSED)
         return Mail(self, Handoff(self._bus, wait_s))
 
+    async def serve(self, handler: Callable[[Message], Awaitable[str | None]], workers: int = 1) -> None:
+        """Answer requests until cancelled or closed. Each runs in a task of this loop. See :meth:`sotbus.Bus.serve`."""
+        check_arguments(handler, workers)
+        if self._opened and self._portal.stopped:
+            raise BadRequest(native.CLOSED)
+        await _HandlerTasks(self, handler, workers).run()
+
     def _own(self, message: Message) -> Message:
         return replace(message, bus=self)
 
     async def _call(self, work: Callable[[], Awaitable[T]], *, confirms: bool = False) -> T:
-        scope, loop = trio.CancelScope(), asyncio.get_running_loop()
+        scope = trio.CancelScope()
+        try:
+            done = await _wait(self._start(work, scope, confirms))
+            return done.result()
+        except BaseException:
+            self._portal.soon(scope.cancel)
+            raise
+
+    def _start(
+        self, work: Callable[[], Awaitable[T]], scope: trio.CancelScope, confirms: bool
+    ) -> asyncio.Future[Future[T]]:
+        loop = asyncio.get_running_loop()
         finished: asyncio.Future[Future[T]] = loop.create_future()
 
         def deliver(done: Future[T]) -> None:
             with suppress(RuntimeError):  # the loop is closed
                 loop.call_soon_threadsafe(finished.set_result, done)
 
+        self._portal.start(work, scope, deliver, confirms)
+        return finished
+
+
+async def _wait(finished: asyncio.Future[T]) -> T:
+    """Wait for a future, without cancelling it if the caller is cancelled."""
+    while not finished.done():
+        await asyncio.wait([finished], timeout=WAKE_S)
+    return finished.result()
+
+
+class _HandlerTasks:
+    """The asyncio side of :meth:`Bus.serve`: one task for each call of the handler."""
+
+    def __init__(self, bus: Bus, handler: Callable[[Message], Awaitable[str | None]], workers: int) -> None:
+        self._bus = bus
+        self._handler = handler
+        self._loop = asyncio.get_running_loop()
+        self._context = contextvars.copy_context()
+        self._service = ServiceHandoff(bus._bus, bus._portal, workers, self._hand_over)
+        self._tasks: dict[asyncio.Task[None], HandlerCall] = {}
+
+    async def run(self) -> None:
+        finished = self._bus._start(self._service.work, self._service.scope, confirms=False)
         try:
-            self._portal.start(work, scope, deliver, confirms)
-            while not finished.done():
-                await asyncio.wait([finished], timeout=WAKE_S)
-            return finished.result().result()
-        except BaseException:
-            self._portal.soon(scope.cancel)
+            done = await _wait(finished)
+        finally:
+            self._service.stop()
+            for task in self._tasks:
+                task.cancel()
+            await _wait(finished)
+            await asyncio.gather(*self._tasks, return_exceptions=True)
+        self._service.check(done)
+
+    def _hand_over(self, call: HandlerCall) -> None:
+        try:
+            self._loop.call_soon_threadsafe(self._begin, call, context=self._context)
+        except RuntimeError:  # the loop is closed
+            self._service.stop()
+
+    def _begin(self, call: HandlerCall) -> None:
+        if not self._service.is_stopped:
+            task = self._loop.create_task(self._call(call))
+            self._tasks[task] = call
+            task.add_done_callback(self._ended)
+
+    async def _call(self, call: HandlerCall) -> None:
+        try:
+            text = await call_handler(self._handler, self._bus._own(call.request))
+        except asyncio.CancelledError:
             raise
+        except Exception as error:
+            self._loop.call_soon(call.fail, error)  # see _ended
+        except BaseException as fatal:
+            self._service.abort(fatal)
+        else:
+            call.succeed(text)
+
+    def _ended(self, task: asyncio.Task[None]) -> None:
+        """Report a handler that was cancelled as failed.
+
+        This runs one pass of the loop later. If a shutdown has cancelled all tasks, the service has stopped by then, so
+        the failure is ignored and the request stays unfinished.
+        """
+        call = self._tasks.pop(task)
+        if task.cancelled():
+            call.fail(RuntimeError("the handler was cancelled"))
 
 
 class Monitor:
@@ -202,11 +284,24 @@ class Mail:
     def __init__(self, bus: Bus, handoff: Handoff) -> None:
         self._bus = bus
         self._handoff = handoff
+        self._waiting: asyncio.Task[Any] | None = None
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> Message:
+        self._bus._portal.check_not_forked()
+        if self._waiting is not None and not self._waiting.cancelling():
+            raise RuntimeError(SHARED_ITERATOR)
+        task = asyncio.current_task()
+        self._waiting = task
+        try:
+            return await self._next()
+        finally:
+            if self._waiting is task:
+                self._waiting = None
+
+    async def _next(self) -> Message:
         try:
             await self.confirm()
             if message := await self._bus._call(self._handoff.next):

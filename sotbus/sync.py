@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import math
 import threading
 import weakref
@@ -16,7 +17,9 @@ import trio
 
 from sotbus.bus import bus as native
 from sotbus.bus import values
-from sotbus.bus.portal import Handoff, Portal
+from sotbus.bus.mail import SHARED_ITERATOR
+from sotbus.bus.portal import HandlerCall, Handoff, Portal, ServiceHandoff
+from sotbus.bus.service import check_arguments
 from sotbus.errors import BadRequest
 
 __all__ = ["Bus", "Mail", "Message", "open_bus"]
@@ -99,9 +102,11 @@ class Bus:
     recipients = _blocking(native.Bus.recipients)
     list = _blocking(native.Bus.list)
 
-    def ask(self, address: str, text: str, wait_s: float = math.inf, *, hold: bool = True) -> Message | None:
+    def ask(
+        self, address: str, text: str, wait_s: float = math.inf, *, expires_s: float | None = None, hold: bool = True
+    ) -> Message | None:
         """Send a message and return the first reply, or None after ``wait_s`` seconds. See :meth:`sotbus.Bus.ask`."""
-        reply = self._call(partial(self._bus.ask, address, text, wait_s, hold=hold))
+        reply = self._call(partial(self._bus.ask, address, text, wait_s, expires_s=expires_s, hold=hold))
         return None if reply is None else self._own(reply)
 
     @contextmanager
@@ -119,6 +124,19 @@ class Bus:
             raise BadRequest(native.CLOSED)
         return Mail(self, Handoff(self._bus, wait_s))
 
+    def serve(self, handler: Callable[[Message], str | None], workers: int = 1) -> None:
+        """Answer requests until interrupted or closed. See :meth:`sotbus.Bus.serve`.
+
+        One worker runs in the calling thread. Several run in daemon threads, which cannot be interrupted: when this
+        call ends, their handlers go on, but the results are ignored and the requests left for the next run.
+        """
+        check_arguments(handler, workers)
+        if inspect.iscoroutinefunction(handler):
+            raise TypeError("handler is async; use a plain function, or serve it with sotbus.aio or sotbus.open_bus")
+        if self._portal.stopped:
+            raise BadRequest(native.CLOSED)
+        _HandlerThreads(self, handler, workers).run()
+
     def _own(self, message: values.Message) -> Message:
         fields: dict[str, Any] = vars(message) | {"bus": self}
         return Message(**fields)
@@ -133,6 +151,61 @@ class Bus:
             raise
 
 
+class _HandlerThreads:
+    """The blocking side of :meth:`Bus.serve`: the threads that call the handler."""
+
+    def __init__(self, bus: Bus, handler: Callable[[Message], str | None], workers: int) -> None:
+        self._bus = bus
+        self._handler = handler
+        self._workers = workers
+        self._calls = SimpleQueue[HandlerCall | None]()
+        self._service = ServiceHandoff(bus._bus, bus._portal, workers, self._calls.put)
+        self._done: Future[None] | None = None
+        self._wakeups = SimpleQueue[None]()  # unlike an Event, it has no lock that Ctrl-C could leave held
+
+    def run(self) -> None:
+        self._bus._portal.start(self._service.work, self._service.scope, self._ended, confirms=False)
+        try:
+            if self._workers == 1:
+                self._work()
+            else:
+                for _ in range(self._workers):
+                    threading.Thread(target=self._work, name="sotbus handler", daemon=True).start()
+                self._wait()
+        finally:
+            self._service.stop()
+            done = self._wait()
+        self._service.check(done)
+
+    def _work(self) -> None:
+        while True:
+            call = self._calls.get()
+            if call is None or self._service.is_stopped or self._bus._portal.stopped:
+                return
+            try:
+                text = self._handler(self._bus._own(call.request))
+            except Exception as error:
+                call.fail(error)
+            except BaseException as fatal:
+                self._service.abort(fatal)
+                return
+            else:
+                call.succeed(text)
+
+    def _ended(self, done: Future[None]) -> None:
+        self._done = done
+        self._wakeups.put(None)
+        for _ in range(self._workers):
+            self._calls.put(None)
+
+    def _wait(self) -> Future[None]:
+        """Wait until the service has ended and has marked its finished requests as read."""
+        self._bus._portal.check_not_forked()  # a handler's child process may unwind to here
+        while self._done is None:
+            self._wakeups.get()
+        return self._done
+
+
 class Mail:
     """The iterator that :meth:`Bus.messages` returns. Use it from one thread at a time.
 
@@ -142,11 +215,21 @@ class Mail:
     def __init__(self, bus: Bus, handoff: Handoff) -> None:
         self._bus = bus
         self._handoff = handoff
+        self._waiting = threading.RLock()  # reentrant, in case Ctrl-C leaves it held
 
     def __iter__(self) -> Self:
         return self
 
     def __next__(self) -> Message:
+        self._bus._portal.check_not_forked()
+        if not self._waiting.acquire(blocking=False):
+            raise RuntimeError(SHARED_ITERATOR)
+        try:
+            return self._next()
+        finally:
+            self._waiting.release()
+
+    def _next(self) -> Message:
         try:
             self.confirm()
             if message := self._bus._call(self._handoff.next):

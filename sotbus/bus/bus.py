@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import logging
 import math
+import os
 import weakref
 from contextlib import asynccontextmanager, closing, suppress
 from dataclasses import replace
@@ -21,9 +22,11 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from sotbus.bus.asks import Asks
 from sotbus.bus.blocking import HandleSender, MailboxReader, keep_live, mark_shown
 from sotbus.bus.mail import Mail
 from sotbus.bus.program import client_maker
+from sotbus.bus.service import Service, check_arguments
 from sotbus.bus.values import (
     Agent,
     JobInfo,
@@ -43,7 +46,7 @@ from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.mail import Mailboxes, mailboxes, merged
 from sotbus.comm.session.outbox import touch
 from sotbus.comm.session.selection import select
-from sotbus.errors import BadRequest, FolderError, MountHung, SotbusError
+from sotbus.errors import BadRequest, FolderError, MountHung, Refused, SotbusError
 from sotbus.runtime.threads import DISK_S, Worker, mount_limiter, run_in_thread
 from sotbus.runtime.watch import MailWatch
 from sotbus.times import MAX_WHOLE_S
@@ -76,6 +79,8 @@ This is well within the 600 s after which a handle counts as stale.
 NOT_TRIO = "sotbus.open_bus needs trio; use sotbus.aio.open_bus with asyncio, or sotbus.sync.open_bus without either"
 
 CLOSED = "this bus is closed; open a new one"
+
+FORKED = "this bus belongs to the parent process; open a new one after a fork"
 
 log = logging.getLogger("sotbus.bus")
 
@@ -241,6 +246,9 @@ class Bus(Replier):
         self._polling = trio.Lock()
         self._used = trio.Event()
         self._mail: weakref.WeakSet[Mail] = weakref.WeakSet()
+        self._asks = Asks()
+        self._service: Service | None = None
+        self._pid = os.getpid()
         self._open = True
 
     def __repr__(self) -> str:
@@ -314,13 +322,17 @@ class Bus(Replier):
         self._used.set()
         return await self._kept.call(request)
 
-    async def ask(self, address: str, text: str, wait_s: float = math.inf, *, hold: bool = True) -> Message | None:
+    async def ask(
+        self, address: str, text: str, wait_s: float = math.inf, *, expires_s: float | None = None, hold: bool = True
+    ) -> Message | None:
         """Send a message and return the first reply; None if there is none within ``wait_s`` seconds.
 
         This method needs the node, even for ``@handle``. :meth:`poll` and :meth:`messages` return the reply too, with
         ``unread`` false. The reply no longer wakes the session or counts as unread. If no link can carry a reply, this
         logs a warning and returns None at once.
 
+        :param expires_s: as for :meth:`send`; :meth:`serve` skips an expired request. Without it, the request may still
+            be carried out long after ``wait_s``.
         :param hold: as for :meth:`send`. The wait goes on while the message is held.
 
         *Errors*: as :meth:`send`. An error during the wait says that the message was sent, and has ``outcome_unknown``.
@@ -330,7 +342,16 @@ class Bus(Replier):
         self._check_open()
         _check_texts(address=address, text=text)
         _check_wait(wait_s)
-        sent = await self._submit(SendRequest(address, text), hold)
+        request = SendRequest(address, text, expires_s=_whole_seconds("expires_s", expires_s))
+        with self._asks.asking() as ask:
+            sent = await self._submit(request, hold)
+            self._asks.note_sent(ask, sent.id)
+            reply = await self._wait_for_reply(sent, wait_s)
+            if reply is not None:
+                ask.reply_id = reply.id
+            return reply
+
+    async def _wait_for_reply(self, sent: SendResult, wait_s: float) -> Message | None:
         if note := no_reply_note(sent):
             self._reading.notify(note)
             return None
@@ -484,7 +505,7 @@ class Bus(Replier):
             for reader, (seen, _) in zip(readers, read, strict=True):
                 await run(partial(reader.advance, seen))
 
-        return [replace(message, bus=self) for message in found], confirm
+        return [await self._receive(message) for message in found], confirm
 
     def messages(self, wait_s: float = math.inf) -> Mail:
         """Iterate over new messages as they arrive: ``async for m in bus.messages()``.
@@ -495,7 +516,8 @@ class Bus(Replier):
         it handles a message gets that one again, and only that one: each is handled at least once.
 
         *Errors* of an iteration: NotJoined if this session has lost its handle; SotbusError if the inbox
-        cannot be read or the cursor cannot be written. The iteration may be continued after that.
+        cannot be read or the cursor cannot be written. The iteration may be continued after that. RuntimeError if
+        another task is waiting on the same iterator.
         *Cancellation*: the message that is being handled, or the next one, is returned again.
         """
         self._check_open()
@@ -503,9 +525,59 @@ class Bus(Replier):
         self._boxes.check(self._reading.notify, has_mail=True)
         worker = self._read_worker
         watch = MailWatch(self._boxes, worker)
-        mail = Mail(self, self._readers(), worker, watch, lambda: self._used.set(), wait_s)
+        mail = Mail(self._readers(), worker, watch, self._receive, wait_s)
         self._mail.add(mail)
         return mail
+
+    async def serve(self, handler: Callable[[Message], Awaitable[str | None]], workers: int = 1) -> None:
+        """Answer requests until this call is cancelled or the bus is closed.
+
+        :param handler: takes a request, and returns the text of its reply, or None to send none. If it raises, that is
+            logged, and the asker gets a reply with :attr:`Message.error`.
+        :param workers: how many requests are handled at once.
+
+        Replies, broadcasts, notices and expired requests are skipped. Mail without an ID is handled, but not answered.
+        Problems are logged to ``sotbus.bus``.
+
+        *Durability*: a request is marked as read when it and all before it are finished, so each is handled at least
+        once. After a kill, up to 32 for each worker may run again.
+        *Errors*: NotJoined if this session has lost its handle; RuntimeError if the bus is already serving.
+        *Cancellation*: cancels the handlers, and leaves their requests for the next run. A reply that is being sent is
+        awaited, as in :meth:`send`.
+        """
+        self._check_open()
+        check_arguments(handler, workers)
+        if self._service is not None:
+            raise RuntimeError("this bus is already serving; to handle requests concurrently, pass workers=N to serve")
+        self._boxes.check(self._reading.notify, has_mail=True)
+        self._service = Service(
+            handler,
+            workers,
+            readers=self._readers(),
+            disk=self._read_worker,
+            watch=MailWatch(self._boxes, self._read_worker),
+            receive=self._receive,
+            submit=self._submit_reply,
+        )
+        try:
+            await self._service.run()
+        finally:
+            self._service = None
+
+    async def _submit_reply(self, request: SendRequest) -> None:
+        """Send a service's reply. A node of 0.4.0 or older rejects the field ``error``, and gets only the text."""
+        try:
+            await self._submit(request, hold=True)
+        except Refused as refusal:
+            if not request.error or refusal.code != BadRequest.code:
+                raise
+            await self._submit(request.replace(error=False), hold=True)
+
+    async def _receive(self, stored: Message) -> Message:
+        """Turn a stored message into the one that the program gets."""
+        self._used.set()
+        message = await self._asks.settle(stored)
+        return replace(message, bus=self)
 
     def _readers(self) -> list[MailboxReader]:
         return [MailboxReader(box, self.handle if at == 0 else None) for at, box in enumerate(self._boxes)]
@@ -531,6 +603,8 @@ class Bus(Replier):
         return await self._read_worker.run(entries)
 
     def _check_open(self) -> None:
+        if os.getpid() != self._pid:
+            raise BadRequest(FORKED)
         _check_trio()
         if not self._open:
             raise BadRequest(CLOSED)
@@ -541,6 +615,8 @@ class Bus(Replier):
         self._replies.close()
         for mail in self._mail:
             mail.close()
+        if self._service is not None:
+            self._service.stop()
 
     async def _last_touch(self) -> None:
         """Update the handle's ``last_seen`` time when the bus closes, if the bus was used since the last update.

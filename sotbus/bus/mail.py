@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from dataclasses import replace
 from typing import TYPE_CHECKING, TypeVar
 
 import trio
@@ -18,10 +17,10 @@ from sotbus.runtime.threads import DISK_S, Worker, mount_limiter
 from sotbus.runtime.watch import MailWatch
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Awaitable, Callable, Sequence
 
     from sotbus.bus.blocking import MailboxReader
-    from sotbus.bus.values import Message, Replier
+    from sotbus.bus.values import Message
     from sotbus.comm.session.client import Client
     from sotbus.comm.session.mail import Mailbox
 
@@ -33,30 +32,46 @@ IDLE_S = 1.0
 BUSY_PAUSE_S = 0.2
 """Seconds to sleep before retrying an inbox whose lock timed out. Polling is needed: a lock's release has no event."""
 
+SHARED_ITERATOR = (
+    "another task or thread is already waiting on this iterator; to handle messages concurrently, "
+    "use bus.serve(handler, workers=N)"
+)
+
 
 class Mail:
-    """The asynchronous iterator of :meth:`Bus.messages`; for one task at a time. It ends when its bus is closed."""
+    """The asynchronous iterator of :meth:`Bus.messages`; for one task at a time. It ends when its bus is closed.
+
+    :param receive: turns a stored message into the one that the program gets.
+    """
 
     def __init__(
         self,
-        bus: Replier,
         readers: Sequence[MailboxReader],
         worker: Worker,
         watch: MailWatch,
-        used: Callable[[], None],
+        receive: Callable[[Message], Awaitable[Message]],
         wait_s: float,
     ) -> None:
-        self._bus = bus
         self._readers = readers
         self._worker = worker
         self._watch = watch
-        self._used = used
+        self._receive = receive
         self._wait_s = wait_s
+        self._is_waiting = False
 
     def __aiter__(self) -> Mail:
         return self
 
     async def __anext__(self) -> Message:
+        if self._is_waiting:
+            raise RuntimeError(SHARED_ITERATOR)
+        self._is_waiting = True
+        try:
+            return await self._next()
+        finally:
+            self._is_waiting = False
+
+    async def _next(self) -> Message:
         deadline, first = trio.current_time() + self._wait_s, self._readers[0]
         while not self._watch.closed:
             try:
@@ -64,11 +79,10 @@ class Mail:
             except InboxBusy:
                 with trio.move_on_at(deadline):
                     await read_when_free(self._worker, first.client, first.key, self._step)
-            if ready := [[reader] for reader in self._readers if reader.queue]:
-                reader = next(merged(ready, lambda reader: reader.queue[0].message.raw))
+            if reader := find_oldest(self._readers):
+                message = await self._receive(reader.queue[0].message)
                 reader.shown = reader.queue.popleft()
-                self._used()
-                return replace(reader.shown.message, bus=self._bus)
+                return message
             if trio.current_time() >= deadline:
                 break
             with trio.move_on_at(deadline), suppress(trio.ClosedResourceError):
@@ -88,6 +102,12 @@ class Mail:
     def close(self) -> None:
         """End the iteration. A message that was not yet marked as read stays unread, and will be returned again."""
         self._watch.close()
+
+
+def find_oldest(readers: Sequence[MailboxReader]) -> MailboxReader | None:
+    """Return the reader whose queue begins with the oldest message, or None if all queues are empty."""
+    ready = [[reader] for reader in readers if reader.queue]
+    return next(merged(ready, lambda reader: reader.queue[0].message.raw), None)
 
 
 async def get_worker(client: Client) -> Worker:

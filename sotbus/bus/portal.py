@@ -6,11 +6,12 @@ import os
 import threading
 from concurrent.futures import Future
 from contextlib import AsyncExitStack, suppress
+from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
 import trio
 
-from sotbus.bus.bus import CLOSED
+from sotbus.bus.bus import CLOSED, FORKED
 from sotbus.errors import BadRequest
 
 if TYPE_CHECKING:
@@ -91,15 +92,26 @@ class Portal:
             if confirms:
                 self._confirmed = ended
 
-        if os.getpid() != self._pid:
-            raise BadRequest("this bus belongs to the parent process; open a new one after a fork")
+        self.check_not_forked()
         try:
             self._token.run_sync_soon(spawn)
         except trio.RunFinishedError:
             finish()
 
+    @property
+    def is_forked(self) -> bool:
+        """Whether this is a child process. It has no trio thread, and a lock that was held at the fork stays held."""
+        return os.getpid() != self._pid
+
+    def check_not_forked(self) -> None:
+        """Raise BadRequest in a child process."""
+        if self.is_forked:
+            raise BadRequest(FORKED)
+
     def soon(self, function: Callable[[], object]) -> None:
         """Schedule a function in the trio thread, unless that thread has ended."""
+        if self.is_forked:
+            return
         with suppress(trio.RunFinishedError):
             self._token.run_sync_soon(function)
 
@@ -141,3 +153,71 @@ class Handoff:
         self._closed = True
         if self._mail is not None:
             self._mail.close()
+
+
+class HandlerCall:
+    """One call of a service's handler, which another thread makes while the trio thread waits.
+
+    That thread ends the call with :meth:`succeed` or :meth:`fail`.
+    """
+
+    def __init__(self, request: Message, portal: Portal) -> None:
+        self.request = request
+        self._portal = portal
+        self._ended = trio.Event()
+        self._text: str | None = None
+        self._error: Exception | None = None
+
+    def succeed(self, text: str | None) -> None:
+        self._text = text
+        self._portal.soon(self._ended.set)
+
+    def fail(self, error: Exception) -> None:
+        self._error = error
+        self._portal.soon(self._ended.set)
+
+    async def result(self) -> str | None:
+        """Wait for the handler, and return its result or raise its exception."""
+        await self._ended.wait()
+        if self._error is not None:
+            raise self._error
+        return self._text
+
+
+class ServiceHandoff:
+    """A call of :meth:`Bus.serve` whose handler runs outside the trio thread.
+
+    :param hand_over: passes a call to the thread or loop that will make it. It runs in the trio thread.
+
+    ``work`` is the function to start in the portal, and ``scope`` is its cancel scope.
+    """
+
+    def __init__(self, bus: Bus, portal: Portal, workers: int, hand_over: Callable[[HandlerCall], object]) -> None:
+        self.work = partial(bus.serve, self._handle, workers)
+        self.scope = trio.CancelScope()
+        self.is_stopped = False
+        self._portal = portal
+        self._hand_over = hand_over
+        self._fatal: BaseException | None = None
+
+    async def _handle(self, request: Message) -> str | None:
+        call = HandlerCall(request, self._portal)
+        self._hand_over(call)
+        return await call.result()
+
+    def stop(self) -> None:
+        """End the service. The results of handlers that are still running will be ignored."""
+        self.is_stopped = True
+        self._portal.soon(self.scope.cancel)
+
+    def abort(self, fatal: BaseException) -> None:
+        """End the service because a handler has raised SystemExit or the like, which :meth:`check` raises again."""
+        self._fatal = fatal
+        self.stop()
+
+    def check(self, done: Future[None]) -> None:
+        """Raise the error that has ended the service, unless the bus was simply closed."""
+        if self._fatal is not None:
+            raise self._fatal
+        if not self._portal.stopped:
+            done.result()

@@ -8,6 +8,8 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+import trio
+import trio.testing
 from support.bus.bus import here
 from support.world import WAIT_S, until
 
@@ -41,7 +43,9 @@ def texts(messages):
 def test_the_methods_and_their_arguments_are_those_of_the_trio_bus(module, close):
     own = methods(module.Bus)
     del own[close]
-    assert own == methods(sotbus.Bus)
+    native = methods(sotbus.Bus)
+    assert list(own.pop("serve")) == list(native.pop("serve"))  # the handler's type differs
+    assert own == native
     assert methods(module.Mail) == methods(Mail)
     assert inspect.signature(module.open_bus).parameters == inspect.signature(sotbus.open_bus).parameters
 
@@ -158,3 +162,39 @@ def test_asyncio_timeouts_neither_repeat_nor_lose_mail():
             return texts(messages)
 
     assert asyncio.run(main()) == ["two"]
+
+
+def test_a_second_thread_on_one_iterator_is_told_to_use_serve(waiting):
+    with ThreadPoolExecutor() as threads, sync.open_bus("a") as bus:
+        mail = bus.messages()
+        first = threads.submit(next, mail)
+        assert waiting.wait(WAIT_S)
+        with pytest.raises(RuntimeError, match=r"bus\.serve"):
+            next(mail)
+        bus.send("@a", "one")
+        bus.send("@a", "two")
+        assert texts([first.result(), next(mail)]) == ["one", "two"]
+
+
+def test_a_second_asyncio_task_on_one_iterator_is_told_to_use_serve_unless_the_first_is_cancelled():
+    async def main():
+        async with aio.open_bus("a") as bus:
+            mail = bus.messages(wait_s=0.05)
+            first = asyncio.ensure_future(anext(mail))
+            await asyncio.sleep(0)
+            with pytest.raises(RuntimeError, match=r"bus\.serve"):
+                await anext(mail)
+            first.cancel()
+            assert await anext(mail, None) is None
+
+    asyncio.run(main())
+
+
+async def test_a_second_trio_task_on_one_iterator_is_told_to_use_serve():
+    async with sotbus.open_bus("a") as bus, trio.open_nursery() as tasks:
+        mail = bus.messages()
+        tasks.start_soon(mail.__anext__)
+        await trio.testing.wait_all_tasks_blocked()
+        with pytest.raises(RuntimeError, match=r"bus\.serve"):
+            await anext(mail)
+        tasks.cancel_scope.cancel()

@@ -1,0 +1,76 @@
+"""The ``ask`` calls of one bus, so that its readers can tell which replies those calls have returned.
+
+A reply reaches the mailbox before ``ask`` can mark it there. A reader of the same bus may find it in between.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING
+
+import trio
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from sotbus.bus.values import Message
+
+SETTLE_S = 5.0
+"""How long a reader waits for an ``ask`` to fetch its reply, in seconds. That is slow only if the node is down."""
+
+RETURNED_KEPT = 1024
+"""Number of returned replies that are remembered. Older ones are recognised by their marks on disk."""
+
+
+@dataclass(eq=False)
+class Ask:
+    """A call of ``ask`` in progress. The IDs of its question and its reply are empty until they are known."""
+
+    question_id: str = ""
+    reply_id: str = ""
+
+
+class Asks:
+    """The calls of ``ask`` in progress, and the replies that the latest ones have returned. Trio thread only."""
+
+    def __init__(self) -> None:
+        self._open: set[Ask] = set()
+        self._returned: deque[str] = deque(maxlen=RETURNED_KEPT)
+        self._changed = trio.lowlevel.ParkingLot()
+
+    @contextmanager
+    def asking(self) -> Iterator[Ask]:
+        """Register a call of ``ask`` for the block. Enter it before sending the question."""
+        ask = Ask()
+        self._open.add(ask)
+        try:
+            yield ask
+        finally:
+            self._open.remove(ask)
+            if ask.reply_id:
+                self._returned.appendleft(ask.reply_id)
+            self._changed.unpark_all()
+
+    def note_sent(self, ask: Ask, question_id: str) -> None:
+        """Record the ID that the node has given a question."""
+        ask.question_id = question_id
+        self._changed.unpark_all()
+
+    async def settle(self, message: Message) -> Message:
+        """Return a message, with ``unread`` false if ``ask`` has returned it. Wait for a call that is about to."""
+        if not (message.unread and message.re):
+            return message
+        earlier = set(self._open)
+        with trio.move_on_after(SETTLE_S):
+            while message.id not in self._returned and _may_await(earlier & self._open, message):
+                await self._changed.park()
+        if message.id in self._returned:
+            return replace(message, unread=False)
+        return message
+
+
+def _may_await(asks: set[Ask], reply: Message) -> bool:
+    """Check whether a reply may be for one of these calls. It can arrive before the call knows its question's ID."""
+    return any(ask.question_id in ("", reply.re) for ask in asks)
