@@ -11,15 +11,18 @@ import os
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from sotbus.client.node import RELAY_ENDPOINT, SOCKET
+from sotbus.client.served_folder import is_same_folder
 from sotbus.comm.folder import Folder
 from sotbus.comm.registry import handles
 from sotbus.comm.session.client import Client
 from sotbus.comm.session.session import Session, find_project, session_here
 from sotbus.config import loader as configuration
-from sotbus.errors import FolderError
+from sotbus.errors import FolderError, NotJoined, SotbusError
 from sotbus.machine.box import Box, host_problem
 from sotbus.machine.processes import start_ticks
 from sotbus.plugin.assembly import assemble
+from sotbus.plugin.entry_points import PluginSkipped
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -101,9 +104,14 @@ def client_maker(
     """
     if name is not None:
         handles.check(name)
-    environ = dict(os.environ)
+    inherited = dict(os.environ)
+    environ = dict(inherited)
     if comm_home is not None:
         environ["SOT_COMM_HOME"] = os.path.abspath(comm_home)
+
+    def report(error: SotbusError) -> None:
+        if not isinstance(error, PluginSkipped):  # a program's own venv seldom has the node's plugins
+            notify(str(error))
 
     def make() -> Client:
         box = Box.here(environ)
@@ -113,6 +121,40 @@ def client_maker(
                 f"{problem}, so it cannot be used in a file name", hint="set SOT_SELF_HOST to a plain host name"
             )
         settings = configuration.load_own(environ, box.declared_host, config)
-        return assemble(box, environ, settings, notify, partial(ProgramClient, name, project))
+        client = assemble(box, environ, settings, notify, partial(ProgramClient, name, project), report)
+        client.not_joined = _not_joined
+        if comm_home is not None and not _is_selected(client.folder, inherited, settings):
+            _set_sockets_aside(client)
+        return client
 
     return make
+
+
+def _not_joined(client: Client) -> NotJoined:
+    if client.bus_name:
+        return NotJoined(f"this program no longer has the handle @{client.bus_name}", hint="open a new bus")
+    return NotJoined(
+        'this program is not in a session that has joined; pass a name, as in open_bus("worker")',
+        hint="to act as this terminal or agent instead, run 'sotbus join' first",
+    )
+
+
+def _is_selected(folder: Folder, environ: Mapping[str, str], config: configuration.Config) -> bool:
+    """Check whether the environment and the config select this comm folder by themselves."""
+    try:
+        return is_same_folder(folder.root, Folder.of(environ, config.comm_home).root)
+    except FolderError:
+        return False
+
+
+def _set_sockets_aside(client: Client) -> None:
+    """Stop relying on the sockets in the environment and the config, which were set for another comm folder.
+
+    The client's topology stays as it is, so that a guest does not become the folder's hub.
+    """
+    settings = client.settings
+    settings.possible_sockets = [path for path in (client.environ.get(SOCKET), settings.node_socket) if path]
+    settings.possible_agent_socket = settings.agent_socket
+    settings.node_socket = None
+    settings.agent_socket = None
+    client.environ = {name: value for name, value in client.environ.items() if name not in (SOCKET, RELAY_ENDPOINT)}

@@ -9,6 +9,7 @@ from sotbus.cli import output
 from sotbus.cli.context import open_client, this_box
 from sotbus.client.connection import NoDaemonError, NodeConnection
 from sotbus.client.node import RELAY_ENDPOINT, NodeClient
+from sotbus.client.served_folder import OtherFolderError
 from sotbus.comm.folder import Folder
 from sotbus.comm.session import autostart
 from sotbus.config import loader as configuration
@@ -76,6 +77,8 @@ def _start_and_connect(plugin: str | None) -> NodeConnection:
         wait_until(is_settled, START_S)
     try:
         return node.connect_to_transport(plugin, START_S) if plugin else node.connect()
+    except OtherFolderError:
+        raise
     except NoDaemonError:
         raise Refused(f"no node is running; {autostart.start_hint(record)} there", "unavailable") from None
 
@@ -83,14 +86,23 @@ def _start_and_connect(plugin: str | None) -> NodeConnection:
 def own_node(box: Box) -> NodeClient:
     """Return a client for this box's node. *Errors*: ConfigError, FolderError."""
     config = configuration.load_own(os.environ, box.declared_host)
-    home = Folder.of(os.environ, config.comm_home).root
-    return NodeClient(os.environ, box.declared_host, socket=config.node_socket, comm_home=home)
+    folder = Folder.of(os.environ, config.comm_home)
+    return NodeClient(
+        os.environ,
+        box.declared_host,
+        socket=config.node_socket,
+        comm_home=folder.root,
+        is_named=folder.is_named,
+        notify=output.err,
+    )
 
 
 def _path(daemon: NodeClient) -> str:
     """Return the path of the socket that the node listens on, or the default path if it is not running."""
     try:
         connection = daemon.connect(LOOK_S)
+    except OtherFolderError:
+        raise
     except NoDaemonError:
         return daemon.path
     connection.close()

@@ -10,6 +10,7 @@ from sotbus.cli.bridge import own_node
 from sotbus.cli.context import open_client, this_box
 from sotbus.client.connection import RESTART_HINT, NoDaemonError, version_problem
 from sotbus.client.node import SOCKET
+from sotbus.client.served_folder import OtherFolderError
 from sotbus.comm.session.autostart import caller_refusal, start_hint, uses_host_node
 from sotbus.comm.session.node_presence import why_out_of_reach
 from sotbus.config.loader import load_own, setup_record
@@ -40,6 +41,8 @@ def run_node(given: Namespace) -> int:
     daemon = own_node(box)
     try:
         response = daemon.call(StatusRequest())
+    except OtherFolderError:
+        raise
     except NoDaemonError as error:
         for note in skipped_among(
             load_own(os.environ, box.declared_host).plugins

@@ -9,6 +9,7 @@ from sotbus.cli import output
 from sotbus.cli.bridge import own_node
 from sotbus.cli.context import this_box
 from sotbus.client.connection import RESTART_HINT, NoDaemonError
+from sotbus.client.served_folder import OtherFolderError
 from sotbus.comm.session.autostart import start_hint
 from sotbus.config.loader import setup_record
 from sotbus.errors import EX_FAILED, ConfigError, NeedsNode, Refused, SotbusError, UsageError
@@ -37,6 +38,8 @@ def _send_test(given: Namespace) -> int:
     box = this_box()
     try:
         notifiers = own_node(box).call(NotifyRequest(test=True), WAIT_S).notifiers
+    except OtherFolderError:
+        raise
     except NoDaemonError as error:
         raise NeedsNode(str(error), hint=start_hint(setup_record(os.environ, box.declared_host))) from error
     except Refused as error:

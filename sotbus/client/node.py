@@ -21,8 +21,9 @@ from sotbus.client.connection import (
     wait_for,
 )
 from sotbus.client.connection import RESTART_HINT as RESTART_HINT
+from sotbus.client.served_folder import SECOND_NODE, OtherFolderError, describe_mismatch, is_served, read_served_folder
 from sotbus.errors import BadRequest, NeedsNode, Refused, SotbusError
-from sotbus.machine.runtime_folder import find_node_sockets, lock_path, socket_path
+from sotbus.machine.runtime_folder import find_node_sockets, lock_path, peer_credentials, socket_path
 from sotbus.wire.frame_lines import PROTOCOLS
 from sotbus.wire.message import shown, to_valid_unicode
 
@@ -36,6 +37,12 @@ if TYPE_CHECKING:
 
 SOCKET = "SOT_SOCKET"
 RELAY_ENDPOINT = "SOT_RELAY_ENDPOINT"
+
+ASK_FOLDER_S = 2.0
+"""Seconds in which a node that has lost its lock file must say which comm folder it serves."""
+
+_noted: set[str] = set()
+"""The notes that this process has given. One command or bus makes many clients."""
 
 
 def is_sotd_socket(endpoint: str) -> bool:
@@ -61,11 +68,15 @@ class NodeClient:
     :param comm_home: the comm folder (such as ``~/.sot-comm``). If no socket path is set, the client first tries the
         nodes whose lock files name this folder. That finds a node that was started with another ``$XDG_RUNTIME_DIR``,
         and so does not listen at this process's default path.
+    :param is_named: whether the caller chose ``comm_home``. The node of another folder is then used only at a socket
+        path that is set.
+    :param notify: receives a note if the caller did not choose ``comm_home``, and the node serves another folder.
     :param name: the caller's handle.
     :param conversation: the ID of the calling conversation, if the process acts for several.
     :param start: tries to start a node within a timeout in seconds, and returns whether a node now runs.
     :param start_hint: returns the remedy to suggest if no node is running.
     :param elsewhere: returns further paths of the main socket, to try if no path is set and the usual ones fail.
+    :param possible_agent_socket: a further path of ``agent.sock``, used only if the main socket's process has it.
     """
 
     def __init__(
@@ -76,12 +87,18 @@ class NodeClient:
         socket: str | None = None,
         agent_socket: str | None = None,
         comm_home: str | None = None,
+        is_named: bool = False,
+        notify: Callable[[str], None] | None = None,
         name: str = "",
         conversation: str = "",
         start: Callable[[float], bool] = lambda _: False,
         start_hint: Callable[[], str] = lambda: "run 'sotbus serve' to start the node",
         elsewhere: Callable[[], list[str]] = list,
+        possible_agent_socket: str | None = None,
     ) -> None:
+        self._is_named = is_named
+        self._notify = notify
+        self._possible_agent_socket = possible_agent_socket
         self._elsewhere = elsewhere
         self._environ = environ
         self._endpoint = environ.get(SOCKET) or socket
@@ -126,12 +143,18 @@ class NodeClient:
 
         *Errors*: as :attr:`path`.
         """
-        if for_agents:
-            if self._agent_socket:
-                return [_socket_path(self._agent_socket)]
-            node = self._main_sockets(self._socket) if is_sotd_socket(self._environ.get(SOCKET, "")) else ()
-            return [agent_socket_beside(path) for path in (*self.candidates(), *node)]
-        return self._main_sockets(self._endpoint)
+        if not for_agents:
+            return self._main_sockets(self._endpoint)
+        if self._agent_socket:
+            return [_socket_path(self._agent_socket)]
+        return [agent_socket_beside(path) for path, _ in self._usual_sockets(for_agents)]
+
+    def _usual_sockets(self, for_agents: bool) -> list[tuple[str, bool]]:
+        """Return the main socket of each node to try, and whether the environment or the config sets that path."""
+        endpoints = [self._endpoint]
+        if for_agents and is_sotd_socket(self._environ.get(SOCKET, "")):
+            endpoints.append(self._socket)
+        return [(path, bool(endpoint)) for endpoint in endpoints for path in self._main_sockets(endpoint)]
 
     def _main_sockets(self, endpoint: str | None) -> list[str]:
         own = _socket_path(endpoint or socket_path(self._environ))
@@ -152,10 +175,11 @@ class NodeClient:
         frame, deadline = encode(FIRST_ID, request.op, request.payload()), time.monotonic() + timeout_s
         try:
             connection = self._open(request.for_agents, deadline)
-        except NoDaemonError:
+        except NoDaemonError as error:
             if not request.for_agents:
                 raise
-            connection = self._start_node(min(timeout_s, RESPONSE_WAIT_S), "; nothing was sent" * request.is_mail)
+            outcome = "; nothing was sent" if request.is_mail else ""
+            connection = self._start_node(error, min(timeout_s, RESPONSE_WAIT_S), outcome)
             deadline = time.monotonic() + timeout_s
         try:
             return connection.exchange(request, frame, deadline)
@@ -249,6 +273,8 @@ class NodeClient:
         try:
             while (page := self.call(OverviewRequest(len(sessions)))).more:
                 sessions += page.sessions
+        except OtherFolderError:
+            raise
         except NoDaemonError as error:
             raise NeedsNode("the node is not running", hint=self._start_hint()) from error
         except NoResponse as error:
@@ -317,23 +343,78 @@ class NodeClient:
 
     def _open(self, for_agents: bool, deadline: float, **changes: object) -> NodeConnection:
         hello = encode(HELLO_ID, "hello", {**self._hello, **(self._conversation if for_agents else {}), **changes})
-        *others, own = self.candidates(for_agents)
-        for path in others:
+        if for_agents and self._agent_socket:
+            return NodeConnection(_socket_path(self._agent_socket), hello, deadline)
+
+        def connect(main: str, is_set: bool) -> NodeConnection:
+            connection = NodeConnection(agent_socket_beside(main) if for_agents else main, hello, deadline)
             try:
-                return NodeConnection(path, hello, deadline)
+                self._check_folder(main, is_set)  # only now, since a node may have just replaced another
+            except OtherFolderError:
+                connection.close()
+                raise
+            return connection
+
+        *others, own = self._usual_sockets(for_agents)
+        for main, is_set in others:
+            try:
+                return connect(main, is_set)
             except NoDaemonError:  # a killed node left its lock file
                 continue
         try:
-            return NodeConnection(own, hello, deadline)
+            return connect(*own)
         except NoDaemonError:
-            for path in () if self._endpoint or (for_agents and self._agent_socket) else self._elsewhere():
+            for main in () if self._endpoint else self._elsewhere():
                 try:
-                    return NodeConnection(agent_socket_beside(path) if for_agents else path, hello, deadline)
+                    return connect(_socket_path(main), False)
                 except NoDaemonError:
                     continue
+            if for_agents and self._possible_agent_socket:
+                return self._open_same_node(self._possible_agent_socket, hello, deadline)
             raise
 
-    def _start_node(self, timeout_s: float, outcome: str) -> NodeConnection:
+    def _check_folder(self, main: str, is_set: bool) -> None:
+        """Check that the caller may use the node with this main socket. *Errors*: OtherFolderError.
+
+        :param is_set: whether the environment or the config sets that path.
+        """
+        home = self._comm_home
+        if home is None:
+            return
+        if self._is_named and not is_set:
+            served = read_served_folder(main) or self._ask_folder(main)
+            if not is_served(home, served, main):
+                raise OtherFolderError(describe_mismatch(main, served, home), hint=SECOND_NODE)
+        elif not self._is_named and self._notify:
+            served = read_served_folder(main)
+            if served and not is_served(home, served, main):
+                note = f"note: {describe_mismatch(main, served, home)}"
+                if note not in _noted:
+                    _noted.add(note)
+                    self._notify(note)
+
+    def _ask_folder(self, main: str) -> str:
+        """Ask the daemon at a socket for its comm folder. Return ``""`` if it does not say."""
+        from sotbus.wire.operations import StatusRequest
+
+        try:
+            status = NodeClient({}, str(self._hello["host"]), socket=main).call(StatusRequest(), ASK_FOLDER_S).status
+        except SotbusError:
+            return ""
+        return status.comm_folder if status else ""
+
+    def _open_same_node(self, path: str, hello: bytes, deadline: float) -> NodeConnection:
+        """Connect to a socket if the process of the main socket listens there. *Errors*: NoDaemonError."""
+        main = self.connect(deadline - time.monotonic())
+        pid = peer_credentials(main.sock).pid
+        main.close()
+        connection = NodeConnection(path, hello, deadline)
+        if connection.ended or peer_credentials(connection.sock).pid != pid:
+            connection.close()
+            raise OtherFolderError(f"unix:{path} belongs to another node", hint=SECOND_NODE)
+        return connection
+
+    def _start_node(self, cause: NoDaemonError, timeout_s: float, outcome: str) -> NodeConnection:
         """Start the node and connect to ``agent.sock``. *Errors*: NeedsNode, whose text ends with ``outcome``."""
         # Without a lock file no node has served here, and the socket may belong to another product's daemon.
         if any(os.path.exists(lock_path(path)) for path in self.candidates()):
@@ -345,6 +426,8 @@ class NodeClient:
                 return self._open(True, time.monotonic() + timeout_s)
         except NoDaemonError:
             pass
+        if isinstance(cause, OtherFolderError):
+            raise NeedsNode(f"{cause}{outcome}", hint=cause.hint)
         raise NeedsNode(f"this request needs the node, which is not running{outcome}", hint=self._start_hint())
 
 

@@ -44,9 +44,11 @@ class Folder:
     """The paths of one comm folder, whose absolute path is ``root``.
 
     :param trusted: the name or uid of another user who may own the folder, and whose symbolic links are followed.
+    :param is_named: whether the caller chose the folder, instead of leaving the default.
     """
 
-    def __init__(self, root: str, trusted: str | int | None = None) -> None:
+    def __init__(self, root: str, trusted: str | int | None = None, *, is_named: bool = False) -> None:
+        self.is_named = is_named
         self.root = root = os.path.abspath(root)
         self.trusted = trusted
         self.bin = f"{root}/bin"
@@ -77,7 +79,7 @@ class Folder:
             )
         named = named or configured
         if named:
-            return cls(named, trusted)
+            return cls(named, trusted, is_named=True)
         usual = os.path.expanduser("~/.sot-comm")
         if not os.path.isabs(usual) or environ.get("HOME") == "":
             raise FolderError(

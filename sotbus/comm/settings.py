@@ -160,6 +160,9 @@ class Settings:
     ``config_path`` is the config file in use; if it is None, the client starts no systemd unit. ``may_enrol`` says
     whether the client may give its host a node in a login pool. The host then gets a config file, and ``reread``
     updates the client from it. ``peer_roles`` reads the roles of the box's peers from its peers file.
+
+    ``possible_sockets`` and ``possible_agent_socket`` are paths that were set for another comm folder than the
+    client's. They are used only if their node turns out to serve the client's.
     """
 
     def __init__(
@@ -197,6 +200,8 @@ class Settings:
         self.wake_budget = wake_budget
         self.human_inbox = human_inbox
         self.config_path: str | None = None
+        self.possible_sockets: list[str] = []
+        self.possible_agent_socket: str | None = None
         self.may_enrol = False
         self.reread: Callable[[], None] = lambda: None
         self.peer_roles: Callable[[], list[str]] = list

@@ -177,8 +177,13 @@ class Place:
         """A client of this box's node, which never starts one. *Errors*: see :attr:`config` and :attr:`folder`."""
         from sotbus.client.node import NodeClient
 
-        socket, root = self.config.node_socket, self.folder.root
-        return NodeClient(self.environ, self.box.declared_host, socket=socket, comm_home=root)
+        return NodeClient(
+            self.environ,
+            self.box.declared_host,
+            socket=self.config.node_socket,
+            comm_home=self.folder.root,
+            is_named=self.folder.is_named,
+        )
 
     @cached_property
     def relay(self) -> NodeView:

@@ -130,11 +130,11 @@ def socket_unclaimed(setup: Setup) -> None:
     """
     client = setup.make_client()
     root = client.folder.root
-    check_unlocked(lock_path(setup.socket), f"the socket {setup.socket}")
+    check_unlocked(lock_path(setup.socket), f"the socket {setup.socket}", root)
     if os.path.isdir(root):
         own = own_lock(client.folder, client.box)
         for path in (*folder_lock_paths(setup.runtime, root), *([own] if own is not None else [])):
-            check_unlocked(path, f"the comm folder {root}")
+            check_unlocked(path, f"the comm folder {root}", root)
     check_listener(setup.socket)
     if agents := setup.config.node_agent_socket:
         check_socket_path(agents)

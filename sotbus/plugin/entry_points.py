@@ -24,6 +24,10 @@ LOCK_GROUP = "sotbus.lock_managers"
 """The entry-point group for modules with ``sotbus_lock_manager``. A plugin has the same name in both groups."""
 
 
+class PluginSkipped(PluginError):
+    """A note that a configured plugin is not installed here. Only the node's environment must have them all."""
+
+
 class EntryPoint:
     """A plugin's entry point.
 
@@ -168,7 +172,7 @@ def skipped(name: str, installed: list[EntryPoint]) -> PluginError:
 
     meant = similar_name(name, {point.name for point in installed})
     remedy = f"did you mean {meant!r} in 'plugins'?" if meant else "see 'sotbus plugins'"
-    return PluginError(f"note: continuing without the plugin {name!r}, which is not installed; {remedy}")
+    return PluginSkipped(f"note: continuing without the plugin {name!r}, which is not installed; {remedy}")
 
 
 def skipped_among(names: Collection[str]) -> list[PluginError]:

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from sotbus.client.connection import NoDaemonError
 from sotbus.client.node import NodeClient
+from sotbus.client.served_folder import SECOND_NODE, is_same_folder
 from sotbus.comm.folder import remove_quietly
 from sotbus.comm.session import autostart
 from sotbus.comm.session.client import Client
@@ -82,10 +83,15 @@ class NodeControl:
         node = read_running(lock_path(connection.path))
         if node is not None and system.IS_EXPERIMENTAL:  # the peer's pid may be what has failed the self-test
             pid = node.pid
-        if not pid or node is None or node.comm_home not in map(os.path.realpath, (home, self.client.folder.root)):
+        homes = (home, self.client.folder.root)
+        is_other = node is not None and not any(is_same_folder(node.comm_home, own) for own in homes)
+        if not pid or node is None or is_other:
+            hint = "stop it yourself, or set node.socket in the config to another path"
+            if is_other:
+                hint = f"to manage that node, set SOT_COMM_HOME to its comm folder; {SECOND_NODE}"
             raise SotbusError(
                 f"the daemon at {connection.path} is not this box's node for {home} ({node or f'pid {pid}'})",
-                hint="stop it yourself, or set node.socket in the config to another path",
+                hint=hint,
             )
         return pid
 
@@ -153,7 +159,7 @@ class NodeControl:
         """
         record = self.record
         home = record.node.get("environ", {}).get("SOT_COMM_HOME")
-        managed = bool(home) and (recorded or os.path.realpath(home) == os.path.realpath(self.client.folder.root))
+        managed = bool(home) and (recorded or is_same_folder(home, self.client.folder.root))
 
         def find() -> int | None:
             return self.pid(recorded=managed) or self.pid()

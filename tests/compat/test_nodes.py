@@ -44,6 +44,22 @@ def test_handles_cursors_and_message_ids_survive(machine, node):
         assert [one["msg"] for one in web.json("poll")] == ["it works"]
 
 
+def test_an_old_node_does_not_serve_a_caller_that_names_another_folder(machine):
+    machine.serve()
+    laser = Session(machine, "laser")
+    laser("join")
+    machine.upgrade("old node")
+    test = Session(machine, "test", SOT_COMM_HOME=str(machine.base / "scratch"))
+    test("join")
+    for line in ("sotbus send @laser-vm fire", "sotbus send --from ci laser-vm fire", "sotbus node stop"):
+        test.begin(line)
+        assert test.result()[0] == 1
+    own = Session(machine, "own")
+    own("join")
+    own("send", "--id", "once", "@laser-vm", "meant")
+    assert [message["msg"] for message in laser.json("poll")] == ["meant"]
+
+
 def read_store(path):
     """The schema version of a ``node.db``, and the rows of each table by column name."""
     with closing(sqlite3.connect(path)) as database:

@@ -84,17 +84,21 @@ def make_node_client(
 
     settings = client.settings
     named = (client.environ.get(name, "") for name in harnesses.shared_variables())
+    # A waiting process of 0.3.0 may import this module beside its own Folder and Settings, which lack some attributes.
     return NodeClient(
         client.environ if environ is None else environ,
         client.box.declared_host,
         socket=settings.node_socket,
         agent_socket=settings.agent_socket,
         comm_home=client.folder.root,
+        is_named=getattr(client.folder, "is_named", False),
+        notify=client.notify,
         name=name,
         conversation=f"@{client.bus_name}" if client.bus_name else next(filter(None, named), ""),
         start=lambda wait_s: starts and ensure_node(client, wait_s),
         start_hint=lambda: _hint(client),
-        elsewhere=lambda: _sockets_of_login_session(client),
+        elsewhere=lambda: [*getattr(settings, "possible_sockets", ()), *_sockets_of_login_session(client)],
+        possible_agent_socket=getattr(settings, "possible_agent_socket", None),
     )
 
 
@@ -328,7 +332,8 @@ def _failed_enrolment(client: Client) -> tuple[str, str] | None:
 
 
 def _not_started(client: Client) -> tuple[str, str]:
-    path, config = client.settings.setup_record, client.settings.autostart_config
+    path = client.settings.setup_record
+    config = client.settings.autostart_config or client.settings.config_path
     launch = read_record(path).get("node") if path else None
     if not (path and launch):
         if path and _read_pool(path):
@@ -413,11 +418,12 @@ def serves(launch: Mapping[str, Any], client: Client, config: str) -> bool:
     ``sotd``.
     """
     from sotbus.client.node import is_sotd_socket
+    from sotbus.client.served_folder import is_same_folder
 
     environ, real = launch["environ"], os.path.realpath
     return bool(
         real(config) == real(environ["SOTBUS_CONFIG"])
-        and real(client.folder.root) == real(environ["SOT_COMM_HOME"])
+        and is_same_folder(client.folder.root, environ["SOT_COMM_HOME"])
         and (not (named := client.environ.get("SOT_SOCKET")) or is_sotd_socket(named))
     )
 

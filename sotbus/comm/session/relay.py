@@ -9,13 +9,15 @@ import os
 
 from sotbus.client.connection import NoDaemonError
 from sotbus.client.node import RELAY_ENDPOINT, SOCKET, NodeClient, is_sotd_socket
+from sotbus.client.served_folder import OtherFolderError, is_same_folder, read_served_folder
 from sotbus.comm.lock.gate import determine_role
 from sotbus.comm.registry import handles
 from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.settings import GUEST, HUB, LINK, LINKED
 from sotbus.errors import FolderError, NeedsNode, NotHere, Refused, SotbusError
-from sotbus.machine.runtime_folder import check_private_folder, sotd_socket_path
+from sotbus.machine.processes import environ_at_start
+from sotbus.machine.runtime_folder import check_private_folder, peer_credentials, sotd_socket_path
 from sotbus.wire.operations import StatusRequest
 
 TYPE_CHECKING = False
@@ -83,7 +85,9 @@ class Relay:
             if not self.is_named:
                 check_private_folder(os.path.dirname(self.endpoint))  # a path that nobody chose may be no symlink
             environ = {**self._client.environ, SOCKET: self.endpoint}
-            _file_by(NodeClient(environ, self._client.box.declared_host, name=request.sender), request)
+            daemon = NodeClient(environ, self._client.box.declared_host, name=request.sender)
+            self._check_folder(daemon)
+            _file_by(daemon, request)
         except (NoDaemonError, FolderError) as error:
             if unreachable is not None:
                 raise unreachable() from error
@@ -91,6 +95,23 @@ class Relay:
                 text = f"no box knows that handle: {request.to} (this box's sotd was not asked: {error})"
                 raise NotHere(text) from error
             raise NeedsNode(f"${RELAY_ENDPOINT}: {error}; nothing was sent", hint=endpoint_hint(error)) from error
+
+    def _check_folder(self, daemon: NodeClient) -> None:
+        """Check that a ``sotd`` which no variable names serves the comm folder that the caller has named, if any.
+
+        Only its environment says which folder that is. *Errors*: NoDaemonError.
+        """
+        client = self._client
+        is_set = self.is_named or is_sotd_socket(client.environ.get(SOCKET, ""))
+        if is_set or not getattr(client.folder, "is_named", False):  # a waiting process of 0.3.0 has its own Folder
+            return
+        connection = daemon.connect()
+        pid = peer_credentials(connection.sock).pid
+        connection.close()
+        served = read_served_folder(self.endpoint) or environ_at_start(pid, client.box.proc).get("SOT_COMM_HOME")
+        served = served or os.path.expanduser("~/.sot-comm")
+        if not is_same_folder(served, client.folder.root):
+            raise OtherFolderError(f"it serves the comm folder {served}; set ${RELAY_ENDPOINT} to use it anyway")
 
 
 def send_to_own_daemon(client: Client, request: FileRequest) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shlex
 
+from sotbus.client.served_folder import SECOND_NODE
 from sotbus.comm.lock import gate
 from sotbus.comm.session.autostart import start_hint
 from sotbus.comm.session.relay import has_boxes
@@ -317,11 +318,10 @@ def _has_peer(place: Place, role: str = "") -> bool:
 
 def _wrong_folder(place: Place) -> Check:
     view = place.node
-    root, other = shlex.quote(place.folder.root), shlex.quote(view.comm_folder)
+    other = shlex.quote(view.comm_folder)
     return fault(
         f"running (pid {view.pid}), but for another comm folder, {view.comm_folder}",
-        f"if that is the right folder, run: SOT_COMM_HOME={other} sotbus doctor; otherwise stop the node, then "
-        f"run: SOT_COMM_HOME={root} sotbus serve",
+        f"if that is the right folder, run: SOT_COMM_HOME={other} sotbus doctor; {SECOND_NODE}",
     )
 
 

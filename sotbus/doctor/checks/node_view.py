@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from sotbus.client.connection import NoDaemonError, NoResponse, version_problem
 from sotbus.client.node import RELAY_ENDPOINT, NodeClient
+from sotbus.client.served_folder import is_same_folder
 from sotbus.comm.session.relay import endpoint_hint
 from sotbus.comm.settings import HUB
 from sotbus.errors import Busy, Refused, SotbusError
@@ -101,7 +102,7 @@ class NodeView:
 
         A node that reports no folder is assumed to serve it.
         """
-        return not self.comm_folder or os.path.realpath(self.comm_folder) == os.path.realpath(root)
+        return not self.comm_folder or is_same_folder(self.comm_folder, root)
 
 
 def ask_node(environ: Mapping[str, str], box: Box, configured: str | None, folder: Folder | None) -> NodeView:
@@ -132,7 +133,7 @@ def _describe_lock_holder(environ: Mapping[str, str], folder: Folder, box: Box) 
     try:
         paths = [path for base in folders(environ) for path in folder_lock_paths(base, folder.root)]
         for path in [*paths, *([own] if own is not None else [])]:
-            check_unlocked(path, f"the comm folder {folder.root}")
+            check_unlocked(path, f"the comm folder {folder.root}", folder.root)
     except SotbusError as error:
         return str(error)
     return ""

@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import errno
 import fcntl
-import hashlib
 import json
 import os
 import stat
 import time
 from dataclasses import asdict, dataclass, replace
 
+from sotbus.client.served_folder import SECOND_NODE, is_same_folder, name_folder_locks
 from sotbus.comm.folder import close_quietly, make_folder, remove_quietly
 from sotbus.errors import FolderError, SotbusError
 from sotbus.files import open_regular
@@ -160,7 +160,7 @@ class NodeLock:
             except OSError as error:
                 raise FolderError(f"cannot lock {path}: {error.strerror}") from error
             if fd is None:
-                raise _refusal(path, what)
+                raise _refusal(path, what, self.node.comm_home)
             self._held[path] = fd
         data = json.dumps(asdict(self.node)).encode()
         try:
@@ -177,13 +177,10 @@ def folder_lock_paths(runtime_folder: str, comm_home: str) -> list[str]:
 
     *Errors*: FolderError if the comm folder cannot be read.
     """
-    real = os.path.realpath(comm_home)
     try:
-        found = os.stat(real)
+        return name_folder_locks(runtime_folder, comm_home)
     except OSError as error:
         raise FolderError(f"cannot read the comm folder {comm_home}: {error.strerror}") from error
-    keys = (os.fsencode(real), b"%d:%d" % (found.st_dev, found.st_ino))
-    return [os.path.join(runtime_folder, f"folder-{hashlib.sha256(key).hexdigest()[:16]}.lock") for key in keys]
 
 
 def read_running(path: str) -> RunningNode | None:
@@ -239,19 +236,19 @@ def is_locked(path: str) -> bool:
     return False
 
 
-def check_unlocked(path: str, what: str) -> None:
-    """Check that no process holds a lock file.
+def check_unlocked(path: str, what: str, comm_home: str) -> None:
+    """Check that no process holds a lock file that a node for ``comm_home`` needs.
 
     *Errors*: :class:`NodeRunsError` if one does; FolderError if the check fails.
     """
     try:
         if is_locked(path):
-            raise _refusal(path, what)
+            raise _refusal(path, what, comm_home)
     except OSError as error:
         raise FolderError(f"cannot lock {path}: {error.strerror}") from error
 
 
-def _refusal(path: str, what: str) -> NodeRunsError:
+def _refusal(path: str, what: str, comm_home: str) -> NodeRunsError:
     """Build the error for a lock file that another node holds.
 
     Wait up to ``NAMED_WITHIN_S`` for that node to write its details into the file, so that the error can name it.
@@ -264,9 +261,10 @@ def _refusal(path: str, what: str) -> NodeRunsError:
         time.sleep(NAMED_PAUSE_S)
     if node is None:
         return NodeRunsError(f"another node for {what} is starting or stopping; it holds {path}", hint="try again")
-    return NodeRunsError(
-        f"a node is already serving {what}: {node}", node, hint=f"stop it first with 'kill {node.pid}'"
-    )
+    hint = f"stop it first with 'kill {node.pid}'"
+    if not is_same_folder(node.comm_home, comm_home):
+        hint = f"that node has another comm folder; {SECOND_NODE}"
+    return NodeRunsError(f"a node is already serving {what}: {node}", node, hint=hint)
 
 
 def _runs(pid: int) -> bool:

@@ -9,6 +9,7 @@ from support.bus.bus import enter
 from support.world import MACHINE, until
 
 from sotbus.comm.registry.handles import for_sender, is_handle
+from sotbus.errors import SotbusError
 from sotbus.mcp.tools import Call
 from sotbus.sync import open_bus
 
@@ -18,6 +19,7 @@ class Lab:
 
     def __init__(self, nodes, stack, route):
         self.nodes = nodes
+        (nodes.base / ".sot-comm").symlink_to(nodes.home)  # the stand-in is a thread, without its own SOT_COMM_HOME
         self.far = self.box("box2")
         self.sotd = stack.enter_context(sot07.Daemon(self.box("hub") if route == "relay" else nodes.environ()))
         self.env = {
@@ -84,6 +86,18 @@ def test_the_library_and_the_mcp_tool_take_the_same_route(lab, monkeypatch):
     client.environ = {**client.environ, "XDG_RUNTIME_DIR": str(lab.nodes.runtime)}
     assert Call(client, {"to": "@far", "text": "three"}).send().outcome == "delivered"
     assert lab.mail() == ["[program:daemon] one", "[program:daemon] two", "[a:daemon] three"]
+
+
+@each_route
+def test_a_program_with_another_comm_folder_does_not_use_the_daemon(lab, monkeypatch):
+    enter(lab.nodes, monkeypatch)
+    for name, value in lab.env.items():
+        monkeypatch.setenv(name, value)
+    with open_bus("test", comm_home=str(lab.nodes.base / "scratch")) as bus, pytest.raises(SotbusError):
+        bus.send("@far", "fire")
+    with open_bus("program", comm_home=str(lab.nodes.home)) as bus:
+        bus.send("@far", "meant")
+    assert lab.mail() == ["[program:daemon] meant"]
 
 
 @each_route

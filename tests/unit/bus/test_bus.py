@@ -447,6 +447,20 @@ async def test_the_arguments_name_folder_config_and_project(here: World, tmp_pat
     assert not here.home.exists()
 
 
+async def test_a_plugin_that_this_environment_lacks_gives_no_warning(here: World, tmp_path: Path) -> None:
+    config = tmp_path / "c.toml"
+    config.write_text('plugins = ["mqtt", "filesystem"]\n[plugin.mqtt]\nport = 1883\n')
+    async with sotbus.open_bus("worker", config=str(config), notify=here.notes.append) as bus:
+        await bus.send("@worker", "hello")
+    assert here.notes == []
+
+
+async def test_a_program_outside_a_session_is_told_to_pass_a_name(here: World) -> None:
+    with pytest.raises(errors.NotJoined, match="pass a name"):
+        async with sotbus.open_bus():
+            pass
+
+
 def test_the_readmes_example_runs_unchanged(here: World, capsys: pytest.CaptureFixture[str]) -> None:
     page = Path(__file__).parents[3] / "README.md"
     code = re.search(r"```python\n(.*?)```", page.read_text(), re.DOTALL)

@@ -184,7 +184,7 @@ def test_a_second_node_on_the_same_socket_is_refused_and_names_the_first(place: 
         str(error),
     )
     assert (error.code, error.exit_status) == ("conflict", 1)
-    assert error.hint == f"stop it first with 'kill {os.getpid()}'"
+    assert "kill" not in error.hint  # that node serves another folder
     assert running(error) == first.node
     first.release()
     place.take(comm=base / "other").release()
