@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from sotbus.testing.transport_contract import TransportContract as TransportContract
     from sotbus.testing.waker_contract import WakerContract as WakerContract
 
-if "pytest" in sys.modules:
+if sys.modules.get("pytest"):
     import pytest
 
     for _kind in ("delivery", "harness", "lock_manager", "scheduler", "transport", "waker"):
