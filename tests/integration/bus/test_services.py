@@ -1,0 +1,208 @@
+"""Services and their clients with real nodes: in trio, asyncio and blocking code, on one box and over a link."""
+
+import signal
+import subprocess
+import sys
+import time
+import uuid
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+
+import pytest
+from support.federation import Federation
+from support.paths import SUPPORT
+from support.setup_home import setup_home
+from support.world import WAIT_S, until
+
+from sotbus import sync
+from sotbus.bus import bus as native
+from sotbus.comm.mailbox.reader import count_unread_mail
+from sotbus.errors import Refused
+
+pytestmark = pytest.mark.never_rerun
+
+VARIANTS = ["trio", "asyncio", "blocking"]
+
+
+@pytest.fixture(scope="module")
+def sites(tmp_path_factory):
+    with ExitStack() as stack:
+        federation = Federation(tmp_path_factory.mktemp("services"), stack)
+        desk, rig = federation.site("ann.desk"), federation.site("ann.rig")
+        desk.more_config = rig.more_config = "[mail]\nmax_unread = 20\n"
+        federation.link(desk, rig, same_user=True, hold="1d")
+        federation.start()
+        yield {"desk": desk, "rig": rig}
+
+
+def open_at(environ, name):
+    with pytest.MonkeyPatch.context() as monkeypatch:
+        monkeypatch.setattr("os.environ", environ)
+        return sync.open_bus(name)
+
+
+@pytest.fixture
+def client(sites):
+    with open_at(sites["desk"].environ(), f"client-{uuid.uuid4().hex}") as bus:
+        yield bus
+
+
+class Program:
+    """A running ``support/bus/service.py``. Its output is the requests that it has begun, and its log."""
+
+    def __init__(self, process, path):
+        self.process = process
+        self._path = path
+
+    def lines(self):
+        return self._path.read_text().splitlines()
+
+
+@pytest.fixture
+def serving(tmp_path):
+    @contextmanager
+    def serve(environ, variant, name="stage"):
+        path = tmp_path / f"{name}.log"
+        command = [sys.executable, "-u", SUPPORT / "bus" / "service.py", variant, name]
+        with path.open("w") as log, subprocess.Popen(command, env=environ, cwd=tmp_path, stdout=log, stderr=log) as run:
+            try:
+                program = Program(run, path)
+                until(program.lines)
+                yield program
+                run.send_signal(signal.SIGINT)
+                run.wait(WAIT_S)
+            finally:
+                run.kill()
+
+    return serve
+
+
+@pytest.mark.parametrize("host", ["desk", "rig"])
+@pytest.mark.parametrize("variant", VARIANTS)
+def test_a_service_answers_fails_and_asks_another_without_filling_a_mailbox(sites, client, serving, variant, host):
+    with serving(sites[host].environ(), variant) as stage, serving(sites["desk"].environ(), variant, "laser"):
+        failure = client.ask(f"stage@{host}", "fail now", WAIT_S)
+        assert (failure.text, failure.error) == ("error: ValueError: now", True)
+        with ThreadPoolExecutor(4) as threads:
+            replies = list(threads.map(lambda n: client.ask(f"stage@{host}", f"laser@desk {n}", WAIT_S), range(30)))
+        assert [(reply.text, reply.error) for reply in replies] == [(str(n), False) for n in range(30)]
+        assert client.receipt(replies[0].re).state == "replied"
+    assert "ValueError: now" in stage.lines()
+    assert not [line for line in stage.lines() if "skipped" in line]
+
+
+@pytest.mark.parametrize(("variant", "host"), [("trio", "rig"), ("asyncio", "desk"), ("blocking", "rig")])
+def test_a_kill_loses_no_request_and_an_expired_one_never_runs(sites, client, serving, tmp_path, variant, host):
+    with ThreadPoolExecutor() as threads:
+        with serving(sites[host].environ(), variant) as stage:
+            slow = threads.submit(client.ask, f"stage@{host}", "wait gate", WAIT_S)
+            until(lambda: "wait gate" in stage.lines())
+            assert client.ask(f"stage@{host}", "echo overtaking", WAIT_S).text == "overtaking"
+            stage.process.kill()
+        assert client.ask(f"stage@{host}", "echo late", wait_s=1.5, expires_s=1) is None
+        (tmp_path / "gate").touch()
+        with serving(sites[host].environ(), variant) as stage:
+            assert slow.result().text == "gate"
+            until(lambda: any("skipped an expired request" in line for line in stage.lines()))
+    assert "echo late" not in stage.lines()
+
+
+def test_an_ask_that_expires_while_its_link_is_down_is_returned(sites, client):
+    sites["rig"].process.end()
+    try:
+        sites["desk"].until_links(up=False)
+        with pytest.raises(Refused) as refusal:
+            client.ask("stage@rig", "echo late", WAIT_S, expires_s=2)
+        assert refusal.value.code == "returned"
+    finally:
+        sites["rig"].start()
+        sites["rig"].until_linked()
+        sites["desk"].until_links(up=True)
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
+@pytest.mark.parametrize(("host", "restarted"), [("desk", "desk"), ("rig", "rig"), ("rig", "desk")])
+def test_a_restart_of_a_node_neither_loses_nor_doubles_a_reply(
+    sites, client, serving, tmp_path, host, restarted, number
+):
+    with serving(sites[host].environ(), "asyncio"):
+        sent = [client.send(f"stage@{host}", "wait gate").id for _ in range(20)]
+        (tmp_path / "gate").touch()
+        mail = client.messages(WAIT_S)
+        answered = [next(mail).re]
+        sites[restarted].process.end(number)
+        sites[restarted].start()
+        sites[restarted].until_linked()
+        answered += [next(mail).re for _ in range(19)]
+        mail.confirm()
+        until(lambda: count_unread_mail(sites[host].client("p"), "stage") == 0)
+    assert sorted(answered) == sorted(sent)
+    assert list(client.messages(0)) == []
+
+
+@pytest.mark.quick
+def test_a_reply_that_ask_is_about_to_return_is_not_unread(sites, client, monkeypatch):
+    monkeypatch.setattr(native, "mark_shown", lambda *_: None)  # as if the reader had come first
+    with ThreadPoolExecutor() as threads, open_at(sites["desk"].environ(), "other") as other:
+        mail = client.messages(WAIT_S)
+        asking = threads.submit(client.ask, "other@desk", "ready?", WAIT_S)
+        question = next(other.messages(WAIT_S))
+        reading = threads.submit(next, mail)
+        question.reply("yes")
+        assert (reading.result().re, reading.result().unread) == (question.id, False)
+        assert asking.result().text == "yes"
+        question.reply("still")
+        assert next(mail).unread
+
+
+def test_plain_calls_wait_for_node_restart(tmp_path):
+    with setup_home(tmp_path) as home, ThreadPoolExecutor(4) as threads:
+        home.run("setup", "--yes")
+        with open_at(home.environ, "client") as client, open_at(home.environ, "stage") as stage:
+            answering = threads.submit(lambda: [request.reply(request.text) for request in stage.messages()])
+            restart = threads.submit(home.run, "node", "restart")
+            asked = 0
+            while not restart.done():
+                asked += 1
+                assert client.ask("stage", str(asked), WAIT_S).text == str(asked)
+                time.sleep(0.01)  # stay below the rate limit
+            assert "Started" in restart.result()
+        assert len(answering.result()) == asked
+
+
+FORK = """
+import asyncio, os, threading, time
+from sotbus import SotbusError, aio, sync
+
+def in_child(lock, *calls):
+    holder = threading.Thread(target=lambda: (lock.acquire(), held.set(), forked.wait(), lock.release()))
+    held, forked = threading.Event(), threading.Event()
+    holder.start()
+    held.wait()
+    if os.fork() == 0:
+        for call in calls:
+            try:
+                print(call())
+            except SotbusError as error:
+                print("after a fork" in str(error))
+        os._exit(0)
+    forked.set()
+    os.wait()
+
+async def open_bus():
+    return await aio.open_bus("b")
+
+bus = sync.open_bus("a")
+mail = bus.messages()
+calls = [lambda: bus.send("@a", "x"), lambda: next(mail), lambda: bus.serve(str), bus.close]
+in_child(bus._portal._token._reentry_queue.lock, *calls, lambda: sync.open_bus("child").handle)
+bus = asyncio.run(open_bus())
+calls = [lambda: asyncio.run(bus.send("@a", "x")), lambda: asyncio.run(bus.aclose())]
+in_child(bus._portal._token._reentry_queue.lock, *calls)
+"""
+
+
+def test_a_forked_child_gets_an_error_although_a_thread_held_trios_lock(sites):
+    command = [sys.executable, "-u", "-W", "ignore", "-c", FORK]
+    printed = subprocess.check_output(command, env=sites["desk"].environ(), text=True, timeout=WAIT_S)
+    assert printed.split() == ["True", "True", "True", "None", "child", "True", "None"]
