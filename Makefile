@@ -101,9 +101,10 @@ lock: $(VENV)/bin/python  ## renew the lock for every supported Python; UPGRADE=
 	$(BIN)/uv pip compile pyproject.toml --quiet --all-extras --universal --python-version 3.11 $(UPGRADE) \
 		--no-annotate --custom-compile-command 'make lock' --output-file $(LOCK)
 
-docs: $(VENV)/.dev        ## regenerate the command reference and the table of obstacles
+docs: $(VENV)/.dev        ## regenerate the command reference, the table of obstacles and the plugin tutorial's code
 	$(BIN)/python docs/generate_commands.py
 	$(BIN)/python docs/generate_statuses.py
+	$(BIN)/python docs/generate_plugin_tutorial.py
 
 plugin-index: $(VENV)/.dev  ## regenerate the index of the bundled plugins' hooks in sotbus/package.py
 	$(BIN)/python bin/index_plugins.py

@@ -399,7 +399,7 @@ class Transport(Protocol):
     """
 
     @classmethod
-    def __subclasshook__(cls, other: type) -> bool:
+    def __subclasshook__(cls, other: type, /) -> bool:
         """Make ``isinstance`` ignore the optional members."""
         required = ("reaches", "request", "serve")
         return True if cls is Transport and all(hasattr(other, name) for name in required) else NotImplemented
@@ -551,7 +551,7 @@ class Harness(Protocol):
     """
 
     @classmethod
-    def __subclasshook__(cls, other: type) -> bool:
+    def __subclasshook__(cls, other: type, /) -> bool:
         """Make ``isinstance`` ignore the optional members."""
         return True if cls is Harness and hasattr(other, "runs_in") else NotImplemented
 

@@ -190,7 +190,7 @@ def test_the_sdist_makes_the_same_wheel(built: dict[str, Path]) -> None:
 def test_the_sdist_has_what_the_makefile_runs(built: dict[str, Path]) -> None:
     with tarfile.open(built["sdist"]) as archive:
         names = {name.partition("/")[2] for name in archive.getnames()}
-    for top in ("tests", "benchmarks", "demo", "docs", "conf", "plugins", "sotbus"):
+    for top in ("tests", "benchmarks", "demo", "examples", "docs", "conf", "plugins", "sotbus"):
         assert any(name.startswith(f"{top}/") for name in names), top
     assert {"Makefile", "README.md", "LICENSE", "CHANGELOG.md", "pyproject.toml", "tests/conftest.py"} <= names
 

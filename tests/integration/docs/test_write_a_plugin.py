@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import shutil
 from pathlib import Path
 
 import pytest
@@ -14,6 +15,7 @@ from support.paths import ROOT
 from sotbus import testing
 
 PAGE = (ROOT / "docs" / "write-a-plugin.md").read_text()
+PACKAGE = ROOT / "examples" / "plugin"
 
 LOADED = """
 import json
@@ -31,9 +33,7 @@ print(json.dumps([plugins.loaded[1].described, plugins.loaded[1].hooks, [name fo
 def source(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The author's folder."""
     folder = tmp_path_factory.mktemp("author") / "sotbus-flag"
-    folder.mkdir()
-    write_files(PAGE, folder)
-    return folder
+    return shutil.copytree(PACKAGE, folder)
 
 
 @pytest.fixture(scope="module")
@@ -55,8 +55,15 @@ def test_the_page_has_as_many_files_as_it_says(tmp_path: Path) -> None:
         "tests/test_archive.py",
     ]
     assert len((tmp_path / "sotbus_flag/unix.py").read_text().splitlines()) < 80
-    assert "Three files:" in PAGE
+    assert "Three files" in PAGE
     assert PAGE.count("```") == 2 * 7
+
+
+@pytest.mark.quick
+def test_the_page_shows_the_example_package(tmp_path: Path) -> None:
+    shown = {name: (tmp_path / name).read_text() for name in write_files(PAGE, tmp_path)}
+    files = [PACKAGE / "pyproject.toml", *PACKAGE.glob("*/*.py")]
+    assert shown == {str(path.relative_to(PACKAGE)): path.read_text() for path in files}, "run 'make docs'"
 
 
 def test_the_plugin_is_loaded_by_the_name_that_the_page_gives_it(target: Path, tmp_path: Path) -> None:
@@ -70,8 +77,12 @@ def test_the_plugin_is_loaded_by_the_name_that_the_page_gives_it(target: Path, t
 def test_the_contract_suite_and_its_own_tests_pass(target: Path, source: Path) -> None:
     done = run(target, "-m", "pytest", "-p", "no:cacheprovider", "-W", "error", cwd=source)
     assert done.returncode == 0, done.stdout
-    assert re.search(r"\b58 passed in", done.stdout), done.stdout
+    assert re.search(r"\b59 passed in", done.stdout), done.stdout
 
 
 def test_the_page_names_every_suite_and_fake() -> None:
-    assert [name for name in testing.__all__ if name not in re.findall(r"\w+", PAGE)] == ["Hold"]
+    assert [name for name in testing.__all__ if name not in re.findall(r"\w+", PAGE)] == [
+        "Hold",
+        "PrivateBus",
+        "private_bus",
+    ]
