@@ -36,6 +36,8 @@ RESENT = (
     "the peer received a request more than once; never resend one, and turn off or filter a broker's or client "
     "library's redelivery"
 )
+KEEP_TRYING = "serve must keep trying to connect, also if the broker or the peer is down when it starts"
+RECONNECT = "serve must connect again, and renew its subscriptions"
 NOT_UP = "call inbound.up with the peer's node name once requests can reach it"
 NOT_RECEIVED = "a request did not reach inbound.answer at the other end"
 WRONG_ANSWER = "request returned something other than its answer; raise OutcomeUnknownError if that did not come"
@@ -64,8 +66,8 @@ class Ends:
     node's key from its ``BoxFacts``, set ``box`` to the ``BoxFacts`` with which ``near`` was created.
 
     ``outage`` returns an async context manager inside which nothing passes between the ends, because the connection
-    between them, or that of either to its broker, is cut. It must not stop ``serve``, and may be called repeatedly.
-    Without it, the tests of outages are skipped.
+    between them, or that of ``near`` to its broker, is cut. It must not stop ``serve``, and may be called
+    repeatedly. One test restarts ``near`` inside it. Without it, the tests of outages are skipped.
     """
 
     near: Transport
@@ -269,6 +271,14 @@ class TransportContract:
                 await trial.until_recovered()
 
     @trio_test
+    async def test_an_end_that_starts_during_an_outage_connects_after_it(self, ends: Ends) -> None:
+        async with _OutageTrial(self, ends).running() as trial:
+            async with trial.outage():  # it may need a connection to cut, so the end is started for a second time
+                await trial.restart_near()
+                await trio.sleep(2 * self.quick_s)  # its first attempts fail
+            await trial.until_recovered(KEEP_TRYING)
+
+    @trio_test
     async def test_a_request_made_during_an_outage_has_a_true_outcome(self, ends: Ends) -> None:
         async with _OutageTrial(self, ends).running() as trial:
             async with trial.outage():
@@ -334,17 +344,38 @@ class _OutageTrial:
         self._numbers = count()
         self._outcomes: dict[bytes, Outcome] = {}
         self._tasks: trio.Nursery
+        self._restarts, self._restart_orders = trio.open_memory_channel[trio.Event](0)
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[_OutageTrial]:
         """Serve both ends during the block, and then check every outcome."""
-        async with _served(self._ends, self._suite.link_s, self._far, self._near), trio.open_nursery() as self._tasks:
-            yield self
+        async with trio.open_nursery() as serving:
+            serving.start_soon(self._serve_near)
+            async with _serving(self._ends.far, self._far), trio.open_nursery() as self._tasks:
+                with in_time(2 * self._suite.link_s, NOT_UP):
+                    await self.until_up()
+                yield self
+            self._restarts.close()
         received = self._received()
         for request, outcome in self._outcomes.items():
             if isinstance(outcome, NotSentError):
                 assert request not in received, FALSELY_NOT_SENT
             assert received.count(request) <= 1, RESENT
+
+    async def restart_near(self) -> None:
+        """Cancel the near end's ``serve``, and call it again."""
+        stopped = trio.Event()
+        await self._restarts.send(stopped)
+        await stopped.wait()
+
+    async def _serve_near(self) -> None:
+        while True:
+            async with _serving(self._ends.near, self._near):
+                stopped = await anext(self._restart_orders, None)
+            if stopped is None:
+                return
+            self._near = FakeInbound()
+            stopped.set()
 
     async def hold_request(self, asker: str, deadline_s: float) -> trio.Event:
         """Send a request that the peer does not answer yet, and wait until it arrives. Return the event of its end."""
@@ -390,7 +421,7 @@ class _OutageTrial:
         await self._near.until(lambda near: self._ends.far_name in near.peers)
         await self._far.until(lambda far: self._ends.near_name in far.peers)
 
-    async def until_recovered(self) -> None:
+    async def until_recovered(self, rule: str = RECONNECT) -> None:
         """Wait until requests are answered in both directions, and the link is reported as up.
 
         The first requests may fail, since one end may notice the outage only now. Whatever the ends or a broker have
@@ -401,8 +432,7 @@ class _OutageTrial:
         while len(answered := await self.ask_both_ways(wait_s)) < len(self._ways):
             askers = " and ".join(asker for asker in self._ways if asker not in answered)
             assert trio.current_time() < deadline, (
-                f"requests from {askers} still fail {seconds(limit_s)} after the outage; "
-                "serve must connect again, and renew its subscriptions"
+                f"requests from {askers} still fail {seconds(limit_s)} after the outage; {rule}"
             )
             wait_s = min(2 * wait_s, self._suite.link_s / 2)
             await trio.sleep(RETRY_S)

@@ -583,6 +583,25 @@ class ReconnectsOnlyOnce(DeafAfterReconnecting):
     survives = 1
 
 
+STARTS_CUT = "test_an_end_that_starts_during_an_outage_connects_after_it"
+
+
+@found_by("Broker", STARTS_CUT, says="serve must keep trying")
+class GivesUpAtTheStart(Brokered):
+    async def serve(self, inbound):
+        if self.name in self.broker.cut:
+            await trio.sleep_forever()
+        await super().serve(inbound)
+
+
+@found_by("Broker", STARTS_CUT, says="the broker is down")
+class RaisesAtTheStart(Brokered):
+    async def serve(self, inbound):
+        if self.name in self.broker.cut:
+            raise ConnectionRefusedError("the broker is down")
+        await super().serve(inbound)
+
+
 @found_by("Broker", RECOVERS, says="call inbound.up again")
 class StaysReportedAsDown(Brokered):
     def came_up(self):
