@@ -21,7 +21,7 @@ from sotbus.files import error_reason
 from sotbus.node.peers import rights
 from sotbus.node.peers.listing import failed
 from sotbus.node.peers.spoke_relay import other_spokes
-from sotbus.node.peers.status import contact_peer, link_remedy, why_down
+from sotbus.node.peers.status import contact_peer, link_remedy, transport_fault, why_down
 from sotbus.node.send.routing import appender
 from sotbus.node.sessions.registry_view import UNREADABLE
 from sotbus.package import __version__
@@ -166,11 +166,22 @@ class BoxService:
             if work and contact.outcome == DOWN and not self._links.up.get(peer.name):
                 detail = why_down(self._links, peer.name) or contact.detail
                 contact.update(detail=detail, hint=link_remedy(self._links, peer.name))
+            if contact.outcome == DOWN and not work:
+                self._add_transport_fault(contact)
 
         async with trio.open_nursery() as nursery:
             for peer in peers:
                 nursery.start_soon(ask, peer)
         return sorted(found, key=lambda contact: contact.node)
+
+    def _add_transport_fault(self, contact: BoxContact) -> None:
+        """Blame this node's transport for a peer that is down, if it has a fault. The peer itself may be running."""
+        fault = transport_fault(self._links, contact.node)
+        if not fault or contact.hint:
+            return
+        contact["detail"] = fault if contact.detail in fault else f"{contact.detail}; {fault}"
+        here = self._router.recipients.node
+        contact["hint"] = f"first fix this fault of the transport {contact.transport} on {here}, which keeps retrying"
 
     async def _greet(self, peer: Peer, contact: BoxContact) -> bool:
         """Add a peer's version and rights to ``contact``, and return whether its link works."""

@@ -10,6 +10,7 @@ import trio
 from sotbus.comm.settings import LINK
 from sotbus.config.peers import LIST, RIGHTS
 from sotbus.errors import SotbusError
+from sotbus.plugin.protocols import Destination
 from sotbus.resolve.errors import UnknownNode
 from sotbus.resolve.nodes import KnownNode, select
 from sotbus.text import bounded
@@ -41,6 +42,9 @@ def link_statuses(links: Links) -> list[LinkStatus]:
         trip_s = reported.get("round_trip_s")
         misnamed = links.names.problems.get(name, "") if role != LINK else ""
         since = None if misnamed else since
+        why = misnamed or str(reported.get("why", ""))
+        if not why and role != LINK:
+            why = transport_fault(links, name)
         return LinkStatus(
             node=name,
             role=role,
@@ -48,7 +52,7 @@ def link_statuses(links: Links) -> list[LinkStatus]:
             address=address,
             up=since is not None,
             up_s=round(now - since, 1) if since is not None else None,
-            why=misnamed or str(reported.get("why", "")) if since is None else "",
+            why=why if since is None else "",
             hint=str(reported.get("hint", "")) if since is None else "",
             clash=links.clash(name) if role != LINK else "",
             fault=str(reported.get("fault", "")),
@@ -161,7 +165,18 @@ def _mismatch(peer: Peer, hello: Hello) -> str:
 
 def why_down(links: Links, peer: str) -> str:
     """Return the transport's reason why a peer's link is down, or ``""`` if it gives none."""
-    return str(_reports(links).get(peer, {}).get("why", ""))
+    return str(_reports(links).get(peer, {}).get("why", "")) or transport_fault(links, peer)
+
+
+def transport_fault(links: Links, peer: str) -> str:
+    """Return the fault of the whole transport to a peer that is down, such as an unreachable broker, or ``""``."""
+    if links.up.get(peer):
+        return ""
+    for delivery in links.deliveries.values():
+        transport = link_statistics(delivery).get("transport")
+        if isinstance(transport, dict) and transport.get("fault") and delivery.reaches(Destination(peer, "")):
+            return str(transport["fault"])
+    return ""
 
 
 def link_remedy(links: Links, peer: str) -> str:

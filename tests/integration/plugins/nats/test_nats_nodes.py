@@ -235,3 +235,16 @@ def test_doctor_ignores_a_colleague_who_is_away_and_advises_no_mark_for_an_own_c
     assert (done.returncode, "bob.lab" in done.stdout) == (0, False)
     assert "'sotbus keys trust ann.desk --allow send,reply,list'" in done.stdout
     assert desk.command("doctor").returncode == 0
+
+
+def test_doctor_all_blames_the_broker_and_not_the_other_box(federation, sites):
+    desk, gpu = sites("ann.desk"), sites("ann.gpu")
+    federation.link(desk, gpu, view=True)
+    desk.start()
+    desk.nodes[-1].until_said("READY=1")
+    fault = until(lambda: desk.state()["deliveries"]["nats"]["transport"]["fault"])
+    done = desk.command("doctor", "--all")
+    assert done.returncode == 1
+    assert fault.partition(":")[0] in done.stdout
+    assert "transport nats on ann.desk" in done.stdout
+    assert "start ann.gpu" not in done.stdout
