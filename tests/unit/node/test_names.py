@@ -59,6 +59,14 @@ async def test_nothing_is_sent_until_the_names_agree(wrong):
     assert link_statuses(far.links)[0].up
 
 
+async def test_a_fault_of_the_whole_transport_is_why_its_peers_are_down():
+    far = Far(NotSentError("u.gpu is not connected"))
+    far.statistics = lambda: {"transport": {"fault": "cannot reach the broker"}}
+    [link] = link_statuses(far.links)
+    [peer] = await contact_peers(far.links, "")
+    assert link.why == peer.detail == "cannot reach the broker"
+
+
 async def test_a_lost_greeting_leaves_no_doubt_about_the_mail():
     with pytest.raises(NotSentError):
         await Far(OutcomeUnknownError("lost")).links.ask("u.gpu", MAIL)

@@ -242,9 +242,9 @@ def test_doctor_all_blames_the_broker_and_not_the_other_box(federation, sites):
     federation.link(desk, gpu, view=True)
     desk.start()
     desk.nodes[-1].until_said("READY=1")
-    fault = until(lambda: desk.state()["deliveries"]["nats"]["transport"]["fault"])
+    until(lambda: "refused" in desk.state()["deliveries"]["nats"]["transport"]["fault"])
     done = desk.command("doctor", "--all")
     assert done.returncode == 1
-    assert fault.partition(":")[0] in done.stdout
+    assert "connection refused" in done.stdout
     assert "transport nats on ann.desk" in done.stdout
     assert "start ann.gpu" not in done.stdout
