@@ -193,6 +193,7 @@ def as_data(mail: Message, now: str, nickname: Callable[[str], str] = str) -> di
     }
     found |= {name: more[name] for name in ("thread", "re") if isinstance(more.get(name), str)}
     found |= {"written": mail.written} if mail.written else {}
+    found |= {"error": True} if mail.error else {}
     return found | ({"expired": True} if message.is_expired(dict(mail.raw), now) else {})
 
 

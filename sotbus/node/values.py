@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 
     from sotbus.address import Recipient
     from sotbus.machine.process_watch import CallingProcess
+    from sotbus.node.send.admission import PeerCharge
     from sotbus.resolve.directory import Child
     from sotbus.resolve.local import ResolvedTarget
     from sotbus.wire.operations import FileRequest, SendRequest
@@ -334,6 +335,7 @@ class Outgoing:
     :param may_hold: the message may wait on this node if its destination is unreachable.
     :param is_first: no earlier attempt can have filed this message, although it has an ID for later ones.
     :param written_at: when a message that has waited on this node was written, in seconds since the epoch; else 0.
+    :param peer_charge: see :class:`Caller`.
     """
 
     sender: Sender
@@ -358,6 +360,7 @@ class Outgoing:
     no_reply: str = ""
     is_awaited: bool = False
     is_announced: bool = False
+    peer_charge: PeerCharge | None = None
 
     @property
     def is_repeatable(self) -> bool:
@@ -438,6 +441,7 @@ class Caller:
     :param sender: the caller's identity, for an HTTP client.
     :param disconnected: returns once the caller has closed its connection.
     :param pid: the pid of a client of either socket, or 0. ``host`` is the host name that it has given.
+    :param peer_charge: what the request costs a node that has a rate limit.
     """
 
     kind: str
@@ -449,6 +453,7 @@ class Caller:
     disconnected: Callable[[], Awaitable[object]] = trio.sleep_forever
     pid: int = 0
     host: str = ""
+    peer_charge: PeerCharge | None = None
 
 
 Handler = Callable[[S, R, Caller, float], Awaitable[dict[str, Any] | None]]

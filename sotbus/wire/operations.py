@@ -408,11 +408,13 @@ class RepliesRequest(Request[results.Replies], op="replies"):
     """A request for the replies to a message that the caller sent, starting after the reply with the ID ``after``.
 
     :param wait_s: how many seconds the node waits if there is no reply yet.
+    :param mark: mark the returned replies as shown, as ``ask`` does.
     """
 
     id: str
     after: str = ""
     wait_s: float = 0
+    mark: bool = False
 
 
 class FirstReplyRequest(Request[results.FirstReply], op="first_reply"):

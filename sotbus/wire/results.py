@@ -552,6 +552,7 @@ class Message(Result):
     re: str = ""
     written: str = ""
     expired: bool = False
+    error: bool = False
     cut: str = ""
 
 

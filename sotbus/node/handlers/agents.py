@@ -169,7 +169,7 @@ class AgentService:
             raise BadRequest("replies: 'wait_s' must not be negative")
         sender = await self._auth.sender(caller, bound_s)
         message_id = await self._canonical(request.id, bound_s)
-        work = partial(self._messages.replies, sender, message_id, request.after)
+        work = partial(self._messages.replies, sender, message_id, request.after, mark=request.mark)
         look = partial(in_thread, work, bound_s, self._searching)
         with self._asks.waits.waiting(sender, message_id):
             found = await self._waiters.long_poll((REPLY, request.id), look, bool, request.wait_s, caller.disconnected)

@@ -13,11 +13,13 @@ from sotbus.comm.settings import PEER
 from sotbus.errors import BadRequest, Busy, Refused, SotbusError
 from sotbus.node.peers.names import REMEDY
 from sotbus.node.peers.status import why_down
+from sotbus.node.send.admission import PeerCharge, RateLimited
 from sotbus.node.standstill import Standstill
 from sotbus.node.values import FILE_S, LINK_S, Caller
 from sotbus.text import bounded
 from sotbus.wire import link_frames
 from sotbus.wire.operations import HelloRequest
+from sotbus.wire.peer_operations import PeerSend
 from sotbus.wire.response import refusal_payload
 
 if TYPE_CHECKING:
@@ -116,9 +118,20 @@ class NodeInbound:
             self.counts["refused"] += 1
             raise Refused(f"{peer} is not a peer of this node", "peer_rejected")
         self._links.taken[peer].note()
-        if role == PEER and self._rates is not None:
-            self._rates.take(peer)
         caller = self._caller(peer, role, left_s)
+        if role != PEER or self._rates is None:
+            return await self._perform(op, payload, caller, age_s)
+        caller.peer_charge = charge = PeerCharge(self._rates, peer)
+        if not _is_reply(op, payload):  # the pipeline decides whether a reply is free
+            charge.pay()
+        try:
+            return await self._perform(op, payload, caller, age_s)
+        finally:
+            with suppress(RateLimited):  # still due for a repeat or a refused reply, which is no new mail
+                charge.pay()
+
+    async def _perform(self, op: str, payload: dict[str, Any], caller: Caller, age_s: float) -> dict[str, Any]:
+        peer = caller.name
         if op != HelloRequest.op and peer in self._links.names.problems:  # older releases send without this check
             with suppress(SotbusError):
                 await self._links.greet(peer, RETURN_S)  # it may have corrected its peers file
@@ -164,6 +177,12 @@ class NodeInbound:
         log = self._log if self._service.draining else self._warn
         why = why or why_down(self._links, peer) or "no reason given"
         log("link down", peer=peer, role=self._links.role(peer), up_s=round(up_s, 1), reason=why)
+
+
+def _is_reply(op: str, payload: dict[str, Any]) -> bool:
+    """Check whether a request claims to be a reply. Nothing in it has been validated yet."""
+    fields = payload.get("sotbus")
+    return op == PeerSend.op and isinstance(fields, dict) and "re" in fields
 
 
 def _release(counts: Counter[T], key: T) -> None:

@@ -140,6 +140,7 @@ class PeerService:
             new.id, new.assigned_id = (message_id, None) if request.once else (None, message_id)
             new.is_first = request.first and message_id not in self._receipts.recent
             new.describe = request.describe and peer.may(LIST)
+            new.peer_charge = caller.peer_charge
             sent = await self._expectations.send(new)
             result = sent.result()
             if peer.same_user and (why := why_no_reply(self._router, new, sent)):

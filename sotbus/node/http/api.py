@@ -146,7 +146,7 @@ class Api:
 
     async def _replies(self, sender: Sender, given: dict[str, Any], request: Request) -> Response:
         wait_s = given.pop("wait", 0)
-        look = partial(self._ask, sender, RepliesRequest.op, given)
+        look = partial(self._ask, sender, RepliesRequest.op, {**given, "mark": request.method != "HEAD"})
         return _json(await self._until("replies", (REPLY, given["id"]), wait_s, look, request))
 
     async def _inbox(self, sender: Sender, given: dict[str, Any], request: Request) -> Response:

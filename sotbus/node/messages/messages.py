@@ -143,18 +143,23 @@ class MessageQueries:
         fact = Fact(state=FILED, at=str(value["ts"]), by=f"kept with {kept[0]}")
         return Receipt(id=message_id, state=FILED, address=f"{value['to']}@{self.receipts.node}", facts=[fact])
 
-    def replies(self, sender: Sender, message_id: str, after: str) -> list[Message]:
+    def replies(self, sender: Sender, message_id: str, after: str, *, mark: bool = False) -> list[Message]:
         """Return the replies to one of this sender's messages, oldest first.
 
         :param after: the ID of the last reply that the caller has seen, or ``""``.
+        :param mark: mark them as shown, so that they use no room in the sender's mailbox.
         """
         found = [reply for reply, _ in _parsed(self._reply_lines(sender, message_id))]
         ids = [reply.id for reply in found]
         after = canonical_id(after, ids.__contains__)
         if after and after not in ids:
             raise NotFound(f"{bounded(after)} is not a reply to {bounded(message_id)}")
+        found = found[ids.index(after) + 1 if after else 0 :]
+        if mark:
+            for reply in found:
+                self.receipts.mark_shown(reply.id)
         now = message.stamp(time.time())
-        return [Message(**as_data(reply, now)) for reply in found[ids.index(after) + 1 if after else 0 :]]
+        return [Message(**as_data(reply, now)) for reply in found]
 
     def first_reply(self, sender: Sender, message_id: str) -> str | None:
         """Return the first reply to a message, as a mailbox line.

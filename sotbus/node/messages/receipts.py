@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import os
 from collections import OrderedDict
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from sotbus.comm.folder import open_regular
-from sotbus.comm.mailbox import cursor
+from sotbus.comm.mailbox import cursor, shown_replies
 from sotbus.comm.mailbox.reader import look_at, read_marks
 from sotbus.comm.mailbox.state_folder import FOLDERS
 from sotbus.errors import BadRequest, SotbusError
@@ -116,6 +117,13 @@ class Receipts:
             )
 
         self._store.change(work)
+
+    def mark_shown(self, reply_id: str) -> None:
+        """Mark an indexed reply as shown, unless it has been. If the mark cannot be written, it stays unread."""
+        entry = self.index.known(reply_id)
+        if entry is not None and self._seen(entry, []) is None:
+            with suppress(SotbusError):
+                shown_replies.add(self._folder(entry), entry.mailbox, reply_id, entry.ts)
 
     def keep(self, reply_id: str, re: str, thread: str, line: bytes) -> bool:
         """Store a reply whose recipient has no mailbox. Return False if its thread already has ``MAX_KEPT``.

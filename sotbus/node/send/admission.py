@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import math
 from collections import OrderedDict
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any
 
 from sotbus.comm.registry.entry import Entry
@@ -15,14 +16,17 @@ from sotbus.resolve.local import HANDLE
 from sotbus.text import seconds
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Iterator, Mapping
 
     from sotbus.node.messages.mutes import MuteLists
-    from sotbus.node.values import Outgoing, Sender
+    from sotbus.node.values import Indexed, Outgoing, Sender
     from sotbus.resolve.local import ResolvedTarget
 
 SENDERS_KEPT = 10_000
 """Maximum number of senders whose rate is tracked. A forgotten sender starts again with a full allowance."""
+
+ANSWERS_KEPT = 10_000
+"""Maximum number of messages that are remembered as answered."""
 
 
 class RateLimited(SotbusError):
@@ -60,6 +64,56 @@ class Rates:
             raise RateLimited(f"rate limit reached ({self._per_minute} messages a minute); nothing was filed", wait_s)
 
 
+class PeerCharge:
+    """The cost of one request to a peer's rate limit, for a request that may turn out to be a free answer."""
+
+    def __init__(self, rates: Rates, peer: str) -> None:
+        self._rates = rates
+        self._peer = peer
+        self._is_due = True
+
+    def pay(self) -> None:
+        """Charge the peer, unless that was done or waived. *Errors*: :class:`RateLimited`."""
+        if self._is_due:
+            self._is_due = False
+            self._rates.take(self._peer)
+
+    def waive(self) -> None:
+        self._is_due = False
+
+
+class FreeAnswers:
+    """The record of which messages have had their one free answer. Trio thread only.
+
+    It lists answered messages rather than open ones, so that a backlog from before a restart is free too. Once an entry
+    is forgotten, its responder pays for answers to all older messages. Otherwise it could answer them in turn for ever.
+    """
+
+    def __init__(self) -> None:
+        self._answered: OrderedDict[str, tuple[str, str]] = OrderedDict()  # by ID, the responder and the time stamp
+        self._forgotten_to: OrderedDict[str, str] = OrderedDict()  # by responder
+
+    def take(self, question: Indexed, responder: str) -> bool:
+        """Use up a message's free answer. Return False if it has none."""
+        # A hub has no time stamp for mail within its spokes' shared folder. The asker's node has.
+        is_forgotten = bool(question.ts) and question.ts < self._forgotten_to.get(responder, "")
+        if question.re or question.message_id in self._answered or is_forgotten:
+            return False
+        self._answered[question.message_id] = responder, question.ts
+        if len(self._answered) > ANSWERS_KEPT:
+            self._forget_oldest()
+        return True
+
+    def give_back(self, question: Indexed) -> None:
+        self._answered.pop(question.message_id, None)
+
+    def _forget_oldest(self) -> None:
+        _, (responder, ts) = self._answered.popitem(last=False)
+        self._forgotten_to[responder] = max(ts, self._forgotten_to.pop(responder, ""))
+        if len(self._forgotten_to) > SENDERS_KEPT:
+            self._forgotten_to.popitem(last=False)
+
+
 class Admission:
     """The rate-limit and mute checks for new messages. A retry of an already filed message skips them.
 
@@ -71,6 +125,37 @@ class Admission:
         self.mutes = mutes
         self._rates = rates
         self._anonymous = anonymous
+        self._free = FreeAnswers()
+
+    @contextmanager
+    def charge(self, new: Outgoing) -> Iterator[None]:
+        """Apply the rate limits to a message that the block sends.
+
+        The first answer to a message that is not itself a reply is free, because its asker has paid. If it fails, the
+        attempt is charged, and the next one is free instead. Beyond the limit it is not, which ends a loop of failures.
+
+        *Errors*: :class:`RateLimited`.
+        """
+        question = new.replied_to
+        if question is None or not self._free.take(question, new.hop.peer or new.sender.principal):
+            self._pay(new)
+            yield
+            return
+        try:
+            yield
+        except BaseException:
+            with suppress(RateLimited):
+                self._pay(new)
+                self._free.give_back(question)
+            raise
+        if new.peer_charge is not None:
+            new.peer_charge.waive()
+
+    def _pay(self, new: Outgoing) -> None:
+        if new.peer_charge is not None:
+            new.peer_charge.pay()
+        if "notice" not in new.fields or new.hop.peer:  # a thousand jobs may end together
+            self.count(new.sender)
 
     def count(self, sender: Sender) -> None:
         """Count one message against its sender's rate limit. A subagent uses its parent session's limit.

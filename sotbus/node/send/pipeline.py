@@ -241,13 +241,14 @@ class Pipeline:
         return sent
 
     async def _send_new(self, new: Outgoing, message_id: str | None, once: IdempotencyKey | None) -> Dispatch:
-        slept_s, nodes = asleep_s(), self.router.nodes
-        is_plain = new.sender.kind == CLAIMED  # sot-comm has no limits, and its lines get no ID
-        if not is_plain:
-            if "notice" not in new.fields or new.hop.peer:  # a thousand jobs may end together
-                self.admission.count(new.sender)  # first, so that sends to nobody count too
+        if new.sender.kind == CLAIMED:  # sot-comm has no limits, and its lines get no ID
+            return await self._route(new, message_id or "", once)
+        with self.admission.charge(new):  # first, so that sends to nobody count too
             message_id = message_id or new.assigned_id or new_ulid(time.time(), new.sender.node)
-        message_id = message_id or ""
+            return await self._route(new, message_id, once)
+
+    async def _route(self, new: Outgoing, message_id: str, once: IdempotencyKey | None) -> Dispatch:
+        slept_s, nodes = asleep_s(), self.router.nodes
         if not new.hop.peer and (cached := nodes.cached(new.to)) is not None:
             try:
                 return await self._dispatch(new, message_id, once, slept_s, cached, live_only=True)

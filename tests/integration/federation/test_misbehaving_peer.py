@@ -322,3 +322,19 @@ def test_a_hub_with_all_boxes_lists_only_its_users_nodes(scene):
         assert [row["to"] for row in rows] == ["listed@eve.gpu"]
 
     scene.run(work)
+
+
+@pytest.mark.slow
+def test_an_invented_reply_files_nothing_and_uses_up_the_peers_rate(scene):
+    scene.ann.process.end()
+    scene.ann.more_config = "[limits]\npeer_per_min = 5\n"
+    scene.ann.start()
+    scene.ann.process.until_said("READY=1")
+
+    def work():
+        for re in ("", None, *"abcdef"):
+            assert scene.ask("send", {"re": re}, to="", got=U, text="free") is not None
+        assert scene.ask("send", to="reader", text="paid") == "rate_limited"
+        assert scene.ann.texts() == []
+
+    scene.run(work)

@@ -66,6 +66,17 @@ def test_a_script_and_a_service_hold_a_conversation(place: Place) -> None:
     assert place.anybody.get(path).body["facts"][1]["state"] == "shown"
 
 
+def test_a_service_that_only_asks_does_not_fill_its_mailbox(place: Place) -> None:
+    (name, guard), (client_name, client) = place.service(), place.service()
+    place.send(client_name, "unread")
+    for _ in range(21):
+        path = f"/v1/messages/{client.post('/v1/messages', {'to': name, 'text': 'may I?'}).body['id']}/replies"
+        guard.get(f"/v1/inbox?after={guard.get('/v1/inbox').body['messages'][0]['position']}")
+        assert guard.post(path, {"text": "yes"}).status == 202
+        assert len(client.get(path).body["replies"]) == 1
+    assert texts(client.get("/v1/inbox")) == ["unread", *21 * ["yes"]]
+
+
 @pytest.mark.parametrize(
     "name",
     [

@@ -1,0 +1,100 @@
+"""The limits on rates and on unread mail do not stop a service and its clients, on one box or across links."""
+
+import json
+import sys
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from support.mcp_client import use
+from support.world import until
+
+PROGRAM = "from sotbus.sync import open_bus\nwith open_bus() as bus:\n "
+
+
+def one_box(federation):
+    site = federation.site("ann.alpha")
+    return site, site
+
+
+def peers(federation):
+    near, far = federation.site("ann.alpha"), federation.site("bob.beta")
+    federation.link(near, far, hold="1h")
+    return near, far
+
+
+def colleagues_spokes(federation):
+    near, near_hub, far_hub, far = map(federation.site, ("ann.alpha", "ann.hub", "bob.main", "bob.beta"))
+    federation.star(near_hub, near)
+    federation.star(far_hub, far)
+    federation.join_people(near_hub, far_hub)
+    return near, far
+
+
+def restart(sites, config=""):
+    for site in sites:
+        site.process.end()
+        site.more_config += config
+        site.start()
+    for site in sites:
+        site.until_linked()
+
+
+def backlog(federation, near, far, count):
+    """Return a client, a service and the IDs of its unanswered requests."""
+    federation.start()
+    client, service = near.agent("client"), far.service("stage")
+    return client, service, [client.send(service.address)["id"] for _ in range(count)]
+
+
+@pytest.mark.slow_variants
+@pytest.mark.parametrize("layout", [one_box, peers, colleagues_spokes])
+def test_only_first_answers_are_free_also_after_a_restart(federation, layout):
+    client, service, requests = backlog(federation, *layout(federation), 4)
+    restart(federation.sites, "[limits]\nsender_per_min = 1\n")
+    answers = [service.json("reply", request, "done") for request in requests]
+    assert [answer.get("error") for answer in answers] == [None] * 4
+    assert [service.json("reply", request, "again").get("error") for request in requests[:2]] == [None, "rate_limited"]
+    assert [client.json("reply", answer["id"], "ok").get("error") for answer in answers[:2]] == [None, "rate_limited"]
+
+
+@pytest.mark.slow
+def test_held_answers_are_free_of_a_peers_rate(federation):
+    near, far = peers(federation)
+    client, service, requests = backlog(federation, near, far, 12)
+    near.process.end()
+    far.until_links(up=False)
+    assert {service.json("reply", request, "done")["outcome"] for request in requests[1:]} == {"held"}
+    near.more_config = "[limits]\npeer_per_min = 4\n"
+    near.start()
+    until(lambda: near.texts().count("done") == 11)
+    until(lambda: service.json("reply", requests[1], "again").get("error") == "rate_limited")
+    assert service.json("reply", requests[0], "done")["outcome"] == "delivered"
+    assert service.send(client.address)["error"] == "rate_limited"
+
+
+ASK = {
+    "python": lambda client, to: client.command(sys.executable, "-c", f"{PROGRAM}print(bus.ask({to!r}, 'q', 30).text)"),
+    "command": lambda client, to: client.ok("ask", "--wait", "30s", to, "q"),
+    "tool": lambda client, to: use(client, ("ask", {"to": to, "text": "q"})),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("layout", "interface"), [*((one_box, name) for name in ASK), (peers, "python")])
+def test_a_client_that_never_polls_is_answered_behind_unread_mail(federation, layout, interface):
+    near, far = layout(federation)
+    near.more_config = "[mail]\nmax_unread = 2\n"
+    client, service, _ = backlog(federation, near, far, 0)
+    client.conversation = ""
+    service.send(client.address, "unread")
+    for number in range(3):
+        if number == 2:
+            restart([near])
+            far.until_links(up=True)
+        with ThreadPoolExecutor() as threads:
+            result = threads.submit(ASK[interface], client, service.address)
+            request = json.loads(service.ok("poll", "--json", "--wait", "1m"))
+            service.ok("reply", request["sotbus"]["id"], "the answer")
+            assert "the answer" in str(result.result())
+    assert [service.send(client.address).get("error") for _ in range(2)] == [None, "mailbox_full"]
+    assert [line["msg"] for line in client.mail()] == ["unread", "text"]
