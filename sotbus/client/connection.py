@@ -60,6 +60,9 @@ UNKNOWN = "the outcome is unknown: the node may have carried out the request"
 
 NOTHING_SENT = "nothing was sent"
 
+STOPPING = "the node is stopping; nothing was done"
+"""The text with which a stopping node refuses a request. Its code, ``busy``, has other causes too."""
+
 RESTART_HINT = "run 'sotbus node restart', or restart 'sotbus serve' if you started the node that way"
 
 
@@ -176,6 +179,10 @@ class NodeConnection:
         """Check that the daemon has not refused the greeting, except for its protocol version. *Errors*: Refused."""
         if (refusal := self._refusal) is not None and refusal.code != PROTOCOL_MISMATCH:
             raise Refused(f"hello refused: {refusal.error}", refusal.code or FILE_FAILED, hint=NOTHING_SENT)
+
+    def was_ignored(self, error: Refused) -> bool:
+        """Check whether this connection's only request has failed without effect, because the node is going away."""
+        return str(error) == STOPPING or (isinstance(error, NoResponse) and self.has_unread)
 
     def why_not_greeted(self) -> str:
         """Return the reason why :meth:`greet` failed."""

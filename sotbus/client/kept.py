@@ -14,13 +14,14 @@ from sotbus.client.connection import (
     HELLO_ID,
     NO_SIGNAL,
     RESPONSE_WAIT_S,
+    STOPPING,
     NoDaemonError,
     ProtocolMismatch,
     encode,
     wait_for,
 )
 from sotbus.client.waiting import LONG_POLL_S, AfterSend, first_reply, until_state
-from sotbus.errors import SotbusError
+from sotbus.errors import Refused, SotbusError
 from sotbus.wire.operations import MUTUAL_ASK, FirstReplyRequest, MessageRequest
 
 if TYPE_CHECKING:
@@ -65,8 +66,8 @@ class KeptConnections:
     async def call(self, request: Request[R], fallback: Callable[[], object] | None = None) -> R:
         """Send a request on the connection that is kept open, and return its result.
 
-        If the connection fails and the node has certainly not read the request, the request is retried with
-        ``NodeClient.call`` in a thread.
+        If the node has certainly ignored the request, because the connection has failed or the node is stopping, the
+        request is retried with ``NodeClient.call`` in a thread.
 
         :param fallback: a blocking function to run instead of that retry.
 
@@ -86,6 +87,10 @@ class KeptConnections:
             deadline = time.monotonic() + RESPONSE_WAIT_S
             if not await self._in_thread(partial(self._node.negotiate, request.for_agents, deadline)):
                 raise
+        except Refused as error:
+            if not (request.for_agents and str(error) == STOPPING):
+                raise
+            self._open[request.for_agents].retire()
         finally:
             self._room.release()
             if self._closed:

@@ -165,7 +165,7 @@ class NodeClient:
         """Send a request to the node and return its result. It is resent only if the node has certainly ignored it.
 
         :param timeout_s: the time limit for connecting and receiving the response; the default comes from
-            :func:`wait_for`. If a node must be started first, that may take up to 5 s more.
+            :func:`wait_for`. If a node must be started first, that may take up to 5 s more, or 10 s during a restart.
 
         *Errors*: NeedsNode, BadRequest or TooLarge, in which case nothing was sent; Refused if the node rejects the
         request; NoResponse if it does not answer.
@@ -173,13 +173,14 @@ class NodeClient:
         """
         timeout_s = wait_for(request) if timeout_s is None else timeout_s
         frame, deadline = encode(FIRST_ID, request.op, request.payload()), time.monotonic() + timeout_s
+        start_s = min(timeout_s, RESPONSE_WAIT_S)
+        outcome = "; nothing was sent" if request.is_mail else ""
         try:
             connection = self._open(request.for_agents, deadline)
         except NoDaemonError as error:
             if not request.for_agents:
                 raise
-            outcome = "; nothing was sent" if request.is_mail else ""
-            connection = self._start_node(error, min(timeout_s, RESPONSE_WAIT_S), outcome)
+            connection = self._start_node(error, start_s, outcome)
             deadline = time.monotonic() + timeout_s
         try:
             return connection.exchange(request, frame, deadline)
@@ -189,6 +190,12 @@ class NodeClient:
             connection.close()
             connection = self._open(request.for_agents, deadline)
             return connection.exchange(request, frame, deadline)
+        except Refused as error:
+            if not (request.for_agents and connection.was_ignored(error)):
+                raise
+            connection.close()
+            connection = self._start_node(error, start_s, outcome)
+            return connection.exchange(request, frame, time.monotonic() + timeout_s)
         finally:
             connection.close()
 
@@ -414,7 +421,7 @@ class NodeClient:
             raise OtherFolderError(f"unix:{path} belongs to another node", hint=SECOND_NODE)
         return connection
 
-    def _start_node(self, cause: NoDaemonError, timeout_s: float, outcome: str) -> NodeConnection:
+    def _start_node(self, cause: SotbusError, timeout_s: float, outcome: str) -> NodeConnection:
         """Start the node and connect to ``agent.sock``. *Errors*: NeedsNode, whose text ends with ``outcome``."""
         # Without a lock file no node has served here, and the socket may belong to another product's daemon.
         if any(os.path.exists(lock_path(path)) for path in self.candidates()):

@@ -184,11 +184,14 @@ class NodeControl:
         After :meth:`stop`, commands do not start the node automatically. This method lifts that ban.
         """
         record = self.record
-        remove_quietly(autostart.stop_marker(record.path))
-        if autostart.is_up(self.client):
-            return
+        try:
+            if autostart.is_up(self.client):
+                return
+            if record.unit:
+                user_manager.systemctl("restart", os.path.basename(record.unit), environ=record.node["environ"])
+        finally:  # not earlier: requests wait while the marker exists, but fail at once for an inactive unit
+            remove_quietly(autostart.stop_marker(record.path))
         if record.unit:
-            user_manager.systemctl("restart", os.path.basename(record.unit), environ=record.node["environ"])
             if not wait_until(lambda: autostart.is_up(self.client), STOP_S):
                 raise SotbusError(f"{record.unit} does not start this node", hint="delete it, then run 'sotbus setup'")
             return

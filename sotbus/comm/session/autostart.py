@@ -95,11 +95,20 @@ def make_node_client(
         notify=client.notify,
         name=name,
         conversation=f"@{client.bus_name}" if client.bus_name else next(filter(None, named), ""),
-        start=lambda wait_s: starts and ensure_node(client, wait_s),
+        start=lambda wait_s: starts and _start_for_request(client, wait_s),
         start_hint=lambda: _hint(client),
         elsewhere=lambda: [*getattr(settings, "possible_sockets", ()), *_sockets_of_login_session(client)],
         possible_agent_socket=getattr(settings, "possible_agent_socket", None),
     )
+
+
+def _start_for_request(client: Client, wait_s: float) -> bool:
+    """Wait up to ``wait_s`` seconds for a restart to stop the old node, then do as :func:`ensure_node`."""
+    path = client.settings.setup_record
+    deadline = time.monotonic() + wait_s
+    while path is not None and _is_restarting(path) and time.monotonic() < deadline:
+        time.sleep(POLL_S)
+    return ensure_node(client, wait_s)
 
 
 def _hint(client: Client) -> str:
@@ -450,6 +459,14 @@ def is_stopped(record_path: str) -> bool:
     except OSError:
         return False
     return is_recent and not _was_restart_abandoned(record_path)
+
+
+def _is_restarting(record_path: str) -> bool:
+    """Check whether a command is stopping the node in order to start it again."""
+    try:
+        return os.stat(stop_marker(record_path)).st_size > 0 and is_stopped(record_path)
+    except OSError:
+        return False
 
 
 def _was_restart_abandoned(record_path: str) -> bool:

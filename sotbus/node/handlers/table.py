@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import trio
 
+from sotbus.client.connection import STOPPING
 from sotbus.comm.registry.handles import is_handle
 from sotbus.comm.settings import GUEST, HUB, LINKED, PEER
 from sotbus.config.peers import RELAYED
@@ -153,7 +154,7 @@ class NodeService:
         try:
             operation = operation_for(name, caller.kind)
             if self.draining:
-                raise Busy("the node is stopping; nothing was done")
+                raise Busy(STOPPING)
             request = operation.read(payload)
             if age_s >= caller.waits_s and operation.bound_s < math.inf and name != ops.StatusRequest.op:
                 raise _expired(request, age_s, caller.waits_s)
