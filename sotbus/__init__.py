@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from sotbus import sync as sync
     from sotbus.bus.bus import Bus as Bus
     from sotbus.bus.bus import open_bus as open_bus
+    from sotbus.bus.mail import Mail as Mail
     from sotbus.bus.send_only import send as send
     from sotbus.bus.values import Agent as Agent
     from sotbus.bus.values import JobInfo as JobInfo
@@ -29,6 +30,7 @@ __all__, __getattr__, __dir__ = public_names(
     {
         "sotbus": "__version__ aio api errors sync",
         "sotbus.bus.bus": "Bus open_bus",
+        "sotbus.bus.mail": "Mail",
         "sotbus.bus.values": "Agent JobInfo Message MessageReceipt Receipt Recipient Sent",
         "sotbus.bus.send_only": "send",
         "sotbus.errors": "SotbusError",

@@ -28,7 +28,7 @@ from sotbus.errors import BadRequest
 from sotbus.wire.operations import HistoryRequest
 from sotbus.wire.results import Overview, PastMessage
 
-__all__ = ["Bus", "Mail", "Message", "Monitor", "open_bus"]
+__all__ = ["Bus", "Mail", "Message", "Monitor", "Overview", "PastMessage", "open_bus"]
 
 P = ParamSpec("P")
 T = TypeVar("T")
