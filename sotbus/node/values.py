@@ -336,6 +336,7 @@ class Outgoing:
     :param is_first: no earlier attempt can have filed this message, although it has an ID for later ones.
     :param written_at: when a message that has waited on this node was written, in seconds since the epoch; else 0.
     :param peer_charge: see :class:`Caller`.
+    :param line: the line that this send has written and synced in a session's or service's mailbox, or ``b""``.
     """
 
     sender: Sender
@@ -361,6 +362,10 @@ class Outgoing:
     is_awaited: bool = False
     is_announced: bool = False
     peer_charge: PeerCharge | None = None
+    line: bytes = b""
+
+    def note_written(self, line: bytes) -> None:
+        self.line = line.removesuffix(b"\n")
 
     @property
     def is_repeatable(self) -> bool:

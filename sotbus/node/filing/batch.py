@@ -137,12 +137,25 @@ class WaitingFiling:
 
     Callers that send the same message ID share one object. ``key`` is the pair of folder and mailbox name. ``deadline``
     is the latest of the callers' deadlines, on the :func:`elapsed_s` clock. ``waits`` has an entry for each waiting
-    caller. Once ``done`` is true, ``error`` is the failure, or None if the message is on disk.
+    caller. Once ``done`` is true, ``error`` is the failure, or None if the message is on disk. ``is_written`` then
+    says whether it is there as ``line``: an earlier attempt's line has another time stamp.
 
     ``state`` changes only under the queue's lock; ``waits`` and ``done`` change only in the trio thread.
     """
 
-    __slots__ = ("asked_at", "body_hash", "deadline", "done", "error", "key", "line", "message_id", "state", "waits")
+    __slots__ = (
+        "asked_at",
+        "body_hash",
+        "deadline",
+        "done",
+        "error",
+        "is_written",
+        "key",
+        "line",
+        "message_id",
+        "state",
+        "waits",
+    )
 
     def __init__(self, filing: Filing, key: tuple[str, str], ts: str, deadline: float) -> None:
         self.line = line_of(filing, ts)
@@ -155,6 +168,7 @@ class WaitingFiling:
         self.state = QUEUED
         self.error: SotbusError | None = None
         self.done = False
+        self.is_written = False
 
     def finish(self) -> None:
         """Mark the write as finished, and wake the tasks that wait for it."""
@@ -347,6 +361,8 @@ class GroupCommit:
             if target.unread_limit is not None:
                 target.unread_limit.note_filed(target.folder, self._handle, batch.lines)
             target.store.settle({filing.message_id: True for filing in self._written if filing.message_id is not None})
+            for filing in self._written:
+                filing.is_written = True
             self._decide(self._written, None)
         self.syncs += batch.syncs
         if self._open and inbox is not None:

@@ -144,13 +144,16 @@ class MailboxWriter:
         now.add(self._counts)
         return now
 
-    async def write(self, filing: Filing, deadline_s: float) -> Receipt:
+    async def write(
+        self, filing: Filing, deadline_s: float, on_written: Callable[[bytes], object] | None = None
+    ) -> Receipt:
         """Append one message to the mailbox, and return its receipt. Messages appear in the order of the calls.
 
         A message whose ID was already written is not written again. If another call is still waiting to write the same
         ID, both calls share one result.
 
         :param deadline_s: the timeout, in seconds from now.
+        :param on_written: gets the line once it is on disk, unless an earlier attempt had written it.
 
         *Durability*: the line is on disk when this returns.
 
@@ -183,6 +186,8 @@ class MailboxWriter:
                         self._forget(waiting)
         if waiting.done:
             waiting.check()
+            if on_written is not None and waiting.is_written:
+                on_written(waiting.line)
             return self._receipt
         within = seconds(deadline_s)
         if not withdrawn:
@@ -378,6 +383,8 @@ class FolderWriter:
         filing: Filing,
         deadline_s: float,
         manager: Callable[[], LockManager] | None = None,
+        *,
+        on_written: Callable[[bytes], object] | None = None,
     ) -> Awaitable[Receipt]:
         """Append a message to its recipient's mailbox; see :meth:`MailboxWriter.write`.
 
@@ -395,7 +402,7 @@ class FolderWriter:
             writer = MailboxWriter(self.target, filing.to, self._workers, self._now_idle)
             self._drop_idle(IDLE_KEPT - 1)
             self._writers[filing.to] = writer
-        return writer.write(filing, deadline_s)
+        return writer.write(filing, deadline_s, on_written)
 
     async def was_filed(self, filing: Filing) -> bool:
         """Return whether a message with the same ID and content is already in the recipient's mailbox.

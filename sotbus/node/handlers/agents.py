@@ -14,7 +14,7 @@ from sotbus.errors import BadRequest, SotbusError
 from sotbus.node.handlers.authentication import NoSession, Unattested
 from sotbus.node.messages.crossings import Crossing
 from sotbus.node.messages.lines import ULID
-from sotbus.node.messages.messages import MessageQueries, unknown
+from sotbus.node.messages.messages import MessageQueries, decode_line, unknown
 from sotbus.node.messages.service_mailbox import ServiceMailbox
 from sotbus.node.peers.links import FOLLOW_UP_S
 from sotbus.node.pruning.probes import is_probe
@@ -184,9 +184,13 @@ class AgentService:
         """
         sender = await self._auth.sender(caller, bound_s)
         message_id = await self._canonical(request.id, bound_s)
+        question = self._pipeline.questions.find(sender, message_id)
+        search = partial(self._messages.first_reply, sender, message_id)
 
         async def look() -> str | None:
-            line = await in_thread(partial(self._messages.first_reply, sender, message_id), bound_s, self._searching)
+            if question.reply:
+                return decode_line(question.reply)
+            line = None if question.is_open else await in_thread(search, bound_s, self._searching)
             if line is None and request.yields:
                 asker = partial(self._auth.with_mailboxes, sender, caller, bound_s)
                 await self._asks.check_not_mutual(message_id, asker)

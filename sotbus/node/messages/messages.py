@@ -167,7 +167,7 @@ class MessageQueries:
         Return None if there is no reply, and ``""`` if all replies were pruned.
         """
         lines = self._reply_lines(sender, message_id)
-        return next((_decode_line(line) for _, line in _parsed(lines)), "" if lines else None)
+        return next((decode_line(line) for _, line in _parsed(lines)), "" if lines else None)
 
     def _reply_lines(self, sender: Sender, message_id: str) -> list[bytes]:
         """Return the line of each reply to a message. A pruned reply's line is empty."""
@@ -213,7 +213,7 @@ class MessageQueries:
                 line = self._crossings.line_of(away[entries[at].message_id])
             else:
                 line = self._index.line_of(entries[at]) or b""
-            text = _decode_line(line)
+            text = decode_line(line)
             size += len(json.dumps(text))
             if lines and size > PAGE_BYTES:
                 break
@@ -258,7 +258,7 @@ def unknown(message_id: str) -> NotFound:
     )
 
 
-def _decode_line(stored: bytes) -> str:
+def decode_line(stored: bytes) -> str:
     """Decode a stored mailbox line for a response.
 
     If the line is too long to send, the message text in it is replaced with a note to run ``sotbus log``, and the

@@ -85,7 +85,7 @@ class Deliveries:
             return self._to_anonymous(new, sent)
         if sent.kind == SUBAGENT:
             return self._to_subagent(new.filing(sent), bound_s)
-        return self._writers[sent.kind].write(new.filing(sent), bound_s)
+        return self._writers[sent.kind].write(new.filing(sent), bound_s, on_written=new.note_written)
 
     async def _by_hub(self, new: Outgoing, sent: Dispatch) -> None:
         if not await file_by_hub(self._links, new, sent):

@@ -10,7 +10,7 @@ from __future__ import annotations
 import time
 from collections import Counter
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Protocol, TypeVar
 from weakref import WeakSet, WeakValueDictionary
 
@@ -19,6 +19,7 @@ import trio
 from sotbus.errors import FilingFailed, PluginError, Refused, SotbusError
 from sotbus.node.log.log import Rate
 from sotbus.node.messages.lines import new_ulid
+from sotbus.node.send.questions import Questions
 from sotbus.node.send.repeats import IdempotencyKey
 from sotbus.node.standstill import asleep_s
 from sotbus.node.store.store import NOT_FILED
@@ -193,6 +194,7 @@ class Pipeline:
     on_late: Sequence[Callable[[Dispatch], object]] = ()
     find_heir: Callable[[str], tuple[str, str] | None] = lambda _: None
     announcer: Announcer | None = None
+    questions: Questions = field(default_factory=Questions)
 
     async def send(self, new: Outgoing) -> Dispatch:
         """Send a message: file it on this node, pass it to another node, or hold it until that node is reachable.
@@ -222,6 +224,8 @@ class Pipeline:
             if self.announcer and failure is error:
                 await self.announcer.failed(new)
             raise
+        finally:
+            self.questions.close(new)
         return await self._publish(new, sent)
 
     async def send_held(self, new: Outgoing, sent: Dispatch, crossing: Crossing) -> Dispatch:
@@ -244,7 +248,7 @@ class Pipeline:
         if new.sender.kind == CLAIMED:  # sot-comm has no limits, and its lines get no ID
             return await self._route(new, message_id or "", once)
         with self.admission.charge(new):  # first, so that sends to nobody count too
-            message_id = message_id or new.assigned_id or new_ulid(time.time(), new.sender.node)
+            message_id = message_id or new.assigned_id or self._generate_id(new)
             return await self._route(new, message_id, once)
 
     async def _route(self, new: Outgoing, message_id: str, once: IdempotencyKey | None) -> Dispatch:
@@ -263,6 +267,11 @@ class Pipeline:
         sent = await self._dispatch(new, message_id, once, slept_s, found.destination())
         nodes.remember(new.to, found)
         return sent
+
+    def _generate_id(self, new: Outgoing) -> str:
+        message_id = new_ulid(time.time(), new.sender.node)
+        self.questions.add(new.sender, message_id)
+        return message_id
 
     def _resolve(self, new: Outgoing) -> Awaitable[ResolveResult]:
         if new.replied_to is not None:
