@@ -76,7 +76,7 @@ class Forwarder:
         notices: Notices,
         expected: ExpectationTable,
         writer: FolderWriter,
-        on_filed: Callable[[object, Dispatch], object],
+        on_filed: Callable[[None, Dispatch], object],
     ) -> None:
         self._router = router
         self._successors = successors

@@ -132,14 +132,21 @@ class FolderWatch:
         self._box = box
         self._fd = self._wd = -1
         self._is_trusted = False
+        self._events: set[tuple[int, int, bytes]] = set()  # read by wait(), and not yet reported by written()
 
     def __del__(self) -> None:
         if self._fd >= 0:
             os.close(self._fd)
 
-    async def wait(self) -> None:
-        """Wait until :meth:`written` has something to report. Where inotify cannot tell, wait for ever."""
+    async def wait(self) -> set[str]:
+        """Wait until :meth:`written` has more to report, and return those paths. If inotify cannot tell, wait for ever.
+
+        An event about no particular file gives the folder's own path.
+        """
         await (trio.lowlevel.wait_readable(self._fd) if self._is_trusted and self._wd >= 0 else trio.sleep_forever())
+        events = set(read_events(self._fd))
+        self._events |= events
+        return self._paths(events)
 
     def written(self) -> set[str] | None:
         """Return the paths in the folder that were written or replaced since the last call.
@@ -150,9 +157,13 @@ class FolderWatch:
         self._fd, self._wd = watch_folder(self._fd, before, self._folder)  # the folder may have been replaced
         if self._wd < 0:
             return None
-        events = set(read_events(self._fd))
+        events = self._events.union(read_events(self._fd))
+        self._events.clear()
         if self._wd != before:
             self._is_trusted = mounts.of_mount(self._box.mount_of(self._folder)).coherent
         if self._wd != before or not self._is_trusted or any(mask & IN_Q_OVERFLOW for _, mask, _ in events):
             return None
+        return self._paths(events)
+
+    def _paths(self, events: set[tuple[int, int, bytes]]) -> set[str]:
         return {f"{self._folder}/{os.fsdecode(name)}" for _, _, name in events}

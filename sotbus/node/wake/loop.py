@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 
     from sotbus.node.log.log import EventLog
     from sotbus.node.sessions.instances import Instances
-    from sotbus.node.values import Dispatch
+    from sotbus.node.values import Dispatch, Outgoing
     from sotbus.node.wake.history import WakeHistory
     from sotbus.node.wake.mail import Changes, SessionMail, Waiting
     from sotbus.node.wake.status import Statuses
@@ -169,12 +169,22 @@ class WakeLoop:
         self._unreported: set[str] = set()  # the sessions in _refusals whose reason has not been logged
         self._backlogs: dict[str, tuple[float, float]] = {}  # by path, when held mail began to arrive and the wait ends
 
-    def filed(self, _: object, sent: Dispatch) -> None:
+    def filed(self, new: Outgoing | None, sent: Dispatch) -> None:
         """Schedule a check of the mailbox that a message was just written to, in case its session must be woken."""
         client = self._mail.clients.get(sent.kind) if sent.is_local else None
-        if client is not None and self._changes.is_read(path := client.folder.inbox(sent.mailbox)):
+        if client is None or not self._changes.is_read(path := client.folder.inbox(sent.mailbox)):
+            return
+        if new is not None and new.is_awaited:  # its asker is about to show it; if not, the next pass finds it
             self._filed.add(path)
-            self._pause_s = PAUSE_S
+        else:
+            self._note_mail(path)
+
+    def _note_mail(self, path: str) -> None:
+        """Start a pass for a mailbox. If its readers are still being considered, the pass would skip them, so wait."""
+        self._filed.add(path)
+        self._pause_s = PAUSE_S
+        readers = self._changes.readers(path)
+        if not readers or not self._under_way.issuperset(readers):
             self._due.cancel()
 
     def expect_backlog(self, sent: Dispatch) -> None:
@@ -237,8 +247,9 @@ class WakeLoop:
                     await trio.sleep(pause_s)
                 self._due.deadline = self._look_at
                 with self._due:
-                    await self._changes.wait_written()
-                    self._pause_s = PAUSE_S
+                    while True:
+                        for path in await self._changes.wait_written():
+                            self._note_mail(path)
 
     async def _save(self) -> None:
         with suppress(SotbusError):  # the wakes are kept in memory
@@ -249,7 +260,7 @@ class WakeLoop:
     ) -> list[tuple[RegisteredSession, Check | None]]:
         """Return the live sessions that may need a wake, because they changed or got mail. This blocks on file I/O.
 
-        :param filed: the paths of the mailboxes that this node has written to since the last call.
+        :param filed: the paths of the mailboxes that are known to have got mail since the last call.
         :param is_full: also find mail that inotify misses, and the sessions that are due for a retry.
         :param agents: the registry's entries. With them, each session's check is queued for this same thread.
         """
@@ -295,7 +306,7 @@ class WakeLoop:
                 await trio.sleep(REFUSED_PAUSE_S)
         finally:
             self._under_way.discard(key)
-        if key in self._changed:
+        if key in self._changed or self._filed:
             self._due.cancel()
 
     async def _wake(self, session: RegisteredSession, key: str, check: Check | None = None) -> Retry | None:

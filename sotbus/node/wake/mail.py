@@ -299,7 +299,7 @@ class Changes:
     """The detector of which sessions have got new mail or changed their mailboxes.
 
     ``sessions`` holds the sessions that have a process, keyed by :func:`wake_key`. Only one worker thread may use the
-    detector at a time, except for :meth:`is_read`.
+    detector at a time, except for :meth:`is_read` and :meth:`readers`.
     """
 
     def __init__(self, instances: Instances, mail: SessionMail) -> None:
@@ -325,9 +325,18 @@ class Changes:
         """
         return path in self._readers or self._version != self._current_version()
 
-    async def wait_written(self) -> None:
-        """Wait until a handle's inbox is written, if inotify can tell. Only those get mail from other processes."""
-        await self._watches[self._mail.clients[HANDLE].folder.inboxes].wait()
+    def readers(self, path: str) -> list[str]:
+        """Return the :func:`wake_key` of each session that reads a mailbox; none if that is unknown. No I/O."""
+        if self._version != self._current_version():
+            return []
+        return self._readers.get(path, [])
+
+    async def wait_written(self) -> set[str]:
+        """Wait until inotify reports writes to handles' inboxes, and return their paths.
+
+        Only those mailboxes get mail from other processes.
+        """
+        return await self._watches[self._mail.clients[HANDLE].folder.inboxes].wait()
 
     def since_last(self, filed: Iterable[str], *, is_full: bool) -> set[str]:
         """Return the :func:`wake_key` of each session that got mail or changed since the last call.

@@ -77,6 +77,9 @@ class Session:
     def is_read(self, path):
         return path == "a"
 
+    def readers(self, path):
+        return list(self.sessions)
+
     async def wait_written(self):
         await trio.sleep_forever()
 
