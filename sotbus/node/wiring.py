@@ -200,7 +200,7 @@ def build_parts(
             counters.filed,
             receipts.filed,
             waiters.filed,
-            wakes.filed,
+            wakes.filed,  # after the waiters, which set ``is_awaited``
             overview.filed,
             forwarder.filed,
             state.open_work.filed,

@@ -10,6 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, TypeVar, cast
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -377,6 +378,31 @@ async def test_a_stream_of_mail_to_a_busy_session_costs_few_checks_and_the_last_
         session.entry = {}
         await trio.sleep(wake_loop.REFUSED_PAUSE_S)
         assert len(waker.asked) == 1
+
+
+async def test_mail_starts_no_pass_while_its_reader_is_being_considered(state, autojump_clock):
+    session = Session(state, {"hook": Waker()})
+    session.entry = {"state": "working"}
+    session.since_last = Mock(wraps=session.since_last)
+    async with session.watched() as loop:
+        for session.total in range(1, 91):
+            loop.filed(None, filed_for("a"))
+            await trio.sleep(0.01)
+    assert session.since_last.call_count == session.looks
+
+
+@pytest.mark.parametrize(("read", "wakes"), [(0, 1), (1, 0)])
+async def test_an_awaited_reply_wakes_only_if_its_asker_has_not_shown_it(state, autojump_clock, read, wakes):
+    waker = Waker()
+    session = Session(state, {"hook": waker})
+    async with session.watched() as loop:
+        await trio.testing.wait_all_tasks_blocked()
+        session.total = 1
+        loop.filed(SimpleNamespace(is_awaited=True), filed_for("a"))
+        await trio.testing.wait_all_tasks_blocked()
+        session.read = read
+        await trio.sleep(wake_loop.LOOK_S + 0.1)
+    assert len(waker.asked) == wakes
 
 
 async def test_nothing_is_kept_of_a_session_that_ends_with_unread_mail(state, autojump_clock):

@@ -10,7 +10,7 @@ from sotbus.address import Instance
 from sotbus.comm.mailbox import blocks, reader, shown_replies
 from sotbus.comm.mailbox.state_folder import StateMail
 from sotbus.comm.session.mail import Mailbox, needs_attention
-from sotbus.machine import mounts
+from sotbus.machine import mounts, system
 from sotbus.machine.processes import ProcessId
 from sotbus.node.wake import mail as changes_module
 from sotbus.node.wake.mail import Changes, read_backlog
@@ -85,7 +85,7 @@ class Sessions(list):
         self.folder, self.forgotten = client.folder, []
         super().__init__(self.session(number) for number in range(count))
         paths = lambda one: (self.folder.inbox(one.handle),)  # noqa: E731
-        mail = SimpleNamespace(clients={"": client}, version=int, paths=paths, forget=self.forgotten.append)
+        mail = SimpleNamespace(clients={"handle": client}, version=int, paths=paths, forget=self.forgotten.append)
         mail.unfinished_reads = lambda _: 0
         self.changes = Changes(self, mail)
 
@@ -141,6 +141,16 @@ def test_a_new_session_finds_the_mail_that_came_before_it_and_an_ended_one_is_fo
     assert sessions.changes.is_read(inbox("h7"))
     assert sessions.changed(is_full=False) == ["h7"]
     assert (list(sessions.changes.sessions), sessions.forgotten) == ([wake_key(sessions[0])], [inbox("h0")])
+
+
+@pytest.mark.skipif(system.libc() is None, reason="needs inotify")
+@pytest.mark.parametrize("coherent", [True], indirect=True)
+async def test_a_write_that_has_ended_a_wait_is_still_reported(client, coherent):
+    sessions = Sessions(client, 2)
+    sessions.changed()
+    append(client.folder.inbox("h1"))
+    assert await sessions.changes.wait_written() == {client.folder.inbox("h1")}
+    assert sessions.changed(is_full=False) == ["h1"]
 
 
 def test_mail_is_noticed_after_the_comm_folder_was_replaced(client, coherent):
