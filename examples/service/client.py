@@ -1,0 +1,25 @@
+"""A client of the stage. Run it as: python client.py ADDRESS POSITION."""
+
+import asyncio
+import os
+import sys
+
+from sotbus.aio import Bus, open_bus
+
+
+async def move(bus: Bus, address: str, position: str) -> float:
+    reply = await bus.ask(address, f"move {position}", wait_s=10, expires_s=10)
+    if reply is None:
+        raise TimeoutError(f"{address} did not answer")
+    if reply.error:
+        raise RuntimeError(reply.text)
+    return float(reply.text)
+
+
+async def main(address: str, position: str) -> None:
+    async with open_bus(f"client-{os.getpid()}") as bus:
+        print(await move(bus, address, position))
+
+
+if __name__ == "__main__":
+    asyncio.run(main(sys.argv[1], sys.argv[2]))
