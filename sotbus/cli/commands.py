@@ -1453,6 +1453,8 @@ def _prune(parser: Parser) -> None:
         "Free disk space by replacing read messages that are older than a day with empty lines. Without --yes, only "
         "report what would be removed. Unread messages, the last message read, messages without a valid timestamp "
         "and all cursors are kept. The comm folder must be on a local disk.\n\n"
+        "--addresses prunes the mail that was sent to addresses on this box, such as the requests and replies of "
+        "programs and services, which may keep running. Your own inbox ('sotbus human') is kept.\n\n"
         "--rows removes the registry entries of sessions, from any box, that have not been seen for a week. Their "
         "mailboxes and cursors are kept, and so are the entries of sessions that are still running on this box.\n\n"
         "--ended removes all of this box's data about sessions that ended over a week ago: mailboxes, addresses, "
@@ -1461,6 +1463,7 @@ def _prune(parser: Parser) -> None:
         "  sotbus prune                  preview pruning this session's inbox\n"
         "  sotbus prune --all            preview pruning every inbox\n"
         "  sotbus prune --all --yes      prune every inbox\n"
+        "  sotbus prune --addresses      preview pruning the mail of every session ID and service\n"
         "  sotbus prune --message ID     preview removing one message, such as a leaked secret\n"
         "  sotbus prune --rows           preview removing old registry entries\n"
         "  sotbus prune --ended --yes    remove the data of ended sessions\n\n"
@@ -1469,6 +1472,7 @@ def _prune(parser: Parser) -> None:
     whose = parser.add_mutually_exclusive_group()
     parser.add("handle", "the handle (default: this session's)", "handle", nargs="?", group=whose)
     parser.flag("--all", "prune every inbox in the comm folder", group=whose)
+    parser.flag("--addresses", "prune the mailbox of every session ID and service on this box", group=whose)
     parser.add(
         "--message",
         "remove one message that you have read, of any age, with your subagents' copies",

@@ -20,6 +20,7 @@ from sotbus.cli import layout, messages, output
 from sotbus.cli.context import open_client
 from sotbus.cli.watchdog import watchdog
 from sotbus.comm.mailbox import prune
+from sotbus.comm.mailbox.state_folder import StateMail, find_state_folder
 from sotbus.comm.registry import handles
 from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session import old_rows
@@ -37,8 +38,10 @@ from sotbus.errors import (
     SotbusError,
     UsageError,
 )
+from sotbus.label import HUMAN
 from sotbus.machine import system
 from sotbus.node.messages.lines import canonical_id, moved_id
+from sotbus.resolve.local import INSTANCE, SERVICE
 from sotbus.text import ago, bounded, counted
 from sotbus.wire.operations import PruneRequest, ThreadRequest
 
@@ -84,10 +87,12 @@ def run_prune(given: Namespace) -> int:
     if given.message is not None:
         return _prune_one(client, given.message, yes=given.yes, as_json=given.json)
     report = output.answer if given.yes else output.out
-    files = _files(client) if given.all else []
+    files: list[str] = []
     if given.all:
-        inboxes = (file.removesuffix(".jsonl") for file in files if file.endswith(".jsonl"))
-        names = [Mailbox(client, name) for name in sorted(inboxes) if handles.is_handle(name)]
+        files = _files(client)
+        names = [box for box in _mailboxes_among(client, files) if handles.is_handle(box.key)]
+    elif given.addresses:
+        names, files = _address_mailboxes(client)
     else:
         names = messages.named_mailboxes(client, given.handle)
         names[1:] = [box for box in names[1:] if os.path.lexists(box.path)]
@@ -108,7 +113,7 @@ def run_prune(given: Namespace) -> int:
                     plan.pruned = plan.freed = 0
                     plan.skipped = f"it belongs to {describe_row(entry)}; prune it from inside that row"
                 elif given.yes:
-                    plan = prune.prune(name.client, name.key, progress, sweep=not given.all or name.key in killed)
+                    plan = prune.prune(name.client, name.key, progress, sweep=not files or name.key in killed)
                 else:
                     plan = prune.survey(name.client, name.key, progress)
             finally:
@@ -127,6 +132,25 @@ def run_prune(given: Namespace) -> int:
     if given.all and names and not (given.json or given.yes):
         report("To see what ended sessions have left, run 'sotbus prune --ended'.")
     return EX_FAILED if EX_FAILED in statuses else max(statuses)
+
+
+def _mailboxes_among(client: Client, files: list[str]) -> list[Mailbox]:
+    keys = (file.removesuffix(".jsonl") for file in files if file.endswith(".jsonl"))
+    return [Mailbox(client, key) for key in sorted(keys)]
+
+
+def _address_mailboxes(client: Client) -> tuple[list[Mailbox], list[str]]:
+    """Return the mailboxes of session IDs and services, except the person's, and the file names in their folders."""
+    state, _ = find_state_folder(client)
+    persons = {HUMAN, (client.settings.human_inbox or "").partition("@")[0].lower()}
+    boxes: list[Mailbox] = []
+    files: list[str] = []
+    for kind in (INSTANCE, SERVICE):
+        folder_client = client.with_folder(StateMail(state, kind))
+        listed = _files(folder_client)
+        boxes += (box for box in _mailboxes_among(folder_client, listed) if box.key not in persons)
+        files += listed
+    return boxes, files
 
 
 def _entries_or_none(client: Client) -> dict[str, Any]:
@@ -164,7 +188,7 @@ def _prune_one(client: Client, message_id: str, *, yes: bool, as_json: bool) -> 
 
 
 def _files(client: Client) -> list[str]:
-    """Return the file names in the comm folder's ``inbox/``, or an empty list if it is missing. *Errors*: OSError."""
+    """Return the file names in a folder of mailboxes, or an empty list if it is missing. *Errors*: OSError."""
     try:
         return os.listdir(client.folder.inboxes)
     except FileNotFoundError:

@@ -386,6 +386,9 @@ def _replace(context: Context, plan: Plan, history: History, fd: int, temp: str)
     if plan.blanks_last:
         with suppress(SotbusError):  # with the old hash a reader steps back onto the blank line, and loses nothing
             reader.advance(context, plan.handle, Snapshot(Position(plan.shown - 1, 0), b"\n"))
+    elif (read_to := history.new_from - plan.freed) >= cursor.HINT_WORTH_BYTES:  # the next poll may be a day away
+        hint = cursor.Hint(os.fstat(fd).st_ino, plan.shown, plan.last_start - plan.freed, read_to, history.cursor.hash)
+        cursor.write_hint(folder, plan.handle, hint)
 
 
 def _put_back(handle: str, old: str, path: str, folder: str, error: BaseException) -> None:

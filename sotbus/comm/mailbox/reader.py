@@ -102,14 +102,24 @@ def _count(fd: int, wanted: int, count: int, end: int) -> tuple[int, int]:
     while count < wanted and (block := os.pread(fd, blocks.BLOCK_BYTES, at)):
         newlines = block.count(b"\n")
         if count + newlines >= wanted:
-            newline = -1
-            for _ in range(wanted - count):
-                newline = block.find(b"\n", newline + 1)
-            return wanted, at + newline + 1
+            return wanted, at + _end_of_line(block, wanted - count)
         if newlines:
             count, end = count + newlines, at + block.rfind(b"\n") + 1
         at += len(block)
     return count, end
+
+
+def _end_of_line(block: bytes, number: int) -> int:
+    """Return the offset after a block's newline with this number, by bisection: a pruned line is only one byte."""
+    low, high = 0, len(block)
+    while high - low > 1:
+        middle = (low + high) // 2
+        newlines = block.count(b"\n", low, middle)
+        if newlines >= number:
+            high = middle
+        else:
+            low, number = middle, number - newlines
+    return high
 
 
 class _InboxDescriptor:

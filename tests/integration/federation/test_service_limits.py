@@ -1,6 +1,7 @@
 """The limits on rates and on unread mail do not stop a service and its clients, on one box or across links."""
 
 import json
+import re
 import sys
 from concurrent.futures import ThreadPoolExecutor
 
@@ -70,6 +71,22 @@ def test_held_answers_are_free_of_a_peers_rate(federation):
     until(lambda: service.json("reply", requests[1], "again").get("error") == "rate_limited")
     assert service.json("reply", requests[0], "done")["outcome"] == "delivered"
     assert service.send(client.address)["error"] == "rate_limited"
+
+
+def test_the_read_mail_of_running_programs_can_be_pruned_but_not_the_persons(federation):
+    site, _ = one_box(federation)
+    site.more_config = '[human]\ninbox = "Ann"\n'
+    client, service, requests = backlog(federation, site, site, 3)
+    for request in requests:
+        service.ok("reply", request, "done")
+        service.send("ann", "for the person")
+    for path in site.base.glob("state/sotbus/mail/*/*.jsonl"):
+        path.write_text(re.sub(r'"ts":"\d{4}-\d\d-\d\d', '"ts":"2020-01-01', path.read_text()))
+    assert len(client.mail()) == len(service.mail()) == site.command("human").stdout.count("for the person") == 3
+    assert site.command("prune", "--addresses", "--yes").returncode == 0
+    assert sorted(site.texts()) == ["done", *3 * ["for the person"], "text"]
+    service.ok("reply", client.send(service.address)["id"], "later")
+    assert [line["msg"] for line in client.mail()] == ["later"]
 
 
 ASK = {

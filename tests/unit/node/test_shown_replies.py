@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from sotbus.comm.lock.flock import LockTimeoutError
-from sotbus.comm.mailbox import prune, reader, shown_replies
+from sotbus.comm.mailbox import cursor, prune, reader, shown_replies
 from sotbus.comm.mailbox.state_folder import StateMail
 from sotbus.comm.session.mail import Mailbox, needs_attention
 from sotbus.node.filing import removal
@@ -142,6 +142,16 @@ def test_the_replies_are_pruned_once_they_are_polled(box):
     reader.advance(box.client, "a", box.read(print))
     assert prune.prune(box.client, "a").pruned == 49
     assert not marks_file(box).exists()
+
+
+def test_after_a_prune_no_reader_counts_from_the_start(box, monkeypatch):
+    monkeypatch.setattr(cursor, "HINT_WORTH_BYTES", 50)
+    ask(box, range(50))
+    reader.advance(box.client, "a", box.read(print))
+    prune.prune(box.client, "a")
+    hint = cursor.read_hint(box.client.folder, "a")
+    with open(box.path, "rb") as file:
+        assert (hint.count, hint.holds(file.fileno())) == (50, True)
 
 
 def test_the_replies_do_not_keep_the_mailbox_of_an_ended_session(box):
