@@ -65,10 +65,10 @@ slurm-slow: $(VENV)/.dev $(SNAKEMAKE)/bin/snakemake  ## Snakemake, and a laptop 
 macos: $(VENV)/.compiled  ## integration tests with the macOS back end, on a simulated Mac; MORE=--all runs them all
 	$(BIN)/python tests/on_macos.py -q -n $(WORKERS) --dist worksteal $(MORE)
 
-soak: $(VENV)/.dev        ## a million messages among three nodes with faults, then 200 power cuts; MESSAGES=, CUTS=, SEED=
+soak: $(VENV)/.dev        ## a million messages among three nodes with faults, 50,000 asks, 200 power cuts; MESSAGES=, ASKS=, CUTS=, SEED=
 	@$(BIN)/python -m compileall -q sotbus plugins tests/lab tests/support  # a guest cannot cache bytecode
 	@PYTHONPATH=tests $(BIN)/python -m soak $(MESSAGES:%=--messages %) $(CUTS:%=--cuts %) $(SEED:%=--seed %) \
-		$(SURVIVOR:%=--survivor %) $(FOLDER:%=--folder %)
+		$(ASKS:%=--asks %) $(LINKED:%=--linked) $(SURVIVOR:%=--survivor %) $(FOLDER:%=--folder %)
 
 nights: $(VENV)/.dev      ## generated nights with faults, for 30 minutes; MINUTES=, NIGHTS=, SEED=, STORY=FILE, SHORTEN=1, PLANT=
 	@$(BIN)/python -m compileall -q sotbus plugins
@@ -104,7 +104,7 @@ lock: $(VENV)/bin/python  ## renew the lock for every supported Python; UPGRADE=
 docs: $(VENV)/.dev        ## regenerate the command reference, the table of obstacles and the plugin tutorial's code
 	$(BIN)/python docs/generate_commands.py
 	$(BIN)/python docs/generate_statuses.py
-	$(BIN)/python docs/generate_plugin_tutorial.py
+	$(BIN)/python docs/generate_examples.py
 
 plugin-index: $(VENV)/.dev  ## regenerate the index of the bundled plugins' hooks in sotbus/package.py
 	$(BIN)/python bin/index_plugins.py
