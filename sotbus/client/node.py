@@ -389,7 +389,10 @@ class NodeClient:
         if home is None:
             return
         if self._is_named and not is_set:
-            served = read_served_folder(main) or self._ask_folder(main)
+            served = read_served_folder(main)
+            if not served and main == self.path and not os.path.exists(agent_socket_beside(main)):
+                return  # the user has put another program's daemon in the node's place
+            served = served or self._ask_folder(main)
             if not is_served(home, served, main):
                 raise OtherFolderError(describe_mismatch(main, served, home), hint=SECOND_NODE)
         elif not self._is_named and self._notify:

@@ -6,11 +6,10 @@ Its arguments are the pid of the tests' process, and the scratch folder.
 from __future__ import annotations
 
 import os
+import runpy
 import sys
 import threading
 import time
-
-from sotbus.cli.main import main
 
 CHECK_EVERY_S = 0.2
 
@@ -29,4 +28,5 @@ def end_with(parent: int, root: str) -> None:
 
 if __name__ == "__main__":
     threading.Thread(target=end_with, args=(int(sys.argv[1]), sys.argv[2]), daemon=True).start()
-    sys.exit(main(["serve"]))
+    sys.argv[1:] = ["serve"]
+    runpy.run_module("sotbus", run_name="__main__")

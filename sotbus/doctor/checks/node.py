@@ -321,7 +321,8 @@ def _wrong_folder(place: Place) -> Check:
     other = shlex.quote(view.comm_folder)
     return fault(
         f"running (pid {view.pid}), but for another comm folder, {view.comm_folder}",
-        f"if that is the right folder, run: SOT_COMM_HOME={other} sotbus doctor; {SECOND_NODE}",
+        f"if that is the right folder, run: SOT_COMM_HOME={other} sotbus doctor; "
+        f"to move the node to this one, run 'sotbus setup'; {SECOND_NODE}",
     )
 
 

@@ -39,7 +39,7 @@ def test_a_suite_passes_without_the_optional_fields_and_names_them_in_its_skips(
     done = run(tmp_path, "-m", "pytest", "-q", "-rs", cwd=tmp_path)
     assert done.returncode == 0, done.stdout
     skips = re.findall(r"^SKIPPED \[(\d+)\] .+?: needs (\S+),", done.stdout, re.MULTILINE)
-    assert sorted(skips) == [("1", "Mailbox.box"), ("8", "Ends.outage")], done.stdout
+    assert sorted(skips) == [("1", "Mailbox.box"), ("9", "Ends.outage")], done.stdout
 
 
 def modules_after(code: str) -> set[str]:

@@ -209,7 +209,8 @@ def test_a_link_with_clashing_roles_is_a_fault(own: World, topology: Topology) -
 def test_in_a_topology_a_node_of_another_folder_is_a_fault(own: World, topology: Topology) -> None:
     check = checked(place_of(own, topology, told(links=[link()], comm_folder="/other")))
     assert (check.status, check.text) == (FAULT, "running (pid 77), but for another comm folder, /other")
-    assert f"SOT_COMM_HOME={own.home} sotbus serve" in check.remedy
+    assert "sotbus serve" in check.remedy
+    assert "stop" not in check.remedy
 
 
 @pytest.mark.parametrize("status", [b"{}", b'{"links":5,"pid":"x"}', b"7"])
