@@ -2,11 +2,14 @@
 
 import json
 import re
+import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from support.http_client import HttpClient
 from support.mcp_client import use
+from support.paths import SUPPORT
 from support.world import until
 
 PROGRAM = "from sotbus.sync import open_bus\nwith open_bus() as bus:\n "
@@ -115,3 +118,24 @@ def test_a_client_that_never_polls_is_answered_behind_unread_mail(federation, la
             assert "the answer" in str(result.result())
     assert [service.send(client.address).get("error") for _ in range(2)] == [None, "mailbox_full"]
     assert [line["msg"] for line in client.mail()] == ["unread", "text"]
+
+
+@pytest.mark.slow
+def test_every_interface_shows_a_failure_and_passes_an_expiry(federation):
+    site, _ = one_box(federation)
+    site.more_config = "[http]\nsocket = true\n"
+    client, service, _ = backlog(federation, site, site, 0)
+    client.conversation = ""
+    http = HttpClient(str(site.socket.with_name("http.sock")))
+    request = {"to": "laser", "text": "fail now", "expires": "1h"}
+    command = [sys.executable, "-u", SUPPORT / "bus" / "service.py", "trio", "laser"]
+    with subprocess.Popen(command, env=site.environ(), cwd=site.base, stdout=subprocess.PIPE) as program:
+        try:
+            program.stdout.readline()
+            assert service.json("ask", "--expires", "1h", "laser", "fail now")["sotbus"]["error"] is True
+            assert use(client, ("ask", request))[0]["reply"]["error"] is True
+            sent = http.post("/v1/messages", request).body
+            assert http.get(f"/v1/messages/{sent['id']}/replies?wait=20s").body["replies"][0]["error"] is True
+        finally:
+            program.kill()
+    assert ["exp" in line["sotbus"] for line in site.lines("laser")] == [True] * 3
