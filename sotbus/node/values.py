@@ -6,7 +6,7 @@ import time
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Protocol, TypeVar
 
 import trio
 
@@ -26,7 +26,6 @@ if TYPE_CHECKING:
 
     from sotbus.address import Recipient
     from sotbus.machine.process_watch import CallingProcess
-    from sotbus.node.send.admission import PeerCharge
     from sotbus.resolve.directory import Child
     from sotbus.resolve.local import ResolvedTarget
     from sotbus.wire.operations import FileRequest, SendRequest
@@ -237,6 +236,16 @@ def anonymous(label: str, node: str) -> Sender:
     return Sender(ANONYMOUS, Name(ANON), node, label)
 
 
+class RateCharge(Protocol):
+    """The cost of one request to a rate limit. It is paid at most once."""
+
+    def pay(self) -> None:
+        """Count the request. *Errors*: RateLimited."""
+
+    def waive(self) -> None:
+        """Make the request free."""
+
+
 class Hop(NamedTuple):
     """The route by which a message reached this node, with the flags that prevent forwarding loops.
 
@@ -361,7 +370,7 @@ class Outgoing:
     no_reply: str = ""
     is_awaited: bool = False
     is_announced: bool = False
-    peer_charge: PeerCharge | None = None
+    peer_charge: RateCharge | None = None
     line: bytes = b""
 
     def note_written(self, line: bytes) -> None:
@@ -458,7 +467,7 @@ class Caller:
     disconnected: Callable[[], Awaitable[object]] = trio.sleep_forever
     pid: int = 0
     host: str = ""
-    peer_charge: PeerCharge | None = None
+    peer_charge: RateCharge | None = None
 
 
 Handler = Callable[[S, R, Caller, float], Awaitable[dict[str, Any] | None]]
