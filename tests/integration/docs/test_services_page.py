@@ -43,7 +43,7 @@ def test_the_service_answers_its_client_but_not_its_test_and_stops_on_sigterm(fo
             assert b"serving as stage" in service.stderr.readline()
             assert run(folder, "client.py", "stage@rig", "3") == "3.0\n"
             assert "1 passed" in run(folder, "-m", "pytest")
-            for words in re.findall(r"^(sotbus prune .*?) +#", PAGE, re.MULTILINE):
+            for words in re.findall(r"^sotbus prune .*", PAGE, re.MULTILINE):
                 run(folder, "-m", *words.split())
         finally:
             service.terminate()
