@@ -1,4 +1,4 @@
-"""Reports of changes in a folder, by inotify(7). On a system without it no watch can be made, so callers poll."""
+"""Reports of changes to files and folders, by inotify(7). Without it no watch can be made, so callers poll."""
 
 from __future__ import annotations
 
@@ -13,14 +13,17 @@ from sotbus.machine import system
 
 IN_MODIFY, IN_MOVED_TO, IN_CREATE, IN_MOVE_SELF, IN_Q_OVERFLOW, IN_IGNORED = 0x2, 0x80, 0x100, 0x800, 0x4000, 0x8000
 IN_ONLYDIR = 0x1000000
+NEW_NAMES = IN_MOVED_TO | IN_CREATE | IN_MOVE_SELF | IN_ONLYDIR
+"""The mask for a folder's new entries, and for its own move."""
+
 _EVENT = struct.Struct("iIII")
 """The header of an inotify event: wd, mask, cookie, and the length of the name that follows (inotify(7))."""
 
 READ_BYTES = 1 << 16
 
 
-def watch_folder(fd: int, wd: int, folder: str) -> tuple[int, int]:
-    """Make inotify watch the folder that is now at the path ``folder``, in place of the earlier watch ``wd``.
+def watch(fd: int, wd: int, path: str, mask: int) -> tuple[int, int]:
+    """Make inotify watch the file or folder that is now at ``path``, in place of the earlier watch ``wd``.
 
     Return the inotify file descriptor, which is created if ``fd`` is -1, and the new watch descriptor. Either is -1 if
     it could not be created.
@@ -30,8 +33,7 @@ def watch_folder(fd: int, wd: int, folder: str) -> tuple[int, int]:
         fd = calls.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC)
     if calls is None or fd < 0:
         return -1, -1
-    mask = IN_MODIFY | IN_MOVED_TO | IN_CREATE | IN_MOVE_SELF | IN_ONLYDIR
-    new = int(calls.inotify_add_watch(fd, os.fsencode(folder), mask))
+    new = int(calls.inotify_add_watch(fd, os.fsencode(path), mask))
     if wd not in (-1, new):
         calls.inotify_rm_watch(fd, wd)
     return fd, new

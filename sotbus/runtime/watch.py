@@ -14,7 +14,7 @@ import trio
 
 from sotbus.comm.mailbox.blocks import Signature, read_signature
 from sotbus.machine import mounts
-from sotbus.machine.inotify import IN_IGNORED, IN_MOVE_SELF, IN_Q_OVERFLOW, read_events, watch_folder
+from sotbus.machine.inotify import IN_IGNORED, IN_MODIFY, IN_MOVE_SELF, IN_Q_OVERFLOW, NEW_NAMES, read_events, watch
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -30,7 +30,8 @@ SLOW_POLL_S = 10.0
 class MailWatch:
     """A watch on a reader's mailboxes. :meth:`wait` returns when any of them may have grown.
 
-    A mailbox or its folder may be missing, created later, or replaced by a rename.
+    A mailbox or its folder may be missing, created later, or replaced by a rename. The folder is watched only for
+    that, so that other sessions' mail does not wake this process.
 
     :param worker: runs the checks, which may block.
     """
@@ -40,6 +41,7 @@ class MailWatch:
         self._worker = worker
         self._fd = -1
         self._wds = [-1] * len(boxes)
+        self._file_wds = [-1] * len(boxes)
         self._names = [os.fsencode(os.path.basename(box.path)) for box in boxes]
         self._every_s = mounts.UNKNOWN.watch_interval_s
         self._seen: list[Signature | None] = []
@@ -67,7 +69,10 @@ class MailWatch:
             await self._check()
             return
         while not self.closed:
-            if await self._event() or await self._check():
+            has_changed = await self._event()
+            if trio.current_time() >= self._next_check:
+                has_changed |= await self._check()
+            if has_changed:
                 return
         raise trio.ClosedResourceError("this watch is closed")
 
@@ -96,7 +101,7 @@ class MailWatch:
             os.close(fd)
 
     def _arm(self) -> list[Signature | None]:
-        """Renew the inotify watches on the mailboxes' folders, then return a fingerprint of each mailbox file.
+        """Renew the inotify watches on the mailboxes and their folders, then return a fingerprint of each mailbox.
 
         Watching first ensures that no change is missed between the two steps. This blocks, so it runs in a thread.
         """
@@ -105,9 +110,10 @@ class MailWatch:
             folder, wd = box.client.folder.inboxes, -1
             kind = mounts.of_mount(box.client.box.mount_of(folder))
             if kind.coherent and not os.path.islink(box.path) and not self.closed:
-                self._fd, wd = watch_folder(self._fd, self._wds[at], folder)
+                self._fd, wd = watch(self._fd, self._wds[at], folder, NEW_NAMES)
+                self._fd, self._file_wds[at] = watch(self._fd, self._file_wds[at], box.path, IN_MODIFY)
             self._wds[at] = wd
-            if wd < 0:
+            if wd < 0 or (self._file_wds[at] < 0 and os.path.exists(box.path)):
                 every_s = min(every_s, kind.watch_interval_s)
         self._every_s = every_s
         return [read_signature(box.path) for box in self._boxes]
@@ -116,8 +122,11 @@ class MailWatch:
         """Read all queued events, and return whether any of them may concern a mailbox."""
         about = False
         for wd, mask, name in read_events(self._fd):
-            if mask & IN_Q_OVERFLOW or (wd, name) in zip(self._wds, self._names, strict=True):
+            if mask & IN_MODIFY:
                 about = True
+            elif mask & IN_Q_OVERFLOW or (wd, name) in zip(self._wds, self._names, strict=True):
+                about = True
+                self._next_check = trio.current_time()  # a new file needs a new watch
             elif wd in self._wds and mask & (IN_IGNORED | IN_MOVE_SELF):  # the folder may have been replaced
                 about, self._next_check = True, trio.current_time()
                 self._wds = [-1 if other == wd else other for other in self._wds]
@@ -154,7 +163,7 @@ class FolderWatch:
         Return None if inotify cannot tell. The caller must then assume that any file has changed.
         """
         before = self._wd
-        self._fd, self._wd = watch_folder(self._fd, before, self._folder)  # the folder may have been replaced
+        self._fd, self._wd = watch(self._fd, before, self._folder, NEW_NAMES | IN_MODIFY)  # it may have been replaced
         if self._wd < 0:
             return None
         events = self._events.union(read_events(self._fd))

@@ -153,6 +153,34 @@ async def test_an_inbox_that_is_made_later_wakes(world: World, mock_clock: trio.
             await waiting.woken()
 
 
+async def test_an_inbox_that_is_made_later_is_then_watched(world: World, mock_clock: trio.testing.MockClock) -> None:
+    world.folder.ensure()
+    with started(watch_of(world)) as watch:
+        await watch.wait()
+        async with trio.open_nursery() as nursery:
+            for _ in range(4):
+                append(world.inbox("b"))
+                await Waiting(watch, nursery).woken()
+
+
+async def test_the_watch_polls_if_only_the_folder_can_be_watched(
+    world: World, inbox: Path, mock_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    real = mailwatch.watch
+
+    def watch_only_folders(fd: int, wd: int, path: str, mask: int) -> tuple[int, int]:
+        return real(fd, wd, path, mask) if os.path.isdir(path) else (fd, -1)
+
+    monkeypatch.setattr(mailwatch, "watch", watch_only_folders)
+    with started(watch_of(world)) as watch:
+        await watch.wait()
+        async with trio.open_nursery() as nursery:
+            waiting = Waiting(watch, nursery)
+            append(inbox)
+            mock_clock.jump(0.2)
+            await waiting.woken()
+
+
 async def test_a_folder_created_later_is_found_by_polling(world: World, mock_clock: trio.testing.MockClock) -> None:
     with started(watch_of(world)) as watch:
         await watch.wait()
