@@ -153,6 +153,7 @@ class MailboxReader:
         self.queue: deque[Part] = deque()
         self.shown: Part | None = None
         self.has_more = False
+        self._has_advanced = False  # only the first move looks for the temp files of killed readers
         self._last_queued: Hint | None = None
         self._registry = RegistryFile(mailbox.client)
         self._read_whole: Signature | None = None  # the file's signature when a step last read it to the end
@@ -178,7 +179,8 @@ class MailboxReader:
 
         *Errors*: SotbusError; the messages will then be shown again.
         """
-        reader.advance(self.client, self.key, seen)
+        reader.advance(self.client, self.key, seen, sweeps=not self._has_advanced)
+        self._has_advanced |= seen.has_lines
 
     def confirm(self) -> None:
         """Mark the most recently returned message (``shown``) as read. *Errors*: see :meth:`advance`."""

@@ -99,6 +99,15 @@ def parse_line(line: str) -> Mount | None:
 
 def find_mount(path: str, mountinfo: str) -> Mount | None:
     """Return the mount that contains the canonical ``path``: the deepest one, and among equals the last listed."""
+    global _last_found
+    arguments, mount = _last_found
+    if arguments != (path, mountinfo):  # each read of an inbox asks, and a host may have hundreds of mounts
+        mount = _search_mounts(path, mountinfo)
+        _last_found = (path, mountinfo), mount
+    return mount
+
+
+def _search_mounts(path: str, mountinfo: str) -> Mount | None:
     best: Mount | None = None
     depth = -1
     fold = str.casefold if system.IGNORES_CASE else str  # macOS finds /Volumes/lab as /volumes/Lab too
@@ -221,6 +230,7 @@ _declared: set[str] = set()
 _bundled: list[FileSystem] = []
 _added: dict[str, Sequence[FileSystem]] = {}
 _device_types: dict[int, str] = {}
+_last_found: tuple[tuple[str, str], Mount | None] = ("", ""), None
 _recent: dict[str, tuple[FileSystem, float]] = {}
 
 

@@ -459,11 +459,13 @@ def look_at(
     return seen
 
 
-def advance(client: Context, handle: str, seen: Snapshot) -> None:
+def advance(client: Context, handle: str, seen: Snapshot, *, sweeps: bool = True) -> None:
     """Mark a snapshot's lines as read, by moving the cursor past them. A poll does so after it has shown them.
 
     If the snapshot has no lines, nothing is written, unless the cursor is in the legacy timestamp format. Such a cursor
     is converted to a line count, because it could hide later mail that has an earlier timestamp.
+
+    :param sweeps: see :func:`replace_file`.
 
     *Errors*: :class:`SotbusError` if the cursor cannot be written: the lines are shown again at the next poll.
     """
@@ -475,7 +477,7 @@ def advance(client: Context, handle: str, seen: Snapshot) -> None:
     if now != seen.cursor and now.hash and (now.count or 0) > seen.total:
         return  # another poll of this handle read further meanwhile
     try:
-        replace_file(path, cursor.written_form(seen.total, seen.last))
+        replace_file(path, cursor.written_form(seen.total, seen.last), sweeps=sweeps)
     except OSError as error:
         raise SotbusError(
             f"the cursor of @{handle} could not be written ({error_reason(error)}); these messages will be shown again"

@@ -21,8 +21,7 @@ from sotbus.comm.mailbox.reader import Position, Snapshot
 from sotbus.comm.mailbox.state_folder import StateMail, find_state_folder
 from sotbus.comm.session.budget import passes_pause
 from sotbus.comm.session.mailboxes import HANDLE, INSTANCE, list_mailboxes
-from sotbus.comm.session.record import OwnRecordEditor, Record, load_own_record, own_record_path
-from sotbus.comm.session.record import read as read_record
+from sotbus.comm.session.record import OwnRecordEditor, Record, RecordReader, load_own_record, own_record_path
 from sotbus.errors import FolderError, GateRefused, NotJoined, RegistryUnreadable, SotbusError
 from sotbus.files import read_whole
 from sotbus.machine.processes import is_alive
@@ -263,11 +262,12 @@ def _id_mailbox(client: Client, state: str, instance: str) -> Mailbox:
 
     If the session's ID changes later, the mailbox warns once and returns no more mail.
     """
-    path, was_ours = own_record_path(client), True
+    record = RecordReader(own_record_path(client))
+    was_ours = True
 
     def is_ours() -> bool:
         nonlocal was_ours
-        now = client.edited or read_record(path)
+        now = client.edited or record.read()
         still = now is None or not now.instance or instance in (now.instance, now.former)
         if was_ours and not still:
             client.notify(

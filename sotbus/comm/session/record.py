@@ -324,9 +324,31 @@ def paths_in(folder: str) -> list[str]:
 
 def read(path: str) -> Record | None:
     """Read a session's record file. Return None if it is missing or damaged."""
+    return RecordReader(path).read()
+
+
+class RecordReader:
+    """A reader of one record file. It reads the file each time, but parses it only if its bytes have changed."""
+
+    def __init__(self, path: str) -> None:
+        self._path = path
+        self._last: tuple[bytes, Record | None] = b"", None
+
+    def read(self) -> Record | None:
+        """Return the record, or None if it is missing or damaged. Later calls may return the same object."""
+        try:
+            data = read_file(self._path)
+        except (OSError, ValueError):
+            return None
+        if data != self._last[0]:
+            self._last = data, _parse(data)
+        return self._last[1]
+
+
+def _parse(data: bytes) -> Record | None:
     try:
-        stored = Decoder(parse_constant=float).decode(read_file(path).decode("ascii"))
-    except (OSError, ValueError, RecursionError):
+        stored = Decoder(parse_constant=float).decode(data.decode("ascii"))
+    except (ValueError, RecursionError):
         return None
     if not isinstance(stored, dict):
         return None
