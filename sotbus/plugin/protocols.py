@@ -398,11 +398,13 @@ class Transport(Protocol):
     --transport``, until it ends.
     """
 
-    @classmethod
-    def __subclasshook__(cls, other: type, /) -> bool:
-        """Make ``isinstance`` ignore the optional members."""
-        required = ("reaches", "request", "serve")
-        return True if cls is Transport and all(hasattr(other, name) for name in required) else NotImplemented
+    if not TYPE_CHECKING:  # pyright would require this signature of every implementation
+
+        @classmethod
+        def __subclasshook__(cls, other: type) -> bool:
+            """Make ``isinstance`` ignore the optional members."""
+            required = ("reaches", "request", "serve")
+            return True if cls is Transport and all(hasattr(other, name) for name in required) else NotImplemented
 
     def reaches(self, node: str) -> bool:
         """Return whether this transport handles the node. No I/O."""
@@ -550,10 +552,12 @@ class Harness(Protocol):
     :class:`sotbus.api.BaseHarness`, which is the simplest way to write one.
     """
 
-    @classmethod
-    def __subclasshook__(cls, other: type, /) -> bool:
-        """Make ``isinstance`` ignore the optional members."""
-        return True if cls is Harness and hasattr(other, "runs_in") else NotImplemented
+    if not TYPE_CHECKING:  # pyright would require this signature of every implementation
+
+        @classmethod
+        def __subclasshook__(cls, other: type) -> bool:
+            """Make ``isinstance`` ignore the optional members."""
+            return True if cls is Harness and hasattr(other, "runs_in") else NotImplemented
 
     @property
     def name(self) -> str:
