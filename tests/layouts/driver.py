@@ -40,7 +40,10 @@ def serve_session():
         request = json.loads(line)
         answer = {"pid": request.get("pid")}
         if "words" in request:
-            process = fork_server.Popen([sys.executable, script, *request["words"]], stderr=subprocess.STDOUT, **PIPES)
+            words = request["words"]
+            if words[0] != "-c":  # otherwise it is a Python program
+                words = [script, *words]
+            process = fork_server.Popen([sys.executable, *words], stderr=subprocess.STDOUT, **PIPES)
             process.stdin.write(request["input"])
             process.stdin.close()
             process.stdin = None

@@ -64,6 +64,15 @@ def ask_and_hear_later(sender, recipient, target, text):
     sender.terminal.read(later)
 
 
+def serve(sender, recipient, target, text):
+    """A Python service fails on a request, and its reply arrives marked as an error."""
+    yield recipient.start_stage
+    printed = sender.terminal.run("ask", "--json", "--wait", f"{sender.timeout_s:.0f}s", target, text, status=None)
+    yield recipient.stop_stage
+    assert f"error: ValueError: {text}" in printed, printed
+    assert json.loads(printed)["sotbus"].get("error") is True, printed
+
+
 def receipts(sender, recipient, target, text):
     sent = json.loads(sender.terminal.run("send", "--json", target, text))
 
@@ -270,6 +279,7 @@ MAIL = (
     Mail("ask-id", ask, "{to.agent.id}@{to.name}"),
     Mail("ask-bare-service", ask, "{to.service}", Layout.sees),
     Mail("ask-service", ask, "{to.service}@{to.name}"),
+    Mail("serve", serve, "{to.stage}@{to.name}"),
     Mail("expect-answer", expect_answer, "@{to.terminal.handle}"),
     Mail("expect-notice", expect_notice, TERMINAL),
     Mail("expect-state", expect_state, "@{to.agent.handle}", applies=Layout.in_pool),
@@ -288,6 +298,7 @@ BETWEEN_PEOPLE = (
     Mail("send-address", letter, AGENT, applies=People.are_people),
     Mail("ask-address", ask, AGENT, applies=People.are_people),
     Mail("ask-service", ask_and_hear_later, "{to.service}@{to.name}"),
+    Mail("serve", serve, "{to.stage}@{to.name}"),
     Mail("receipts", receipts, AGENT, applies=People.are_people),
     Mail("expect-answer", expect_answer, TERMINAL, applies=People.are_people),
     Mail("expect-state", expect_state, AGENT, applies=People.are_people),

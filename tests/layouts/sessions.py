@@ -17,6 +17,17 @@ HEADER = re.compile(r"^\[[^]]*?(?:, id (?P<id>\w+)[^]]*)?\] \[(?P<sender>[^]]*)\
 COMMAND_S = 150
 """When a command counts as hung."""
 
+STAGE = """
+import logging, sys, sotbus
+def fail(request):
+    raise ValueError(request.text)
+logging.disable()
+name, terminal = sys.argv[1:]
+with sotbus.sync.open_bus(name) as bus:
+    bus.send(terminal, f"{name} is ready")
+    bus.serve(fail)
+"""
+
 
 class Shown(NamedTuple):
     """A message as ``poll`` printed it."""
@@ -43,12 +54,22 @@ class Box:
         self.terminal = Session(self, f"term-{name.replace('.', '-')}", "bash", {})
         self.agent = Agent(self, f"agent-{self.host}")
         self.service = f"service-{self.host}"
+        self.stage = f"stage-{self.host}"
 
     def open_sessions(self):
         self.agent.hook("start")
         self.agent.hook("prompt")
         self.terminal.run("join", "--name", self.terminal.handle)
         self.terminal.run("service", "register", self.service)
+
+    def start_stage(self):
+        """Start a Python service whose handler always fails."""
+        self._finish_stage = self.terminal.start("-c", STAGE, self.stage, f"@{self.terminal.handle}")
+        self.terminal.read(f"{self.stage} is ready")
+
+    def stop_stage(self):
+        self._finish_stage(None, 0)
+        self.terminal.run("leave", "--name", self.stage)
 
     def stop_node(self):
         self.terminal.run("node", "stop")
