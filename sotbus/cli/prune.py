@@ -141,7 +141,9 @@ def _mailboxes_among(client: Client, files: list[str]) -> list[Mailbox]:
 
 def _address_mailboxes(client: Client) -> tuple[list[Mailbox], list[str]]:
     """Return the mailboxes of session IDs and services, except the person's, and the file names in their folders."""
-    state, _ = find_state_folder(client)
+    state, is_published = find_state_folder(client)
+    if not is_published:  # the default state folder may be another comm folder's
+        return [], []
     persons = {HUMAN, (client.settings.human_inbox or "").partition("@")[0].lower()}
     boxes: list[Mailbox] = []
     files: list[str] = []

@@ -35,6 +35,9 @@ if TYPE_CHECKING:
 FOLDERS = {"instance": "instance", "service": "service", "subagent": "turn"}
 """The subfolder of ``mail/`` for each kind of recipient."""
 
+SERVED_FILE = "comm-folder"
+"""The file in the state folder that holds the path of its node's comm folder. Nodes before 0.5.0 write none."""
+
 
 def state_path(environ: Mapping[str, str], configured: str | None) -> str:
     """Return the node's state folder: the configured one, or else ``$XDG_STATE_HOME/sotbus``.
@@ -54,11 +57,15 @@ def state_path(environ: Mapping[str, str], configured: str | None) -> str:
 def announce_state(client: Located, state: str) -> None:
     """Write the path of the node's state folder into the comm folder, so that mail readers can find it.
 
-    A reader's own environment may point to a different folder. *Errors*: OSError.
+    A reader's own environment may point to a different folder. The state folder names the comm folder in turn.
+
+    *Errors*: OSError.
     """
     if find_state_folder(client) != (state, True):
         make_folders(client.folder.state)
         replace_file(_announcement(client), os.fsencode(state))
+    if _read_path(f"{state}/{SERVED_FILE}") != client.folder.root:
+        replace_file(f"{state}/{SERVED_FILE}", os.fsencode(client.folder.root))
 
 
 def find_state_folder(client: Located) -> tuple[str, bool]:
@@ -67,13 +74,34 @@ def find_state_folder(client: Located) -> tuple[str, bool]:
     A node publishes that path in the comm folder (by default ``~/.sot-comm``). If none has done so, the path comes from
     the config and the environment, and ``is_published`` is false.
     """
-    try:
-        announced = os.fsdecode(read_file(_announcement(client)))
-    except OSError:
-        announced = ""
+    announced = _read_path(_announcement(client))
     if os.path.isabs(announced):
         return announced, True
     return state_path(client.environ, client.settings.node_state), False
+
+
+def is_foreign_state(client: Located, state: str) -> bool:
+    """Check whether an unpublished state folder belongs to the node of another comm folder than the caller has named.
+
+    A caller that also names a socket has chosen that socket's node, and may read its mail.
+    """
+    served = _read_path(f"{state}/{SERVED_FILE}") if client.folder.is_named else ""
+    if not served:
+        return False
+    from sotbus.client.node import SOCKET, is_sotd_socket
+    from sotbus.client.served_folder import is_same_folder
+
+    socket = client.environ.get(SOCKET) or client.settings.node_socket or client.settings.agent_socket
+    if socket and not is_sotd_socket(socket):
+        return False
+    return not is_same_folder(served, client.folder.root)
+
+
+def _read_path(file: str) -> str:
+    try:
+        return os.fsdecode(read_file(file))
+    except OSError:
+        return ""
 
 
 def open_work_path(folder: Folder, host: str) -> str:

@@ -18,7 +18,7 @@ import os
 
 from sotbus.comm.mailbox import reader
 from sotbus.comm.mailbox.reader import Position, Snapshot
-from sotbus.comm.mailbox.state_folder import StateMail, find_state_folder
+from sotbus.comm.mailbox.state_folder import StateMail, find_state_folder, is_foreign_state
 from sotbus.comm.session.budget import passes_pause
 from sotbus.comm.session.mailboxes import HANDLE, INSTANCE, list_mailboxes
 from sotbus.comm.session.record import OwnRecordEditor, Record, RecordReader, load_own_record, own_record_path
@@ -228,6 +228,8 @@ def mailboxes(client: Client, handle: str, *, waits: bool = True) -> Mailboxes:
     state, is_announced = find_state_folder(client)
     exists = os.path.isdir(f"{state}/mail")
     has_state = exists or is_announced or waits
+    if exists and not is_announced and is_foreign_state(client, state):
+        has_state = False
     record = load_own_record(client) if has_state or client.session.harness else Record()
     running = client.environ.get(SERVICE_VARIABLE)
     claims = {running.lower(): ""} if running else record.services

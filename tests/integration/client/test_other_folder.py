@@ -13,9 +13,12 @@ import sotbus
 from sotbus.aio import Monitor
 from sotbus.cli.context import load_client
 from sotbus.client.served_folder import is_served
+from sotbus.comm.session.autostart import make_node_client
 from sotbus.errors import NeedsNode, SotbusError
+from sotbus.machine.processes import start_ticks
 from sotbus.mcp.tools import Call
 from sotbus.sync import open_bus
+from sotbus.wire.operations import ServiceRequest
 
 
 @pytest.fixture
@@ -147,3 +150,16 @@ def test_commands_and_hooks_leave_the_node_of_another_folder_alone(tmp_path, scr
         home.kill(pid)
         home.run("send", "--from", "ci", "human", "x", status=1, SOT_COMM_HOME=scratch)
         assert home.nodes() == []
+
+
+def test_another_folder_has_none_of_the_mailboxes_in_the_nodes_state_folder(nodes, laser, scratch, monkeypatch):
+    make_node_client(load_client(print)).call(
+        ServiceRequest("register", "pump", os.getpid(), int(start_ticks(os.getpid())))
+    )
+    monkeypatch.setenv("SOTBUS_SERVICE", "pump")
+    sotbus.send("pump", "start")
+    with open_bus("test", comm_home=scratch) as bus:
+        assert received(bus) == []
+    assert nodes.command("prune", "--addresses", "--json", env={"SOT_COMM_HOME": scratch}).stdout == "[]\n"
+    with open_bus("real") as bus:
+        assert received(bus) == ["start"]
