@@ -17,6 +17,7 @@ from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 import trio
 
 from sotbus.bus import bus as native
+from sotbus.bus.asks import Ask
 from sotbus.bus.mail import SHARED_ITERATOR
 from sotbus.bus.portal import HandlerCall, Handoff, Portal, ServiceHandoff
 from sotbus.bus.program import client_maker
@@ -123,8 +124,19 @@ class Bus:
         self, address: str, text: str, wait_s: float = math.inf, *, expires_s: float | None = None, hold: bool = True
     ) -> Message | None:
         """Send a message and return the first reply, or None after ``wait_s`` seconds. See :meth:`sotbus.Bus.ask`."""
-        reply = await self._call(partial(self._bus.ask, address, text, wait_s, expires_s=expires_s, hold=hold))
-        return None if reply is None else self._own(reply)
+        ask = Ask()
+        fetch = partial(self._bus._fetch_reply, ask, address, text, wait_s, expires_s=expires_s, hold=hold)
+        try:
+            reply = await self._call(fetch)
+        except BaseException:
+            self._portal.soon(partial(self._bus._asks.end, ask))
+            raise
+        if reply is None:
+            return None
+        # Not awaited, since a cancellation would then hide the reply. Later calls wait for the mark instead.
+        accept = partial(self._bus._accept_reply, ask, reply)
+        self._portal.start(accept, trio.CancelScope(), lambda _: None, confirms=True)
+        return self._own(reply)
 
     @asynccontextmanager
     async def poll(self, wait_s: float = 0) -> AsyncIterator[Sequence[Message]]:
@@ -224,7 +236,7 @@ class _HandlerTasks:
         except Exception as error:
             self._loop.call_soon(call.fail, error)  # see _ended
         except BaseException as fatal:
-            self._service.abort(fatal)
+            self._service.abort(call, fatal)
         else:
             call.succeed(text)
 

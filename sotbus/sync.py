@@ -187,7 +187,7 @@ class _HandlerThreads:
             except Exception as error:
                 call.fail(error)
             except BaseException as fatal:
-                self._service.abort(fatal)
+                self._service.abort(call, fatal)
                 return
             else:
                 call.succeed(text)

@@ -6,15 +6,12 @@ A reply reaches the mailbox before ``ask`` can mark it there. A reader of the sa
 from __future__ import annotations
 
 from collections import deque
-from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 import trio
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-
     from sotbus.bus.values import Message
 
 SETTLE_S = 5.0
@@ -26,10 +23,9 @@ RETURNED_KEPT = 1024
 
 @dataclass(eq=False)
 class Ask:
-    """A call of ``ask`` in progress. The IDs of its question and its reply are empty until they are known."""
+    """A call of ``ask`` in progress. Its question's ID is empty until the node has answered."""
 
     question_id: str = ""
-    reply_id: str = ""
 
 
 class Asks:
@@ -40,18 +36,16 @@ class Asks:
         self._returned: deque[str] = deque(maxlen=RETURNED_KEPT)
         self._changed = trio.lowlevel.ParkingLot()
 
-    @contextmanager
-    def asking(self) -> Iterator[Ask]:
-        """Register a call of ``ask`` for the block. Enter it before sending the question."""
-        ask = Ask()
+    def begin(self, ask: Ask) -> None:
+        """Register a call, before its question is sent."""
         self._open.add(ask)
-        try:
-            yield ask
-        finally:
-            self._open.remove(ask)
-            if ask.reply_id:
-                self._returned.appendleft(ask.reply_id)
-            self._changed.unpark_all()
+
+    def end(self, ask: Ask, reply: Message | None = None) -> None:
+        """Record the end of a call, with the reply that it returns. This may be repeated."""
+        self._open.discard(ask)
+        if reply is not None:
+            self._returned.appendleft(reply.id)
+        self._changed.unpark_all()
 
     def note_sent(self, ask: Ask, question_id: str) -> None:
         """Record the ID that the node has given a question."""

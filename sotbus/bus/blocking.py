@@ -198,7 +198,7 @@ class MailboxReader:
             return
         self._check_owner()
         now = read_signature(self._mailbox.path)
-        if self._is_unchanged(now):
+        if self._is_unchanged(now) and self._mailbox.is_ours():
             return
         seen = self._mailbox.read(self.client.notify)
         self.queue = deque(parts(seen, self.key, again=True))
@@ -211,7 +211,7 @@ class MailboxReader:
 
         *Errors*: as :meth:`read`; the next call begins where this one failed.
         """
-        self._check_owner()
+        self.check_ours()
         self.has_more = False
         now = read_signature(self._mailbox.path)
         if self._is_unchanged(now):
@@ -227,11 +227,22 @@ class MailboxReader:
         self.has_more = head.end < seen.end
         self._note_read(now, head)
 
+    def advance_if_ours(self, seen: Snapshot) -> None:
+        """Do as :meth:`advance`, unless the mail now waits for another reader. *Errors*: also NotJoined."""
+        self.check_ours()
+        self.advance(seen)
+
+    def check_ours(self) -> None:
+        """Raise NotJoined if this session has lost the mailbox's handle, ID or service."""
+        self._check_owner()
+        if not self._mailbox.is_ours():
+            raise NotJoined(f"this program no longer holds the name {self.key}", hint="start the program again")
+
     def _is_unchanged(self, now: Signature | None) -> bool:
         """Check whether the mailbox, whose file has this signature, certainly has nothing new."""
         if now is None:
-            return _is_absent(self._mailbox.path) and self._mailbox.is_ours()
-        return now == self._read_whole and self._mailbox.is_ours()
+            return _is_absent(self._mailbox.path)
+        return now == self._read_whole
 
     def _note_read(self, now: Signature | None, seen: Snapshot) -> None:
         size = now[0] if now else None

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from sotbus.bus.asks import Asks
+from sotbus.bus.asks import Ask, Asks
 from sotbus.bus.blocking import HandleSender, MailboxReader, keep_live, mark_shown
 from sotbus.bus.mail import Mail
 from sotbus.bus.program import client_maker
@@ -339,30 +339,42 @@ class Bus(Replier):
         The exception is Refused with the code ``returned``, which says that a held message was returned.
         *Cancellation*: a message that was sent stays sent, and its reply arrives in the mailbox.
         """
+        ask = Ask()
+        reply = await self._fetch_reply(ask, address, text, wait_s, expires_s=expires_s, hold=hold)
+        if reply is None:
+            return None
+        await self._accept_reply(ask, reply)
+        return replace(reply, bus=self)
+
+    async def _fetch_reply(
+        self, ask: Ask, address: str, text: str, wait_s: float, *, expires_s: float | None, hold: bool
+    ) -> Message | None:
+        """Send a question and wait for its reply. If there is one, the caller must accept it or end ``ask``."""
         self._check_open()
         _check_texts(address=address, text=text)
         _check_wait(wait_s)
         request = SendRequest(address, text, expires_s=_whole_seconds("expires_s", expires_s))
-        with self._asks.asking() as ask:
+        reply = None
+        self._asks.begin(ask)
+        try:
             sent = await self._submit(request, hold)
             self._asks.note_sent(ask, sent.id)
-            reply = await self._wait_for_reply(sent, wait_s)
-            if reply is not None:
-                ask.reply_id = reply.id
-            return reply
+            if note := no_reply_note(sent):
+                self._reading.notify(note)
+            elif line := await self._replies.first(sent.id, wait_s):
+                reply = parse_message(line.encode(), "")
+        finally:
+            if reply is None:
+                self._asks.end(ask)
+        return reply
 
-    async def _wait_for_reply(self, sent: SendResult, wait_s: float) -> Message | None:
-        if note := no_reply_note(sent):
-            self._reading.notify(note)
-            return None
-        line = await self._replies.first(sent.id, wait_s)
-        reply = parse_message(line.encode(), "") if line else None
-        if reply is None:
-            return None
-        # If marking fails, the reply stays unread. The shield ensures that a marked reply is also returned.
-        with suppress(SotbusError), trio.CancelScope(shield=True):
-            await self._read_worker.run(partial(mark_shown, self._boxes, reply))
-        return replace(reply, bus=self)
+    async def _accept_reply(self, ask: Ask, reply: Message) -> None:
+        """Mark a reply as returned. If that fails, it stays unread. This cannot be cancelled."""
+        try:
+            with suppress(SotbusError), trio.CancelScope(shield=True):
+                await self._read_worker.run(partial(mark_shown, self._boxes, reply))
+        finally:
+            self._asks.end(ask, reply)
 
     async def reply(self, message: Message, text: str, *, expect_s: float | None = None, hold: bool = True) -> Sent:
         """Reply to the session that sent a message, or to the sender's handle if the message has no ID.
@@ -541,7 +553,7 @@ class Bus(Replier):
 
         *Durability*: a request is marked as read when it and all before it are finished, so each is handled at least
         once. After a kill, up to 32 for each worker may run again.
-        *Errors*: NotJoined if this session has lost its handle; RuntimeError if the bus is already serving.
+        *Errors*: NotJoined if this session has lost its handle or service; RuntimeError if the bus is already serving.
         *Cancellation*: cancels the handlers, and leaves their requests for the next run. A reply that is being sent is
         awaited, as in :meth:`send`.
         """

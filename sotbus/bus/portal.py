@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, TypeVar
 import trio
 
 from sotbus.bus.bus import CLOSED, FORKED
+from sotbus.bus.service import log_exit
 from sotbus.errors import BadRequest
 
 if TYPE_CHECKING:
@@ -210,8 +211,9 @@ class ServiceHandoff:
         self.is_stopped = True
         self._portal.soon(self.scope.cancel)
 
-    def abort(self, fatal: BaseException) -> None:
+    def abort(self, call: HandlerCall, fatal: BaseException) -> None:
         """End the service because a handler has raised SystemExit or the like, which :meth:`check` raises again."""
+        log_exit(call.request)
         self._fatal = fatal
         self.stop()
 

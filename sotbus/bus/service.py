@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from sotbus.bus.mail import find_oldest
-from sotbus.bus.service_reply import Reply, describe
+from sotbus.bus.service_reply import Outages, Reply, describe, format_failure
 from sotbus.errors import NotJoined, SotbusError
 from sotbus.text import quoted
 
@@ -61,6 +61,11 @@ async def call_handler(handler: Handler, request: Message) -> str | None:
     if inspect.isawaitable(result):
         return await result
     return result
+
+
+def log_exit(request: Message) -> None:
+    """Name the request whose handler ends the service. If the request is the cause, it will end the next run too."""
+    log.warning("exiting during %s, which will run again: %s", describe(request), quoted(request.text))
 
 
 @dataclass
@@ -139,6 +144,7 @@ class Service:
         self._watch = watch
         self._receive = receive
         self._submit = submit
+        self._outages = Outages()
         self._confirming = trio.Lock()
         self._scope = trio.CancelScope()
 
@@ -217,13 +223,16 @@ class Service:
             log.exception("the handler failed on %s", describe(request))
             await trio.lowlevel.checkpoint_if_cancelled()  # if a shutdown caused the error, the request is unfinished
             failure = error
+        except SystemExit:
+            log_exit(request)
+            raise
         if not request.id:  # its reply would look like a request, so two services could answer each other for ever
             return None
         if failure is not None:
-            return Reply.for_failure(request, failure, self._submit)
+            return Reply(request, format_failure(failure), self._submit, self._outages, error=True)
         if text is None:
             return None
-        return Reply(request, text, self._submit)
+        return Reply(request, text, self._submit, self._outages)
 
     async def _finish(self, begun: _Begun, ahead: ReadAhead) -> None:
         ahead.finish(begun)
@@ -240,7 +249,7 @@ class Service:
             seen = ahead.finished
             if seen is None:  # another task has moved the cursor meanwhile
                 return
-            await self._disk.run(partial(reader.advance, seen))
+            await self._disk.run(partial(reader.advance_if_ours, seen))
             if ahead.finished is seen:
                 ahead.finished = None
 
@@ -248,7 +257,7 @@ class Service:
         try:
             with trio.CancelScope(shield=True):
                 await self._confirm()
-        except SotbusError as error:
+        except (SotbusError, OSError) as error:
             log.warning("finished requests will run again: %s", error)
 
 
@@ -261,7 +270,7 @@ async def _keep_trying(step: Callable[[], Awaitable[None]]) -> None:
             return
         except NotJoined:
             raise
-        except SotbusError as error:
+        except (SotbusError, OSError) as error:
             if not is_logged:
                 log.warning("the service is waiting for its mailbox: %s", error)
             is_logged = True

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import uuid
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 import trio
@@ -31,6 +32,9 @@ PATIENCE_S = 30.0
 That covers a restart of the asker's node. The reply takes room in the read-ahead meanwhile.
 """
 
+FORGET_S = 30.0
+"""Seconds without a failure after which an outage counts as over. That is longer than an attempt and its pause."""
+
 MAX_ERROR_CHARACTERS = 500
 
 log = logging.getLogger("sotbus.bus")
@@ -43,20 +47,42 @@ def describe(message: Message) -> str:
     return f"a message from {bounded(message.sender)}"
 
 
+@dataclass
+class _Outage:
+    began_at: float
+    seen_at: float
+
+
+class Outages:
+    """The askers that cannot be reached at present.
+
+    All replies to one asker share ``PATIENCE_S``. Otherwise its backlog would hold up the service again and again.
+    """
+
+    def __init__(self) -> None:
+        self._by_asker: dict[str, _Outage] = {}
+
+    def note_failure(self, asker: str) -> float:
+        """Record a failed reply, and return for how many seconds this asker's replies have been failing."""
+        now = trio.current_time()
+        self._by_asker = {name: past for name, past in self._by_asker.items() if now - past.seen_at < FORGET_S}
+        outage = self._by_asker.setdefault(asker, _Outage(began_at=now, seen_at=now))
+        outage.seen_at = now
+        return now - outage.began_at
+
+    def forget(self, asker: str) -> None:
+        self._by_asker.pop(asker, None)
+
+
 class Reply:
     """The reply to one request. All attempts have the same idempotency key."""
 
-    def __init__(self, request: Message, text: str, submit: Submit, *, error: bool = False) -> None:
+    def __init__(self, request: Message, text: str, submit: Submit, outages: Outages, *, error: bool = False) -> None:
         self._request = request
         self._submit = submit
         self._send = _build_send(request, text, error=error)
-        self._give_up_at = trio.current_time() + PATIENCE_S
+        self._outages = outages
         self._is_logged = False
-
-    @classmethod
-    def for_failure(cls, request: Message, failure: Exception, submit: Submit) -> Reply:
-        """Build the reply that reports a handler's exception."""
-        return cls(request, _format_failure(failure), submit, error=True)
 
     async def attempt(self) -> bool:
         """Try to send the reply. Return False if it should be retried; otherwise it is sent, or logged as lost."""
@@ -70,6 +96,7 @@ class Reply:
                 log.warning("the reply to %s will be retried: %s", describe(self._request), error)
             self._is_logged = True
             return False
+        self._outages.forget(self._request.sender)
         return True
 
     async def retry(self) -> None:
@@ -97,10 +124,10 @@ class Reply:
     def _may_retry(self, error: SotbusError) -> bool:
         is_own_node_down = isinstance(error, NeedsNode | NoResponse)
         if is_own_node_down or error.code in (Busy.code, "rate_limited"):
-            self._give_up_at = trio.current_time() + PATIENCE_S
+            self._outages.forget(self._request.sender)
             return True
         may_pass = error.outcome_unknown or error.code in (NeedsNode.code, FilingFailed.code, MountHung.code)
-        return may_pass and trio.current_time() < self._give_up_at
+        return may_pass and self._outages.note_failure(self._request.sender) < PATIENCE_S
 
 
 def _build_send(request: Message, text: str, *, error: bool) -> SendRequest:
@@ -108,7 +135,7 @@ def _build_send(request: Message, text: str, *, error: bool) -> SendRequest:
     return SendRequest("", text, key=uuid.uuid4().hex, re=request.id, error=error)
 
 
-def _format_failure(failure: Exception) -> str:
+def format_failure(failure: Exception) -> str:
     """Format an exception's class and the first line of its text. Further lines may hold a traceback."""
     while isinstance(failure, ExceptionGroup):
         failure = failure.exceptions[0]

@@ -1,20 +1,23 @@
 """Services and their clients with real nodes: in trio, asyncio and blocking code, on one box and over a link."""
 
+import asyncio
 import signal
 import subprocess
 import sys
+import threading
 import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 
+import psutil
 import pytest
 from support.federation import Federation
 from support.paths import SUPPORT
 from support.setup_home import setup_home
 from support.world import WAIT_S, until
 
-from sotbus import sync
+from sotbus import aio, sync
 from sotbus.bus import bus as native
 from sotbus.comm.mailbox.reader import count_unread_mail
 from sotbus.errors import Refused
@@ -61,9 +64,9 @@ class Program:
 @pytest.fixture
 def serving(tmp_path):
     @contextmanager
-    def serve(environ, variant, name="stage"):
+    def serve(environ, variant, name="stage", launcher=()):
         path = tmp_path / f"{name}.log"
-        command = [sys.executable, "-u", SUPPORT / "bus" / "service.py", variant, name]
+        command = [*launcher, sys.executable, "-u", SUPPORT / "bus" / "service.py", variant, name]
         with path.open("w") as log, subprocess.Popen(command, env=environ, cwd=tmp_path, stdout=log, stderr=log) as run:
             try:
                 program = Program(run, path)
@@ -153,6 +156,47 @@ def test_a_reply_that_ask_is_about_to_return_is_not_unread(sites, client, monkey
         assert asking.result().text == "yes"
         question.reply("still")
         assert next(mail).unread
+
+
+def test_the_reply_to_an_asyncio_ask_that_is_cancelled_at_the_last_moment_is_unread(sites, client, monkeypatch):
+    parsed = threading.Event()
+    parse = native.parse_message
+    monkeypatch.setattr(native, "parse_message", lambda *line: parsed.set() or parse(*line))
+    monkeypatch.setattr("os.environ", sites["desk"].environ())
+
+    async def main():
+        async with aio.open_bus("impatient") as bus:
+            asking = asyncio.create_task(bus.ask(f"@{client.handle}", "ready?"))
+            await asyncio.sleep(0)
+            next(client.messages(WAIT_S)).reply("yes")  # this blocks the loop
+            assert parsed.wait(WAIT_S)
+            asking.cancel()
+            return await anext(bus.messages(WAIT_S))
+
+    assert asyncio.run(main()).unread
+
+
+def test_a_service_outlasts_its_node_but_leaves_its_requests_once_it_loses_the_name(sites, client, serving, tmp_path):
+    desk = sites["desk"]
+    launcher = [*desk.node_program, "service", "run", "pump", "--"]
+    with serving(desk.environ(), "blocking", "old", [*launcher, "sh", "-c", '"$@"; true', "sh"]) as old:
+        [orphan] = psutil.Process(old.process.pid).children()
+        try:
+            desk.process.end()
+            desk.start()
+            desk.until_linked()
+            assert client.ask("pump@desk", "echo back", WAIT_S).text == "back"
+            sent = client.send("pump@desk", "wait gate")
+            until(lambda: "wait gate" in old.lines())
+            old.process.kill()
+            old.process.wait()
+            (tmp_path / "gate").touch()
+            until(lambda: any("no longer holds the name pump" in line for line in old.lines()))
+        finally:
+            with suppress(psutil.NoSuchProcess):
+                orphan.kill()
+    with serving(desk.environ(), "blocking", "new", launcher):
+        until(lambda: client.receipt(sent.id).state == "replied")
 
 
 def test_plain_calls_wait_for_node_restart(tmp_path):

@@ -269,6 +269,16 @@ async def test_a_reply_that_is_being_retried_keeps_its_request_unread_but_frees_
     assert unread() == ["a", "b"]
 
 
+async def test_the_backlog_of_an_unreachable_asker_is_waited_for_only_once(node, monkeypatch):
+    monkeypatch.setattr(service_reply, "PATIENCE_S", 0.02)
+    monkeypatch.setattr(service, "READ_AHEAD", 1)
+    attempts = Counter()
+    node.fault = lambda reply: attempts.update([reply.re]) or Refused("no", "unavailable")
+    node.put("a", "b", "c")
+    await serve_until(lambda: node.cursor() == 3, shout)
+    assert attempts["a"] > attempts["b"] == attempts["c"] == 1
+
+
 async def test_the_service_waits_for_a_full_disk(node, monkeypatch, caplog):
     def fail(*_):
         raise SotbusError("no space")
@@ -374,10 +384,11 @@ def test_closing_the_bus_ends_a_blocking_service_whose_workers_are_busy(node):
     assert unread() == ["a", "b", "c"]
 
 
-def test_a_worker_thread_can_exit_the_program(node):
+def test_a_worker_thread_can_exit_the_program(node, caplog):
     node.put("a")
     with sync.open_bus("stage") as bus, pytest.raises(SystemExit):
         bus.serve(lambda _: sys.exit(1), workers=2)
+    assert "exiting during message a" in caplog.text
     assert unread() == ["a"]
 
 
