@@ -1,0 +1,135 @@
+"""The CPU time of a request and its reply between two asyncio programs, beside an older release and Redis Streams."""
+
+from __future__ import annotations
+
+import socket
+import statistics
+import sys
+import tempfile
+from collections.abc import Callable, Mapping
+from contextlib import ExitStack, closing
+from functools import partial
+from pathlib import Path
+
+import sotbus.aio
+from benchmarks import brokers
+from benchmarks.checkout import ROOT, install
+from benchmarks.harness import RegressionLimit, at_most, cpu_s, running, sized, skip, until_idle
+from benchmarks.node_place import NodePlace
+from benchmarks.rival import Rival
+
+BASELINE = "b5dc04f"
+"""The last release without ``bus.serve``. Its service is a loop over ``bus.messages``."""
+
+MESSAGES, SERVE, REDIS = "bus.messages", "bus.serve", "Redis Streams"
+
+LIMITS = {
+    (MESSAGES, BASELINE): RegressionLimit(0.9),
+    (SERVE, BASELINE): RegressionLimit(0.9),
+    (MESSAGES, REDIS): RegressionLimit(12),
+    (SERVE, REDIS): RegressionLimit(12),
+}
+
+BLOCKS = sized(20, 1)
+REQUESTS = sized(50, 2)
+"""Number of requests in a block."""
+
+BLOCK_S = 120.0
+"""Seconds that a program may take to start, or to finish a block."""
+
+PROGRAMS = str(Path(__file__).with_name("round_trip_programs.py"))
+
+Cost = dict[str, float]
+"""The CPU time of one round trip in each process, in milliseconds."""
+
+
+class Contender:
+    """A server with a service and a client, each in its own process until ``stack`` is closed."""
+
+    def __init__(self, stack: ExitStack, server: int, log: Path, environ: Mapping[str, str] | None = None) -> None:
+        self.pids = {"server": server}
+        self._stack = stack
+        self._log = log
+        self._environ = environ
+        self._controls: dict[str, socket.socket] = {}
+
+    def start(self, role: str, python: str, *words: str) -> None:
+        """Start the ``service`` or the ``client``, and wait until it is ready."""
+        ours, theirs = socket.socketpair()
+        ours.settimeout(BLOCK_S)
+        self._controls[role] = self._stack.enter_context(ours)
+        with theirs:
+            program = running([python, "-P", PROGRAMS, *words], self._log, env=self._environ, stdin=theirs)
+            self.pids[role] = self._stack.enter_context(program).pid
+        self._wait_for(role)
+
+    def measure(self) -> Cost:
+        """Run one block of requests. The background work that they cause is counted too."""
+        before = {role: cpu_s(pid) for role, pid in self.pids.items()}
+        self._controls["client"].sendall(b"%d\n" % REQUESTS)
+        self._wait_for("client")
+        until_idle(*self.pids.values())
+        return {role: (cpu_s(pid) - before[role]) * 1000 / REQUESTS for role, pid in self.pids.items()}
+
+    def _wait_for(self, role: str) -> None:
+        if not self._controls[role].recv(1):
+            raise RuntimeError(f"the {role} has exited: {self._log.read_text()[-2000:]}")
+
+
+def start_sotbus(stack: ExitStack, base: Path, python: str, service: str) -> Contender:
+    place = NodePlace(Path(tempfile.mkdtemp(dir=base)), "vm", python)
+    place.configure_alone()
+    contender = Contender(stack, stack.enter_context(place.running()), place.base / "log", place.environ)
+    contender.start("service", python, service)
+    contender.start("client", python, "ask")
+    return contender
+
+
+def start_redis(stack: ExitStack, folder: Path, program: str) -> Contender:
+    (sock,) = stack.enter_context(brokers.redis(program, folder, 1))
+    address = [str(part) for part in sock.getpeername()]
+    contender = Contender(stack, brokers.redis_pid(sock), folder / "server.log")
+    contender.start("service", sys.executable, "redis_serve", *address)
+    contender.start("client", sys.executable, "redis_ask", *address)
+    return contender
+
+
+def cpu(base: Path) -> None:
+    """One client asks one service, one request at a time. The contenders take turns, block by block."""
+    with ExitStack() as stack:
+        sides: dict[str, Callable[[], Cost | None]] = {}
+        sides[MESSAGES] = start_sotbus(stack, base, sys.executable, "messages").measure
+        if hasattr(sotbus.aio.Bus, "serve"):  # the last release runs this benchmark too
+            sides[SERVE] = start_sotbus(stack, base, sys.executable, "serve").measure
+        if sized(True, False) and (ROOT / ".git").exists():
+            release = install(BASELINE, Path(tempfile.mkdtemp(dir=base)))
+            sides[BASELINE] = start_sotbus(stack, base, str(release.python), "messages").measure
+        rival = stack.enter_context(closing(Rival(REDIS, base / "server.log")))
+        program = brokers.redis_server()
+        if program is None:
+            skip(REDIS, "redis-server on the path")
+        elif redis := rival.attempt(partial(start_redis, rival.stack, base, program)):
+            sides[REDIS] = partial(rival.attempt, redis.measure)
+        totals = alternate(sides)
+    for (name, other), limit in LIMITS.items():
+        if name in totals and other in totals:
+            at_most(f"CPU time with {name} / {other}", totals[name] / totals[other], limit)
+
+
+def alternate(sides: Mapping[str, Callable[[], Cost | None]]) -> dict[str, float]:
+    """Print and return the cost of each side that does not fail. It is the mean, which includes periodic work."""
+    for measure in sides.values():
+        measure()  # a warm-up
+    blocks = [{name: measure() for name, measure in sides.items()} for _ in range(BLOCKS)]
+    totals = {}
+    for name in sides:
+        costs = [cost for block in blocks if (cost := block[name])]
+        if len(costs) == BLOCKS:
+            means = {role: statistics.mean(cost[role] for cost in costs) for role in costs[0]}
+            totals[name] = sum(means.values())
+            parts = ", ".join(f"{role} {mean:.2f}" for role, mean in means.items())
+            print(f"{name}: {totals[name]:.2f} ms of CPU time for a round trip ({parts})")
+    return totals
+
+
+BENCHMARKS = (cpu,)
