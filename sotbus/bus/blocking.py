@@ -16,8 +16,9 @@ from sotbus.comm.mailbox import cursor, reader, shown_replies
 from sotbus.comm.mailbox.blocks import Signature, read_signature
 from sotbus.comm.mailbox.cursor import Cursor, Hint
 from sotbus.comm.mailbox.reader import Position, Snapshot, take_snapshot
+from sotbus.comm.mailbox.state_folder import find_state_folder
 from sotbus.comm.registry.registry import RegistryFile
-from sotbus.comm.session.mail import own_mailboxes
+from sotbus.comm.session.mail import own_mailboxes, read_claim
 from sotbus.comm.session.outbox import Outbox, touch
 from sotbus.comm.session.relay import Relay
 from sotbus.comm.session.subagent_mail import child_mailboxes
@@ -127,6 +128,18 @@ def keep_live(client: Client, handle: str) -> None:
             touch(client, handle, agents)
     except (SotbusError, OSError):
         return
+
+
+def warn_if_outranked(client: Client, handle: str, boxes: Iterable[Mailbox]) -> None:
+    """Warn if mail to a handle's name goes to a registered service that this program does not hold."""
+    if any(box.owner is None and box.key == handle.lower() for box in boxes):
+        return
+    state, is_published = find_state_folder(client)
+    if is_published and read_claim(state, handle):
+        client.notify(
+            f"warning: requests to {handle} go to the registered service of that name, not to this program; "
+            f"start it with 'sotbus service run {handle} --', or run 'sotbus service release {handle}'"
+        )
 
 
 class Part(NamedTuple):

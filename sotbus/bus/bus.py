@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from sotbus.bus.asks import Ask, Asks
-from sotbus.bus.blocking import HandleSender, MailboxReader, keep_live, mark_shown
+from sotbus.bus.blocking import HandleSender, MailboxReader, keep_live, mark_shown, warn_if_outranked
 from sotbus.bus.mail import Mail
 from sotbus.bus.program import client_maker
 from sotbus.bus.service import Service, check_arguments
@@ -572,6 +572,8 @@ class Bus(Replier):
             submit=self._submit_reply,
         )
         try:
+            with suppress(SotbusError, OSError):  # only advice
+                await self._read_worker.run(partial(warn_if_outranked, self._reading, self.handle, self._boxes))
             await self._service.run()
         finally:
             self._service = None

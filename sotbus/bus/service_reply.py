@@ -90,7 +90,8 @@ class Reply:
             await self._send_valid()
         except SotbusError as error:
             if not self._may_retry(error):
-                log.warning("cannot reply to %s: %s", describe(self._request), error)
+                why = str(error).partition(". Your reply was saved")[0]  # the log's reader cannot open that thread
+                log.warning("cannot reply to %s: %s", describe(self._request), why)
                 return True
             if not self._is_logged:
                 log.warning("the reply to %s will be retried: %s", describe(self._request), error)

@@ -195,8 +195,11 @@ def test_a_service_outlasts_its_node_but_leaves_its_requests_once_it_loses_the_n
         finally:
             with suppress(psutil.NoSuchProcess):
                 orphan.kill()
-    with serving(desk.environ(), "blocking", "new", launcher):
+    with serving(desk.environ(), "blocking", "pump") as by_hand:
+        until(lambda: any("sotbus service release pump" in line for line in by_hand.lines()))
+    with serving(desk.environ(), "blocking", "pump", launcher) as new:
         until(lambda: client.receipt(sent.id).state == "replied")
+    assert new.lines()[:2] == ["ready", "wait gate"]
 
 
 def test_plain_calls_wait_for_node_restart(tmp_path):
