@@ -80,7 +80,7 @@ def serving(tmp_path):
     return serve
 
 
-@pytest.mark.parametrize("host", ["desk", "rig"])
+@pytest.mark.parametrize("host", ["desk", pytest.param("rig", marks=pytest.mark.slow)])
 @pytest.mark.parametrize("variant", VARIANTS)
 def test_a_service_answers_fails_and_asks_another_without_filling_a_mailbox(sites, client, serving, variant, host):
     with serving(sites[host].environ(), variant) as stage, serving(sites["desk"].environ(), variant, "laser"):
@@ -94,6 +94,7 @@ def test_a_service_answers_fails_and_asks_another_without_filling_a_mailbox(site
     assert not [line for line in stage.lines() if "skipped" in line]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("variant", "host"), [("trio", "rig"), ("asyncio", "desk"), ("blocking", "rig")])
 def test_a_kill_loses_no_request_and_an_expired_one_never_runs(sites, client, serving, tmp_path, variant, host):
     with ThreadPoolExecutor() as threads:
@@ -123,7 +124,7 @@ def test_an_ask_that_expires_while_its_link_is_down_is_returned(sites, client):
         sites["desk"].until_links(up=True)
 
 
-@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
+@pytest.mark.parametrize("number", [pytest.param(signal.SIGTERM, marks=pytest.mark.slow), signal.SIGKILL])
 @pytest.mark.parametrize(("host", "restarted"), [("desk", "desk"), ("rig", "rig"), ("rig", "desk")])
 def test_a_restart_of_a_node_neither_loses_nor_doubles_a_reply(
     sites, client, serving, tmp_path, host, restarted, number

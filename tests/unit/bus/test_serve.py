@@ -232,7 +232,7 @@ class Unprintable(Exception):
         (ValueError("too far\nTraceback (most recent call last):"), "error: ValueError: too far"),
         (ExceptionGroup("tasks", [KeyError()]), "error: KeyError"),
         (Unprintable(), "error: Unprintable"),
-        (OSError("\udcff" + "x" * 10**6), "error: OSError: \ufffd" + "x" * 483),
+        (OSError("x" * 1000), "error: OSError: " + "x" * 484),
         (3, "error: TypeError: the handler returned int; expected str or None"),
         ("", "error: the request was handled, but its reply cannot be sent: the text is empty"),
     ],
@@ -250,6 +250,10 @@ async def test_the_asker_is_told_of_a_failure(node, caplog, outcome, text):
     [reply] = node.filed.values()
     assert (reply.text, reply.error) == (text, True)
     assert [record.levelname for record in caplog.records] == ["ERROR"]
+
+
+def test_an_error_about_an_undecodable_file_name_can_be_sent():
+    assert service_reply.format_failure(OSError("\udcff")) == "error: OSError: \ufffd"
 
 
 @pytest.mark.parametrize("code", ["gone", "mailbox_full", "op_denied", "unavailable"])
