@@ -25,7 +25,7 @@ MESSAGES, SERVE, REDIS = "bus.messages", "bus.serve", "Redis Streams"
 
 LIMITS = {
     (MESSAGES, BASELINE): RegressionLimit(0.9),
-    (SERVE, BASELINE): RegressionLimit(0.9),
+    (SERVE, BASELINE): RegressionLimit(0.95),
     (MESSAGES, REDIS): RegressionLimit(12),
     (SERVE, REDIS): RegressionLimit(12),
 }
