@@ -165,7 +165,11 @@ class MarksFile:
 
     def _measure(self, inbox: int, spans: Sequence[LineSpan], read_to: int, lines_read: int) -> LineSpan:
         """Return all lines after the cursor. Only those after the last span need counting."""
-        start, before = (spans[-1].end, spans[-1].last) if spans else (read_to, lines_read)
+        start = read_to
+        before = lines_read
+        if spans:
+            start = spans[-1].end
+            before = spans[-1].last
         end = end_of_last_line(inbox, os.fstat(inbox).st_size)
         self._searched_bytes += end - start
         return LineSpan(read_to, end, lines_read, before + newlines_between(inbox, start, end))

@@ -114,7 +114,11 @@ def _counted(folder: Folder, key: str, files: tuple[Signature, int], before: _Co
         else:
             place = mailbox.locate(fd)
             start = place.at
-            counted_to, lines = (marks[-1].end, marks[-1].last - place.count) if marks else (start, 0)
+            counted_to = start
+            lines = 0
+            if marks:  # the lines up to there are counted already
+                counted_to = marks[-1].end
+                lines = marks[-1].last - place.count
         lines += newlines_between(fd, counted_to, end)
     shown_lines = sum(span.last - span.before for span in marks)
     shown_bytes = sum(span.end - span.start for span in marks)
