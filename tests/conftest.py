@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
-from support import runner
+from support import crashes, runner
 from support.agents import bench
 from support.conversations import one, two
 from support.federation import federation
@@ -38,6 +38,18 @@ def pytest_collection():
     finally:
         gc.freeze()
         gc.enable()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_teardown(item):
+    """Fail a test whose node has logged a crash. Unlike a fixture, this comes after all nodes have been closed."""
+    expected = [pattern for mark in item.iter_markers("crashes") for pattern in mark.args]
+    try:
+        yield
+    finally:
+        found = crashes.take_unexpected(expected)
+    if found:
+        pytest.fail("\n".join(["a node has logged a crash:", *found[:10]]), pytrace=False)
 
 
 @pytest.fixture(autouse=True, scope="session")

@@ -20,6 +20,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
+from support import crashes
 from support.world import ENTRY
 
 from sotbus.client.node import NodeClient
@@ -176,6 +177,7 @@ class Box:
     def start_node(self, *, wait: bool = True) -> None:
         """Start it, and wait until it answers."""
         assert self.node is None, f"{self} has a node already"
+        crashes.watch(self.base / "node.log")
         with open(self.base / "node.log", "ab") as log:
             self.node = subprocess.Popen(
                 self.net.words(sys.executable, "-P", str(ENTRY), "serve"),

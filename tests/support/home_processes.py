@@ -6,6 +6,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from sotbus.machine.processes import environ_at_start
+from support import crashes
 from support.world import until
 
 
@@ -21,6 +22,7 @@ def kill_processes_with_home(home, variables=("HOME",)):
     for pid in processes_with_home(home, variables):
         with suppress(ProcessLookupError):
             os.kill(pid, signal.SIGKILL)
+    crashes.read_home(home)
 
 
 def _environ(pid):

@@ -21,7 +21,7 @@ import pytest
 from sotbus.comm.registry.registry import Registry
 from sotbus.comm.session import join
 from sotbus.machine.processes import start_ticks
-from support import fork_server
+from support import crashes, fork_server
 from support.raw_client import FILE, HELLO, Wire, request
 from support.world import ENTRY, WAIT_S, World, until
 
@@ -38,6 +38,7 @@ class NodeProcess:
         self._notify.setblocking(False)
         self.said: list[str] = []
         self.log = box.runtime / f"log-{time.time_ns()}"
+        crashes.watch(self.log)
         command, environ = (
             [*box.node_program, "serve", *words],
             {**box.environ(env), "NOTIFY_SOCKET": str(name)},
@@ -103,6 +104,7 @@ class NodeProcess:
             self.process.kill()
             self.process.wait(WAIT_S)
         self._notify.close()
+        crashes.finish(self.log)
 
 
 class NodeWorld(World):
