@@ -14,10 +14,18 @@ def add_status(result: dict[str, object], status: Status, name: str = "") -> Non
 
     :param name: the session's name in the commands of this box, for the remedy; ``""`` to give none.
     """
-    if status.obstacle:
-        times = {"since": status.since, "resets_at": status.resets_at, "retry_at": status.retry_at}
-        found = result["status"] = SessionStatus(obstacle=status.obstacle, text=status.sentence())
-        found.update({key: at for key, at in times.items() if at} | ({"remedy": status.remedy(name)} if name else {}))
+    if not status.obstacle:
+        return
+    found = SessionStatus(obstacle=status.obstacle, text=status.sentence())
+    times = {"since": status.since, "resets_at": status.resets_at, "retry_at": status.retry_at}
+    found.update({key: at for key, at in times.items() if at})
+    if name:
+        found["remedy"] = status.remedy(name)
+    if status.has_menu:
+        found["menu"] = True
+    if status.person_wakes is not None:
+        found["person_wakes"] = status.person_wakes
+    result["status"] = found
 
 
 def read_status(doing: str, found: SessionStatus | None) -> Status:
@@ -29,4 +37,6 @@ def read_status(doing: str, found: SessionStatus | None) -> Status:
     )
     status = Status(doing, found.obstacle, since)
     status.resets_at, status.retry_at = resets_at, retry_at
+    status.has_menu = found.menu
+    status.person_wakes = found.person_wakes
     return status

@@ -238,6 +238,7 @@ class SessionStatus(Result):
     """The obstacle that keeps a session from its mail. Times are in seconds since the epoch, or 0 if there is none.
 
     ``text`` describes it in words that follow the session's name. ``remedy`` is given only on the session's own box.
+    ``menu``: it waits at a menu about its failed turn. ``person_wakes``: whether the person's mail wakes it, if known.
     """
 
     obstacle: str
@@ -246,6 +247,8 @@ class SessionStatus(Result):
     since: float = 0.0
     resets_at: float = 0.0
     retry_at: float = 0.0
+    menu: bool = False
+    person_wakes: bool | None = None
 
 
 class WakeCheck(Result):

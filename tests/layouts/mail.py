@@ -115,7 +115,7 @@ def expect_state(sender, recipient, target, text):
     yield
     notice = sender.terminal.read(text, FORWARDED_S)  # after one failed lookup, the node waits for held mail
     recipient.agent.read(text)
-    assert "It is still working" in notice.text, notice
+    assert "It is working" in notice.text, notice
 
 
 def wake(sender, recipient, target, text):

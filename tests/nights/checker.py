@@ -39,7 +39,6 @@ CLAIMS = {
     **{f"It {words}": conditions for words, (conditions, _) in REPORTS.items()},
     "It is blocked": ["blocked"],
     "It is paused": ["paused"],
-    "Its process is suspended": ["suspended"],
     "which is not running": GONE,
     "which is paused": ["paused"],
 }

@@ -7,17 +7,21 @@ from sotbus.comm.session.budget import PAUSE_REASONS
 from sotbus.comm.session.node_presence import NodePresence, is_contained
 from sotbus.comm.session.session import agent_key, namespace_mark
 from sotbus.comm.session.status import (
+    BUDGET,
     CLOSED,
+    DIED,
     DONE,
+    ENDED,
     ENDINGS,
     FAILURES,
     IN_TURN,
     NO_WATCHER,
-    PARKED,
+    PAUSED,
     SUSPENDED,
     UNWAKEABLE,
     Facts,
     Status,
+    describe_state,
     judge,
 )
 from sotbus.errors import SotbusError
@@ -31,13 +35,7 @@ if TYPE_CHECKING:
     from sotbus.comm.session.client import Client
     from sotbus.wire.results import RecipientNote
 
-MEANINGS = {
-    records.BLOCKED: "blocked, waiting for its user",
-    SUSPENDED: "suspended, and reads no mail until its user continues it",
-    "inbox": "a person's inbox; an answer may take hours",
-    PARKED: "closed, and reads no mail until it is resumed",
-}
-"""The description of each state whose name alone would not tell a sender what to expect."""
+ONCE = "do not send it again"
 
 NOT_RUNNING = "not running"
 """The state of a terminal or a script that has exited. Its mail waits for the next run."""
@@ -46,39 +44,62 @@ ASK_S = 1.0
 """Seconds for which a command waits for the node's word on a session."""
 
 
-def describe(
-    name: str, status: Status, *, by_person: bool = False, is_woken: bool = False, is_quiet: bool = False
-) -> str:
-    """Describe a recipient to the sender of a message.
+def describe(name: str, status: Status, *, by_person: bool = False, is_quiet: bool = False) -> str:
+    """Describe a recipient to the sender of a message. A wake is promised only if its status says so.
 
-    :param by_person: whether the message was sent from the person's inbox, and so passes a pause.
-    :param is_woken: whether a waker reaches the recipient.
+    :param by_person: whether the message was sent from the person's inbox.
     :param is_quiet: whether the message is one that wakes nobody.
     """
-    doing, obstacle, once = MEANINGS.get(status.doing, status.doing), status.obstacle, "do not send it again"
-    if (pause := PAUSE_REASONS.get(status.pause)) and by_person:
-        return f"{name} is {pause}. Your mail still wakes it; other mail waits for 'sotbus resume'"
-    if pause:
-        return f"{name} is {pause}. Your message is stored, but will not wake it until its user resumes it; {once}"
-    if obstacle in FAILURES and by_person:
-        return f"{name} {status.sentence()}. Your mail makes it try again"
-    if obstacle in FAILURES:
-        when = "when it goes on" if status.retry_at else "once a turn succeeds, which may need its user"
-        return f"{name} {status.sentence()}. Your message is stored, and is read {when}; {once}"
-    if obstacle in ENDINGS and obstacle != CLOSED:
-        return f"{name} {status.sentence()}, and reads no mail until it is resumed"
-    if status.unwakeable and obstacle != SUSPENDED:
+    wakes = status.is_woken_by(is_person=by_person, is_quiet=is_quiet)
+    start = f"{name} {_condition(status)}"
+    if status.obstacle in (DIED, ENDED):
+        return f"{start}, and reads no mail until it is resumed"
+    if status.doing == SUSPENDED:
+        return start
+    if status.has_menu:
+        return f"{start}. Your message is stored, but no mail wakes it until its user has answered the menu; {ONCE}"
+    if status.unwakeable:
         when = "once its turn has ended, " if status.doing in IN_TURN else ""
         return (
-            f"{name} is {doing}, and {when}nothing can wake it: {status.unwakeable}. Your message is stored, and is "
-            f"read when the session is next active; {once}"
+            f"{start}, and {when}nothing can wake it: {status.unwakeable}. Your message is stored, and is "
+            f"read when the session is next active; {ONCE}"
         )
-    if obstacle not in ("", records.BLOCKED, SUSPENDED, CLOSED, UNWAKEABLE):
-        return f"{name} {status.sentence()}. Your message is stored; {once}"
-    if status.doing in (records.IDLE, DONE) and (is_quiet or is_woken):
-        wake = "a quiet message does not wake it" if is_quiet else "is being woken to read it"
-        return f"{name} is {doing}, and {wake}"
-    return f"{name} is {doing}"
+    if status.obstacle in (records.BLOCKED, CLOSED):
+        return start
+    if status.pause or status.obstacle:
+        return f"{start}. {_outlook(status, by_person=by_person, wakes=wakes)}"
+    is_idle = status.doing in (records.IDLE, DONE)
+    if is_idle and is_quiet:
+        return f"{start}, and a quiet message does not wake it"
+    if is_idle and wakes:
+        return f"{start}, and is being woken to read it"
+    return start
+
+
+def _condition(status: Status) -> str:
+    """Name a recipient's obstacle or else its state, and its pause, in words that follow its name."""
+    pause = PAUSE_REASONS.get(status.pause)
+    if pause and status.state == PAUSED:
+        return f"is {pause}"
+    if status.obstacle in (SUSPENDED, CLOSED, UNWAKEABLE, BUDGET, PAUSED):  # its state tells a sender more
+        text = f"is {describe_state(status.doing)}"
+    else:
+        text = status.sentence()
+    return f"{text}. It is also {pause}" if pause else text
+
+
+def _outlook(status: Status, *, by_person: bool, wakes: bool) -> str:
+    """Say what becomes of a message to a session that is paused or has an obstacle."""
+    if status.pause and wakes:
+        return "Your mail still wakes it; other mail waits for 'sotbus resume'"
+    if status.pause and not by_person:
+        return f"Your message is stored, but will not wake it until its user resumes it; {ONCE}"
+    if status.obstacle in FAILURES and by_person and wakes:
+        return "Your mail makes it try again"
+    if status.obstacle in FAILURES:
+        when = "when it goes on" if status.retry_at else "once a turn succeeds, which may need its user"
+        return f"Your message is stored, and is read {when}; {ONCE}"
+    return f"Your message is stored; {ONCE}"
 
 
 def handle_note(client: Client, handle: str, entry: Entry, *, only_unwakeable: bool = False) -> str:
@@ -96,7 +117,7 @@ def handle_note(client: Client, handle: str, entry: Entry, *, only_unwakeable: b
         and status.doing in IN_TURN
         and not (status.pause or status.unwakeable or status.obstacle in FAILURES)
     ):
-        return f"@{handle} was {MEANINGS.get(status.doing, status.doing)} when it last reported"
+        return f"@{handle} was {describe_state(status.doing)} when it last reported"
     return describe(f"@{handle}", status)
 
 

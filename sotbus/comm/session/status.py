@@ -10,6 +10,7 @@ import time
 
 from sotbus.comm.session.budget import MANUAL, PAUSE_REASONS, SPENT, how_to_resume, pause_reason
 from sotbus.comm.session.record import BLOCKED, IDLE, WORKING
+from sotbus.wire.listing import INBOX
 from sotbus.wire.message import stamp
 
 TYPE_CHECKING = False
@@ -29,6 +30,30 @@ DIED, ENDED, CLOSED = ENDINGS = ("died", "ended", "closed")
 """The obstacles of a session that is not running. ``ENDED``: a signal may have ended it, or nothing shows how."""
 
 BUDGET, UNWAKEABLE, UNREAD, SILENT = SPENT, "unwakeable", "unread", "silent"
+
+RUNNING = "running"
+"""The state of a live recipient that does not report what it is doing, such as a terminal or a service."""
+
+CLEARED = "cleared"
+"""The state of a recipient that a new conversation has replaced, as by ``/clear``."""
+
+PERSON = "person"
+"""The state of the person's inbox in the notice of an unanswered message. Elsewhere it is ``INBOX``."""
+
+STATES = {
+    IDLE: "idle",
+    WORKING: "working",
+    DONE: "done",
+    RUNNING: "running, but does not report what it is doing",
+    BLOCKED: "blocked, waiting for its user",
+    SUSPENDED: "suspended, and reads no mail until its user continues it",
+    PAUSED: "paused, and only its user can resume it",
+    PARKED: "closed, and reads no mail until it is resumed",
+    ENDED: "no longer running",
+    CLEARED: "in a new conversation, which does not know your message",
+    **dict.fromkeys((INBOX, PERSON), "a person's inbox; an answer may take hours"),
+}
+"""The words that tell a sender each state of its recipient. They follow "is"."""
 
 STOP_S = 60.0
 """Seconds for which a session is not woken after its end-of-turn hook has set ``stop_at`` in its registry entry."""
@@ -88,7 +113,7 @@ RESUME_BY_HAND = "start it again where it ran, and resume its conversation there
 _RESUME_PAUSED = how_to_resume("{name}")
 
 OBSTACLES = {
-    BLOCKED: Obstacle("is blocked, waiting for its user", "answer it in its own terminal", 300, "", PRESENT_S),
+    BLOCKED: Obstacle(f"is {STATES[BLOCKED]}", "answer it in its own terminal", 300, "", PRESENT_S),
     BUDGET: Obstacle(f"is {PAUSE_REASONS[SPENT]}", _RESUME_PAUSED, 0, "", SETTLE_S),
     PAUSED: Obstacle(f"is {PAUSE_REASONS[MANUAL]}", _RESUME_PAUSED, NEVER, "", SETTLE_S),
     LIMIT: Obstacle("has hit a usage limit", "type a prompt into it once the limit has reset", 600, _NO_SUCCESS, 600),
@@ -111,7 +136,7 @@ OBSTACLES = {
         SETTLE_S,
     ),
     ENDED: Obstacle(
-        "is no longer running",
+        f"is {STATES[ENDED]}",
         _RESUME,
         60,
         f"it was in a turn that mail began, or had jobs or expectations open; after 10 minutes if {_MAIL}",
@@ -204,6 +229,8 @@ class Facts:
         """When the node tries the failed turn again. It is in the past while that attempt runs."""
         self.waker = ""
         """The name of a waker that reaches it now."""
+        self.is_waker_untested = False
+        """True if only an attempt can show whether that waker reaches it, as with ``wake.command``."""
         self.unwakeable = ""
         """The reason why none does, with its remedy in ``wake_hint``."""
         self.wake_hint = ""
@@ -241,6 +268,16 @@ class Status:
         """A remedy that replaces the table's."""
         self.resume_by: str | None = ""
         """See :attr:`Facts.resume_by`; None if ``sotbus spawn --resume`` cannot bring it back."""
+        self.mail_wakes: bool | None = None
+        """Whether ordinary mail wakes it, now or when its present turn ends; None if that is unknown."""
+        self.person_wakes: bool | None = None
+        """The same for the person's mail."""
+        self.has_menu = False
+        """Whether the agent program shows a menu about its failed turn, which no wake passes."""
+        self.is_in_turn = False
+        """Whether its hooks or the agent program show a turn. ``doing`` may also be what the session has declared."""
+        self.shows_turns = False
+        """Whether they would show one. Otherwise ``idle`` is only the default."""
         self.resets_at = 0.0
         self.retry_at = 0.0
         """When a failed turn is tried again, by the node or by the agent program; 0 if it is not."""
@@ -268,6 +305,11 @@ class Status:
         return PAUSED if self.pause and self.doing not in (BLOCKED, SUSPENDED, PARKED) else self.doing
 
     @property
+    def needs_terminal(self) -> bool:
+        """Whether the obstacle is of a kind that a command ends, but here only typing into the session can."""
+        return self.obstacle in (BUDGET, PAUSED, *FAILURES) and self.person_wakes is False
+
+    @property
     def patience_s(self) -> float:
         """The seconds after which the person is told of the obstacle, if its condition holds."""
         return self._limited(OBSTACLES[self.obstacle].patience_s) if self.obstacle else NEVER
@@ -281,22 +323,39 @@ class Status:
         is_final = self.obstacle in FAILURES and not self.retry_at
         return min(wait_s, OBSTACLES[FAILED].patience_s) if is_final else wait_s
 
-    def sentence(self) -> str:
+    def is_woken_by(self, *, is_person: bool, is_quiet: bool = False) -> bool:
+        """Check whether a message is known to wake the session."""
+        if is_quiet:
+            return False
+        return bool(self.person_wakes if is_person else self.mail_wakes)
+
+    def sentence(self, *, with_detail: bool = True) -> str:
         """Describe the session, in words that follow its name."""
         if not self.obstacle:
-            return f"is {self.doing}"
+            return f"is {describe_state(self.doing)}"
         text = OBSTACLES[self.obstacle].sentence
         if self.resets_at:
             text += f", which resets at {time_of_day(self.resets_at)}"
         if self.retry_at:
             text += f", and the next attempt is at {time_of_day(self.retry_at)}"
-        return f"{text}: {self.detail}" if self.detail else text
+        if self.has_menu:
+            text += ", and waits at a menu"
+        return f"{text}: {self.detail}" if self.detail and with_detail else text
 
     def remedy(self, name: str) -> str:
         """Return what the person can do about the obstacle, or ``""`` if there is none."""
+        if self.has_menu:
+            return "answer the menu in its own terminal"
+        if self.needs_terminal and self.obstacle in (BUDGET, PAUSED):
+            return "type a prompt into it, since no mail can wake it"
         if self.retry_at and not self.hint:
             return f"wait, or run 'sotbus pause {name}' to stop the attempts"
         return self.hint or (OBSTACLES[self.obstacle].remedy.replace("{name}", name) if self.obstacle else "")
+
+
+def describe_state(state: str) -> str:
+    """Return the words for a state, or its name if the table has none."""
+    return STATES.get(state, state)
 
 
 def time_of_day(at: float) -> str:
@@ -309,44 +368,83 @@ def declared_state(entry: Entry | None) -> str:
     return entry.state if entry is not None and entry.state in (WORKING, BLOCKED, DONE) else IDLE
 
 
-def judge(facts: Facts, now: float) -> Status:
-    """Decide what a session is doing, what keeps it from its mail, and whether it may be woken now."""
-    record = facts.record
-    if facts.is_alive is False or (record is not None and record.ended):
-        ending = facts.ending or Ending(ENDED, 0.0)
-        status = Status(PARKED, ending.how, ending.at)
-        status.delay = "conversation ended"
-        if facts.can_resume is False:
-            status.hint, status.resume_by = RESUME_BY_HAND, None
-        elif facts.resume_by:
-            status.hint, status.resume_by = _RESUME.format(name=facts.resume_by), facts.resume_by
-        return status
+def judge(facts: Facts, now: float, *, waits_for_wake: bool = True) -> Status:
+    """Decide what a session is doing, what keeps it from its mail, and which mail wakes it.
+
+    :param waits_for_wake: give it ``READ_S`` after each wake before its mail counts as unread. Wakes that follow each
+        other then hide mail that stays unread.
+    """
+    if facts.is_alive is False or (facts.record is not None and facts.record.ended):
+        return _judge_ended(facts)
     status = Status(SUSPENDED if facts.is_stopped else _doing(facts))
-    status.pause = pause_reason(record, facts.budget)
-    if not (facts.starts_watcher and (_is_in_turn(facts) or now < facts.watcher_by)):
-        status.unwakeable = facts.unwakeable
+    status.is_in_turn = _is_in_turn(facts)
+    status.shows_turns = facts.is_busy is not None or bool(facts.record and facts.record.activity)
     status.is_confirmed = (facts.has_dialog if status.doing == BLOCKED else facts.is_busy) is not None
+    status.pause = pause_reason(facts.record, facts.budget)
+    gets_watcher = facts.starts_watcher and (status.is_in_turn or now < facts.watcher_by)
+    if not gets_watcher:
+        status.unwakeable = facts.unwakeable
     status.delay, status.recheck_at = _delay(facts, now)
-    status.obstacle, status.since = _obstacle(facts, status, now)
-    if status.obstacle == UNWAKEABLE:
-        status.detail, status.hint = facts.unwakeable, facts.wake_hint
-    elif status.obstacle == UNREAD:
-        status.detail = facts.refusal or (f"it was woken at {time_of_day(facts.woken_at)}" if facts.woken_at else "")
-    elif status.obstacle in FAILURES and facts.failure is not None:
-        _add_next_attempt(status, facts.failure, facts)
+    status.obstacle, status.since = _obstacle(facts, status, now, waits_for_wake=waits_for_wake)
+    _explain_obstacle(status, facts)
     if facts.failure is not None and facts.retries:
         status.defer_until = max(status.retry_at, facts.failure.resets_at)
         status.again_at = facts.retry_at or NEVER
+    status.person_wakes = _person_wakes(facts, status)
+    holds_back_mail = bool(status.pause) or now < status.defer_until
+    status.mail_wakes = False if holds_back_mail else status.person_wakes
     return status
+
+
+def _judge_ended(facts: Facts) -> Status:
+    ending = facts.ending or Ending(ENDED, 0.0)
+    status = Status(PARKED, ending.how, ending.at)
+    status.delay = "conversation ended"
+    status.mail_wakes = False
+    status.person_wakes = False
+    if facts.can_resume is False:
+        status.hint = RESUME_BY_HAND
+        status.resume_by = None
+    elif facts.resume_by:
+        status.hint = _RESUME.format(name=facts.resume_by)
+        status.resume_by = facts.resume_by
+    return status
+
+
+def _explain_obstacle(status: Status, facts: Facts) -> None:
+    """Add the obstacle's cause, and a remedy if the table's would not help."""
+    if status.obstacle == UNWAKEABLE:
+        status.detail = facts.unwakeable
+        status.hint = facts.wake_hint
+    elif status.obstacle == UNREAD and facts.refusal:
+        status.detail = facts.refusal
+    elif status.obstacle == UNREAD and facts.woken_at:
+        status.detail = f"it was woken at {time_of_day(facts.woken_at)}"
+    elif status.obstacle in FAILURES and facts.failure is not None:
+        _add_next_attempt(status, facts.failure, facts)
 
 
 def _add_next_attempt(status: Status, failure: Failure, facts: Facts) -> None:
     status.resets_at = failure.resets_at
+    status.has_menu = _has_dialog(facts, status.doing)
     if failure.continues:
         status.retry_at = max(failure.resets_at, failure.at) + CONTINUE_S
         status.hint = "wait, since it continues by itself; press Esc in its terminal to stop that"
-    elif not status.unwakeable:
+    elif not (status.unwakeable or status.has_menu):
         status.retry_at = facts.retry_at
+
+
+def _person_wakes(facts: Facts, status: Status) -> bool | None:
+    """Decide whether the person's mail, which passes pauses and failed turns, wakes a running session."""
+    is_one_shot = facts.record is not None and not facts.record.interactive
+    waits_for_user = _has_dialog(facts, status.doing) or status.delay == IN_TURN[BLOCKED]
+    if is_one_shot or waits_for_user or facts.is_stopped or status.unwakeable:
+        return False
+    if status.obstacle in (UNREAD, SILENT):  # earlier mail has not woken it, for an unknown reason
+        return None
+    if not facts.waker or facts.is_waker_untested:
+        return None
+    return True
 
 
 def _doing(facts: Facts) -> str:
@@ -396,14 +494,22 @@ def _delay(facts: Facts, now: float) -> tuple[str, float]:
     return "", NEVER
 
 
-def _obstacle(facts: Facts, status: Status, now: float) -> tuple[str, float]:
+def _has_dialog(facts: Facts, doing: str) -> bool:
+    """Check whether the agent program waits for an answer. A ``blocked`` that the agent has declared is no dialog."""
+    if facts.has_dialog:
+        return True
+    return doing == BLOCKED and facts.record is not None and facts.record.activity == BLOCKED
+
+
+def _obstacle(facts: Facts, status: Status, now: float, *, waits_for_wake: bool) -> tuple[str, float]:
     """Return the obstacle of a running session that the person would have to remove first, and when it began."""
     record = facts.record
     activity, active_at = (record.activity, record.active_at) if record is not None else ("", 0.0)
     if facts.is_stopped:
         return SUSPENDED, 0.0
-    has_dialog = facts.has_dialog or (status.doing == BLOCKED and activity == BLOCKED)  # not the agent's own "blocked"
-    if has_dialog and facts.failure is None:  # otherwise it is the agent program's menu about the failure
+    if _has_dialog(facts, status.doing):
+        if facts.failure is not None:  # the agent program's menu about the failure
+            return facts.failure.kind, facts.failure.since
         return BLOCKED, active_at if activity == BLOCKED else 0.0
     if status.pause and record is not None:
         return BUDGET if status.pause == SPENT else PAUSED, record.paused_at
@@ -417,5 +523,7 @@ def _obstacle(facts: Facts, status: Status, now: float) -> tuple[str, float]:
         return (SILENT, quiet_since) if facts.mail_since and now - quiet_since >= SILENT_S else ("", 0.0)
     if status.unwakeable:
         return UNWAKEABLE, 0.0
-    is_late = facts.mail_since and now - max(quiet_since, facts.woken_at) >= READ_S
+    if waits_for_wake:
+        quiet_since = max(quiet_since, facts.woken_at)
+    is_late = facts.mail_since and now - quiet_since >= READ_S
     return (UNREAD, facts.mail_since) if is_late else ("", 0.0)

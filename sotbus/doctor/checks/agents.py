@@ -173,7 +173,9 @@ def _record_problems(place: Place, record: Record, rows: Mapping[str, object]) -
 
 def _describe_pause(row: WakeCheck) -> Problem:
     text = f"{_name(row.handle, row.id)} is {PAUSE_REASONS.get(row.paused, 'paused')}"
-    return text, how_to_resume(row.handle or row.id)
+    if row.status is None:  # an older node
+        return text, how_to_resume(row.handle or row.id)
+    return text, row.status.remedy
 
 
 def _other_obstacles(row: WakeCheck) -> Iterator[Problem]:

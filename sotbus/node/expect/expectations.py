@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from sotbus.comm.registry.entry import Entry
-from sotbus.comm.session.status import ENDED, OBSTACLES, PRESENT_S, SETTLE_S
+from sotbus.comm.session.status import CLEARED, ENDED, OBSTACLES, PRESENT_S, SETTLE_S
 from sotbus.errors import BadRequest, Refused, SotbusError
 from sotbus.label import ANONYMOUS as ANON
 from sotbus.node import standstill
@@ -24,7 +24,7 @@ from sotbus.node.expect.answers import Ends, find_ends, has_answer, note_reading
 from sotbus.node.expect.table import Expectation
 from sotbus.node.messages.receipts import REPLIED, UNKNOWN, message_state
 from sotbus.node.pauses import name_of
-from sotbus.node.peers.public import CLEARED, SHARED
+from sotbus.node.peers.public import SHARED
 from sotbus.node.peers.status import link_remedy
 from sotbus.node.sessions.directory import parse_instance
 from sotbus.node.status_fields import read_status

@@ -11,10 +11,10 @@ from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session.budget import MANUAL
 from sotbus.comm.session.other_hosts import list_other_hosts
 from sotbus.comm.session.record import IDLE
-from sotbus.comm.session.status import BUDGET, ENDED, PARKED, PAUSED, UNREAD, judge
+from sotbus.comm.session.status import BUDGET, CLEARED, DONE, ENDED, PARKED, PAUSED, PERSON, RUNNING, UNREAD, judge
 from sotbus.errors import SotbusError
 from sotbus.node.messages.receipts import SHOWN
-from sotbus.node.peers.public import CLEARED, filter_state
+from sotbus.node.peers.public import filter_state
 from sotbus.node.send import folder_nodes
 from sotbus.node.standstill import PastTimes
 from sotbus.node.status_fields import add_status
@@ -28,6 +28,7 @@ from sotbus.wire.results import Fact, RecipientState
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from sotbus.comm.session.status import Status
     from sotbus.node.messages.receipts import Receipts
     from sotbus.node.send.routing import Router
     from sotbus.node.sessions.registry_view import RegistrySnapshot
@@ -35,12 +36,6 @@ if TYPE_CHECKING:
     from sotbus.node.values import Indexed
     from sotbus.node.wake.status import Statuses
     from sotbus.resolve.directory import RegisteredSession
-
-RUNNING = "running"
-"""The state of a live recipient that does not report what it is doing, such as a terminal or a service."""
-
-PERSON = "person"
-"""The state of the person's inbox."""
 
 ASK_S = 1.0
 """Seconds for which the wakers may be asked whether they reach a recipient."""
@@ -165,25 +160,24 @@ class RecipientStates:
         self, session: RegisteredSession, filed: Indexed, snapshot: RegistrySnapshot
     ) -> RecipientState:
         facts = self._statuses.facts(session, snapshot.agents, is_fresh=False)
-        handle, facts.entry = session.handle if facts.entry else "", None  # the "blocked" declared there is no dialog
-        now, record = time.time(), facts.record
+        record = facts.record
+        now = time.time()
         status = judge(facts, now)
         if status.doing == PARKED and record is not None and not record.ended and self._instances.is_live(session):
             return RecipientState(id=str(session.instance))  # its process has a new conversation, not yet registered
         if status.doing == PARKED:
             return self._describe_ended(str(session.instance), snapshot)
-        found = RecipientState(id=str(session.instance), handle=handle, state=status.doing)
+        handle = session.handle if facts.entry else ""
+        found = RecipientState(id=str(session.instance), handle=handle, state=_notice_state(status))
         if status.obstacle in (BUDGET, PAUSED):
             # The wake that spends the last of the budget may be the one for this message, which it is about to read.
             came_later = status.pause == MANUAL or filed.ts > stamp(status.since)
-            if status.doing == IDLE or (came_later and not self._read_at(filed)):
+            if not status.is_in_turn or (came_later and not self._read_at(filed)):
                 found.update(state=PAUSED, obstacle=PAUSED)
         elif status.obstacle and (status.obstacle != UNREAD or self._can_write()):
             found["obstacle"] = status.obstacle
             if status.since:
                 found["obstacle_s"] = max(0.0, now - status.since)
-        if found.state == IDLE and facts.is_busy is None and not (record is not None and record.activity):
-            found["state"] = RUNNING
         if found.obstacle:
             add_status(found, status)
         if record is not None and self._is_offered(filed, record.offered.get(filed.mailbox, "")):
@@ -214,6 +208,13 @@ class RecipientStates:
     def _read_at(self, filed: Indexed) -> str:
         """Return a time stamp by which a message had been read, or ``""`` if it is unread."""
         return next((fact.at for fact in self.facts(filed) if fact.state == SHOWN), "")
+
+
+def _notice_state(status: Status) -> str:
+    """Return a running session's state as a notice names it. A notice has no ``done``."""
+    if status.doing not in (IDLE, DONE):
+        return status.doing
+    return IDLE if status.shows_turns else RUNNING
 
 
 def _gone(name: str, state: str) -> RecipientState:

@@ -6,11 +6,10 @@ from typing import TYPE_CHECKING
 
 from sotbus.comm.registry.handles import is_handle
 from sotbus.comm.session.record import BLOCKED, IDLE, WORKING
-from sotbus.comm.session.status import DIED, ENDED, PAUSED, SUSPENDED, Status, time_of_day
-from sotbus.node.expect.recipient import PERSON, RUNNING
+from sotbus.comm.session.status import CLEARED, DIED, ENDED, PAUSED, PERSON, STATES, SUSPENDED, Status, time_of_day
 from sotbus.node.messages.receipts import ACKED, EXPIRED, SHOWN, UNKNOWN
 from sotbus.node.notices import OVERDUE, OwnWords
-from sotbus.node.peers.public import CLEARED, SHARED
+from sotbus.node.peers.public import SHARED
 from sotbus.node.send.held import NEEDS_PERSON
 from sotbus.node.sessions.directory import parse_instance
 from sotbus.node.status_fields import read_status
@@ -29,19 +28,6 @@ TIMEOUT = "timeout"
 EXCERPT_CHARACTERS, DETAIL_CHARACTERS = 80, 200
 
 LISTED_JOBS = 3
-
-STATES = {
-    WORKING: "It is still working.",
-    IDLE: "It is idle.",
-    RUNNING: "It is running, but does not report what it is doing.",
-    BLOCKED: "It is blocked at a dialog, which only its user can answer.",
-    SUSPENDED: "Its process is suspended, and only its user can continue it.",
-    PAUSED: "It is paused, and only its user can resume it.",
-    ENDED: "It is no longer running.",
-    CLEARED: "Its conversation was replaced by a new one, which does not know your message.",
-    PERSON: "It is the inbox of a person, who may be away.",
-    UNKNOWN: "What it is doing is unknown.",
-}
 
 NO_RECEIPT = "this node cannot get its receipt"
 
@@ -86,7 +72,8 @@ def describe(
         reading = f"It has not read the message{', which has expired' if EXPIRED in facts else ''}."
     question = f'your message {shown(expected.message_id)}: "{expected.excerpt}"'
     status = read_status(state, found.status)
-    doing, advice = STATES[state], _advice(state, is_read, address if state == CLEARED else name)
+    doing = "What it is doing is unknown." if state == UNKNOWN else f"It is {STATES[state]}."
+    advice = _advice(state, is_read, address if state == CLEARED else name)
     if status.obstacle == DIED:
         doing = f"It {status.sentence()}, and only its user can resume it."
     elif status.obstacle and found.obstacle not in SHARED:

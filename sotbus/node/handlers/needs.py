@@ -104,6 +104,9 @@ class NeedsService:
     def hint(self, row: Session, node: str) -> str:
         """Return the remedy for the obstacle of a session on another of the user's boxes."""
         assert row.status is not None
+        status = read_status(row.state, row.status)
+        if status.needs_terminal:
+            return status.remedy(row.handle or row.id)
         need = self._complete(Need(kind=STALL, cause=row.status.obstacle, text="", target=row.id), node)
         return ": ".join(filter(None, (need.advice, need.command)))
 

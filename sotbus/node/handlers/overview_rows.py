@@ -12,13 +12,15 @@ import trio
 from sotbus.comm.mailbox import shown_replies
 from sotbus.comm.registry.entry import Entry, age_s
 from sotbus.comm.registry.handles import is_handle
-from sotbus.comm.session.budget import PAUSE_REASONS, how_to_resume
+from sotbus.comm.session.budget import PAUSE_REASONS
 from sotbus.comm.session.mail import Mailbox
 from sotbus.comm.session.record import BLOCKED, WORKING
 from sotbus.comm.session.status import (
+    BUDGET,
     BUSY,
     CLOSED,
     IN_TURN,
+    PAUSED,
     SUSPENDED,
     UNWAKEABLE,
     Facts,
@@ -303,8 +305,10 @@ class LocalSessions:
             row, [box for box in self._mail.mailboxes(session, agents) if box.client is not services]
         )
         if status.pause:
-            why = PAUSE_REASONS.get(status.pause, "paused")
-            row.update(paused=status.pause, why=why, hint=how_to_resume(row.handle or row.id))
+            row["paused"] = status.pause
+        if status.obstacle in (BUDGET, PAUSED):
+            row["why"] = PAUSE_REASONS.get(status.pause, "paused")
+            row["hint"] = status.remedy(row.handle or row.id)
         elif facts.is_alive and row.unread and not row.why:
             row["why"], row["hint"] = _why_unread(facts, status, name_of(session))
         return local
@@ -348,11 +352,16 @@ def _why_unread(facts: Facts, status: Status, name: str) -> tuple[str, str]:
         return "its process is suspended", status.remedy(name)
     if status.obstacle == UNWAKEABLE:
         return f"not woken: {status.detail}", status.remedy(name)
-    if status.obstacle not in ("", BLOCKED):
+    if status.obstacle == BLOCKED:
+        return f"not woken: {IN_TURN[BLOCKED]}", status.remedy(name)
+    if status.obstacle:
         return f"it {status.sentence()}", status.remedy(name)
     if not facts.refusal:
-        age_s = int(time.time() - facts.woken_at)
-        return f"woken {ago(age_s)}, but has not read its mail" if facts.woken_at else "about to be woken", ""
+        if facts.woken_at:
+            return f"woken {ago(int(time.time() - facts.woken_at))}, but has not read its mail", ""
+        if status.mail_wakes is False:
+            return f"not woken: {status.delay or status.unwakeable}", ""
+        return "about to be woken", ""
     if facts.refusal in (BUSY, *IN_TURN.values()) and status.doing in IN_TURN:
         return f"not woken: {IN_TURN[status.doing]}", BUSY_HINTS[status.doing] if facts.is_agent else ""
     if facts.refusal == NO_WAKER and not facts.is_agent:

@@ -21,7 +21,6 @@ from sotbus.node.peers import public
 from sotbus.node.sessions.directory import session_label
 from sotbus.node.status_fields import add_status, read_status
 from sotbus.node.values import hung, in_thread
-from sotbus.node.wake.wakers import COMMAND
 from sotbus.resolve.errors import NotFound
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
 from sotbus.runtime.shared_thread import SharedThread
@@ -53,11 +52,10 @@ MOVED = "on another host now, to which its mail is passed on"
 
 
 class _Recipient(NamedTuple):
-    """A recipient's name and status. ``is_woken``: a waker reaches it. ``awaits``: it waited for this reply."""
+    """A recipient's name and status. ``awaits``: it waited for this reply."""
 
     name: str
     status: Status
-    is_woken: bool = False
     awaits: bool = False
 
 
@@ -106,11 +104,10 @@ class RecipientNotes:
         if found is None:
             return
         if not private:
-            found.status.obstacle = ""
-            if found.status.unwakeable:  # a waker's error may name files
-                found.status.unwakeable = public.WITHHELD
+            found = found._replace(status=public.filter_status(found.status))
+        if new.is_awaited:
+            found = found._replace(awaits=True)
         is_quiet = bool(new.fields.get("quiet"))
-        found = found._replace(is_woken=found.is_woken and not is_quiet, awaits=found.awaits or new.is_awaited)
         name = found.name + where if found.name else UNNAMED
         result["recipient"] = _build_note(found, name, by_person=new.sender.proof == PERSON, is_quiet=is_quiet)
 
@@ -182,7 +179,7 @@ class RecipientNotes:
             await self._statuses.ask_wakers([session])
         with trio.move_on_after(LOOK_S):
             facts = await self._jobs.run(partial(self._statuses.facts, session, agents))
-            return _Recipient(name, judge(facts, time.time()), facts.waker not in ("", COMMAND))
+            return _Recipient(name, judge(facts, time.time()))
         raise hung(LOOK_S)
 
 
@@ -191,21 +188,32 @@ def _from_peer(found: RecipientNote) -> _Recipient:
         clean(text) or "" for text in (found.name, found.state, found.paused, found.unwakeable)
     )
     status = read_status(state, found.status)
-    status.pause, status.unwakeable = pause, unwakeable
-    return _Recipient(name, status, found.wakes, found.awaits)
+    status.pause = pause
+    status.unwakeable = unwakeable
+    # Its node has judged this very message. An older node may promise a colleague a wake despite a pause.
+    is_withheld = bool(pause) and found.status is None
+    if found.wakes and not is_withheld:
+        status.mail_wakes = True
+        status.person_wakes = True
+    return _Recipient(name, status, found.awaits)
 
 
 def _build_note(
     found: _Recipient, shown_name: str, *, by_person: bool = False, is_quiet: bool = False
 ) -> RecipientNote:
     status = found.status
-    text = describe(shown_name, status, by_person=by_person, is_woken=found.is_woken, is_quiet=is_quiet)
-    if found.awaits and status.obstacle in ("", UNWAKEABLE):  # its wait has just ended, and it needs no wake
-        text, status.obstacle, status.unwakeable = f"{shown_name} was waiting for this reply, and has it now", "", ""
     note = RecipientNote(
-        name=clean(found.name) or "", state=status.state, paused=status.pause, unwakeable=status.unwakeable, note=text
+        name=clean(found.name) or "",
+        state=status.state,
+        paused=status.pause,
+        wakes=status.is_woken_by(is_person=by_person, is_quiet=is_quiet),
+        awaits=found.awaits,
     )
-    note.update(wakes=found.is_woken and not status.obstacle, awaits=found.awaits)
+    if found.awaits and status.obstacle in ("", UNWAKEABLE):  # its wait has just ended, and it needs no wake
+        note.update(unwakeable="", note=f"{shown_name} was waiting for this reply, and has it now")
+        return note
+    note["unwakeable"] = status.unwakeable
+    note["note"] = describe(shown_name, status, by_person=by_person, is_quiet=is_quiet)
     add_status(note, status)
     return note
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from sotbus.comm.session.record import BLOCKED
-from sotbus.comm.session.status import ENDED, PAUSED, SUSPENDED
+from sotbus.comm.session.status import CLEARED, ENDED, PAUSED, SUSPENDED, Status
 from sotbus.errors import Refused
 from sotbus.resolve.local import LIST_HINT
 from sotbus.wire.listing import EVERYBODY, Filter
@@ -22,9 +22,6 @@ if TYPE_CHECKING:
 ROW_FIELDS = ("kind", "address", "live", "to", "label", "parked", "since", "busy", "instance", "harness", "state")
 
 STATE_FIELDS = ("id", "handle", "state", "successor", "offered")
-
-CLEARED = "cleared"
-"""The state of a recipient that a new conversation has replaced, as by ``/clear``."""
 
 SHARED = (ENDED, CLEARED, BLOCKED, SUSPENDED, PAUSED)
 """The obstacles that are states too, and so are public."""
@@ -69,6 +66,17 @@ def filter_state(state: RecipientState) -> RecipientState:
     if state.obstacle in SHARED:
         names += ["obstacle", "obstacle_s"]
     return RecipientState(**{name: value for name, value in state.items() if name in names})
+
+
+def filter_status(status: Status) -> Status:
+    """Return the public part of a recipient's status. A colleague's mail is never the person's."""
+    shared = Status(status.doing)
+    shared.pause = status.pause
+    shared.mail_wakes = status.mail_wakes
+    shared.person_wakes = status.mail_wakes
+    if status.unwakeable:  # a waker's error may name files
+        shared.unwakeable = WITHHELD
+    return shared
 
 
 def redact_error(error: SotbusError, spoke: str) -> None:

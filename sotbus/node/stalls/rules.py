@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-from copy import copy
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -56,11 +55,7 @@ def running_stalls(
     :param unread: the number of its unread messages, if any would wake it. ``mail_at`` is when the first was filed.
     :param clear_at: a time before which its present obstacle cannot have begun.
     """
-    status = judge(facts, now)
-    if not status.obstacle and facts.woken_at:  # wakes that follow each other must not hide mail that stays unread
-        facts = copy(facts)
-        facts.woken_at = 0.0
-        status = judge(facts, now)
+    status = judge(facts, now, waits_for_wake=False)
     record, stall = facts.record, _stall(session, status, counted(unread, "unread message") if unread else "")
     if status.pause == budget.SPENT and record is not None:
         yield _spent_budget(session, facts.budget, record.paused_at, stall.waits)
@@ -170,13 +165,12 @@ def _with_mail(stall: Stall, oldest_at: float) -> Stall:
 
 def _stall(session: RegisteredSession, status: Status, waits: str) -> Stall:
     """Describe a session's obstacle in the words of its status, with the table's patience."""
-    name, without_detail = name_of(session), copy(status)
-    without_detail.detail = ""
+    name = name_of(session)
     return Stall(
         str(session.instance),
         status.obstacle,
         name,
-        without_detail.sentence(),
+        status.sentence(with_detail=False),
         status.remedy(name),
         status.patience_s,
         status.detail,
@@ -190,5 +184,7 @@ def _stall(session: RegisteredSession, status: Status, waits: str) -> Stall:
 def _target(session: RegisteredSession, status: Status) -> str:
     """Return the name by which a command can resume or wake a session, or ``""`` if none can."""
     if not session.harness or status.resume_by is None:
+        return ""
+    if status.needs_terminal:
         return ""
     return status.resume_by or session.handle or str(session.instance)

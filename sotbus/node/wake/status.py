@@ -18,7 +18,7 @@ from sotbus.node.sessions.directory import own_entry
 from sotbus.node.standstill import PastTimes, Skips
 from sotbus.node.wake.history import NO_WAKER
 from sotbus.node.wake.mail import holds
-from sotbus.node.wake.wakers import HOOK, RETURN_S, wake_key, watcher_key
+from sotbus.node.wake.wakers import COMMAND, HOOK, RETURN_S, wake_key, watcher_key
 from sotbus.runtime.threads import run_in_thread
 
 if TYPE_CHECKING:
@@ -202,6 +202,7 @@ class Statuses:
             return
         if answer.waker and facts.refusal != NO_WAKER:
             facts.waker = answer.waker
+            facts.is_waker_untested = answer.waker == COMMAND
         elif answer.waker and not (has_hook and self._wakers.uses_hook):  # it applies, but its last attempt failed
             facts.unwakeable, facts.wake_hint = f"the waker {answer.waker} has failed", "type any prompt into it"
         elif answer.problem is not None:

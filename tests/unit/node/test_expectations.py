@@ -5,6 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session.foreground import Foreground
 from sotbus.comm.session.record import Record
 from sotbus.comm.session.status import Facts
@@ -121,21 +122,40 @@ def test_a_dialog_must_last_a_minute():
     ],
 )
 def test_a_pause_is_no_obstacle_while_the_recipient_may_be_answering(state, pause, sent_at, is_read, obstacle):
-    record, session = Record(), SimpleNamespace(instance=ID, handle="")
+    record = Record()
     record.paused, record.paused_at, record.activity = pause, 1000.0, state
+    assert look_up(record, sent_at=sent_at, is_read=is_read).obstacle == obstacle
+
+
+@pytest.mark.parametrize(
+    ("declared", "state", "words"), [("blocked", "blocked", "waiting for its user"), ("done", "idle", "It is idle")]
+)
+def test_a_declared_state_is_told_at_the_deadline_and_not_before(declared, state, words):
+    record = Record()
+    record.activity = "idle"
+    found = look_up(record, Entry({"state": declared}))
+    assert notice_reason(question(), found, 1599) == ""
+    receipt = Receipt(id="Q", state="filed", address="", facts=[], recipient=found)
+    text, fields = describe(question(), receipt, "timeout", 1600, "u.vm")
+    assert words in text
+    assert fields["state"] == state
+
+
+def look_up(record, entry=None, sent_at=1000, is_read=False):
+    session = SimpleNamespace(instance=ID, handle="")
     instances = SimpleNamespace(find_live={ID: session}.get)
     filed = SimpleNamespace(message_id="Q", kind="instance", mailbox=ID, ts=stamp(sent_at))
     facts = [Fact(state="shown", at=stamp(1002), by="")] * is_read
     states = RecipientStates(
         SimpleNamespace(recipients=SimpleNamespace(instances=instances)),
         SimpleNamespace(index=SimpleNamespace(find=lambda *_: filed), of=lambda _: facts),
-        SimpleNamespace(facts=lambda *_, **__: Facts(record, None, 30, is_agent=True)),
+        SimpleNamespace(facts=lambda *_, **__: Facts(record, entry, 30, is_agent=True)),
         None,
         lambda _: [],
         lambda _: False,
         lambda: True,
     )
-    assert states._describe(filed, SimpleNamespace(agents={})).obstacle == obstacle
+    return states._describe(filed, SimpleNamespace(agents={}))
 
 
 @pytest.mark.parametrize(
