@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol
 
 from sotbus.comm.session.status import NEVER
+from sotbus.times import DAY_S
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping, Sequence
@@ -15,6 +16,9 @@ DOWN_S = 3600.0
 
 LOGIN_S = 60.0
 """Seconds after which the person is told of a link or a cluster that stays out of reach until they act."""
+
+LISTED_S = 7 * DAY_S
+"""Seconds for which an ended session or a failed job needs the person."""
 
 
 @dataclass(frozen=True)
@@ -38,6 +42,9 @@ class Stall:
     :param notice: the text and fields of a notice of its own. It is then never merged with another stall.
     :param is_filed: false if the report is only a notification.
     :param target: the name that a command takes for the session or cluster; ``""`` if no command can act on it.
+    :param work: a token without spaces for each thing that waits. Only a stall that has some can be dismissed, and
+        a new token then begins a new episode.
+    :param work_at: when the newest of those began to wait. If this is set, the stall is dismissed after ``LISTED_S``.
     """
 
     subject: str
@@ -57,6 +64,8 @@ class Stall:
     is_filed: bool = True
     is_marked_by_mail: bool = False
     target: str = ""
+    work: frozenset[str] = frozenset()
+    work_at: float = 0.0
 
     @property
     def key(self) -> tuple[str, str]:

@@ -19,11 +19,15 @@ FIRST_LOOK: Key = ("", "first look")
 
 
 class Reported(NamedTuple):
-    """An episode that has been reported. ``at`` is when the person was notified of it, or of its ``group``."""
+    """An episode that has been reported. ``at`` is when the person was notified of it, or of its ``group``.
+
+    :param dismissed: the stall's ``work`` when it was dismissed; empty if it was not.
+    """
 
     mark: float
     group: str
     at: float
+    dismissed: frozenset[str] = frozenset()
 
 
 class StallTable:
@@ -36,17 +40,24 @@ class StallTable:
         self.inbox = inbox
         self._store = store
         self._notices = notices
-        rows = store.read("SELECT subject, family, mark, grouped, at FROM stalls")
-        self.saved: Mapping[Key, Reported] = {(subject, family): Reported(*rest) for subject, family, *rest in rows}
+        rows = store.read("SELECT subject, family, mark, grouped, at, dismissed FROM stalls")
+        self.saved: Mapping[Key, Reported] = {
+            (subject, family): Reported(mark, group, at, frozenset(dismissed.split()))
+            for subject, family, mark, group, at, dismissed in rows
+        }
 
     def save(self, reported: Mapping[Key, Reported], reports: Sequence[tuple[str, Mapping[str, object]]]) -> None:
         """Replace the stored episodes, and store a notice for each text with its fields."""
 
         def write(database: sqlite3.Connection) -> None:
             gone = self.saved.keys() - reported.keys()
-            new = [(*key, *row) for key, row in reported.items() if self.saved.get(key) != row]
+            new = [
+                (*key, row.mark, row.group, row.at, " ".join(row.dismissed))
+                for key, row in reported.items()
+                if self.saved.get(key) != row
+            ]
             database.executemany("DELETE FROM stalls WHERE subject = ? AND family = ?", gone)
-            database.executemany("INSERT OR REPLACE INTO stalls VALUES (?, ?, ?, ?, ?)", new)
+            database.executemany("INSERT OR REPLACE INTO stalls VALUES (?, ?, ?, ?, ?, ?)", new)
             for text, fields in reports:
                 number = self._notices.add(database, self.inbox, text, fields)
                 # Like a copy, a report is for the person already, and is no work that waits on a link.

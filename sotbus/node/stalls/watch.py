@@ -21,6 +21,7 @@ from sotbus.node.stalls import wording
 from sotbus.node.stalls.awake import AwakeClock
 from sotbus.node.stalls.disk import CANNOT_WRITE
 from sotbus.node.stalls.rules import GONE, MAIL
+from sotbus.node.stalls.stall import LISTED_S
 from sotbus.node.stalls.table import FIRST_LOOK, Reported
 from sotbus.runtime.threads import run_in_thread
 from sotbus.runtime.ticks import tick
@@ -116,11 +117,12 @@ class StallWatch:
         self._unsaved: list[tuple[str, Mapping[str, object]]] = []
         self._copy_at = COPY_EVERY_S
         self._has_looked = trio.Event()
+        self._looking = trio.Lock()
         self._thread = trio.CapacityLimiter(1)
 
     def open_stalls(self) -> list[results.Stall]:
-        """Describe the stalls that have outlasted their patience, and are not over."""
-        return [wording.describe(episode.stall) for episode in self._episodes.values() if self._was_reported(episode)]
+        """Describe the stalls that have outlasted their patience, and are neither over nor dismissed."""
+        return [wording.describe(stall) for stall in self._listed()]
 
     async def current(self) -> tuple[list[Stall], list[Stall]]:
         """Return the stalls that have been reported, and those that are not due yet.
@@ -129,12 +131,44 @@ class StallWatch:
         """
         if self._reported.keys() - {FIRST_LOOK}:
             await self._has_looked.wait()
-        reported = [episode.stall for episode in self._episodes.values() if self._was_reported(episode)]
-        return reported, [episode.stall for episode in self._unreported()]
+        return self._listed(), [episode.stall for episode in self._unreported()]
 
     def is_reported(self, subject: str) -> bool:
         """Check whether the person has been told of a subject's present trouble."""
-        return bool(subject and self._table.inbox) and any(key[0] == subject for key in self._reported)
+        subjects = (key[0] for key, row in self._reported.items() if not row.dismissed)
+        return bool(subject and self._table.inbox) and subject in subjects
+
+    def dismissed(self) -> set[str]:
+        """Return the subjects whose present stall has been dismissed."""
+        return {key[0] for key, episode in self._episodes.items() if self._is_dismissed(episode.stall)}
+
+    async def dismiss(self, subject: str) -> None:
+        """Neither list nor report a subject's stall any more, until new work waits for it.
+
+        *Errors*: StoreError; the dismissal then holds in this run, and a later pass stores it.
+        """
+        async with self._looking:
+            await self._gather(subject)  # work that the watch has not seen yet would bring the stall back
+            for episode in self._episodes.values():
+                if episode.stall.subject == subject and episode.stall.work:
+                    self._dismiss(episode.stall)
+            await run_in_thread(partial(self._commit, dict(self._reported), []), self._thread)
+
+    def _dismiss(self, stall: Stall) -> None:
+        self._reported[stall.key] = Reported(stall.mark, stall.group, self._clock.wall, stall.work)
+
+    def _dismiss_old(self) -> None:
+        for stall in self._listed():
+            if stall.work_at and self._clock.wall >= max(stall.work_at, self._reported[stall.key].at) + LISTED_S:
+                self._dismiss(stall)
+
+    def _is_dismissed(self, stall: Stall) -> bool:
+        row = self._reported.get(stall.key)
+        return row is not None and bool(stall.work) and stall.work <= row.dismissed
+
+    def _listed(self) -> list[Stall]:
+        reported = (episode.stall for episode in self._episodes.values() if self._was_reported(episode))
+        return [stall for stall in reported if not self._is_dismissed(stall)]
 
     async def run(self) -> None:
         """Watch until cancelled."""
@@ -143,7 +177,8 @@ class StallWatch:
             await tick(TICK_S)
             if version != self._version() or trio.current_time() >= passed_at + PASS_S - TICK_S / 2:
                 version, passed_at = self._version(), trio.current_time()
-                await self.look()
+                async with self._looking:
+                    await self.look()
 
     async def look(self) -> None:
         """Make one pass: ask the sources, report what is due, and copy the notices that are stuck."""
@@ -159,14 +194,16 @@ class StallWatch:
                     episode.seen_at = self._clock.now
         self._report_backlog()
         self._report_due()
+        self._dismiss_old()
         with suppress(SotbusError), trio.move_on_after(WAIT_S):  # the next pass tries again
             if not self._thread.borrowed_tokens:
                 await self._save()
 
-    async def _gather(self) -> None:
-        """Update the episodes from the sources."""
+    async def _gather(self, *afresh: str) -> None:
+        """Update the episodes from the sources, which look afresh at these subjects and at those that are due."""
         now, before = self._clock.now, self._episodes
         urgent = {episode.stall.subject for episode in self._unreported() if self._is_urgent(episode)}
+        urgent.update(afresh)
         episodes = {}
         for source in self._found:
             is_fresh = False
@@ -179,6 +216,9 @@ class StallWatch:
                 if stall.patience_s == NEVER:
                     continue
                 episode = before.get(stall.key)
+                if episode and self._is_dismissed(episode.stall):  # new work gets the whole patience
+                    stall = replace(stall, counts_from=stall.work_at)
+                    episode = None
                 if not (
                     episode and stall.continues(episode.stall.mark) and stall.patience_s == episode.stall.patience_s
                 ):
@@ -208,6 +248,8 @@ class StallWatch:
 
     def _was_reported(self, episode: _Episode) -> bool:
         row = self._reported.get(episode.stall.key)
+        if row is not None and row.dismissed:
+            return self._is_dismissed(episode.stall)
         return row is not None and episode.stall.continues(row.mark)
 
     def _unreported(self) -> list[_Episode]:

@@ -206,6 +206,10 @@ MIGRATIONS: tuple[tuple[str, ...], ...] = (
         "CREATE TABLE notifier_failures ("
         " waker TEXT PRIMARY KEY, at REAL NOT NULL, error TEXT NOT NULL, hint TEXT NOT NULL) WITHOUT ROWID",
     ),
+    (
+        # The tokens of the work that waited when the stall was dismissed, separated by spaces.
+        "ALTER TABLE stalls ADD COLUMN dismissed TEXT NOT NULL DEFAULT ''",
+    ),
 )
 """The SQL statements that upgrade the schema, one tuple per version. Append only; never edit a released one."""
 

@@ -328,7 +328,7 @@ async def test_old_mail_is_no_stall_for_a_moment_after_a_pause_has_ended(night, 
 async def test_the_stalls_from_before_an_upgrade_give_one_report(night, mock_clock):
     for number, row in enumerate(("dialog", "login", "killed with a job", "dead with mail", "unread")):
         ROWS[row][2](night.agent(f"s{number}"))
-    night.store.commit("INSERT INTO stalls VALUES ('', 'first look', 0, '', 0)", ())
+    night.store.commit("INSERT INTO stalls VALUES ('', 'first look', 0, '', 0, '')", ())
     night.clock.jump(HOUR)
     await night.start()
     await night.wait(3 * MINUTE)
