@@ -66,6 +66,7 @@ class JobTable:
         self._mutex = threading.Lock()
         self._open: dict[int, TrackedJob] = {}
         self._last_id = 0
+        self.version = 0  # rises after a job has ended or was forgotten
         self.unsaved: dict[int, TrackedJob] = {}
 
     def load(self) -> None:
@@ -148,6 +149,10 @@ class JobTable:
         for job in self._select("id = ?", job_id) if 0 < job_id <= self._last_id else ():
             return job
         raise NotFound(f"unknown job {job_id}", hint="run 'sotbus jobs' to list jobs")
+
+    def ids(self) -> set[int]:
+        """Return the IDs of all stored jobs."""
+        return {job_id for (job_id,) in self._store.read("SELECT id FROM jobs")}
 
     def awaiting(self) -> set[str]:
         """Return the recipients that are still due a notice."""
@@ -285,6 +290,7 @@ class JobTable:
             for each in (job, *self.left_by(job_id)):
                 self._open.pop(each.id, None)
                 self.unsaved.pop(each.id, None)
+            self.version += 1
             return job
 
     def expire(self, before_s: float) -> None:
@@ -363,6 +369,7 @@ class JobTable:
                 self.unsaved.pop(job.id, None)
             if job.ended and not job.search:
                 self._open.pop(job.id, None)
+                self.version += 1
             else:
                 self._open[job.id] = job
         return jobs

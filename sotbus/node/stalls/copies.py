@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import json
-from functools import partial
+from functools import cache, partial
 from typing import TYPE_CHECKING
 
+from sotbus.node.jobs.job import RUN
+from sotbus.node.jobs.wording import ENDED
 from sotbus.node.notices import GONE, PENDING, TURN_FAILED, UNDELIVERED, UNREAD
 from sotbus.node.stalls.links import link_subject, peer_for
+from sotbus.plugin.protocols import JobOutcome
 
 if TYPE_CHECKING:
     import sqlite3
-    from collections.abc import Callable, Collection
+    from collections.abc import Callable, Collection, Mapping
 
     from sotbus.node.notices import Notice, Notices
     from sotbus.node.send.routing import Router
@@ -53,7 +56,7 @@ class NoticeCopies:
     def copy_due(self, clock: AwakeClock, covered: Collection[str], stuck_ids: Collection[str] = ()) -> int:
         """Store a copy of each notice that is stuck at this time, and return their number. This blocks.
 
-        A notice that is for the person already is not copied, nor one of a failed turn, which has its own report.
+        A notice that is for the person already is not copied.
 
         :param covered: the subjects that have a stall. Its report is the alarm, so a copy that it explains is none.
         :param stuck_ids: the running sessions that have been reported for not reading their mail.
@@ -68,11 +71,12 @@ class NoticeCopies:
         inboxes = self._person.address, self._router.full_inbox_address()
         rows = self._store.read(query, (*inboxes, UNDELIVERED, GONE, PENDING, UNREAD))
         self._added_at = {number: self._added_at.get(number, clock.now - clock.since(at)) for number, at, *_ in rows}
+        explain = cache(partial(self._why, stuck_ids=stuck_ids))
         due = [
             number
             for number, _, state, target, fields in rows
             if clock.now - self._added_at[number] >= (OVERDUE_S if state in (PENDING, UNREAD) else SETTLED_S)
-            if self._why(state, target, stuck_ids) and json.loads(fields).get("kind") != TURN_FAILED
+            if explain(state, target) and _is_news(json.loads(fields))
         ]
         count = 0
         for start in range(0, len(due), BATCH):
@@ -102,7 +106,7 @@ class NoticeCopies:
         """Say why a notice in this state does not reach its target, or return ``""`` if it does."""
         if state in (UNDELIVERED, GONE, PENDING):
             return "which could not be delivered" + " yet" * (state == PENDING)
-        if state != UNREAD or not (sessions := self._instances.with_id(_reader(target))):
+        if state != UNREAD or not (sessions := self._readers(target)):
             return ""
         live = list(filter(self._instances.is_live, sessions))
         if not live:
@@ -111,8 +115,25 @@ class NoticeCopies:
             return "which has not read it"
         return "which is paused" if all(map(self._is_paused, live)) else ""
 
+    def _readers(self, target: str) -> list[RegisteredSession]:
+        """Return the sessions that a target stands for. A terminal's or program's job reports to its handle."""
+        handle, _, node = target.partition("@")
+        if node == self._router.recipients.node:
+            return [session for session in self._instances if session.handle == handle]
+        return self._instances.with_id(_reader(target))
+
     def _name(self, target: str) -> str:
         return next((session.label or session.handle for session in reversed(self._instances.with_id(target))), "")
+
+
+def _is_news(fields: Mapping[str, object]) -> bool:
+    """Check whether a notice is news to the person.
+
+    A failed turn has its own report, and only its user cancels a command. An administrator may cancel a batch job.
+    """
+    is_cancelled = fields.get("outcome") == JobOutcome.CANCELLED.value
+    is_command_end = fields.get("kind") == ENDED and fields.get("source") == RUN
+    return fields.get("kind") != TURN_FAILED and not (is_command_end and is_cancelled)
 
 
 def _reader(target: str) -> str:

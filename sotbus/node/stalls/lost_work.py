@@ -122,7 +122,11 @@ class LossStalls:
         self._stalls: list[Stall] = []
         if lost := Summary.read(self._path).text():
             why, since = "has lost its state, and with it its open work", os.path.getmtime(self._path)
-            self._stalls = [Stall("state", STATE_LOST, "the node", why, REMEDY, 0.0, lost, since=since)]
+            self._stalls = [
+                Stall(
+                    "state", STATE_LOST, "the node", why, REMEDY, 0.0, lost, since=since, work=frozenset([str(since)])
+                )
+            ]
 
     @property
     def is_unreported(self) -> bool:

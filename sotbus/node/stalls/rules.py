@@ -14,6 +14,7 @@ from sotbus.comm.session.status import (
     BUDGET,
     CLOSED,
     DIED,
+    ENDINGS,
     FAILURES,
     OBSTACLES,
     PAUSED,
@@ -29,7 +30,7 @@ from sotbus.text import counted
 
 if TYPE_CHECKING:
     from collections import Counter
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Mapping
 
     from sotbus.comm.session.status import Facts, Failure
     from sotbus.node.stalls.unread import Unread
@@ -39,6 +40,9 @@ MAIL_S = OBSTACLES[UNREAD].patience_s
 
 MAIL, GONE, RETRIED, FINAL = "mail", "gone", "retried", "final"
 """The families of obstacles. One that turns into another of its family is not reported again."""
+
+AWAITED = (RESULT, REPLY, PERSONS)
+"""The kinds of mail that are waiting work even for a conversation that the person has closed."""
 
 NOTICED_S = 5.0
 """Seconds by which a death may be dated after mail that followed it. It is noticed late, and mail has whole seconds."""
@@ -111,18 +115,20 @@ def ended_stalls(
     cut_short = ending is not None and ending.was_in_turn and (ending.how == DIED or ending.was_woken)
     waits = ", ".join(filter(None, ["the turn that it was in" * cut_short, list_counts(open_work + unread.counts)]))
     stall = replace(_stall(session, status, waits), family=GONE, mark=status.since)
+    kinds = AWAITED if status.obstacle == CLOSED else ()
+    stall = _with_work(stall, {f"end-{status.since}": status.since, **unread.work(*kinds)})
     has_outcome = unread.outcome_at and (left_work or unread.outcome_at >= status.since - NOTICED_S > 0)
     had_work = cut_short or open_work.total() or has_outcome
     if status.obstacle != CLOSED and ending is not None and had_work:
         yield stall
-    elif mail_at := unread.since(RESULT, REPLY, PERSONS) if status.obstacle == CLOSED else unread.since():
+    elif mail_at := unread.since(*kinds):
         yield replace(stall, patience_s=MAIL_S, since=status.since or mail_at, counts_from=max(status.since, mail_at))
 
 
 def replaced_stalls(session: RegisteredSession, status: Status, unread: Unread) -> Iterator[Stall]:
     """Yield a stall if mail waits for a conversation that was cleared, and no successor has been given it."""
-    if at := unread.since(RESULT, REPLY, PERSONS):
-        stall = _stall(session, status, list_counts(unread.counts))
+    if at := unread.since(*AWAITED):
+        stall = _with_work(_stall(session, status, list_counts(unread.counts)), unread.work(*AWAITED))
         why = "was replaced by a new conversation, which has not got its mail"
         yield replace(_with_mail(stall, at), why=why, patience_s=MAIL_S, counts_from=max(status.since, at), family=GONE)
 
@@ -140,6 +146,7 @@ def moved_stalls(
         if handle:
             remedy = f"run 'sotbus join --name {handle}' and 'sotbus poll' to read it"
         stall = Stall(str(session.instance), MOVED, name_of(session), why, remedy, MAIL_S)
+        stall = _with_work(stall, {MOVED: at, **unread.work()})
         yield replace(_with_mail(stall, at), waits=waits, since=at, counts_from=max(at, moved_at))
 
 
@@ -147,6 +154,8 @@ def unread_reply(session: RegisteredSession, status: Status, unread: Unread) -> 
     """Yield a stall if an awaited reply waits for a session that is paused by hand, or a program that has ended."""
     if at := unread.since(REPLY):
         stall = _stall(session, status, list_counts({REPLY: unread.counts[REPLY]}))
+        if status.obstacle in ENDINGS:
+            stall = _with_work(stall, unread.work(REPLY))
         yield replace(
             _with_mail(stall, at),
             why=f"{stall.why}, and has not read a reply that it awaited",
@@ -157,6 +166,11 @@ def unread_reply(session: RegisteredSession, status: Status, unread: Unread) -> 
             counts_from=at,
             family=REPLY,
         )
+
+
+def _with_work(stall: Stall, work: Mapping[str, float]) -> Stall:
+    """Let the person dismiss a stall, given since when each thing waits, by its token."""
+    return replace(stall, work=frozenset(work), work_at=max(work.values()))
 
 
 def _with_mail(stall: Stall, oldest_at: float) -> Stall:

@@ -48,5 +48,18 @@ class SchedulerStalls:
                 found += [Stall(subject)] * bool(trouble or kind not in self._scheduled.answered)
                 continue
             remedy, waits, target = self._scheduled.remedy(kind), counted(count, "job"), cluster_of(kind) or kind
-            found.append(Stall(subject, cause, name, why, remedy, patience_s, trouble, waits, target=target))
+            job_ids = [*(job.id for job in self._jobs.unfinished(kind)), *self._jobs.searches(kind)]
+            stall = Stall(
+                subject,
+                cause=cause,
+                name=name,
+                why=why,
+                remedy=remedy,
+                patience_s=patience_s,
+                detail=trouble,
+                waits=waits,
+                target=target,
+                work=frozenset(map(str, job_ids)),
+            )
+            found.append(stall)
         return found

@@ -86,7 +86,7 @@ class SessionStalls:
     """The source of the stalls of this node's sessions.
 
     :param agents: returns the registry's entries.
-    :param sessions_version: returns a value that changes with any session's record or ending.
+    :param sessions_version: returns a value that changes with any session's record or ending, and when a job ends.
     """
 
     def __init__(
@@ -121,6 +121,7 @@ class SessionStalls:
         self._watched: dict[str, _Watched] = {}
         self._version: object = None
         self._listed: object = None
+        self._jobs_version = jobs.version
         self._check_at = self._sweep_at = -NEVER
         self._stalls: list[Stall] = []
         self._unread_by: list[RegisteredSession] = []
@@ -143,6 +144,7 @@ class SessionStalls:
         """Look at the sessions that are due. This blocks on file I/O."""
         is_sweep = now >= self._sweep_at
         self._follow_sessions(now)
+        self._follow_jobs(now)
         open_work, unfiled = None, cache(self._notices.pending_targets)
         for name, watched in self._watched.items():
             if is_sweep and now < watched.check_at and self._boxes(watched.session, agents) != watched.boxes:
@@ -155,6 +157,8 @@ class SessionStalls:
                     is_filing = not watched.session.process and name in unfiled()  # before its mailboxes are read
                     wait_s = self._look(watched, agents, open_work[name])
                     watched.check_at = now + (FILING_S if is_filing else wait_s)
+                    if is_filing and not watched.stalls:  # that notice may continue a dismissed episode
+                        watched.stalls = (Stall(name),)
         troubled = [watched for watched in self._watched.values() if watched.stalls]
         self._stalls = [stall for watched in troubled for stall in watched.stalls]
         self._unread_by = [watched.session for watched in troubled if watched.stalls[-1].family == rules.MAIL]
@@ -176,6 +180,15 @@ class SessionStalls:
                 is_due |= any(self._clock() >= stall.counts_from + stall.patience_s for stall in watched.stalls)
                 watched.check_at = now if is_due else min(watched.check_at, now + RECHECK_S)
                 watched.record = record
+
+    def _follow_jobs(self, now: float) -> None:
+        """Schedule a look at the stalled sessions that have ended, if a job may have been cancelled or forgotten."""
+        if self._jobs_version != self._jobs.version:
+            self._jobs_version = self._jobs.version
+            for watched in self._watched.values():
+                if any(stall.work for stall in watched.stalls):
+                    watched.check_at = now
+                    watched.unread = None
 
     def _follow(self, name: str, session: RegisteredSession, now: float) -> _Watched:
         watched = self._watched.get(name) or _Watched(session, (Stall(name),))
@@ -260,13 +273,21 @@ class SessionStalls:
 
     def _unread(self, watched: _Watched, agents: Mapping[str, Any]) -> Unread:
         if watched.unread is None and watched.boxes:
-            watched.unread = self._read(watched.session, self._mailboxes(watched.session, agents))
+            watched.unread = self._read(watched.session, self._mailboxes(watched.session, agents), is_running=False)
         return watched.unread or Unread()
 
-    def _read(self, session: RegisteredSession, boxes: list[Mailbox]) -> Unread:
+    def _read(self, session: RegisteredSession, boxes: list[Mailbox], *, is_running: bool = True) -> Unread:
         name, receipts = str(session.instance), self._receipts
         was_passed = receipts.passed.has if self._successors.has_link(name) else None
-        return read_unread(boxes, make_awaited_check(self._expected, receipts.node, name), was_passed, self._clock())
+        tracked = cache(self._jobs.ids)
+        return read_unread(
+            boxes,
+            is_awaited=make_awaited_check(self._expected, receipts.node, name),
+            was_passed=was_passed,
+            now_s=self._clock(),
+            is_forgotten=lambda node, job: node == receipts.node and job not in tracked(),
+            with_all_replies=is_running,
+        )
 
     def _waiting(self, session: RegisteredSession, agents: Mapping[str, Any]) -> tuple[int, float]:
         """Return the number of a running agent's unread messages, and the time of the first that would wake it."""
