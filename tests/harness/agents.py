@@ -187,11 +187,11 @@ class Agent(Conversation):
         self.end_turn()
         return mail
 
-    def check_reply(self, with_tools=False):
+    def check_reply(self, with_tools=False, target=None):
         """Check that the idle session is woken, reads its mail, and gets a reply to the sender."""
         self.expect_idle()
         before, answer = self.box.wakes(), unique("answer")
-        text = self.box.send(self.address)
+        text = self.box.send(target or self.address)
         self.expect_wake(before)
         if not (mail := self.given_mail()):
             assert ("tool 'inbox'" if with_tools else "sotbus poll") in self.request.text("user")

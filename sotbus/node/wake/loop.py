@@ -24,6 +24,7 @@ from sotbus.comm.session.budget import MANUAL
 from sotbus.comm.session.status import PAUSED, judge
 from sotbus.errors import PluginError, SotbusError
 from sotbus.node.standstill import JUMP_S
+from sotbus.node.wake.foreign_rows import is_woken_by_sotd
 from sotbus.node.wake.history import NO_WAKER, PID, START, Wake
 from sotbus.node.wake.mail import holds, request_announcement
 from sotbus.node.wake.retries import SELDOM_S, SOON_S, Retries, Retry
@@ -83,6 +84,7 @@ REFUSED_S = 60.0
 
 DEFERRED = "its last turn failed, and the next attempt is not due"
 BACKLOG = "mail that was held is still arriving"
+LEFT_TO_SOTD = "it runs in a row of sot-comm's daemon, which does the waking"
 
 
 class Delay(NamedTuple):
@@ -414,7 +416,12 @@ class WakeLoop:
             if began <= self._clock() < until:
                 return Verdict(waiting, Delay(BACKLOG, until))
         if not status.delay:
-            return Verdict(waiting, environ=self._wakers.environ(session), is_attempt=bool(status.again_at))
+            environ = self._wakers.environ(session)
+            if not status.again_at and is_woken_by_sotd(session.harness, facts.entry, environ):
+                rest = self._mail.waiting(session, woken, agents, pause, ignored=session.handle)
+                if rest is None or (last is not None and self._clock() < self._due_at(last, rest, 0.0)):
+                    return Verdict(waiting, Delay(LEFT_TO_SOTD, is_polled=True))
+            return Verdict(waiting, environ=environ, is_attempt=bool(status.again_at))
         if facts.record is not None:
             request_announcement(facts.record, waiting)
         return Verdict(

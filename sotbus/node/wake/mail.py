@@ -219,17 +219,24 @@ class SessionMail:
         self._read_out.pop(path, None)
 
     def waiting(
-        self, session: RegisteredSession, woken: Mapping[str, int], agents: Mapping[str, Any], pause: str = ""
+        self,
+        session: RegisteredSession,
+        woken: Mapping[str, int],
+        agents: Mapping[str, Any],
+        pause: str = "",
+        *,
+        ignored: str = "",
     ) -> Waiting | None:
         """Summarize a session's unread mail, or return None if none of it warrants a wake.
 
         :param woken: how many lines each mailbox had at the last wake.
         :param agents: the registry's entries, which show whether a handle is still the session's.
         :param pause: the reason for which the session is paused. Only mail that passes it then warrants a wake.
+        :param ignored: a handle whose inbox is left out.
 
         *Errors*: SotbusError if a mailbox cannot be read.
         """
-        boxes = self.mailboxes(session, agents)
+        boxes = [box for box in self.mailboxes(session, agents) if box.owner != ignored]
         found = {box.name: self._backlog(box, pause) for box in boxes}
         now = message.stamp(self.clients[INSTANCE].clock())
         if not any(candidate.asks(now) for candidate in found.values()):

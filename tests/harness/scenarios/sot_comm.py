@@ -6,9 +6,12 @@ import sys
 
 from harness.agents import Claude
 from harness.scenario import scenario
+from harness.terminal import wait_until
 from support import sot07
 from support.paths import SUPPORT
 from support.sot07.stop_hook import HOLD
+
+from sotbus.node.wake.loop import LEFT_TO_SOTD
 
 ROW = "ws-project-1a2b"
 
@@ -64,7 +67,10 @@ def check_agents(box, row):
     assert (told.count(HOLD), "sotbus" in told) == (1, True)
     assert text in inside.read_mail()  # left unread, it would wake the agent during the next step
     inside.end_turn()
-    inside.check_reply()
+    text = box.send(f"@{handle}")
+    wait_until(lambda: box.json("node")["not_woken"].get(inside.id) == LEFT_TO_SOTD, "the wake is left to the daemon")
+    assert text in inside.check_wake(inside.id)
+    inside.check_reply(target=inside.id)
     inside.quit()
     assert entry() | {"last_seen": ""} == theirs | {"last_seen": ""}
     assert comm("poll") == "No new messages.\n"

@@ -19,6 +19,8 @@ from sotbus.comm.session.outbox import Outbox
 from sotbus.comm.session.session import is_foreign_row
 from sotbus.comm.session.spawn import Spawn
 from sotbus.errors import NotJoined, SlotTaken
+from sotbus.node.wake.foreign_rows import is_woken_by_sotd
+from sotbus.node.wake.loop import LEFT_TO_SOTD
 
 __all__ = ["desk"]
 
@@ -337,3 +339,32 @@ def test_a_command_inside_a_row_finds_the_node_although_sot_socket_names_sotd(de
     assert '"sender"' in desk.sender.run(*words, SOT_SOCKET=sotd.path)[1]
     assert desk.sender.run(*words, SOT_SOCKET=str(desk.nodes.runtime / "other.sock"))[0] == 1
     assert json.loads(desk.sender.run("node", "--json", SOT_SOCKET=sotd.path)[1])["socket"] == str(desk.nodes.socket)
+
+
+@pytest.mark.slow
+def test_an_agent_in_a_row_is_woken_only_for_mail_that_no_running_sotd_watches(desk, monkeypatch):
+    nodes = desk.nodes
+    with sot07.Daemon(nodes.environ({"SOT07_ROWS": ROW})) as daemon:
+        row, environ = Row(nodes, socket=daemon.path), nodes.environ
+        with monkeypatch.context() as patch:  # the node reads the variables with which the agent was started
+            patch.setattr(nodes, "environ", lambda more=None: environ({**row.variables, **(more or {})}))
+            inside = start_inside(desk, row, U)
+        inside.lost.clear()
+        inside.end_turn()
+
+        def expect_no_wake(text):
+            inside.watch()
+            desk.send(f"@{H}", text)
+            until(lambda: nodes.state()["not_woken"].get(U) == LEFT_TO_SOTD)
+            assert not inside.take_wake()
+
+        expect_no_wake("theirs")
+        desk.send(U, "ours")
+        inside.expect_wake()
+        expect_no_wake("theirs, after ours")
+    inside.expect_wake()
+
+
+@pytest.mark.parametrize(("harness", "is_woken"), [("claude", True), ("codex", False), ("pi", False)])
+def test_sotd_wakes_only_claude_code(sotd, harness, is_woken):
+    assert is_woken_by_sotd(harness, Entry({"workspace_id": ROW}), {"SOT_SOCKET": sotd.path}) is is_woken
