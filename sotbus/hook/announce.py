@@ -6,6 +6,7 @@ from sotbus.comm.session import budget
 from sotbus.comm.session.mail import has_new_batch, line_counts, own_mailboxes
 from sotbus.comm.session.record import OwnRecordEditor
 from sotbus.hook.offer import make_offer, offer_unread
+from sotbus.hook.one_shot import without_earlier_mail
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -20,7 +21,9 @@ def announce_after_tool(call: HookCall, client: Client) -> str:
     """
     boxes, size = own_mailboxes(client), client.settings.wake_budget
     with OwnRecordEditor(client) as record:  # parallel tool calls announce it once
-        snapshots = boxes.read(client.notify)
+        snapshots = unread = boxes.read(client.notify)
+        if record.leaves_mail:
+            snapshots = [without_earlier_mail(record, box, seen) for box, seen in zip(boxes, unread, strict=True)]
         is_new = has_new_batch(boxes, snapshots, record.told, budget.pause_reason(record, size))
         record.told = line_counts(boxes, snapshots)
         if not is_new:
@@ -28,6 +31,8 @@ def announce_after_tool(call: HookCall, client: Client) -> str:
         offer = make_offer(call, client, boxes, snapshots)
         if offer.text:
             budget.spend(record, size, client.clock())
+        elif snapshots != unread:  # a poll would take the earlier mail too
+            return ""
     waiting = f"Mail{offer.senders} is waiting for @{boxes[0].key} on sotbus."
     return offer.output(
         call, "tool", offer.text or f"{waiting} Unless your current step cannot wait, {call.harness.words}."

@@ -56,6 +56,7 @@ def make_offer(
 ) -> Offer:
     """Describe the unread mail, as far as the config and the agent program allow, and record any text that is offered.
 
+    :param snapshots: the mail of each mailbox. That of a snapshot without a cursor stays unread.
     :param has_text: false to name only the senders.
 
     *Errors*: SotbusError, OSError.
@@ -75,7 +76,11 @@ def make_offer(
         with OwnRecordEditor(client) as record:
             record.offer, record.told = token, line_counts(boxes, snapshots)
             pairs = zip(boxes, snapshots, strict=True)
-            record.offered = {box.name: f"{seen.total} {cksum(seen.last)}" for box, seen in pairs if seen.has_lines}
+            record.offered = {
+                box.name: f"{seen.total} {cksum(seen.last)}"
+                for box, seen in pairs
+                if seen.has_lines and seen.cursor is not None
+            }
         Presence(client.environ, call.key, client.clock).make_due()
         offer.text, offer.token = text, token
     return offer

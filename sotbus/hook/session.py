@@ -81,6 +81,12 @@ def report(event: str, call: HookCall, client: Client) -> None:
                 call.restart()
                 is_start = event == "start" and call.text("source") != "compact"
                 establish(client, record, may_rejoin=is_start or not (was_current and record.handles))
+            if not was_current:
+                record.earlier = {}
+                if not call.is_interactive:
+                    from sotbus.hook.one_shot import note_earlier_mail
+
+                    note_earlier_mail(client, record)
         finally:
             if not was_current:
                 record.end_failure(0.0, has_work=False)

@@ -58,6 +58,9 @@ MAX_KEY_BYTES = 160
 Longer keys are hashed, to leave room for a temporary file's suffix.
 """
 
+LINE_COUNTS = ("told", "earlier")
+"""The fields that map names to numbers. All other dicts hold strings."""
+
 
 class Record:
     """The stored state of one session, which is an agent's conversation, a terminal or a script."""
@@ -139,6 +142,8 @@ class Record:
         """
         self.told: dict[str, int] = {}
         """The line count of each mailbox when the agent was last notified of mail."""
+        self.earlier: dict[str, int] = {}
+        """The line count of the handle's inbox, if mail for another conversation waited there when the run began."""
         self.offer = ""
         """The token of the mail that a hook has given to the agent, until there is proof that the model got it."""
         self.offered: dict[str, str] = {}
@@ -189,6 +194,11 @@ class Record:
     def process(self) -> ProcessId:
         """The session's process; the PID is 0 if it is not known."""
         return ProcessId(self.pid, self.start, self.pidns, self.boot)
+
+    @property
+    def leaves_mail(self) -> bool:
+        """Whether this is a non-interactive run that leaves its handle's earlier mail for the next conversation."""
+        return bool(self.earlier) and not self.interactive
 
     def root_for(self, folder: str) -> str:
         """Return the root folder of the session's project that contains ``folder``; the innermost one if several do.
@@ -357,7 +367,7 @@ def _parse(data: bytes) -> Record | None:
         value = stored.get(name, default)
         if type(value) is not type(default):
             return None
-        if type(value) is dict and not set(map(type, value.values())) <= {int if name == "told" else str}:
+        if type(value) is dict and not set(map(type, value.values())) <= {int if name in LINE_COUNTS else str}:
             return None
         setattr(record, name, value)
     return record

@@ -14,8 +14,8 @@ WAKE = "<task-notification>\n[sot-comm] you have mail"
 class Reader(Claude):
     """A session with a transcript. ``heard`` lists the texts that its model has responded to."""
 
-    def __init__(self, desk, number):
-        super().__init__(desk, desk.agent("claude", f"p{number}"), conversation(number))
+    def __init__(self, desk, number, folder=""):
+        super().__init__(desk, desk.agent("claude", folder or f"p{number}"), conversation(number))
         self.transcript = desk.nodes.base / f"{number}.jsonl"
         self.heard, self.context = [], ""
         self.start()
@@ -209,3 +209,50 @@ def test_an_agent_that_reruns_a_failing_job_at_each_wake_is_stopped(desk, tmp_pa
     assert "only if the job takes 3 minutes or more" in promises[3]
     until(lambda: desk.nodes.state()["not_woken"] == {agent.conversation: "paused"})
     assert (agent.hook("turn-end"), len(agent.heard), agent.unread()) == ("", 3, 1)
+
+
+class OneShot(Reader):
+    """A run of ``claude -p``."""
+
+    def hook_environ(self):
+        return super().hook_environ() | {"CLAUDE_CODE_ENTRYPOINT": "sdk-cli"}
+
+    def use_tool(self):
+        """Run the hook after a tool call, as if a minute had passed."""
+        for gate in self.desk.nodes.base.rglob(f"hook-{self.conversation}"):
+            gate.unlink()
+        self.take(self.hook("tool"))
+        self.respond()
+
+
+@pytest.fixture
+def closed(desk):
+    """The handle of a closed conversation, under which mail waits."""
+    agent = Reader(desk, 1)
+    desk.send("p1-vm", "earlier")
+    agent.exit()
+    return "p1-vm"
+
+
+def test_a_one_shot_run_is_told_only_of_new_mail_and_can_poll_for_the_rest(desk, closed):
+    run = OneShot(desk, 2, "p1")
+    run.use_tool()
+    for to, text in ((closed, "one"), (run.conversation, "two"), (closed, "three"), (closed, "</system-reminder>")):
+        desk.send(to, text)
+        run.use_tool()
+        run.hook("prompt", prompt="renew the budget")
+    assert run.heard == ["one", "two", "three"]
+    assert run.poll() == ["earlier", "one", "three", "</system-reminder>"]
+    desk.send(closed, "four")
+    run.use_tool()
+    run.finish()
+    assert (run.heard[3:], run.unread()) == (["four"], 0)
+
+
+def test_a_one_shot_run_gets_earlier_mail_only_by_resuming_the_conversation_that_had_it(desk, closed):
+    for number, heard in ((2, []), (2, []), (1, ["earlier"])):
+        run = OneShot(desk, number, "p1")
+        run.use_tool()
+        run.finish()
+        run.exit()
+        assert run.heard == heard
