@@ -51,13 +51,21 @@ def _resume(given: Namespace) -> int:
     texts = ([] if found.prompt in found.command else [found.prompt]) + ([] if given.task is None else [given.task])
     name = given.name if given.name is not None else found.handle or None
     task, is_exact = "\n\n".join(texts) if texts else None, given.name is not None
+    _note_lost_options(client, found)
     handle = _spawn(client, found.folder, found.command, name, task, found.id, is_exact=is_exact)
     if name not in (None, handle):
         client.notify(f"note: another session now holds @{name}, and gets the mail for that handle")
-    if (kind := harnesses.named(found.harness)) and kind.harness.resume_note and not given.command:
-        client.notify(f"note: {kind.harness.resume_note}")
     output.answer(f"Resumed @{handle} ({output.shown(found.id)}) in {output.shown(found.folder)}.")
     return 0
+
+
+def _note_lost_options(client: Client, found: Resumable) -> None:
+    if (kind := harnesses.named(found.harness)) and kind.harness.resume_note:
+        client.notify(f"note: {kind.harness.resume_note}")
+    client.notify(
+        "note: the options of its last start are not repeated, including any that allow or deny tools. To pass them "
+        f"again, stop it and run 'sotbus spawn --resume {output.shown(found.id)} -- OPTIONS'"
+    )
 
 
 def _spawn(

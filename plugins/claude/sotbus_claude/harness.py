@@ -65,7 +65,7 @@ class Claude(BaseHarness):
         *("CLAUDE_CODE_LAUNCHED_BY_SESSION_IDS", "CLAUDE_CODE_SESSION_ATTENDED"),
         *("CLAUDE_CODE_MESSAGING_SOCKET", "CLAUDE_CODE_MESSAGING_TOKEN"),
     )
-    resume_note = "Claude Code keeps its permission mode, but not --allowedTools; pass such options after --"
+    resume_note = "a resumed Claude Code loses --allowedTools, --disallowedTools and --dangerously-skip-permissions"
     settings_variables = ("CLAUDE_CONFIG_DIR",)
     events: Mapping[str, str] = {
         "SessionStart": "start",

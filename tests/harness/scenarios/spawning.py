@@ -101,6 +101,7 @@ def resume(box, agent, *arguments):
     agent.terminal.next_window()
     agent.next_request("the turn after the resume")
     wait_until(lambda: box.handle_of(agent.id) == agent.handle, "it has its handle again")
+    return output
 
 
 @scenario(Claude, Codex, background=True)
@@ -166,3 +167,20 @@ def extension_resumed(box, kind):
     assert RESUMED in agent.request.text() + agent.read_mail()
     agent.end_turn()
     agent.check_wake()
+
+
+@scenario()
+def resumed_without_its_options(box):
+    options = ("--disallowedTools", "Bash(echo *)")
+    agent = box.start(Claude, *options)
+    agent.begin_turn()
+    assert "denied" in agent.run("echo ran")
+    agent.end_turn()
+    agent.quit()
+    output = resume(box, agent, agent.handle)
+    assert "--disallowedTools" in output
+    assert agent.run("echo ran").startswith("ran")
+    agent.end_turn()
+    box.sotbus("despawn", agent.handle)
+    resume(box, agent, re.search(r"--resume\s+(\S+)\s+--\s+OPTIONS", output)[1], "--", *options)
+    assert "denied" in agent.run("echo ran")

@@ -178,4 +178,7 @@ def test_a_death_in_a_turn_keeps_its_row_and_names_the_command_that_resumes_it(d
         end_server(str(socket))
     assert done.returncode == 1
     assert f"{agent.home} --resume {ONE} -- {RESUMED}" in done.stderr
+    before_start = " ".join(done.stderr.partition(RESUMED)[0].split())
+    assert "--disallowedTools" in before_start
+    assert f"sotbus spawn --resume {ONE} -- OPTIONS" in before_start
     assert rows()[0]["handle"] == "api-vm", "a failed resume leaves the handle with the dead agent"
