@@ -23,6 +23,7 @@ from sotbus.node.following import Forwarder
 from sotbus.node.handlers.agents import AgentService
 from sotbus.node.handlers.authentication import Authenticator, Callers
 from sotbus.node.handlers.boxes import BoxService
+from sotbus.node.handlers.dismissals import DismissalService
 from sotbus.node.handlers.held import HeldService
 from sotbus.node.handlers.inbox import InboxService
 from sotbus.node.handlers.jobs import JobService
@@ -228,8 +229,9 @@ def build_parts(
             auth, router, wakes, notes, state.reconciler, state.hand_over, waking.pauses, state.pruner, state.probes
         ),
         PeerService(pipeline, messages, roster, expectations, asks, notes, states),
-        JobService(auth, pipeline, jobs.table, jobs.local, jobs.scheduled, jobs.late, notices),
+        JobService(auth, pipeline, jobs.table, jobs.local, jobs.scheduled, jobs.late, notices, stalls),
         InboxService(auth, recipients.person, receipts.index.clients[SERVICE]),
+        DismissalService(auth, router, stalls),
         HeldService(auth, held, receipts, returns, router.nodes),
         moved,
         overview,
@@ -305,7 +307,7 @@ def _build_stall_watch(state: State, router: Router, waking: Waking, held: HeldM
     budget, agents, jobs = state.setup.config.wake_budget, partial(_read_agents, router), state.jobs
 
     def version() -> object:
-        return state.reconciler.version, state.endings.version
+        return state.reconciler.version, state.endings.version, jobs.table.version
 
     def is_paused(session: RegisteredSession) -> bool:
         return bool(pause_reason(waking.mail.last_record(session), budget))

@@ -464,6 +464,12 @@ class InboxSendRequest(Request[results.SendResult], op="inbox_send", is_mail=Tru
         return not self.to.startswith("@")
 
 
+class DismissRequest(Request[results.Dismissal], op="dismiss"):
+    """A request to take the stall of this name off the list of what needs the person."""
+
+    name: str
+
+
 class WaitRequest(Request[results.Woken], op="wait"):
     """A request that waits until the caller's session should be woken.
 

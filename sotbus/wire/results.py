@@ -184,6 +184,7 @@ class Stall(Result):
     """An obstacle to waiting work that has lasted long enough to be reported to the person.
 
     ``subject`` is a session's ID, ``link NODE``, ``scheduler NAME`` or ``disk``. ``text`` begins with ``name``.
+    ``can_dismiss`` says whether ``sotbus human dismiss`` takes it.
     """
 
     subject: str
@@ -193,6 +194,7 @@ class Stall(Result):
     text: str
     waits: str = ""
     remedy: str
+    can_dismiss: bool = False
 
 
 class NodeStatus(Result):
@@ -297,6 +299,14 @@ class Wakes(Result):
 
 class Woken(Result):
     why: str
+
+
+class Dismissal(Result):
+    """A dismissed stall, with the fields of :class:`Stall`. ``waits`` is empty if no stall was known."""
+
+    subject: str
+    name: str
+    waits: str = ""
 
 
 class Paused(Result):
@@ -648,7 +658,8 @@ class Job(Result):
 
     ``owner`` names the session that started the job, and ``to`` the recipient of its notice if that is another one.
     ``notice`` is ``pending``, ``unread``, ``read``, ``sent`` (to another node) or ``undelivered``.
-    ``recipient_absent`` is true if the notice is unread and its recipient is not running.
+    ``recipient_absent`` is true if the notice is unread and its recipient is not running, and ``dismissed`` if the
+    person has dismissed that recipient.
 
     ``stuck`` is the reason that the job will never start, ``due`` the time at which it counts as late, and
     ``log_age_s`` the time since a running command's log last grew. ``parent`` is the command that submitted the job,
@@ -675,6 +686,7 @@ class Job(Result):
     notice: str = ""
     notice_detail: str = ""
     recipient_absent: bool = False
+    dismissed: bool = False
     stuck: str = ""
     due: str = ""
     log_age_s: int | None = None
@@ -783,6 +795,9 @@ class Need(Result):
 
     ``count`` is the number of stalls, jobs or messages that it stands for, and ``target`` names the session, job or
     cluster. The node that shows it adds ``node``, ``box``, and the remedy: a shell ``command``, ``advice``, or both.
+
+    ``dismiss`` is a command that only removes the entry, which that node builds from the names or job numbers in
+    ``dismiss_by``. An older node gives neither.
     """
 
     kind: str
@@ -795,6 +810,8 @@ class Need(Result):
     box: str = ""
     advice: str = ""
     command: str = ""
+    dismiss: str = ""
+    dismiss_by: list[str] | None = None
 
 
 class Overview(Result):

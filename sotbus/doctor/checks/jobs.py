@@ -94,6 +94,8 @@ def judge(listed: Sequence[Job], now_s: float) -> Check:
 
 
 def _is_overdue(job: Job, now_s: float) -> bool:
+    if job.dismissed or (job.notice == "unread" and job.outcome == "cancelled"):
+        return False
     is_waiting = job.notice == "pending" or (job.notice == "unread" and job.recipient_absent)
     return job.notice == "undelivered" or (is_waiting and (age_s(job.ended, now_s) or 0) >= OVERDUE_S)
 

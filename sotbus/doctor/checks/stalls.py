@@ -40,6 +40,8 @@ def summarize(found: Sequence[Stall]) -> Check:
         waits = f" (waiting: {stall.waits})" if stall.waits else ""
         texts.append(f"since {stall.since}, {f'{stall.name} is stalled' if other else stall.text}{waits}")
         remedies.append(f"see {other}" if other else stall.remedy)
+    if any(stall.can_dismiss for stall in found):
+        remedies.append("or dismiss it with the command that 'sotbus top --once' shows")
     if len(found) > LISTED:
         texts.append(f"and {len(found) - LISTED} more, which 'sotbus node --json' lists")
     return warning(shown("; ".join(texts)), shown("; ".join(dict.fromkeys(remedies))))

@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from sotbus.node.jobs.table import JobTable
     from sotbus.node.notices import Notice, Notices
     from sotbus.node.send.pipeline import Pipeline
+    from sotbus.node.stalls.watch import StallWatch
     from sotbus.node.values import Caller, Sender
 
 PAGE = 100
@@ -65,6 +66,7 @@ class JobService:
         scheduled: ScheduledJobs,
         late: LateJobs,
         notices: Notices,
+        stalls: StallWatch,
     ) -> None:
         self._auth = auth
         self._router = pipeline.router
@@ -74,6 +76,7 @@ class JobService:
         self._scheduled = scheduled
         self._late = late
         self._notices = notices
+        self._stalls = stalls
         self._threads = trio.CapacityLimiter(THREADS)
 
     async def supervise(self, request: ops.SuperviseRequest, caller: Caller, bound_s: float) -> results.Supervised:
@@ -164,6 +167,7 @@ class JobService:
         jobs, notices = await in_thread(work, bound_s, self._threads)
         unread = {self._notices.address(notice) for notice in notices.values() if notice.state == UNREAD}
         absent = {address for address in unread if await self._is_absent(address, deadline)}
+        dismissed = self._stalls.dismissed()
         entries = list(map(self._entry, jobs[:PAGE]))
         for job, entry in zip(jobs, entries, strict=False):
             if log_ages[job.id] is not None:
@@ -172,6 +176,8 @@ class JobService:
                 entry.update(notice=UNDELIVERED if notice.state == GONE else notice.state, notice_detail=notice.why)
                 if notice.state == UNREAD and self._notices.address(notice) in absent:
                     entry["recipient_absent"] = True
+                if notice.target in dismissed:
+                    entry["dismissed"] = True
         return results.Jobs(jobs=entries, more=len(jobs) > PAGE)
 
     async def find(self, request: ops.JobRequest, caller: Caller, bound_s: float) -> results.FoundJob:

@@ -8,7 +8,7 @@ from sotbus.address import NODE
 from sotbus.errors import SotbusError
 from sotbus.label import clean
 from sotbus.node.handlers.overview_jobs import LISTED
-from sotbus.node.handlers.remedies import remedy
+from sotbus.node.handlers.remedies import dismissal, remedy
 from sotbus.node.jobs.job import MAX_NAME, one_line
 from sotbus.node.peers.listing import address_on
 from sotbus.node.status_fields import add_status, read_status
@@ -159,6 +159,9 @@ class NeedsService:
         )
         inbox = "" if person.name else person.address.partition("@")[2] or None
         need["advice"], need["command"] = remedy(need, inbox, is_local=is_local)
+        need["dismiss"] = dismissal(found, "" if is_local else need.box)
+        if is_local and found.dismiss_by:
+            need["dismiss_by"] = found.dismiss_by
         return need
 
     def _checked_row(self, found: Session, node: str) -> Session | None:

@@ -9,16 +9,18 @@ import trio
 
 from sotbus.comm.registry.entry import age_s
 from sotbus.errors import SotbusError
+from sotbus.node.handlers.dismissals import dismissal_name
 from sotbus.node.handlers.overview_remote import WORK_FIELDS
 from sotbus.node.handlers.overview_rows import UnreadCounts
+from sotbus.node.handlers.remedies import MAX_DISMISSED
 from sotbus.node.jobs.job import describe
 from sotbus.node.notices import GONE, PENDING, UNDELIVERED, UNREAD
 from sotbus.node.stalls import wording
 from sotbus.node.stalls.schedulers import CLUSTER_LOGIN, SCHEDULER_DOWN
+from sotbus.node.stalls.stall import LISTED_S
 from sotbus.node.values import in_thread
 from sotbus.resolve.local import HANDLE
 from sotbus.text import counted
-from sotbus.times import DAY_S
 from sotbus.wire.boxes import JOB, JOB_FAILED, JOB_STUCK, JOB_UNTOLD, MAIL, STALL, UNCHECKED, BoxWork
 from sotbus.wire.listing import PARKED
 from sotbus.wire.results import Need, Session
@@ -37,9 +39,6 @@ if TYPE_CHECKING:
 
 MAX_STALLS, MAX_JOBS = 30, 5
 """The most stalls to describe, and the most failed or stuck jobs. One more entry counts the rest."""
-
-FAILED_S = 7 * DAY_S
-"""Seconds for which a failure that nobody has read is listed."""
 
 NOTICES_AT_ONCE = 500
 
@@ -91,7 +90,11 @@ class OwnWork:
         if waiting.cancelled_caught:
             raise SotbusError("its node is still starting")
         reported.sort(key=lambda stall: -stall.since)
-        found = _limited([_stall(STALL, stall, is_private) for stall in reported], MAX_STALLS, "more stall")
+        stalls = [_stall(STALL, stall, is_private) for stall in reported]
+        for need, stall in zip(stalls[: MAX_STALLS + MAX_DISMISSED], reported, strict=False):
+            if stall.work:
+                need["dismiss_by"] = [dismissal_name(stall, reported)]
+        found = _limited(stalls, MAX_STALLS, "more stall")
         found += (
             _stall(UNCHECKED, each, is_private) for each in early if each.cause in (SCHEDULER_DOWN, CLUSTER_LOGIN)
         )
@@ -108,7 +111,7 @@ class OwnWork:
 
     def _failed(self) -> Iterator[Need]:
         """Yield the failed and lost jobs whose notice is unread. One that another node has filed counts there."""
-        jobs = self._jobs.failed_since(time.time() - FAILED_S)
+        jobs = self._jobs.failed_since(time.time() - LISTED_S)
         numbers = sorted({job.notice for job in jobs})
         states: dict[int, str] = {}
         for start in range(0, len(numbers), NOTICES_AT_ONCE):
@@ -120,7 +123,10 @@ class OwnWork:
                 entry = describe(job)
                 how = ": ".join(filter(None, ("was lost" if entry.outcome == "unknown" else "failed", entry.result)))
                 will_be_read = job.hears_more and state in (PENDING, UNREAD)
-                yield _job(job, JOB_FAILED if will_be_read else JOB_UNTOLD, how)
+                need = _job(job, JOB_FAILED if will_be_read else JOB_UNTOLD, how)
+                # Forgetting a command would also lose the results of the batch jobs that it has left running.
+                need["dismiss_by"] = [] if self._jobs.left_by(job.id) else [need.target]
+                yield need
 
     def _mail(self) -> Iterator[Need]:
         if self._inbox is not None and (backlog := self._unread.of(self._inbox)) and backlog.unread:
@@ -152,4 +158,6 @@ def _limited(needs: Sequence[Need], most: int, noun: str) -> list[Need]:
     if len(needs) <= most + 1:
         return list(needs)
     count = len(needs) - most
-    return [*needs[:most], Need(kind=needs[0].kind, text=counted(count, noun), age_s=needs[-1].age_s, count=count)]
+    rest = Need(kind=needs[0].kind, text=counted(count, noun), age_s=needs[-1].age_s, count=count)
+    rest["dismiss_by"] = [word for need in needs[most:] for word in need.dismiss_by or ()][:MAX_DISMISSED]
+    return [*needs[:most], rest]

@@ -38,6 +38,21 @@ BY_MAIL = {
 
 IN_TERMINAL = (BLOCKED, SUSPENDED, SILENT)
 
+MAX_DISMISSED = 50
+"""The most names or job numbers in one command."""
+
+
+def dismissal(need: Need, box: str) -> str:
+    """Return the command that only removes a need of this box (``""`` for the local one), or ``""`` if none does."""
+    words = (need.dismiss_by or [])[:MAX_DISMISSED]
+    if need.dismiss_by is None and need.cause in (JOB_FAILED, JOB_UNTOLD):  # from an older node
+        words = [need.target]
+    if words and need.kind == JOB and all(re.fullmatch("[0-9]{1,15}", word) for word in words):
+        return command_on(box, f"jobs forget {' '.join(words)}")
+    if words and need.kind == STALL and all(map(is_plain_word, words)):
+        return command_on(box, f"human dismiss {' '.join(words)}")
+    return ""
+
 
 def remedy(need: Need, inbox: str | None, *, is_local: bool) -> tuple[str, str]:
     """Return the advice and the command for a need. Either may be empty.

@@ -54,6 +54,7 @@ from sotbus.wire.response import refusal_payload
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
+    from sotbus.node.handlers.dismissals import DismissalService
     from sotbus.node.handlers.held import HeldService
     from sotbus.node.handlers.inbox import InboxService
     from sotbus.node.handlers.moved import MovedService
@@ -92,6 +93,7 @@ class Handlers:
     peers: PeerService
     jobs: JobService
     inbox: InboxService
+    dismissals: DismissalService
     held: HeldService
     moved: MovedService
     overview: OverviewService
@@ -371,6 +373,7 @@ OPERATIONS: dict[str, Operation[NodeService, Any]] = {
         _own(ops.NodeRequest, AGENTS | {HTTP}, NodeService.node),
         _own(ops.InboxRequest, AGENTS, NodeService.read_inbox),
         _own(ops.InboxSendRequest, AGENTS, NodeService.send_from_inbox),
+        _own(ops.DismissRequest, AGENTS, lambda service, *arguments: service.handlers.dismissals.dismiss(*arguments)),
         _of_sessions(ops.WakesRequest, SessionService.check_wakes, CLIENTS),
         _of_sessions(ops.DescribeRequest, SessionService.describe),
         _of_sessions(ops.RegisterRequest, SessionService.register),

@@ -43,6 +43,7 @@ def describe(stall: Stall) -> results.Stall:
         text=_sentence(stall),
         waits=stall.waits,
         remedy=_line(stall.remedy),
+        can_dismiss=bool(stall.work),
     )
 
 
