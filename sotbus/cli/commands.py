@@ -387,12 +387,14 @@ def _read_run(parser: Parser, words: list[str]) -> Namespace:
 
 
 def _read_human(parser: Parser, words: list[str]) -> Namespace:
-    """Parse ``[OPTION ...] [log | send TARGET TEXT ... | reply NUMBER TEXT ...]``."""
+    """Parse ``[OPTION ...] [log | dismiss NAME ... | send TARGET TEXT ... | reply NUMBER TEXT ...]``."""
     before, rest = parser.split_options(words)
     between, after = parser.split_options(rest[1:])
     if rest[:1] not in (["send"], ["reply"]):
-        given = parser.parse(words)
-        if given.target is not None:
+        given = parser.parse([*before, *between, *rest[:1], *after] if rest[:1] == ["dismiss"] else words)
+        if given.action == "dismiss" and given.target is None:
+            raise UsageError("sotbus human dismiss: missing name", hint="run 'sotbus top --once' to see the commands")
+        if given.action != "dismiss" and given.target is not None:
             raise UsageError(f"sotbus human: unexpected argument {given.target!r}")
     elif not after or after[0].startswith("-"):
         parser.parse(words)  # prints the help, or names an unknown option
@@ -626,17 +628,21 @@ def _human(parser: Parser) -> None:
         "  sotbus human                            read what is new\n"
         "  sotbus human reply 3 'yes, go ahead'    answer the message #3\n"
         "  sotbus human send api-vm 'stop at six'  write to an agent\n"
+        "  sotbus human dismiss train              take an ended agent off the list in 'top'; its mail stays\n"
         "  sotbus human log                        show the last 20 messages; '*' marks unread ones\n\n"
         "exit status: 0 success (even with no mail), 1 failure, 2 usage error, 75 try again",
     )
     parser.usage = (
         "%(prog)s [--json] [log [-n COUNT]]\n"
         "       %(prog)s [--json] reply NUMBER TEXT ...\n"
-        "       %(prog)s [--json] send TARGET TEXT ..."
+        "       %(prog)s [--json] send TARGET TEXT ...\n"
+        "       %(prog)s [--json] dismiss NAME ..."
     )
     parser.read = _read_human
-    parser.add("action", "the action (default: read new mail)", nargs="?", choices=("reply", "send", "log"))
-    parser.add("target", "a message's number, or a recipient", "handle", nargs="?", metavar="NUMBER|TARGET")
+    parser.add("action", "the action (default: read new mail)", nargs="?", choices=("reply", "send", "log", "dismiss"))
+    parser.add(
+        "target", "a message's number, a recipient, or an ended agent", "handle", nargs="?", metavar="NUMBER|TARGET"
+    )
     parser.add("text", "the message; '-' reads standard input", nargs="*", default=[], metavar="TEXT")
     parser.add("-n", "the number of messages that log shows", type=_count, metavar="COUNT")
     parser.flag("--json", "print each message or result as one JSON object")

@@ -1,4 +1,4 @@
-"""``sotbus human``: the person reads their inbox and sends from it (docs/unattended.md)."""
+"""``sotbus human``: the person reads their inbox, sends from it, and dismisses ended agents (docs/unattended.md)."""
 
 from __future__ import annotations
 
@@ -12,12 +12,15 @@ from sotbus.cli.send import read_text
 from sotbus.cli.watchdog import watchdog
 from sotbus.client.inbox import InboxClient
 from sotbus.comm.session.autostart import make_node_client
+from sotbus.errors import SotbusError
 from sotbus.label import ANONYMOUS
 from sotbus.lean_json import dumps
-from sotbus.top.needs import pasteable_text
+from sotbus.top.needs import dismissal_line, pasteable_text
 from sotbus.wire.boxes import command_on
+from sotbus.wire.operations import DismissRequest
 
 if TYPE_CHECKING:
+    from sotbus.client.node import NodeClient
     from sotbus.wire.results import InboxMessage, SendResult
 
 LOG_COUNT = 20
@@ -26,6 +29,10 @@ LOG_COUNT = 20
 
 def run_human(given: Namespace) -> int:
     client = open_client()
+    if given.action == "dismiss":
+        watchdog.stop()  # each request has its own timeout
+        node = make_node_client(client)
+        return max(_dismiss(node, name, given) for name in (given.target, *given.text))
     inbox, ages = InboxClient(make_node_client(client)), Ages(client.clock())
     if given.action in ("send", "reply"):
         text = read_text(client, given)
@@ -44,6 +51,18 @@ def run_human(given: Namespace) -> int:
         _read_new(inbox, ages, given)
         if not given.json:
             other_boxes.note_needs(client)
+    return 0
+
+
+def _dismiss(node: NodeClient, name: str, given: Namespace) -> int:
+    """Dismiss one entry, and return the exit status. A failure does not keep the other names from being tried."""
+    try:
+        done = node.call(DismissRequest(name))
+    except SotbusError as error:
+        if given.json:
+            output.json_error(error, name=name)
+        return output.report(error)
+    output.answer(dumps(done) if given.json else dismissal_line(done))
     return 0
 
 

@@ -9,12 +9,12 @@ import time
 from collections import deque
 from contextlib import suppress
 from functools import partial
-from itertools import starmap
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from textual.app import App
 from textual.binding import Binding
 
+from sotbus.cli import output
 from sotbus.errors import SotbusError
 from sotbus.top import needs, pages, tables
 from sotbus.top.driver import Driver
@@ -22,7 +22,8 @@ from sotbus.top.pages import Entry, error_lines
 from sotbus.top.prompt import LineEditor
 from sotbus.top.tables import StyledLine, display_name
 from sotbus.top.widgets import MARGIN, Items, Lines, wrapped
-from sotbus.wire.boxes import is_plain_word
+from sotbus.wire.boxes import STALL, is_plain_word
+from sotbus.wire.listing import PARKED
 from sotbus.wire.message import shown
 from sotbus.wire.results import PastMessage, Session
 
@@ -37,7 +38,7 @@ if TYPE_CHECKING:
     from sotbus.top.client import TopClient
     from sotbus.top.inbox import InboxSender
     from sotbus.top.sender import UserSender
-    from sotbus.wire.results import Overview, SendResult
+    from sotbus.wire.results import Need, Overview, SendResult
 
 SESSIONS, THREADS, FEED, FAILURES, NEEDS = "sessions", "threads", "feed", "failures", "needs"
 
@@ -46,10 +47,10 @@ KEYS = {
     THREADS: "↑↓ select  s send  r reply  esc back  q quit",
     FEED: "↑↓ select  end follow  enter threads  esc back  q quit",
     FAILURES: "↑↓ scroll  esc back  q quit",
-    NEEDS: "↑↓ scroll  esc back  q quit",
+    NEEDS: "↑↓ select  d dismiss  esc back  q quit",
 }
 
-MORE_KEYS = "m message feed  p pause  u resume  P pause all  U resume all  n needs you"
+MORE_KEYS = "m feed  p pause  u resume  P pause all  U resume all  n needs you  d dismiss"
 """The other line of keys below the list of sessions."""
 
 PAGE_KEYS = {"m": FEED, "f": FAILURES, "n": NEEDS}
@@ -332,7 +333,9 @@ class Top(App[int]):
         return StyledLine(f"Recent failures ({len(overview.events)}) and links", "bold"), []
 
     def _needs(self, overview: Overview) -> tuple[StyledLine, list[StyledLine]]:
-        self._show_entries(starmap(Entry, enumerate(needs.entries(overview.needs or [], self._items.text_width))))
+        listed = overview.needs or []
+        formatted = enumerate(zip(listed, needs.entries(listed, self._items.text_width), strict=True))
+        self._show_entries(Entry(need.dismiss or index, lines, need=need) for index, (need, lines) in formatted)
         return StyledLine(needs.title(overview), "bold"), []
 
     def _show_entries(self, entries: Iterable[Entry]) -> None:
@@ -390,6 +393,10 @@ class Top(App[int]):
             self._open_party(selected.message)
         elif key in PAUSE_KEYS and self._page == SESSIONS:
             self._pause(PAUSE_KEYS[key], selected, everyone=key.isupper())
+        elif key == "d" and isinstance(selected, Session):
+            self._dismiss_session(selected)
+        elif key == "d" and isinstance(selected, Entry) and selected.need:
+            self._dismiss_need(selected.need)
         elif key in PAGE_KEYS:
             self._turn_to(PAGE_KEYS[key])
         elif key == "s" and isinstance(to := self._opened or selected, Session) and self._is_me(to):
@@ -448,6 +455,32 @@ class Top(App[int]):
             self._status = [StyledLine(done, "green")]
         except SotbusError as error:
             self._status = error_lines(error, f"cannot {action}: ")
+        self._draw()
+        self._due.set()
+
+    def _dismiss_session(self, session: Session) -> None:
+        if session.state != PARKED:
+            self._status = [StyledLine(f"{display_name(session)} is not an ended agent. Press n to select an entry.")]
+        elif session.local:
+            self.run_worker(self._ask_to_dismiss([session.id]))
+        else:
+            how = pages.how_to_run(session, f"human dismiss {session.id if is_plain_word(session.id) else 'NAME'}")
+            self._status = [StyledLine(f"{display_name(session)} is on {shown(session.box)}; {how} to dismiss it.")]
+
+    def _dismiss_need(self, need: Need) -> None:
+        if need.kind == STALL and need.dismiss_by:
+            self.run_worker(self._ask_to_dismiss(need.dismiss_by))
+        elif need.dismiss:
+            self._status = [StyledLine(shown(f"To dismiss this entry, run '{output.for_caller(need.dismiss)}'."))]
+        else:
+            self._status = [StyledLine("This entry cannot be dismissed. It leaves when its cause is gone.")]
+
+    async def _ask_to_dismiss(self, names: Sequence[str]) -> None:
+        try:
+            for name in names:
+                self._status = [StyledLine(needs.dismissal_line(await self._monitor.dismiss(name)), "green")]
+        except SotbusError as error:
+            self._status = error_lines(error, "cannot dismiss: ")
         self._draw()
         self._due.set()
 

@@ -6,12 +6,12 @@ from typing import TYPE_CHECKING, TypeVar
 
 from sotbus.aio import Monitor
 from sotbus.client.inbox import InboxClient
-from sotbus.wire.operations import FeedRequest, PauseRequest
+from sotbus.wire.operations import DismissRequest, FeedRequest, PauseRequest
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from sotbus.wire.results import PastMessage
+    from sotbus.wire.results import Dismissal, PastMessage
 
 T = TypeVar("T")
 
@@ -27,6 +27,10 @@ class TopClient(Monitor):
         """Do ``pause`` or ``resume`` to one session, or to all without an address. Return the sessions' names."""
         request = PauseRequest(action, address, everyone=not address)
         return (await self._call(lambda node: node.call(request))).sessions
+
+    async def dismiss(self, name: str) -> Dismissal:
+        """Take an ended agent of this box off the list of what needs the person."""
+        return await self._call(lambda node: node.call(DismissRequest(name)))
 
     async def inbox(self, work: Callable[[InboxClient], T]) -> T:
         """Call ``work`` with the client of the person's inbox in a thread, and return its result."""

@@ -15,7 +15,7 @@ from sotbus.wire.message import NOTICE_SENDER, shown
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from sotbus.wire.results import Message, Need, Overview
+    from sotbus.wire.results import Dismissal, Message, Need, Overview
 
 WIDTH = 80
 """The width to which texts are wrapped if the output is not a terminal."""
@@ -52,17 +52,28 @@ def title(overview: Overview) -> str:
 
 
 def entries(needs: Sequence[Need], width: int | None = None) -> list[list[StyledLine]]:
-    """Format each need as its text, followed by its command or advice. With a ``width``, the text is wrapped."""
+    """Format each need as its text, followed by its commands or advice. With a ``width``, the text is wrapped."""
     found, box_width = [], max((layout.cells(shown(need.box)) for need in needs), default=0)
     for need in needs:
         head = f"{layout.padded(shown(need.box), box_width)} {'' if need.age_s is None else age(need.age_s):>4}  "
         advice, command = (shown(output.for_caller(remedy)) for remedy in (need.advice, need.command))
-        text = shown(need.text) + (f"; {advice}" if advice and command else "")
+        dismiss = shown(output.for_caller(need.dismiss))
+        text = shown(need.text)
+        if advice and command and f"'{dismiss}'" not in advice:
+            text += f"; {advice}"
         first, *rest = layout.wrapped(text, max(20, width - len(head))).split("\n") if width else [text]
         style = STYLES.get(need.kind, "red")
         lines = [StyledLine(head + first, style), *(StyledLine(" " * len(head) + each.strip(), style) for each in rest)]
-        found.append([*lines, StyledLine(f"    {command}", "bold") if command else StyledLine(f"    -> {advice}")])
+        lines.append(StyledLine(f"    {command}", "bold") if command else StyledLine(f"    -> {advice}"))
+        if dismiss:
+            lines.append(StyledLine(f"    {dismiss}"))
+        found.append(lines)
     return found
+
+
+def dismissal_line(done: Dismissal) -> str:
+    """Confirm a dismissal, and say that nothing was deleted."""
+    return shown(f"dismissed {done.name}" + (f"; kept: {done.waits}" if done.waits else ""))
 
 
 def listing(needs: Sequence[Need], width: int) -> list[str]:
@@ -76,6 +87,8 @@ def summary(overview: Overview, room: int) -> list[StyledLine]:
         return []
     needs = overview.needs or []
     fitting = entries(needs[: max(0, room - 1) // 2])
+    while fitting and sum(map(len, fitting)) >= room:
+        fitting.pop()
     more = f"{len(needs) - len(fitting)} more" if len(needs) > len(fitting) else "details"
     heading = StyledLine(title(overview) + f" (n: {more})" * bool(needs), "bold reverse")
     return [heading, *(line for entry in fitting for line in entry)]

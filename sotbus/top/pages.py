@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 
     from sotbus.errors import SotbusError
-    from sotbus.wire.results import Event, Overview, PastMessage, Session
+    from sotbus.wire.results import Event, Need, Overview, PastMessage, Session
 
 EVENT_LINES = 4
 """Number of lines for recent failures below the list of sessions. The separate failures page shows all failures."""
@@ -31,12 +31,13 @@ class Entry(NamedTuple):
     """An item of a scrolling list in ``sotbus top``.
 
     In a session's threads and in the feed, it is a message. On the page of failures, it is a failure or the state of a
-    link to another node.
+    link to another node. On the page of what needs the person, it is a need.
     """
 
     key: Hashable
     lines: list[StyledLine]
     message: PastMessage | None = None
+    need: Need | None = None
 
 
 def rule(width: int, title: str = "") -> StyledLine:
