@@ -502,6 +502,9 @@ def _setup(parser: Parser) -> None:
         "--permissions", "let agents use mail without a permission prompt; later runs keep this choice", action=either
     )
     parser.add(
+        "--mcp", "give the MCP tools even to agents that can use the shell; later runs keep this choice", action=either
+    )
+    parser.add(
         "--systemd", "run the node as a systemd user unit if possible; later runs keep this choice", action=either
     )
     parser.add(

@@ -15,7 +15,7 @@ from sotbus.errors import EX_FAILED, SotbusError, UsageError
 from sotbus.hook.presence import last_event
 from sotbus.plugin.harnesses import installers
 from sotbus.plugin.installer import Installer
-from sotbus.setup import agent_steps, libraries
+from sotbus.setup import agent_steps, libraries, mcp_steps
 from sotbus.setup.plan import SetupPlan
 from sotbus.setup.record import SetupRecord
 from sotbus.text import quoted
@@ -80,6 +80,7 @@ def _install(plan: SetupPlan, installer: Installer, *, sure: bool) -> int:
         output.err(f"{title} {installer.version()} does not support plugins. Add this to {manual[0]}:")
         output.out(manual[1])
         return EX_FAILED
+    mcp_steps.choose(plan, [installer])
     for profile in agent_steps.profiles(installer, _record()):
         agent_steps.connect(plan, profile)
     changes = [line for step in plan.steps for line in (step.description, *step.details)]

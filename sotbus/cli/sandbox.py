@@ -8,12 +8,14 @@ still work. Some commands do succeed in some sandboxes, so detection runs only a
 from __future__ import annotations
 
 import errno
+import os
 import socket
 
 from sotbus.cli import context
 from sotbus.comm.session import record
 from sotbus.errors import NeedsNode, NotJoined, SotbusError
 from sotbus.machine import harnesses
+from sotbus.plugin.installed import is_shell_only
 from sotbus.plugin.wording import TOOLS
 
 TYPE_CHECKING = False
@@ -23,6 +25,8 @@ if TYPE_CHECKING:
 DENIED = (errno.EROFS, errno.EPERM, errno.EACCES)
 
 USE_TOOLS = f"use the sotbus tools instead: {TOOLS}; if you have none, ask your user to run 'sotbus doctor'"
+
+ASK_USER = "ask your user to approve this command outside the sandbox, or to run 'sotbus setup --mcp' and restart you"
 
 
 def explained(error: SotbusError, cause: BaseException, *, is_script: bool) -> SotbusError:
@@ -37,11 +41,12 @@ def explained(error: SotbusError, cause: BaseException, *, is_script: bool) -> S
     is_misleading = isinstance(error, NotJoined | NeedsNode) or getattr(error, "unattested", False)
     if error.outcome_unknown or not (is_misleading or _was_denied(cause)) or not is_sandboxed():
         return error
+    remedy = ASK_USER if _lacks_tools() else USE_TOOLS
     if is_misleading and not is_script:
         error.args = ("this command cannot reach sotbus from inside the agent's sandbox; nothing was sent or read",)
-        error.hint = USE_TOOLS
+        error.hint = remedy
     else:
-        error.hint = f"this command runs in the agent's sandbox; {USE_TOOLS}"
+        error.hint = f"this command runs in the agent's sandbox; {remedy}"
     return error
 
 
@@ -51,9 +56,10 @@ def refuse_diagnosis() -> None:
     The checks would report the sandbox's restrictions as faults.
     """
     if is_sandboxed():
+        for_mail = "" if _lacks_tools() else f"; for mail, use the sotbus tools: {TOOLS}"
         raise SotbusError(
             "this command runs in the agent's sandbox, which hides the node and the agents; nothing was checked",
-            hint=f"ask your user to run 'sotbus doctor' in a terminal; for mail, use the sotbus tools: {TOOLS}",
+            hint=f"ask your user to run 'sotbus doctor' in a terminal{for_mail}",
         )
 
 
@@ -65,6 +71,12 @@ def is_sandboxed() -> bool:
         return bool(named) and (_blocks_sockets() or _hides_agent(client, named))
     except (SotbusError, OSError):
         return False
+
+
+def _lacks_tools() -> bool:
+    """Return whether setup has left out the MCP server for every agent that this command may belong to."""
+    callers = (kind for kind in harnesses.known() if kind.variables and kind.conversation(os.environ))
+    return all(is_shell_only(kind.name, os.environ) for kind in callers)
 
 
 def _was_denied(error: BaseException | None) -> bool:

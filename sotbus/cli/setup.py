@@ -20,7 +20,16 @@ from sotbus.doctor.prove import round_trip
 from sotbus.errors import EX_FAILED, SotbusError, UsageError
 from sotbus.link import guest_steps, pool, pool_steps
 from sotbus.machine import system
-from sotbus.setup import agent_steps, cluster_steps, kept_host_name, legacy, libraries, node_steps, trial_steps
+from sotbus.setup import (
+    agent_steps,
+    cluster_steps,
+    kept_host_name,
+    legacy,
+    libraries,
+    mcp_steps,
+    node_steps,
+    trial_steps,
+)
 from sotbus.setup.control import NodeControl
 from sotbus.setup.notifier import running_notifiers
 from sotbus.setup.plan import SetupPlan
@@ -35,7 +44,7 @@ OTHER_PORT = (
 
 
 def run_setup(given: Namespace) -> int:
-    choices = (given.permissions, given.systemd, given.state, given.pool, given.cluster, given.no_cluster)
+    choices = (given.permissions, given.mcp, given.systemd, given.state, given.pool, given.cluster, given.no_cluster)
     if given.remove and any(choice is not None for choice in choices):
         raise UsageError("sotbus setup: --remove can only be combined with --yes")
     if given.pool and not system.SHARES_FOLDERS:
@@ -56,6 +65,7 @@ def run_setup(given: Namespace) -> int:
             trial_steps.remove(plan, node)
             kept_host_name.remove(plan)
         agent_steps.remove(plan, record)
+        mcp_steps.forget(plan)
         if not is_guest:
             libraries.remove(plan)
     else:
@@ -86,6 +96,7 @@ def run_setup(given: Namespace) -> int:
             plan.notes.append("The clusters were not changed, because only a node follows jobs.")
         if joins_pool:  # only now does its config name the hub
             plan.add("init", what, _init)
+        mcp_steps.choose(plan, agents, wanted=given.mcp)
         agent_steps.install(plan, record, agents)
         if has_node:
             legacy.remember_old_servers(record)

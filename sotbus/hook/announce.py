@@ -35,7 +35,7 @@ def announce_after_tool(call: HookCall, client: Client) -> str:
             return ""
     waiting = f"Mail{offer.senders} is waiting for @{boxes[0].key} on sotbus."
     return offer.output(
-        call, "tool", offer.text or f"{waiting} Unless your current step cannot wait, {call.harness.words}."
+        call, "tool", offer.text or f"{waiting} Unless your current step cannot wait, {call.harness.how_to_read()}."
     )
 
 
@@ -45,5 +45,5 @@ def announce_at_wake(call: HookCall, client: Client) -> str:
     The node has charged the wake to the session's budget. *Errors*: SotbusError, OSError.
     """
     offer = offer_unread(call, client)
-    text = offer.text or f"The mail{offer.senders} is not shown here: {call.harness.words}."
+    text = offer.text or f"The mail{offer.senders} is not shown here: {call.harness.how_to_read()}."
     return offer.output(call, "prompt", text) if offer.senders else ""

@@ -63,11 +63,19 @@ def is_showable(value: Mapping[str, Any]) -> bool:
     return (is_session or is_own_words or message.is_from_person(fields)) and isinstance(value.get("msg"), str)
 
 
-def framed(values: Sequence[Mapping[str, Any]], token: str, nickname: Callable[[str], str], escaped: str = "") -> str:
+def framed(
+    values: Sequence[Mapping[str, Any]],
+    token: str,
+    nickname: Callable[[str], str],
+    escaped: str = "",
+    *,
+    is_shell_only: bool = False,
+) -> str:
     """Return the messages in their frames, or ``""`` if any of them cannot be shown exactly or they are too long.
 
     :param token: a word that identifies this text in the agent's transcript.
     :param escaped: the characters that the agent program escapes in this hook's output.
+    :param is_shell_only: whether the agent lacks the MCP tools.
     """
     if len(values) > MAX_MESSAGES or not all(map(is_showable, values)):
         return ""
@@ -81,7 +89,8 @@ def framed(values: Sequence[Mapping[str, Any]], token: str, nickname: Callable[[
         "Each text is verbatim, but indented by two spaces."
     ]
     if not all(message.is_from_node(value["sotbus"]) for value in values):
-        lines[0] += " If a message needs an answer, use sotbus reply ID 'TEXT' or the sotbus tool 'reply'."
+        tool = "" if is_shell_only else " or the sotbus tool 'reply'"
+        lines[0] += f" If a message needs an answer, use sotbus reply ID 'TEXT'{tool}."
     if any({message.PASSED, "re"} <= value["sotbus"].keys() for value in values):
         lines[0] += " A reply may answer what you asked before your context was cleared; sotbus thread ID shows it."
     for value, text in zip(values, texts, strict=True):

@@ -72,7 +72,10 @@ def make_offer(
     now, token = message.stamp(client.clock()), os.urandom(6).hex()
     needs_poll = any(map(message.is_strange, lines)) or any(message.is_expired(value, now) for value in values)
     may_show = has_text and call.shows_text and not needs_poll
-    if may_show and (text := frame.framed(values, token, Nicknames(client).of, call.text("escapes"))):
+    if not may_show:
+        return offer
+    is_shell_only = call.harness.is_shell_only()
+    if text := frame.framed(values, token, Nicknames(client).of, call.text("escapes"), is_shell_only=is_shell_only):
         with OwnRecordEditor(client) as record:
             record.offer, record.told = token, line_counts(boxes, snapshots)
             pairs = zip(boxes, snapshots, strict=True)

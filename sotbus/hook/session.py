@@ -319,16 +319,14 @@ def start(call: HookCall, client: Client) -> str:
     if client.environ.get("SOT_COMM_HOOKS") == "quiet":
         return ""
     if reason := why_no_address(client, handle):
-        return wording.greeting_without_node(handle, reason)
+        return wording.greeting_without_node(handle, reason, is_shell_only=call.harness.is_shell_only())
     is_woken = will_be_woken(client)
     if is_contained(client):
         jobs = wording.CONTAINED if is_woken else wording.CONTAINED_WITHOUT_WAKE
     else:
         config = load_own(client.environ, client.box.declared_host, cached=True)
         jobs = wording.job_usage(is_woken=is_woken, clusters=config.clusters)
-    return wording.greeting(
-        handle, own_node_name(client), call.harness.usage or wording.USAGE, jobs, client.settings.human_inbox
-    )
+    return wording.greeting(handle, own_node_name(client), call.harness.how_to_use(), jobs, client.settings.human_inbox)
 
 
 def _join(client: Client) -> str:

@@ -173,7 +173,7 @@ class TurnEnd:
             offer = make_offer(call, client, boxes, snapshots, has_text=is_whole and not self._is_in_doubt)
         except (SotbusError, OSError) as error:
             self._note(str(error))
-        text = f"New sot-comm mail for @{boxes[0].key}{offer.senders} — {call.harness.words}"
+        text = f"New sot-comm mail for @{boxes[0].key}{offer.senders} — {call.harness.how_to_read()}"
         text += ", act on it, then end the turn."
         return offer.output(call, "turn-end", " ".join([*faults, offer.text or text]))
 

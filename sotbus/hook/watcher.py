@@ -110,7 +110,7 @@ def _announce(call: HookCall, client: Client, note: Callable[[str], None]) -> No
         offer = Offer()
     unless = "unless it is shown below, " if offer.senders and call.fields.get("text_follows") is True else ""
     senders = offer.senders and f"it is{offer.senders}; "
-    line = f"{WAKE}: {senders}{unless}{call.harness.wake_words}"
+    line = f"{WAKE}: {senders}{unless}{call.harness.how_to_read(is_wake=True)}"
     sys.stderr.write(f"{line}\n")
     if call.shows_text and offer.summary:
         output = offer.output(call, "wait", f"{WAKE}: {offer.text}" if offer.text else line)

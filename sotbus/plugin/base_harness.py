@@ -5,10 +5,12 @@ It imports nothing slow, because every run of ``sotbus hook`` loads it.
 
 from __future__ import annotations
 
+import os
+
 from sotbus.lean_json import dumps, encode_json
 from sotbus.machine.harnesses import runs_program
+from sotbus.plugin import wording
 from sotbus.plugin.hook_events import HOOK_EVENTS
-from sotbus.plugin.wording import READ_MAIL
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -110,7 +112,7 @@ class BaseHarness:
     """
 
     events: Mapping[str, str] = {event: event for event in HOOK_EVENTS}
-    words = READ_MAIL
+    words = wording.READ_MAIL
 
     usage = ""
     """Custom instructions for reading and sending mail, which replace the default ones shown to a new session."""
@@ -134,6 +136,24 @@ class BaseHarness:
     def wake_words(self) -> str:
         """The phrase that asks an idle agent to read its mail when it is woken; ``words`` by default."""
         return self.words
+
+    def is_shell_only(self) -> bool:
+        """Return whether ``sotbus setup --no-mcp`` has left this agent without the tools. No text may then name one."""
+        from sotbus.plugin.installed import is_shell_only
+
+        return is_shell_only(self.name, os.environ)
+
+    def how_to_read(self, *, is_wake: bool = False) -> str:
+        """Return ``words`` or ``wake_words``, or only the command if the agent has no tools."""
+        if self.is_shell_only():
+            return wording.SHELL_READ_MAIL
+        return self.wake_words if is_wake else self.words
+
+    def how_to_use(self) -> str:
+        """Return the greeting's instructions for reading and sending mail."""
+        if self.is_shell_only():
+            return wording.SHELL_USAGE
+        return self.usage or wording.USAGE
 
     @property
     def has_own_test(self) -> bool:

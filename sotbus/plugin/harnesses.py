@@ -159,19 +159,28 @@ def installers(environ: Mapping[str, str]) -> dict[str, Installer]:
 
 
 def sessions_in_all_profiles(harness: BaseHarness, environ: Mapping[str, str]) -> list[HarnessSession]:
-    """Return the live sessions of an agent program, in all its profiles (folders of settings).
+    """Return the live sessions of an agent program, in all its profiles (folders of settings)."""
+    shown = (session for selecting in _profile_environs(harness, environ) for session in harness.sessions(selecting))
+    return list({(session.pid, session.conversation): session for session in shown}.values())
 
-    These are the profile that ``environ`` selects, and each profile that sotbus was installed into.
-    """
-    from sotbus.plugin.ledger import Ledger, installer_folder
+
+def shell_limits_in_all_profiles(harness: BaseHarness, environ: Mapping[str, str]) -> str:
+    """Describe the settings that keep an agent program from running sotbus's commands; ``""`` if there are none."""
+    limits = (limit for selecting in _profile_environs(harness, environ) for limit in harness.shell_limits(selecting))
+    return " and ".join(dict.fromkeys(limits))
+
+
+def _profile_environs(harness: BaseHarness, environ: Mapping[str, str]) -> list[Mapping[str, str]]:
+    """Return ``environ``, and an environment that selects each profile that sotbus was installed into."""
+    from sotbus.plugin.installed import installer_folder
+    from sotbus.plugin.ledger import Ledger
 
     try:
         profiles = Ledger(installer_folder(harness.name, environ)).profiles()
     except OSError:
         profiles = []
     others = ({**environ, variable: profile} for variable in harness.settings_variables[:1] for profile in profiles)
-    shown = (session for selecting in (environ, *others) for session in harness.sessions(selecting))
-    return list({(session.pid, session.conversation): session for session in shown}.values())
+    return [environ, *others]
 
 
 def is_configured(name: str, config: Config) -> bool:

@@ -20,7 +20,9 @@ from sotbus.errors import SotbusError
 from sotbus.machine import installation, system
 from sotbus.package import __version__
 from sotbus.plugin.hook_events import BOUNDS_S
-from sotbus.plugin.ledger import Ledger, installer_folder
+from sotbus.plugin.installed import installer_folder, is_shell_only
+from sotbus.plugin.ledger import Ledger
+from sotbus.plugin.skill import read_skill
 
 T = TypeVar("T")
 
@@ -95,6 +97,12 @@ class Installer:
     )
     """The environment variables that tell sotbus where to find the config, the mail and the node."""
 
+    MCP_REASON = "its plugin does not support --no-mcp"
+    """Why the agent keeps the MCP server under ``sotbus setup --no-mcp``, as a lower-case clause.
+
+    It is ``""`` if the agent can run the commands without a dialog, and its plugin works without ``mcp_command``.
+    """
+
     NOTICE = NOTICE
     """A sentence to put into each of :meth:`files`, so that an outdated copy is not mistaken for the user's file."""
 
@@ -106,6 +114,12 @@ class Installer:
 
     It is ``""`` if the agent does not support several profiles.
     """
+
+    is_shell_only = False
+    """Whether ``sotbus setup --no-mcp`` leaves out the MCP server for this agent."""
+
+    mcp_command: list[str] | None
+    """The command line that starts the MCP server; None if ``is_shell_only``, or if the ``mcp`` extra is missing."""
 
     sotbus_version = __version__
 
@@ -121,8 +135,12 @@ class Installer:
         """The arguments that run this installation of sotbus."""
         self.python = installation.python()
         """The program that runs this installation's Python, even without the user's environment."""
-        self.mcp_command = [*self.command, "mcp"] if find_spec("mcp") else None
-        """The command line that starts the MCP server; None if sotbus was installed without its ``mcp`` extra."""
+        self.choose_mcp(wanted=not is_shell_only(name, environ))
+
+    def choose_mcp(self, *, wanted: bool) -> None:
+        """Make :meth:`files` and :meth:`install` include the MCP server, or leave it out. Nothing is written."""
+        self.is_shell_only = not wanted
+        self.mcp_command = [*self.command, "mcp"] if wanted and find_spec("mcp") else None
 
     # ---- methods for a plugin to override
 
@@ -354,7 +372,7 @@ class Installer:
     @property
     def skill(self) -> str:
         """The text of a ``SKILL.md`` that teaches an agent to use sotbus."""
-        return resources.files("sotbus.plugin").joinpath("SKILL.md").read_text("utf-8")
+        return read_skill(is_shell_only=self.is_shell_only)
 
     def javascript(self, extension: str) -> str:
         """Return an ES module with the class ``Conversation`` from ``conversation.js``, followed by ``extension``."""

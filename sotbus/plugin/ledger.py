@@ -30,12 +30,6 @@ BASELINES = "baselines.json"
 """The name of the JSON file that stores the original state (:class:`Baseline`) of each edited settings file."""
 
 
-def installer_folder(name: str, environ: Mapping[str, str]) -> str:
-    """Return the folder in which sotbus keeps its installed files and records for the agent program ``name``."""
-    home = environ.get("HOME") or os.path.expanduser("~")
-    return os.path.join(environ.get("XDG_DATA_HOME") or f"{home}/.local/share", "sotbus/plugins", name)
-
-
 class Ledger:
     """The JSON files in an installer's folder that record its changes, so that they can be undone.
 

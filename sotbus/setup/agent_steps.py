@@ -15,6 +15,7 @@ from sotbus.errors import SotbusError
 from sotbus.machine import installation
 from sotbus.plugin.harnesses import installers
 from sotbus.plugin.installer import Installer, Rules
+from sotbus.setup import mcp_steps
 from sotbus.setup.plan import SetupPlan
 from sotbus.setup.record import SetupRecord
 
@@ -52,7 +53,7 @@ def profiles(installer: Installer, record: SetupRecord) -> Sequence[Installer]:
 
 def install(plan: SetupPlan, record: SetupRecord, agents: Sequence[Installer]) -> None:
     _link_command(plan, record)
-    if agents and not agents[0].mcp_command:
+    if not all(agent.mcp_command or agent.is_shell_only for agent in agents):
         hint = installation.install_hint("mcp")
         plan.notes.append(f"The MCP tools are not installed. Install them, then run setup again: {hint}")
     for agent in agents:
@@ -123,6 +124,7 @@ def _install(plan: SetupPlan, installer: Installer) -> str:
     with suppress(SotbusError, OSError):  # the installation fails too, and reports why
         is_update = installer.is_installed() and installer.is_connected()
     changed = installer.install()
+    mcp_steps.note_installed(installer)
     if changed and is_update:
         plan.notes.append(f"A running {installer.title} session gets the updated plugin at its next start.")
     elif changed:

@@ -24,6 +24,8 @@ PLUGIN_FOLDERS = ("config/plugins", "antigravity-cli/plugins")
 
 
 class AntigravityInstaller(Installer):
+    MCP_REASON = "setup can allow only its tools without a permission prompt"
+
     def __init__(self, harness: BaseHarness, environ: Mapping[str, str]) -> None:
         super().__init__(harness.name, "Antigravity", environ)
         self.program = "agy"

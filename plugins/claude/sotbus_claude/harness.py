@@ -22,7 +22,7 @@ DIALOGS = ("", "permission_prompt", "elicitation_dialog")
 TOOL_USE = "claudecode/toolUseId"
 """Names a tool use in an MCP call. The hook before the call says which subagent makes it."""
 
-TASK = f"You were started by 'sotbus spawn' with a task. To read it, {BaseHarness.words}. Then carry it out."
+TASK = "You were started by 'sotbus spawn' with a task. To read it, {how}. Then carry it out."
 
 NOT_TYPED = ("<task-notification", "<cross-session-message", "<teammate-message", "<channel")
 """The beginnings of the prompts that Claude Code submits by itself."""
@@ -129,7 +129,9 @@ class Claude(BaseHarness):
         Claude Code uses only its first prompt, so one that follows the caller's options takes precedence over ours.
         """
         has_prompt = "--" in given or (given and not given[0].startswith("-"))
-        return [*given, "--", TASK] if has_task and not has_node and not has_prompt else list(given)
+        if has_task and not has_node and not has_prompt:
+            return [*given, "--", TASK.format(how=self.how_to_read())]
+        return list(given)
 
     def resume_arguments(self, conversation: str, given: Sequence[str], prompt: str, transcript: str) -> Sequence[str]:
         """A conversation that never had a prompt has no transcript, and is started again under its ID."""

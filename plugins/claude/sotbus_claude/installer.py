@@ -33,6 +33,7 @@ MANAGED_FOLDER = "/Library/Application Support/ClaudeCode" if system.NAME == "da
 
 
 class ClaudeInstaller(MarketplaceInstaller):
+    MCP_REASON = ""
     PROFILE_FILE = "settings.json"
     MARKETPLACE_KEYS = ("extraKnownMarketplaces", NAME)
     ENABLED_KEYS = ("enabledPlugins", PLUGIN)
@@ -77,17 +78,16 @@ class ClaudeInstaller(MarketplaceInstaller):
         return json.dumps({"mcpServers": {NAME: self.mcp_server(command)}}, indent=2)
 
     def rules(self) -> Rules:
+        tools = () if self.is_shell_only else self.MAIL_TOOLS
         names = (
             *(f"Bash(sotbus {command}:*)" for command in self.MAIL_COMMANDS),
             "Bash(comm-poll.sh:*)",
-            *(f"mcp__plugin_{NAME}_{NAME}__{tool}" for tool in self.MAIL_TOOLS),
+            *(f"mcp__plugin_{NAME}_{NAME}__{tool}" for tool in tools),
             f"Skill({NAME}:{NAME})",
         )
-        summary = (
-            f"sotbus {', '.join(self.MAIL_COMMANDS)}",
-            "comm-poll.sh, and the sotbus skill",
-            f"the MCP tools {', '.join(self.MAIL_TOOLS)}",
-        )
+        summary = [f"sotbus {', '.join(self.MAIL_COMMANDS)}", "comm-poll.sh, and the sotbus skill"]
+        if tools:
+            summary.append(f"the MCP tools {', '.join(tools)}")
         return Rules(self.settings_file, names, summary, _allow, _disallow)
 
     def allowed_commands(self, projects: Sequence[str]) -> Sequence[tuple[str, str]]:

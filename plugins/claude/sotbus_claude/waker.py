@@ -16,8 +16,6 @@ from sotbus.api import WAKE, WakeOutcome
 from sotbus_claude.harness import Claude
 from sotbus_claude.session_files import state_of
 
-LINE = f"{WAKE}: {Claude.words}"
-
 BOUND_S = 5.0
 """How long the session may take to begin its turn."""
 
@@ -48,7 +46,8 @@ class SocketWaker:
             return WakeOutcome.REFUSED
         if state.get("status") != "idle":
             return WakeOutcome.HELD
-        message = {"type": "user", "session_id": conversation, "message": {"role": "user", "content": LINE}}
+        how = await trio.to_thread.run_sync(Claude().how_to_read, abandon_on_cancel=True)
+        message = {"type": "user", "session_id": conversation, "message": {"role": "user", "content": f"{WAKE}: {how}"}}
         self._deaf.add(conversation)
         with trio.move_on_after(BOUND_S):
             try:

@@ -40,6 +40,7 @@ SYSTEM_FOLDER = "/etc/codex"
 
 class CodexInstaller(MarketplaceInstaller):
     ADD, REMOVE = "add", "remove"
+    MCP_REASON = "its sandbox blocks the commands"
     PROFILE_FILE = "config.toml"
     MARKETPLACE_KEYS = ("marketplaces", NAME)
     ENABLED_KEYS = ("plugins", PLUGIN, "enabled")

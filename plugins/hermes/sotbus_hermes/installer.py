@@ -28,6 +28,7 @@ description: Messages between agent sessions. Written by 'sotbus setup', which o
 class HermesInstaller(Installer):
     """Edits ``config.yaml`` itself, because ``hermes plugins enable`` rewrites that file without its comments."""
 
+    MCP_REASON = ""
     PROFILE_FILE = f"plugins/{NAME}/plugin.yaml"
 
     def __init__(self, name: str, title: str, environ: Mapping[str, str]) -> None:

@@ -30,6 +30,7 @@ JSONC = ".jsonc"
 
 
 class OpencodeInstaller(Installer):
+    MCP_REASON = ""
     PROFILE_FILE = "plugins/sotbus.js"
 
     def __init__(self, name: str, title: str, environ: Mapping[str, str]) -> None:

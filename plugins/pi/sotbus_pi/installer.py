@@ -17,6 +17,7 @@ VERSION = re.compile(r"(\d+)\.(\d+)\.\d+\S*")
 
 
 class PiInstaller(Installer):
+    MCP_REASON = ""
     PROFILE_FILE = "extensions/sotbus.js"
 
     def __init__(self, name: str, title: str, environ: Mapping[str, str]) -> None:

@@ -42,6 +42,6 @@ def resume_command(record: Record, given: Sequence[str] = (), *, is_local: bool)
     is_safe = conversation[:1].isalnum() and conversation.isprintable()  # it must not read as an option
     if not (is_local and is_safe and kind is not None and kind.programs):
         return [], ""
-    prompt = resume_prompt(kind.harness.words)
+    prompt = resume_prompt(kind.harness.how_to_read())
     arguments = kind.harness.resume_arguments(conversation, given, prompt, record.transcript)
     return [kind.programs[0], *arguments] if arguments else [], prompt

@@ -22,7 +22,7 @@ from sotbus.machine import system
 from sotbus.machine.installation import install_hint
 from sotbus.machine.processes import environ_at_start, pid_namespace
 from sotbus.node.wake.wakers import RETURN_S
-from sotbus.plugin.harnesses import harness_named, sessions_in_all_profiles
+from sotbus.plugin.harnesses import harness_named, sessions_in_all_profiles, shell_limits_in_all_profiles
 from sotbus.setup.legacy import old_server_problems
 from sotbus.setup.record import SetupRecord
 
@@ -90,6 +90,7 @@ def agents(place: Place) -> Check:
     problems += [_describe_pause(row) for row in rows.values() if row.paused]
     problems += [problem for row in rows.values() for problem in _other_obstacles(row)]
     problems += _old_servers(place)
+    problems += [problem for installer in installed for problem in _needs_omitted_server(place, installer)]
     if problems:
         stopped = [_summary(row) for row in rows.values() if row.status and row.status.obstacle in (BLOCKED, SUSPENDED)]
         texts = [*(text for text, _ in problems), *stopped, *waiting]
@@ -127,11 +128,19 @@ def _limits(place: Place, installer: Installer) -> str:
 
     Such an agent must use the MCP tools instead. Return ``""`` if it has no such settings.
     """
-    limits = harness_named(installer.name).shell_limits(place.environ)
-    return f"{installer.title} must use the MCP tools for mail, because {' and '.join(limits)}" if limits else ""
+    limits = shell_limits_in_all_profiles(harness_named(installer.name), place.environ)
+    return f"{installer.title} must use the MCP tools for mail, because {limits}" if limits else ""
+
+
+def _needs_omitted_server(place: Place, installer: Installer) -> Iterator[Problem]:
+    if installer.is_shell_only and (limits := _limits(place, installer)):
+        remedy = f"run 'sotbus setup --mcp', then restart {installer.title}"
+        yield f"{limits}, but 'sotbus setup --no-mcp' has left them out", remedy
 
 
 def _tool_problems(place: Place, installer: Installer) -> Iterator[Problem]:
+    if installer.is_shell_only:
+        return
     if installer.mcp_command:
         if failure := harness_named(installer.name).tools_failure(place.environ):
             yield str(failure), failure.hint

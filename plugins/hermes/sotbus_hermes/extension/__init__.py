@@ -18,7 +18,7 @@ def register(ctx: Any) -> None:
         return
     folder = Path(__file__).absolute().parent
     settings = json.loads((folder / "settings.json").read_text("utf-8"))
-    session = HermesSession(ctx, settings["command"], folder.parents[1] / "state.db")
+    session = HermesSession(ctx, settings["command"], folder.parents[1] / "state.db", has_tools=bool(settings["tools"]))
     ctx.register_hook("pre_tool_call", session.pre_tool_call)
     if host.is_server(sys.argv):
         return

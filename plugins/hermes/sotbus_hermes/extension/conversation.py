@@ -23,6 +23,8 @@ WAKE_PROMPT = "[sot-comm] you have mail: unless it follows, read it with the too
 """The prompt of a wake that quotes mail or names its senders. These follow as the context of ``pre_llm_call``, since
 hermes runs the commands and reads the files that a prompt mentions. It drops the context after a failed turn."""
 
+SHELL_WAKE_PROMPT = "[sot-comm] you have mail: unless it follows, run sotbus poll"
+
 
 class Conversation:
     """Any thread may call it, and no method waits for a hook. While it is idle, a watcher waits for mail.
@@ -30,7 +32,15 @@ class Conversation:
     :param wake: starts a turn with a prompt; None for a run that must not be woken.
     """
 
-    def __init__(self, hooks: HookRunner, conversation_id: str, cwd: str, wake: Callable[[str], None] | None) -> None:
+    def __init__(
+        self,
+        hooks: HookRunner,
+        conversation_id: str,
+        cwd: str,
+        wake: Callable[[str], None] | None,
+        *,
+        has_tools: bool = True,
+    ) -> None:
         self.id, self.cwd = conversation_id, cwd
         self.is_busy = self.has_ended = False
         self.failure = ""
@@ -38,6 +48,7 @@ class Conversation:
         # Whether the model has answered in this turn, and whether it has not since a turn failed.
         self._has_answered = self._has_failed = False
         self._hooks, self._wake = hooks, wake
+        self._wake_prompt = WAKE_PROMPT if has_tools else SHELL_WAKE_PROMPT
         self._fields = {"session_id": conversation_id, "cwd": cwd, "interactive": wake is not None, "shows_text": True}
         self._lock = RLock()
         self._kept: list[HookOutput] = []
@@ -165,7 +176,7 @@ class Conversation:
             self._stop_watching()
             if output.summary or output.offer:
                 self._keep(output)
-                self._wake(WAKE_PROMPT)
+                self._wake(self._wake_prompt)
             else:
                 self._wake(output.text)
             self.is_busy = True

@@ -60,8 +60,9 @@ class HermesSession:
     :param database: hermes's ``state.db``.
     """
 
-    def __init__(self, ctx: Any, command: Sequence[str], database: Path) -> None:
+    def __init__(self, ctx: Any, command: Sequence[str], database: Path, *, has_tools: bool) -> None:
         self._ctx, self._database = ctx, database
+        self._has_tools = has_tools
         self._hooks = HookRunner(command)
         self._lock = RLock()
         self._current: Conversation | None = None
@@ -249,7 +250,9 @@ class HermesSession:
                 self._end_delegate(task_id)
             former.end(reason="clear")
         wake = partial(self._submit_wake, terminal) if terminal else None
-        current = self._current = Conversation(self._hooks, conversation_id, host.project_folder(), wake)
+        current = self._current = Conversation(
+            self._hooks, conversation_id, host.project_folder(), wake, has_tools=self._has_tools
+        )
         self._greeted = current.start()
         if terminal and former is None and os.environ.get("SOT_COMM_SELF_FILE"):
             current.end_turn()  # hermes takes no first prompt, and a spawned session may have no node to wake it

@@ -13,9 +13,10 @@ import pytest
 import trio
 from sotbus_claude import waker as timing
 from sotbus_claude.hooks import sotbus_settings, sotbus_wake
-from sotbus_claude.waker import LINE, SocketWaker
+from sotbus_claude.waker import SocketWaker
 
 from sotbus.api import BoxFacts, WakeOutcome
+from sotbus.plugin.wording import READ_MAIL, WAKE
 
 U = "3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90"
 RECIPIENT = {"harness": "claude", "conversation": U, "pid": "7"}
@@ -53,7 +54,8 @@ async def test_an_idle_session_gets_one_line_and_is_woken_once_it_works(tmp_path
         assert await waker.wake(RECIPIENT, 1) is WakeOutcome.HELD, "it works"
         session.state["status"] = "idle"
         assert await waker.wake(RECIPIENT, 1) is WakeOutcome.WOKEN
-    assert session.got == [{"type": "user", "session_id": U, "message": {"role": "user", "content": LINE}}] * 2
+    line = f"{WAKE}: {READ_MAIL}"
+    assert session.got == [{"type": "user", "session_id": U, "message": {"role": "user", "content": line}}] * 2
 
 
 async def test_a_session_that_does_not_react_gets_no_second_line(
