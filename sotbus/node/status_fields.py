@@ -23,8 +23,8 @@ def add_status(result: dict[str, object], status: Status, name: str = "") -> Non
         found["remedy"] = status.remedy(name)
     if status.has_menu:
         found["menu"] = True
-    if status.person_wakes is not None:
-        found["person_wakes"] = status.person_wakes
+    if status.needs_terminal:
+        found["needs_terminal"] = True
     result["status"] = found
 
 
@@ -38,5 +38,6 @@ def read_status(doing: str, found: SessionStatus | None) -> Status:
     status = Status(doing, found.obstacle, since)
     status.resets_at, status.retry_at = resets_at, retry_at
     status.has_menu = found.menu
-    status.person_wakes = found.person_wakes
+    if found.needs_terminal:
+        status.person_wakes = False
     return status

@@ -180,6 +180,10 @@ class PluginFault(Result):
     current: bool
 
 
+TASK_FAILS = "task-fails"
+"""The cause of the stall of a node whose background tasks keep failing."""
+
+
 class Stall(Result):
     """An obstacle to waiting work that has lasted long enough to be reported to the person.
 
@@ -240,7 +244,8 @@ class SessionStatus(Result):
     """The obstacle that keeps a session from its mail. Times are in seconds since the epoch, or 0 if there is none.
 
     ``text`` describes it in words that follow the session's name. ``remedy`` is given only on the session's own box.
-    ``menu``: it waits at a menu about its failed turn. ``person_wakes``: whether the person's mail wakes it, if known.
+    ``menu``: it waits at a menu about its failed turn. ``needs_terminal``: not even the person's mail wakes it from
+    its pause or failed turn.
     """
 
     obstacle: str
@@ -250,7 +255,7 @@ class SessionStatus(Result):
     resets_at: float = 0.0
     retry_at: float = 0.0
     menu: bool = False
-    person_wakes: bool | None = None
+    needs_terminal: bool = False
 
 
 class WakeCheck(Result):

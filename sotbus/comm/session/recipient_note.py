@@ -59,7 +59,7 @@ def describe(name: str, status: Status, *, by_person: bool = False, is_quiet: bo
     if status.has_menu:
         return f"{start}. Your message is stored, but no mail wakes it until its user has answered the menu; {ONCE}"
     if status.unwakeable:
-        when = "once its turn has ended, " if status.doing in IN_TURN else ""
+        when = "once its turn has ended, " if status.state in IN_TURN else ""
         return (
             f"{start}, and {when}nothing can wake it: {status.unwakeable}. Your message is stored, and is "
             f"read when the session is next active; {ONCE}"

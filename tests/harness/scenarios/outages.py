@@ -282,6 +282,21 @@ def claude_continues_by_itself(box):
     assert box.wakes() == wakes
 
 
+@scenario(environ=SHORT)
+def limit_menu_is_named(box):
+    """Claude Code opens a menu if the reset is days away. The person's mail wakes it once that is closed."""
+    agent = box.start(Claude, environ=box.home.subscribe())
+    end_job_during(agent, ApiError(429, time.time() + 3 * 86400, is_plan=True))
+    wait_until(lambda: box.overview(agent).get("status", {}).get("menu"), "top names the menu")
+    box.model.failing = None
+    recipient = box.json("human", "send", agent.id, "go on")["recipient"]
+    assert "answered the menu" in recipient["note"], recipient
+    assert not recipient["wakes"]
+    wait_until(lambda: "answer the menu" in str(box.json("top")["needs"]), "its row gives the remedy")
+    agent.terminal.press("Escape")
+    agent.next_request("the wake for the person's mail")
+
+
 @scenario(background=True, environ=SHORT)
 def cancelled_wait_is_not_retried(box):
     agent = box.start(Claude, environ=box.home.subscribe())

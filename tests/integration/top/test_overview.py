@@ -63,6 +63,9 @@ def test_a_stopped_agent_is_suspended_and_is_woken_once_it_continues(desk):
         desk.send(conversation(1), "hello")
         assert "fg" in row(nodes, handle=handle, unread=1, why="its process is suspended")["hint"]
         assert " suspended " in nodes.command("top", "--once").stdout
+        nodes.command("pause", handle)
+        assert "fg" in row(nodes, handle=handle, paused="manual", why="its process is suspended")["hint"]
+        nodes.command("resume", handle)
     finally:
         process.resume()
     agent.expect_wake()
