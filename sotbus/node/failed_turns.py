@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import time
-from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -14,6 +13,7 @@ from sotbus.comm.session.status import judge, time_of_day
 from sotbus.errors import SotbusError
 from sotbus.node.notices import TURN_FAILED, OwnWords
 from sotbus.node.standstill import JUMP_S
+from sotbus.node.tasks import Step
 from sotbus.node.wake.attempts import CAUSES, STAGGER_S, Attempts, Run
 from sotbus.node.wake.wakers import wake_key
 from sotbus.runtime.threads import run_in_thread
@@ -90,7 +90,7 @@ class FailedTurns:
             if is_sweep := trio.current_time() >= sweep_at:
                 sweep_at = next_tick(SWEEP_S)
             sessions, gone = self._select(is_sweep=is_sweep)
-            with suppress(SotbusError):  # a full disk, say; the next pass tries again
+            with Step("sessions", SotbusError):  # a full disk, say; the next pass tries again
                 if sessions or gone:
                     check = partial(self._check_all, sessions, gone, await self._agents())
                     for session in await run_in_thread(check, thread):
@@ -124,15 +124,17 @@ class FailedTurns:
     def _check_all(
         self, sessions: list[RegisteredSession], gone: set[str], agents: Mapping[str, Any]
     ) -> list[RegisteredSession]:
-        """Update the runs, and return the sessions whose run has changed. This blocks. *Errors*: StoreError."""
+        """Update the runs, and return the sessions whose run has changed. This blocks."""
         for key in gone:
-            self._end(key)
+            with Step(f"session {key}", SotbusError):
+                self._end(key)
         changed = []
         for session in sessions:
             key, record = wake_key(session), self._find_record(session)
             before = self._attempts.runs.get(key)
-            self._check(key, session, agents)
-            self._checked[key] = record
+            with Step(f"session {key}", SotbusError):
+                self._check(key, session, agents)
+                self._checked[key] = record
             if self._attempts.runs.get(key) != before:
                 changed.append(session)
         return changed

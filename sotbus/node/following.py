@@ -25,6 +25,7 @@ from sotbus.node.expect.answers import make_awaited_check
 from sotbus.node.messages.passed import make_token
 from sotbus.node.notices import LATE_S, TURN_FAILED
 from sotbus.node.send import folder_nodes
+from sotbus.node.tasks import Step
 from sotbus.node.values import FILE_S, Dispatch
 from sotbus.node.wake.loop import LOOK_S
 from sotbus.plugin.protocols import Filing
@@ -152,17 +153,27 @@ class Forwarder:
         """Pass on a mailbox's lines in order, for as long as it has an heir. The stall watch reports what stays."""
         wait_s = LOOK_S
         while (heir := self._successors.heir(name)) is not None:
-            try:
+            has_passed = False
+            with Step(f"mail of {name}"), suppress(SotbusError):
                 if not (values := await run_in_thread(partial(self._take, name, heir), self._threads)):
                     break
-                for token, value in values:
-                    if self._successors.heir(name) == heir:
-                        await self._pass(name, token, value, *heir)
-            except SotbusError:
+                has_passed = await self._pass_batch(name, values, heir)
+            if not has_passed:
                 await trio.sleep(wait_s)
                 wait_s = min(wait_s * 2, RETRY_MAX_S)
         busy.remove(name)
         self._due.set()  # mail may have come since the last look
+
+    async def _pass_batch(self, name: str, values: list[tuple[str, dict[str, Any]]], heir: tuple[str, str]) -> bool:
+        """Pass on lines while ``heir`` is the heir. Return False if one crashed. *Errors*: SotbusError."""
+        is_complete = True
+        for token, value in values:
+            if self._successors.heir(name) == heir:
+                with Step(f"message {token} of {name}") as step:
+                    await self._pass(name, token, value, *heir)
+                if step.has_crashed:
+                    is_complete = False
+        return is_complete
 
     async def _pass(self, name: str, token: str, value: dict[str, Any], target: str, node: str) -> None:
         if node:

@@ -20,7 +20,7 @@ import trio
 from sotbus.comm.lock.gate import WriterGate
 from sotbus.comm.mailbox.state_folder import open_work_path
 from sotbus.config.loader import setup_record
-from sotbus.errors import FilingFailed, NoThread, SotbusError
+from sotbus.errors import FilingFailed, NoThread, PluginError, SotbusError
 from sotbus.node import config, preflight
 from sotbus.node.environment import LoginVariables
 from sotbus.node.filing.batch import WriteTarget
@@ -46,6 +46,7 @@ from sotbus.node.stalls.lost_work import note_loss
 from sotbus.node.standstill import Standstill
 from sotbus.node.state import State, build_sessions, load_state
 from sotbus.node.store.store import Store
+from sotbus.node.tasks import Step
 from sotbus.node.wiring import Parts, build_parts
 from sotbus.package import __version__
 from sotbus.plugin import unused_locks
@@ -243,11 +244,12 @@ class Node:
                     router.nodes.spokes.keep_current,
                     PoolFollower(setup, self.log, self.reloading.request, self._retire).run,
                     *self.parts.tasks(),
+                    self.parts.watch_tasks,
                     self.parts.waking.follow_notifiers,
                     self._logins.run,
                     release_free_pages,
                 ):
-                    background.start_soon(keep_running, task, partial(self._task_ended, task.__qualname__))
+                    background.start_soon(self._keep_task_running, task)
                 for name, delivery in self.links.deliveries.items():
                     background.start_soon(self._keep_serving, name, delivery)
                 self.started_at = trio.current_time()
@@ -355,6 +357,12 @@ class Node:
             reason = "cannot tell whether interrupted writes were filed"
             self.log.warning("not settled", handle=handle, reason=reason, error=str(trouble))
 
+    async def _keep_task_running(self, task: Callable[[], Awaitable[None]]) -> None:
+        name = task.__qualname__
+        await keep_running(
+            partial(self.parts.task_stalls.failures.supervise, name, task), partial(self._task_ended, name)
+        )
+
     async def _keep_serving(self, name: str, delivery: Delivery) -> None:
         """Run a delivery plugin's ``serve`` method, and restart it when it ends."""
         restarts = -1
@@ -367,6 +375,8 @@ class Node:
             await delivery.serve(self.inbound.for_plugin(name))
 
         def ended(error: Exception | None, wait_s: float) -> None:
+            if isinstance(error, PluginError):  # other errors, such as a port in use, are the stalls of its links
+                self.parts.task_stalls.failures.failed(f"plugin {name}", "", error)
             if error is not None:  # its guard has logged the location
                 self.log.error("delivery ended", plugin=name, error=str(error), retry_s=wait_s)
             else:
@@ -425,12 +435,14 @@ class Node:
     async def _forget_old_ids(self) -> None:
         while True:
             await trio.sleep(EXPIRE_S)
-            try:
-                await run_in_thread(self.store.expire, self._store_limiter)
-                await run_in_thread(self.parts.upkeep.expire, self._store_limiter)
-                await self.links.daemons.expire()
-            except SotbusError as error:
-                self.log.warning("message IDs kept", reason="cannot delete expired message IDs", error=str(error))
+            with Step("old records", SotbusError, every_s=EXPIRE_S):
+                try:
+                    await run_in_thread(self.store.expire, self._store_limiter)
+                    await run_in_thread(self.parts.upkeep.expire, self._store_limiter)
+                    await self.links.daemons.expire()
+                except SotbusError as error:
+                    self.log.warning("message IDs kept", reason="cannot delete expired message IDs", error=str(error))
+                    raise
 
     async def _sum_up_open_work(self) -> None:
         await self.parts.state.open_work.run(self.parts.held)

@@ -24,6 +24,7 @@ from sotbus.errors import BadHandle, BadRequest, Conflict, SotbusError, TooLarge
 from sotbus.node.messages.lines import new_ulid
 from sotbus.node.messages.receipts import SHOWN
 from sotbus.node.sessions.directory import parse_instance
+from sotbus.node.tasks import CRASH_RETRY_S, Step
 from sotbus.node.values import FEDERATED_S, Outgoing, Sender
 from sotbus.node.wake.loop import LOOK_S
 from sotbus.resolve.errors import Gone
@@ -215,20 +216,36 @@ class Notices:
 
     async def _send_all(self, pipeline: Pipeline, target: str, sending: set[str]) -> None:
         """Send a target's pending notices in order, and then remove the target from ``sending``."""
-        oldest = partial(self._select, "state = ? AND target = ? ORDER BY id LIMIT 1", PENDING, target)
+        while not await self.send_pending(pipeline, target):
+            await trio.sleep(CRASH_RETRY_S)
+        sending.remove(target)
+        self._followed_at = None  # the target may have been replaced while its notices were being sent
+        self.look_now()  # a notice may have been added since the last query
+
+    async def send_pending(self, pipeline: Pipeline, target: str) -> bool:
+        """Send a target's pending notices in order, with retries. Return False if one crashed, and was passed over.
+
+        This may run beside :meth:`run`, since a repeated send files nothing.
+        """
+        oldest = partial(self._select, "state = ? AND target = ? AND id > ? ORDER BY id LIMIT 1", PENDING, target)
         wait_s = RETRY_MIN_S
-        while found := await run_in_thread(oldest, self._threads):
+        passed_over = 0
+        while found := await run_in_thread(partial(oldest, passed_over), self._threads):
             notice, may_succeed = found[0], self._may_succeed
-            state, why = await self._attempt(pipeline, notice)
+            with Step(f"notice {notice.id}") as step:
+                state, why = await self._attempt(pipeline, notice)
+            if step.has_crashed:
+                if time.time() - notice.at <= GIVE_UP_S:
+                    passed_over = notice.id
+                    continue
+                state, why = UNDELIVERED, "the node failed to send it"
             if (state, why) != (notice.state, notice.why):
                 await run_in_thread(partial(self._update, notice, state=state, why=why), self._threads)
             if state == PENDING:
                 with trio.move_on_after(wait_s):
                     await may_succeed.wait()
             wait_s = min(wait_s * 2, RETRY_MAX_S) if state == PENDING else RETRY_MIN_S
-        sending.remove(target)
-        self._followed_at = None  # the target may have been replaced while its notices were being sent
-        self.look_now()  # a notice may have been added since the last query
+        return not passed_over
 
     async def _attempt(self, pipeline: Pipeline, notice: Notice) -> tuple[str, str]:
         """Try once to send a notice. Return its new state, and the reason for that state."""
@@ -262,7 +279,10 @@ class Notices:
             if self._successors.is_live(current) and (state == GONE or not self._successors.is_live(target)):
                 where = "state = ? AND target = ? AND recipient = ? ORDER BY id"
                 for notice in self._select(where, state, target, recipient):
-                    self._redirect(self._check_read(notice), current)
+                    with Step(f"notice {notice.id}") as step:
+                        self._redirect(self._check_read(notice), current)
+                    if step.has_crashed:
+                        self._followed_at = None
 
     def _redirect(self, notice: Notice, target: str) -> None:
         """Send a notice again, to the conversation ``target``, unless it has been read or is not for that one."""

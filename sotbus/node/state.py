@@ -114,6 +114,7 @@ class State:
     jobs: Jobs
     pruner: Pruner
     stalls: StallTable
+    task_stalls: StallTable
     alerts: AlertTable
     open_work: OpenWork
 
@@ -202,6 +203,7 @@ def load_state(setup: Setup, store: Store, sessions: Sessions, client: Client, l
         pruner=pruner,
         alerts=AlertTable(store),
         stalls=stalls,
+        task_stalls=StallTable(store, notices, person.address, for_tasks=True),
         open_work=OpenWork(summary, store, receipts, instances, jobs.table, expected, LossStalls(folder, stalls)),
     )
 

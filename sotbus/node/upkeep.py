@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import time
-from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import trio
@@ -11,6 +10,7 @@ import trio
 from sotbus.errors import SotbusError
 from sotbus.node.send.repeats import Repeats
 from sotbus.node.store.store import KEPT_S
+from sotbus.node.tasks import Step
 from sotbus.node.wake.loop import LOOK_S
 from sotbus.resolve.local import SUBAGENT
 from sotbus.runtime.threads import run_in_thread
@@ -36,7 +36,7 @@ class Upkeep:
         thread = trio.CapacityLimiter(1)  # not shared, since the comm folder may hang
         while True:
             await tick(LOOK_S)
-            with suppress(SotbusError):  # a full disk, say: hooks report it, and the next pass retries
+            with Step("sessions", SotbusError):  # a full disk, say: hooks report it, and the next pass retries
                 await run_in_thread(self.read_sessions, thread)
 
     def read_sessions(self) -> None:
@@ -56,7 +56,7 @@ class Upkeep:
         while True:
             await run_in_thread(self._state.hand_over.retry, thread)
             await run_in_thread(self._state.sessions.instances.park_dead, thread)
-            with suppress(SotbusError):  # the next pass retries
+            with Step("probes", SotbusError):  # the next pass retries
                 await run_in_thread(self._state.probes.remove, thread)
             await trio.sleep(SAVED_EVERY_S)
             await run_in_thread(self._state.sessions.instances.save_calls, thread)

@@ -55,7 +55,9 @@ from sotbus.node.stalls.disk import DiskStalls
 from sotbus.node.stalls.links import LinkStalls
 from sotbus.node.stalls.schedulers import SchedulerStalls
 from sotbus.node.stalls.sessions import SessionStalls
+from sotbus.node.stalls.tasks import TaskStalls
 from sotbus.node.stalls.watch import StallWatch
+from sotbus.node.tasks import TaskFailures
 from sotbus.node.upkeep import Upkeep
 from sotbus.node.wake.loop import WakeLoop
 from sotbus.node.wake.mail import Changes, SessionMail
@@ -103,7 +105,7 @@ class Waking:
 
 @dataclass(frozen=True)
 class Parts:
-    """The parts of a serving node. The caller must run the ``writers`` and the :meth:`tasks`."""
+    """The parts of a serving node. The caller must run the ``writers``, the :meth:`tasks` and :meth:`watch_tasks`."""
 
     state: State
     waking: Waking
@@ -116,6 +118,7 @@ class Parts:
     forwarder: Forwarder
     expectations: Expectations
     stalls: StallWatch
+    task_stalls: TaskStalls
     notes: RecipientNotes
     upkeep: Upkeep
     handlers: Handlers
@@ -139,6 +142,10 @@ class Parts:
             self.state.jobs.scheduled.run,
             self.state.jobs.late.run,
         )
+
+    async def watch_tasks(self) -> None:
+        """Report the background tasks that keep failing, until cancelled."""
+        await self.task_stalls.run(self.pipeline)
 
     async def send_notices(self) -> None:
         """Send the node's notices until cancelled. *Errors*: SotbusError."""
@@ -181,7 +188,8 @@ def build_parts(
     held = HeldMail(router, deliveries.remote, receipts, config.max_held, config.max_held_bytes)
     held.restore(state.held_before)
     disk = DiskStalls(store, jobs.table, folder.target.folder.root, folder_trouble, wakes.wake_again)
-    stalls = _build_stall_watch(state, router, waking, held, disk)
+    task_stalls = TaskStalls(TaskFailures(log), state.task_stalls, disk, notices, notifications, recipients.node)
+    stalls = _build_stall_watch(state, router, waking, held, disk, task_stalls)
     inbox = Mailbox(mail.clients[SERVICE], recipients.person.name.lower()) if recipients.person.name else None
     work = OwnWork(router, stalls, jobs.table, notices, listed, inbox)
     boxes = BoxService(router, work)
@@ -251,6 +259,7 @@ def build_parts(
         forwarder,
         expectations,
         stalls,
+        task_stalls,
         notes,
         upkeep,
         handlers,
@@ -302,7 +311,9 @@ def _build_notifiers(state: State, plugin_wakers: Sequence[tuple[str, GuardedWak
     )
 
 
-def _build_stall_watch(state: State, router: Router, waking: Waking, held: HeldMail, disk: DiskStalls) -> StallWatch:
+def _build_stall_watch(
+    state: State, router: Router, waking: Waking, held: HeldMail, disk: DiskStalls, tasks: TaskStalls
+) -> StallWatch:
     """Build the watch that reports stuck work to the person, with a source for each kind of subject."""
     budget, agents, jobs = state.setup.config.wake_budget, partial(_read_agents, router), state.jobs
 
@@ -325,7 +336,9 @@ def _build_stall_watch(state: State, router: Router, waking: Waking, held: HeldM
     )
     copies = NoticeCopies(state.store, state.notices, router, is_paused)
     node, on_notice = state.sessions.recipients.node, state.notices.look_now
-    return StallWatch(sources, state.stalls, copies, waking.notifications, node, on_notice, version, time.time)
+    return StallWatch(
+        sources, tasks.current, state.stalls, copies, waking.notifications, node, on_notice, version, time.time
+    )
 
 
 async def _read_agents(router: Router) -> Mapping[str, Any]:

@@ -37,7 +37,7 @@ def _is_crash(line):
         return False
     if event["event"] == "plugin failed":
         return event.get("plugin") in BUNDLED_PLUGINS and "where" in event
-    if event["event"] == "task ended" and SHORTAGE.search(line):
+    if event["event"] in ("task ended", "step failed") and SHORTAGE.search(line):
         return False
     return "error_type" in event
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from sotbus.comm.session.status import BUDGET, FAILURES, SILENT, UNREAD
-from sotbus.doctor.check import Check, NotChecked, ok, warning
+from sotbus.doctor.check import Check, NotChecked, fault, ok, warning
 from sotbus.wire.message import shown
+from sotbus.wire.results import TASK_FAILS
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -21,7 +22,10 @@ LISTED = 10
 
 
 def stalls(place: Place) -> Check:
-    """Warn of the stalls that the node has reported, or would have if the person had an inbox."""
+    """Warn of the stalls that the node has reported, or would have if the person had an inbox.
+
+    A background task that keeps failing is a fault.
+    """
     if place.node.problem:
         raise NotChecked("the node gives no valid response (see node)")
     if place.node.status is None or not place.node.serves(place.folder.root):
@@ -44,4 +48,5 @@ def summarize(found: Sequence[Stall]) -> Check:
         remedies.append("or dismiss it with the command that 'sotbus top --once' shows")
     if len(found) > LISTED:
         texts.append(f"and {len(found) - LISTED} more, which 'sotbus node --json' lists")
-    return warning(shown("; ".join(texts)), shown("; ".join(dict.fromkeys(remedies))))
+    verdict = fault if any(stall.cause == TASK_FAILS for stall in found) else warning
+    return verdict(shown("; ".join(texts)), shown("; ".join(dict.fromkeys(remedies))))

@@ -28,6 +28,7 @@ from sotbus.node.peers.public import SHARED
 from sotbus.node.peers.status import link_remedy
 from sotbus.node.sessions.directory import parse_instance
 from sotbus.node.status_fields import read_status
+from sotbus.node.tasks import Step
 from sotbus.node.values import ANONYMOUS, FEDERATED_S, in_thread
 from sotbus.resolve.errors import Gone
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
@@ -184,7 +185,7 @@ class Expectations:
             min((now - expected.at) / 4, SLOWEST_S), (len(self._table.open) + len(self._table.warned)) * SPACING_S
         )
         expected.check_at = min(now + wait_s, expected.due if now < expected.due else now + SETTLE_S)
-        with suppress(SotbusError):  # a full disk or a hung mount: the next check tries again
+        with Step(f"question {expected.message_id}", SotbusError, every_s=wait_s):  # the next check tries again
             if expected.message_id in self._table.warned and now < expected.due:
                 expected.check_at = min(now + max(wait_s, WARNED_S), expected.due)
             if expected.message_id in self._table.open or expected.message_id in self._table.warned:

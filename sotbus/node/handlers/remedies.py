@@ -22,7 +22,7 @@ from sotbus.comm.session.status import (
     UNREAD,
 )
 from sotbus.wire.boxes import JOB, JOB_FAILED, JOB_STUCK, JOB_UNTOLD, MAIL, STALL, command_on, is_plain_word
-from sotbus.wire.results import Need
+from sotbus.wire.results import TASK_FAILS, Need
 
 BY_NAME = {**dict.fromkeys(ENDINGS, "spawn --resume"), BUDGET: "resume", PAUSED: "resume"}
 """The command that removes an obstacle, given the session's name."""
@@ -71,6 +71,8 @@ def remedy(need: Need, inbox: str | None, *, is_local: bool) -> tuple[str, str]:
         return "", command_on(box, f"{BY_NAME[need.cause]} {target}")
     if need.kind == STALL and target and need.cause in BY_MAIL and inbox is not None and is_plain_word(need.node):
         return BY_MAIL[need.cause], command_on(inbox, f"human send {target}@{need.node} 'go on'")
+    if need.cause == TASK_FAILS:
+        return f"if it returns, see '{command_on(box, 'doctor')}'", command_on(box, "node restart")
     if is_local and need.advice:
         return need.advice, ""
     if need.cause in IN_TERMINAL or need.cause in BY_MAIL:

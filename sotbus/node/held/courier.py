@@ -23,6 +23,7 @@ from sotbus.node.messages.held_table import NO_ATTEMPT, Attempt
 from sotbus.node.messages.receipts import FILED, UNKNOWN
 from sotbus.node.send.admission import RateLimited
 from sotbus.node.send.held import is_said_by, is_unreachable
+from sotbus.node.tasks import CRASH_RETRY_S, Step
 from sotbus.node.values import FEDERATED_S, Dispatch, Outgoing, Sender
 from sotbus.plugin.protocols import NotSentError
 from sotbus.resolve.errors import Unavailable
@@ -103,7 +104,11 @@ class Courier:
         served: set[HeldQueue] = set()
 
         async def serve(queue: HeldQueue) -> None:
-            await self._empty(queue)
+            while queue.addresses:
+                with Step(f"mail for {queue.node}") as step:
+                    await self._empty(queue)
+                if step.has_crashed:
+                    await trio.sleep(CRASH_RETRY_S)
             self._held.queues.remove(queue)
             served.remove(queue)
 
@@ -121,7 +126,8 @@ class Courier:
         while queue.addresses:
             queue.changed, began, until = trio.Event(), trio.current_time(), 0.0
             try:
-                await self._return_overdue(queue)
+                with Step(f"overdue mail for {queue.node}"):
+                    await self._return_overdue(queue)
                 await self._send_all(queue, progress)
             except SotbusError as error:
                 queue.why = _without_outcome(error)
@@ -185,10 +191,11 @@ class Courier:
                 async with queue.lock:
                     if queue.returns != returns:  # it may have been cancelled
                         break
-                    if letter.record.until <= time.time():
-                        await self._expire(queue, [letter])
-                    elif letter.record.address not in progress.skipped:
-                        await self._send(queue, letter, progress)
+                    with Step(f"held message {letter.crossing.message_id}"):
+                        if letter.record.until <= time.time():
+                            await self._expire(queue, [letter])
+                        elif letter.record.address not in progress.skipped:
+                            await self._send(queue, letter, progress)
                     after, returns = letter.record.number, queue.returns
 
     async def _send(self, queue: HeldQueue, letter: HeldLetter, progress: _Progress) -> None:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from sotbus.node import standstill
+from sotbus.node.tasks import CRASH_RETRY_S, Step
 from sotbus.runtime.threads import run_in_thread
 from sotbus.runtime.ticks import next_tick
 
@@ -80,9 +81,12 @@ class LateJobs:
     async def _tell(self, job: TrackedJob) -> None:
         """Report a job, after finding out what it does now. It may have ended while the machine slept."""
         try:
-            seen = await self._local.look_at(job) if job.runs_here else (await self._query(job), "")
-            if seen is not None:
-                await run_in_thread(partial(self._table.tell_late, job, *seen), self._thread)
+            with Step(f"job {job.id}") as step:
+                seen = await self._local.look_at(job) if job.runs_here else (await self._query(job), "")
+                if seen is not None:
+                    await run_in_thread(partial(self._table.tell_late, job, *seen), self._thread)
+            if step.has_crashed:
+                await trio.sleep(CRASH_RETRY_S)
             self._on_notice()
         finally:
             self._telling.discard(job.id)

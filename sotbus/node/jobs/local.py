@@ -28,6 +28,7 @@ from sotbus.machine.processes import DEAD_STATES, arguments_of, is_alive, stat_f
 from sotbus.node.jobs import wording
 from sotbus.node.jobs.job import PID, RUN
 from sotbus.node.store.database import StoreError
+from sotbus.node.tasks import Step
 from sotbus.plugin.protocols import JobOutcome, JobStatus
 from sotbus.resolve.errors import NotFound
 from sotbus.runtime.threads import run_in_thread
@@ -56,6 +57,14 @@ EXITED = "exited"
 
 UNWRITTEN = re.compile(r"(\d{1,15}):(-?\d{1,3}):([01])")
 """A ring for a result that cannot be written: the job's ID, the return code, and whether it was cancelled."""
+
+RESULT_TYPES: Mapping[str, type | tuple[type, ...]] = {
+    "returncode": int,
+    "duration_s": (int, float),
+    "cancelled": bool,
+    "output": str,
+}
+"""The keys that the supervisors of all releases write when their command has ended."""
 
 SNAPSHOT_S, SNAPSHOT_LOOK_S = 3.0, 0.05
 """Seconds to wait for a supervisor to pass on its command's output, and between two looks. An older one never does."""
@@ -148,7 +157,7 @@ class LocalJobs:
                 if "returncode" in written:
                     return None
                 if written.get("output_at", 0) >= asked_at:
-                    output = _text(written["output"])
+                    output = _text(written.get("output", ""))
                     break
         except OSError:
             return None
@@ -215,7 +224,7 @@ class LocalJobs:
         has_ended = False
         for job in jobs:
             assert job.process is not None
-            with suppress(OSError, StoreError):  # a failed check is not an end; the next pass repeats it
+            with Step(f"job {job.id}", OSError, StoreError):  # a failed check is not an end; the next pass repeats it
                 if job.id not in self._held and ((why := self._why_over(job.process)) or has_rung):
                     has_ended = True
                     if job.kind == PID:
@@ -227,9 +236,11 @@ class LocalJobs:
         return has_ended
 
     async def _search(self, ending: Ending) -> None:
-        found = await self._submitted.ask(ending.search)
+        found = None
         while True:
-            with suppress(StoreError):  # the scheduler's answer is kept until there is room
+            with Step(f"end of job {ending.job_id}", StoreError):
+                if found is None:  # the scheduler's answer is kept until there is room
+                    found = await self._submitted.ask(ending.search)
                 await run_in_thread(partial(self._store_end, ending, found), self._thread)
                 break
             await trio.sleep(CHECK_S)
@@ -271,7 +282,7 @@ class LocalJobs:
         """
         path = self.folder.status(job.id)
         written = _read_status(path)
-        if written is not None and "returncode" in written:
+        if written is not None and _has_result(written):
             output = _text(written["output"])
             search = self._submitted.plan(job, written, output)
             ending = Ending(job.id, _ended(job.status, written, search), output, search)
@@ -290,7 +301,9 @@ class LocalJobs:
         return None
 
     def _lost(self, written: dict[str, Any]) -> str:
-        """Explain the unknown outcome of a command whose supervisor was killed."""
+        """Explain the unknown outcome of a command whose supervisor has left no usable result."""
+        if written.keys() & {"returncode", "duration_s"}:
+            return "its status file is damaged"
         pid = written.get("pid")
         if is_alive(pid, written.get("start"), self._processes.proc):
             return f"its supervisor was killed, but the command still runs; to follow it: sotbus track pid:{pid}"
@@ -323,6 +336,11 @@ def _read_status(path: str) -> dict[str, Any] | None:
     return found if isinstance(found, dict) else {}
 
 
+def _has_result(written: Mapping[str, Any]) -> bool:
+    """Check whether a status file has the whole result of its command."""
+    return all(isinstance(written.get(key), kind) for key, kind in RESULT_TYPES.items())
+
+
 def _text(written: str) -> str:
     """Decode output that a supervisor has passed on as Latin-1 text."""
     return written.encode("latin-1").decode("utf-8", "backslashreplace")
@@ -331,7 +349,7 @@ def _text(written: str) -> str:
 def _ended(before: JobStatus, written: dict[str, Any], search: Search) -> JobStatus:
     """Convert the result in a supervisor's status file."""
     left = [(pid, _text(name)) for pid, name in written.get("left", ())]
-    running = wording.left_running(left, written["left_count"]) if left else ""
+    running = wording.left_running(left, written.get("left_count", len(left))) if left else ""
     remarks = [wording.IN_DOUBT * search.is_in_doubt, wording.ENDED_SSH * written.get("ended_ssh", False), running]
     detail = "; ".join(filter(None, remarks))
     status = replace(before, duration_s=written["duration_s"], detail=detail)

@@ -12,6 +12,7 @@ import trio
 
 from sotbus.errors import BadRequest, SotbusError
 from sotbus.jobs import source
+from sotbus.node.tasks import Step
 from sotbus.plugin.protocols import THEN, DialError
 from sotbus.resolve.errors import NotFound, Unavailable
 from sotbus.runtime.threads import run_in_thread
@@ -212,7 +213,9 @@ class ScheduledJobs:
             questions, watch.questions, watch.asked = watch.questions, [], trio.Event()
             is_due = trio.current_time() >= round_at
             is_round = is_due or (bool(questions) and is_cluster) or any(not each.submitter for each in questions)
-            has_called = await self._survey(kind, watch, questions, is_round, thread)
+            has_called = True
+            with Step(kind, every_s=watch.interval_s):
+                has_called = await self._survey(kind, watch, questions, is_round, thread)
             if has_called:
                 free_at = trio.current_time() + watch.interval_s
             if is_round:
@@ -249,15 +252,27 @@ class ScheduledJobs:
         watch.searched = set(searches) if is_round else watch.searched
 
         def store() -> None:
-            self._table.update(zip((job.id for job in jobs), statuses, strict=True))
+            self._update(list(zip((job.id for job in jobs), statuses, strict=True)), watch)
             for command, submitted in zip(searches, found, strict=False):
                 if command not in early:
-                    self._table.add_submitted(command, kind, submitted)
+                    with Step(f"job {command}", every_s=watch.interval_s):
+                        self._table.add_submitted(command, kind, submitted)
 
         if jobs or searches:
             await run_in_thread(store, thread)
             self._on_end()
         return True
+
+    def _update(self, statuses: Sequence[tuple[int, JobStatus]], watch: Watch) -> None:
+        """Store the statuses in one commit, or each by itself if one of them crashes that. *Errors*: StoreError."""
+        try:
+            self._table.update(statuses)
+        except SotbusError:
+            raise
+        except Exception:
+            for job_id, status in statuses:
+                with Step(f"job {job_id}", every_s=watch.interval_s):
+                    self._table.update([(job_id, status)])
 
 
 def _hint(error: SotbusError) -> str:

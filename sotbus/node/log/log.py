@@ -197,7 +197,7 @@ class EventLog(QueueListener):
         """
         for cause in islice(causes(error), MAX_CAUSES):
             more = fields.copy()
-            more["error_type"], more["where"] = type(cause).__name__, _where(cause)
+            more["error_type"], more["where"] = type(cause).__name__, raised_at(cause)
             if isinstance(cause, (SotbusError, OSError)):
                 more["error"] = _format_error(cause)
             if isinstance(cause, SotbusError) and cause.hint:
@@ -319,7 +319,7 @@ def _format_error(error: BaseException) -> str:
         return f"<{type(error).__name__}>"
 
 
-def _where(error: BaseException) -> str:
+def raised_at(error: BaseException) -> str:
     """Return the ``file:line`` where an exception was raised, or ``""`` if it has no traceback."""
     trace = error.__traceback__
     if trace is None:

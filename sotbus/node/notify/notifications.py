@@ -83,6 +83,7 @@ class NotifierQueue:
         self._sent = 0
         self._inherited = set(table.unsent(name))
         self._failed: set[str] = set()  # the alerts that have been tried since the last success
+        self._sending = trio.Lock()
 
     def look_now(self) -> None:
         """Send the new alerts soon."""
@@ -105,20 +106,31 @@ class NotifierQueue:
                     await self._due.wait()
                 if self._due.is_set():
                     await trio.sleep_until(max(trio.current_time() + GATHER_S, free_at))
-                if not (unsent := self._table.unsent(self._name)):
-                    self._failed.clear()
-                    continue
-                new = {key: alert for key, alert in unsent.items() if key not in self._failed}
-                if new or not alerts.keys() <= unsent.keys():  # the inbox's node may have taken one over
-                    alerts, retries = new or unsent, 0
-                    notification = merge(alerts.values(), self._node)
-                else:
-                    retries += 1
-                failure = await self.send(notification, alerts)
+                async with self._sending:
+                    if not (unsent := self._table.unsent(self._name)):
+                        self._failed.clear()
+                        continue
+                    new = self._untried()
+                    if new or not alerts.keys() <= unsent.keys():  # the inbox's node may have taken one over
+                        alerts, retries = new or unsent, 0
+                        notification = merge(alerts.values(), self._node)
+                    else:
+                        retries += 1
+                    failure = await self.send(notification, alerts)
                 if failure is None or not retries:
                     free_at = trio.current_time() + GAP_S
                 if failure is not None and failure.code == PARTLY_SENT:
                     nursery.start_soon(self._complete, notification)
+
+    def _untried(self) -> dict[str, Alert]:
+        return {key: alert for key, alert in self._table.unsent(self._name).items() if key not in self._failed}
+
+    async def send_untried(self) -> None:
+        """Try once to send the alerts that :meth:`run` has not tried. If that fails, they still count as untried."""
+        async with self._sending:
+            if alerts := self._untried():
+                await self.send(merge(alerts.values(), self._node), alerts)
+                self._failed.difference_update(alerts)
 
     async def _complete(self, notification: Notification) -> None:
         """Retry a notification that has missed some destinations. The person has it, so this may give up."""
@@ -264,6 +276,12 @@ class Notifications:
                     nursery.start_soon(queue.run)
                 await self._replaced.wait()
                 nursery.cancel_scope.cancel()
+
+    async def send_untried(self) -> None:
+        """Send the new alerts at once, even if :meth:`run` is failing."""
+        async with trio.open_nursery() as nursery:
+            for queue in self._queues:
+                nursery.start_soon(queue.send_untried)
 
     async def report(self, *, test: bool) -> list[NotifierStatus]:
         """Return the status of each waker.

@@ -13,6 +13,7 @@ import trio
 from sotbus.comm.session.pool import cards_folder, members
 from sotbus.config import loader
 from sotbus.errors import SotbusError
+from sotbus.node.tasks import Step
 from sotbus.runtime.threads import run_in_thread
 
 if TYPE_CHECKING:
@@ -51,15 +52,17 @@ class PoolFollower:
         """Follow the pool until this host has left it, and then wait until cancelled."""
         seen, misses = None, 0
         while self._setup.in_pool and misses < MISSES:
-            try:
-                now = await run_in_thread(self._look, self._thread)
-                misses = 0 if now else misses + 1
-                if now and now != seen:
-                    await self._trust_members()
-                    seen = now
-            except (SotbusError, OSError) as error:
-                self._log.warning("pool not read", path=cards_folder(self._folder), error=str(error))
-                await trio.sleep(RETRY_S)
+            with Step("login pool", SotbusError, OSError):
+                try:
+                    now = await run_in_thread(self._look, self._thread)
+                    misses = 0 if now else misses + 1
+                    if now and now != seen:
+                        await self._trust_members()
+                        seen = now
+                except (SotbusError, OSError) as error:
+                    self._log.warning("pool not read", path=cards_folder(self._folder), error=str(error))
+                    await trio.sleep(RETRY_S)
+                    raise
             await trio.sleep(POLL_S)
         if misses:
             record = loader.setup_record(self._setup.environ, self._host)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from typing import TYPE_CHECKING
 
@@ -10,6 +11,7 @@ import trio
 from sotbus.config import loader
 from sotbus.errors import ConfigError, SotbusError
 from sotbus.files import is_there
+from sotbus.node.tasks import Step
 from sotbus.runtime.threads import run_in_thread
 
 if TYPE_CHECKING:
@@ -56,12 +58,13 @@ class Reloading:
             self.wanted = trio.Event()
             self._log.reopen()
             await self._notifier.tell(self._notifier.reloading)
-            await self.reload()
+            with Step("peers file", every_s=math.inf):
+                await self.reload()
             self._done()
             await self._notifier.tell(self._notifier.ready)
 
     async def reload(self) -> None:
-        """Read and apply the peers file. Errors are logged, not raised.
+        """Read and apply the peers file. If it is unusable, log the error.
 
         *Cancellation*: nothing has changed.
         """
@@ -78,8 +81,6 @@ class Reloading:
             self._log.error("not reloaded", error=text, config=path)
         except (SotbusError, OSError) as error:
             self._log.error("not reloaded", error=str(error), config=path)
-        except Exception as error:
-            self._log.exception("not reloaded", error, config=path)
         else:
             self.applied_at = begun
             if had and not peers:

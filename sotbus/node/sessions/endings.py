@@ -14,6 +14,7 @@ from sotbus.comm.session.ending import find_ending, resume_command
 from sotbus.comm.session.record import Record
 from sotbus.comm.session.status import CLOSED, DIED, ENDED, NEVER, Ending
 from sotbus.machine.processes import ProcessId
+from sotbus.node.tasks import Step
 
 if TYPE_CHECKING:
     import sqlite3
@@ -117,14 +118,18 @@ class Endings:
                 if session.harness and session.process
             }
             runs = {name: run for name, run in self._runs.items() if self._instances.with_id(name)} | running
+            is_complete = True
             for name, run, record in self._stopped(runs):
                 if name not in running:
-                    runs[name] = self._end(name, run, record)
+                    with Step(f"end of session {name}") as step:
+                        runs[name] = self._end(name, run, record)
+                    if step.has_crashed:
+                        is_complete = False
             self._save(runs)
             by_age = sorted(runs, key=lambda name: runs[name].at or NEVER)
             sessions = (session for name in by_age for session in self._instances.with_id(name))
             self._last_holders = {session.handle: str(session.instance) for session in sessions if session.handle}
-            self._updated_at = version
+            self._updated_at = version if is_complete else None
 
     def _stopped(self, runs: dict[str, Run]) -> Iterator[tuple[str, Run, Record | None]]:
         """Yield the runs that may need an ending, each with its record if that has been read already.

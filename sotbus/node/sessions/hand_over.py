@@ -19,6 +19,7 @@ from sotbus.node.filing import removal
 from sotbus.node.filing.batch import FilingQueue, GroupCommit, WaitingFiling
 from sotbus.node.messages.lines import moved_id
 from sotbus.node.standstill import elapsed_s
+from sotbus.node.tasks import Step
 from sotbus.plugin.protocols import Filing
 from sotbus.resolve.directory import Child
 from sotbus.resolve.local import INSTANCE, SUBAGENT, for_parent, subagent_header
@@ -102,7 +103,8 @@ class HandOver:
         errors = []
         for mailbox in sorted(ended | self.waiting):
             try:
-                self.run(mailbox)
+                with Step(f"mail of {mailbox}"):
+                    self.run(mailbox)
             except SotbusError as error:
                 errors.append(error)
         if errors:

@@ -22,6 +22,7 @@ from sotbus.machine import harnesses
 from sotbus.machine.processes import ProcessId, read_process
 from sotbus.node.sessions import legacy
 from sotbus.node.sessions.directory import parse_instance
+from sotbus.node.tasks import Step
 from sotbus.resolve.directory import RegisteredSession
 from sotbus.resolve.errors import NotFound
 
@@ -157,9 +158,13 @@ class Reconciler:
         if changed_at == self._listed_at:
             return
         paths = records.paths_in(self.records.current)
+        is_complete = True
         for path in paths:
             if file_version(path) != self._applied.get(path):
-                self._apply_file(path)
+                with Step(path) as step:
+                    self._apply_file(path)
+                if step.has_crashed:
+                    is_complete = False
         with self._mutex:
             self._applied = {path: self._applied[path] for path in paths if path in self._applied}
             before = self._latest
@@ -172,7 +177,7 @@ class Reconciler:
             self.version += len(before) - len(self._latest)
             self.mail_version += len(before) - len(self._latest)
         self._hand_over.retry()
-        self._listed_at = changed_at if self._client.clock() - changed_at > QUIET_S else 0.0
+        self._listed_at = changed_at if is_complete and self._client.clock() - changed_at > QUIET_S else 0.0
 
     def recover(self, mailboxes: str, forget_before_s: float) -> None:
         """At start-up, add the sessions that the store does not know, from their record files and the registry.

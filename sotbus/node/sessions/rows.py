@@ -35,6 +35,7 @@ from sotbus.machine.process_watch import Processes
 from sotbus.machine.processes import is_alive, pid_namespace
 from sotbus.node.store.database import StoreError
 from sotbus.node.store.store import Store, WatchedRow
+from sotbus.node.tasks import Step
 from sotbus.runtime.threads import run_in_thread
 from sotbus.runtime.ticks import tick
 from sotbus.text import bounded, quoted
@@ -320,16 +321,18 @@ class Heartbeat:
     async def look(self) -> None:
         """Check once which sessions are alive, and update their ``last_seen`` if that is due."""
         began = self._looks_since = trio.current_time()
-        try:
-            await self._look_and_stamp(began)
-        except (SotbusError, OSError) as error:
-            if not self._trouble:
-                self._log("heartbeat failed", error=str(error))
-            self._trouble = str(error)
-        else:
-            self._trouble = ""
-        finally:
-            self._looks_since = math.inf
+        with Step("registry", SotbusError, OSError):
+            try:
+                await self._look_and_stamp(began)
+            except (SotbusError, OSError) as error:
+                if not self._trouble:
+                    self._log("heartbeat failed", error=str(error))
+                self._trouble = str(error)
+                raise
+            else:
+                self._trouble = ""
+            finally:
+                self._looks_since = math.inf
 
     async def _look_and_stamp(self, began: float) -> None:
         """Find the handles of the running sessions, and update their ``last_seen`` time in the registry.

@@ -10,6 +10,7 @@ from sotbus.node.jobs.job import RUN
 from sotbus.node.jobs.wording import ENDED
 from sotbus.node.notices import GONE, PENDING, TURN_FAILED, UNDELIVERED, UNREAD
 from sotbus.node.stalls.links import link_subject, peer_for
+from sotbus.node.tasks import Step
 from sotbus.plugin.protocols import JobOutcome
 
 if TYPE_CHECKING:
@@ -72,12 +73,12 @@ class NoticeCopies:
         rows = self._store.read(query, (*inboxes, UNDELIVERED, GONE, PENDING, UNREAD))
         self._added_at = {number: self._added_at.get(number, clock.now - clock.since(at)) for number, at, *_ in rows}
         explain = cache(partial(self._why, stuck_ids=stuck_ids))
-        due = [
-            number
-            for number, _, state, target, fields in rows
-            if clock.now - self._added_at[number] >= (OVERDUE_S if state in (PENDING, UNREAD) else SETTLED_S)
-            if explain(state, target) and _is_news(json.loads(fields))
-        ]
+        due = []
+        for number, _, state, target, fields in rows:
+            if clock.now - self._added_at[number] >= (OVERDUE_S if state in (PENDING, UNREAD) else SETTLED_S):
+                with Step(f"notice {number}"):
+                    if explain(state, target) and _is_news(json.loads(fields)):
+                        due.append(number)
         count = 0
         for start in range(0, len(due), BATCH):
             found = self._notices.find(due[start : start + BATCH])  # this also finds out which have been read

@@ -68,6 +68,14 @@ class DiskStalls:
         """Note a failed send. Most such failures have other causes, which the next pass rules out."""
         self._is_suspect |= error.code == FilingFailed.code
 
+    def suspect(self) -> None:
+        """Test the disk in the next pass, because it may be the cause of an error."""
+        self._is_suspect = True
+
+    def is_troubled(self) -> bool:
+        """Check whether a test has failed in the last ``CALM_S`` seconds."""
+        return trio.current_time() < self._failed_at + CALM_S
+
     def can_write(self) -> bool:
         """Check that the last pass found no fault. Unlike the other methods, any thread may call this."""
         return not self._is_stalled
@@ -97,7 +105,7 @@ class DiskStalls:
             if self._is_stalled:
                 self._is_stalled = False
                 self._on_room()
-        return [Stall(SUBJECT)] if trio.current_time() < self._failed_at + CALM_S else []
+        return [Stall(SUBJECT)] if self.is_troubled() else []
 
     def _probe(self) -> Stall:
         """Try to write to each folder, and to the store. Return a stall without a cause if that works. This blocks."""

@@ -28,6 +28,7 @@ from sotbus.node.pauses import name_of
 from sotbus.node.stalls.stall import Stall
 from sotbus.node.stalls.wording import REPLY, list_counts
 from sotbus.node.store.database import StoreError, make_folder
+from sotbus.node.tasks import Step
 from sotbus.resolve.local import HERE, INSTANCE, SERVICE
 from sotbus.runtime.threads import run_in_thread
 from sotbus.runtime.ticks import next_tick
@@ -197,7 +198,7 @@ class OpenWork:
     async def update(self, held: HeldMail) -> bool:
         """Update the summary. Return False if that failed, or if it names mail that may be read or sent unnoticed."""
         if not self.loss.is_unreported:  # until then, another loss must find the old summary
-            with suppress(SotbusError, OSError):
+            with Step("summary", SotbusError, OSError):
                 return await run_in_thread(partial(self._write, self._list_stored(held)), self._thread)
         return False
 

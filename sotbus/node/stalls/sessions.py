@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import time
 from collections import Counter, defaultdict
-from contextlib import suppress
 from dataclasses import dataclass
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any
@@ -25,6 +24,7 @@ from sotbus.node.expect.answers import make_awaited_check
 from sotbus.node.stalls import rules
 from sotbus.node.stalls.stall import Stall
 from sotbus.node.stalls.unread import Unread, filed_at, read_unread
+from sotbus.node.tasks import Step
 from sotbus.resolve.local import HANDLE, SUBAGENT
 from sotbus.runtime.threads import run_in_thread
 
@@ -152,7 +152,7 @@ class SessionStalls:
             if now >= watched.check_at or name in urgent:
                 open_work = self._open_work() if open_work is None else open_work
                 watched.check_at = now + RECHECK_S
-                with suppress(SotbusError, OSError):  # the next look tries again
+                with Step(f"session {name}", SotbusError, OSError):  # the next look tries again
                     watched.unread = None if name in urgent else watched.unread  # mail may have expired
                     is_filing = not watched.session.process and name in unfiled()  # before its mailboxes are read
                     wait_s = self._look(watched, agents, open_work[name])

@@ -17,6 +17,9 @@ Key = tuple[str, str]
 FIRST_LOOK: Key = ("", "first look")
 """A row that the schema's upgrade adds. It stays until the stalls from before that have been dealt with."""
 
+TASKS = "tasks"
+"""The subject of the node's failing tasks."""
+
 
 class Reported(NamedTuple):
     """An episode that has been reported. ``at`` is when the person was notified of it, or of its ``group``.
@@ -34,13 +37,17 @@ class StallTable:
     """The table of reported episodes. Its methods block on the disk. *Errors*: StoreError; nothing has changed.
 
     :param inbox: the address of the person's inbox, or ``""``.
+    :param for_tasks: hold the episode of ``TASKS``, which has its own watch, instead of all others.
     """
 
-    def __init__(self, store: Store, notices: Notices, inbox: str) -> None:
+    def __init__(self, store: Store, notices: Notices, inbox: str, *, for_tasks: bool = False) -> None:
         self.inbox = inbox
         self._store = store
         self._notices = notices
-        rows = store.read("SELECT subject, family, mark, grouped, at, dismissed FROM stalls")
+        rows = store.read(
+            "SELECT subject, family, mark, grouped, at, dismissed FROM stalls WHERE (subject = ?) = ?",
+            (TASKS, for_tasks),
+        )
         self.saved: Mapping[Key, Reported] = {
             (subject, family): Reported(mark, group, at, frozenset(dismissed.split()))
             for subject, family, mark, group, at, dismissed in rows

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import time
 from collections import defaultdict
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING
@@ -23,6 +22,7 @@ from sotbus.node.stalls.disk import CANNOT_WRITE
 from sotbus.node.stalls.rules import GONE, MAIL
 from sotbus.node.stalls.stall import LISTED_S
 from sotbus.node.stalls.table import FIRST_LOOK, Reported
+from sotbus.node.tasks import Step
 from sotbus.runtime.threads import run_in_thread
 from sotbus.runtime.ticks import tick
 
@@ -84,6 +84,7 @@ class _Episode:
 class StallWatch:
     """The task that reports stalls to the person. Trio thread only.
 
+    :param failing_tasks: returns the stall of the node's tasks, which is listed here but reported by its own watch.
     :param on_notice: called after notices have been stored.
     :param version: returns a value that changes when a session does something.
 
@@ -94,6 +95,7 @@ class StallWatch:
     def __init__(
         self,
         sources: Sequence[StallSource],
+        failing_tasks: Callable[[], list[Stall]],
         table: StallTable,
         copies: NoticeCopies,
         notifications: Notifications,
@@ -103,6 +105,7 @@ class StallWatch:
         clock: Callable[[], float] = time.time,
     ) -> None:
         self._found: dict[StallSource, Sequence[Stall] | None] = dict.fromkeys(sources)
+        self._failing_tasks = failing_tasks
         self._table = table
         self._copies = copies
         self._notifications = notifications
@@ -129,7 +132,7 @@ class StallWatch:
 
         After a restart, this waits for the first pass if any was open before.
         """
-        if self._reported.keys() - {FIRST_LOOK}:
+        if self._reported.keys() - {FIRST_LOOK} and not self._failing_tasks():  # that pass may never come
             await self._has_looked.wait()
         return self._listed(), [episode.stall for episode in self._unreported()]
 
@@ -168,7 +171,7 @@ class StallWatch:
 
     def _listed(self) -> list[Stall]:
         reported = (episode.stall for episode in self._episodes.values() if self._was_reported(episode))
-        return [stall for stall in reported if not self._is_dismissed(stall)]
+        return self._failing_tasks() + [stall for stall in reported if not self._is_dismissed(stall)]
 
     async def run(self) -> None:
         """Watch until cancelled."""
@@ -195,7 +198,7 @@ class StallWatch:
         self._report_backlog()
         self._report_due()
         self._dismiss_old()
-        with suppress(SotbusError), trio.move_on_after(WAIT_S):  # the next pass tries again
+        with Step("saving", SotbusError), trio.move_on_after(WAIT_S):  # the next pass tries again
             if not self._thread.borrowed_tokens:
                 await self._save()
 
@@ -207,7 +210,7 @@ class StallWatch:
         episodes = {}
         for source in self._found:
             is_fresh = False
-            with suppress(SotbusError, OSError), trio.move_on_after(WAIT_S):
+            with Step(type(source).__name__, SotbusError, OSError), trio.move_on_after(WAIT_S):
                 found, is_fresh = await source.find(urgent), True
                 if self._found[source] is None:
                     self._troubled_at_start.update(stall.subject for stall in found if stall.cause)
@@ -308,8 +311,9 @@ class StallWatch:
             covered = {key[0] for key, episode in self._episodes.items() if self._covers_copies(episode)}
             deaf = {key[0] for key, episode in self._episodes.items() if key[1] == MAIL and self._was_reported(episode)}
             copy = partial(self._copies.copy_due, self._clock, covered, deaf)
-            if await run_in_thread(copy, self._thread):
-                self._on_notice()
+            with Step("copies", SotbusError):
+                if await run_in_thread(copy, self._thread):
+                    self._on_notice()
 
     def _covers_copies(self, episode: _Episode) -> bool:
         """Check whether an episode's report is the alarm for the notices that wait for its subject."""

@@ -24,6 +24,7 @@ from sotbus.comm.session.budget import MANUAL
 from sotbus.comm.session.status import PAUSED, judge
 from sotbus.errors import PluginError, SotbusError
 from sotbus.node.standstill import JUMP_S
+from sotbus.node.tasks import CRASH_RETRY_S, Step
 from sotbus.node.wake.foreign_rows import is_woken_by_sotd
 from sotbus.node.wake.history import NO_WAKER, PID, START, Wake
 from sotbus.node.wake.mail import holds, request_announcement
@@ -295,11 +296,14 @@ class WakeLoop:
         """Wake one session if a wake is due. Errors are recorded as the reason for not waking it."""
         key = wake_key(session)
         try:
-            try:
-                retry = await self._wake(session, key, check)
-            except (SotbusError, OSError) as error:
-                self._refused(key, str(error))
-                retry = self._retry(session, None, SOON_S)
+            with Step(f"session {session.instance}") as step:
+                try:
+                    retry = await self._wake(session, key, check)
+                except (SotbusError, OSError) as error:
+                    self._refused(key, str(error))
+                    retry = self._retry(session, None, SOON_S)
+            if step.has_crashed:
+                retry = self._retry(session, None, CRASH_RETRY_S)
             if retry is None:
                 self._retries.waiting.pop(key, None)
             else:
