@@ -126,6 +126,7 @@ def _start(client: Client, spawn: Spawn, program: str, command: list[str], folde
         try:
             terminal.open()
             spawn.record(terminal.pid, terminal.start)
+            spawn.describe_program(terminal.pid, terminal.start, agent.name if agent else "", terminal.tmux)
             terminal.run(program, command, folder, environ)
             if agent:
                 terminals.wait_until(lambda: terminal.has_exited() or spawn.has_joined(), AGENT_START_S - START_S)
@@ -140,7 +141,9 @@ def _start(client: Client, spawn: Spawn, program: str, command: list[str], folde
             terminals.end(terminal.pid, terminal.start)
             raise
         if isinstance(terminal, terminals.TmuxSession) and not terminal.has_exited():
-            note = f"note: to attach, run this on {client.box.declared_host}: {terminal.attach}"
+            note = (
+                f"note: to attach, run this on {client.box.declared_host}: {terminals.attach_command(*terminal.tmux)}"
+            )
             output.err(output.shown(note), wrap=False)
 
 

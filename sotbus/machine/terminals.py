@@ -49,6 +49,12 @@ def find_program(name: str, folder: str, environ: Mapping[str, str]) -> str:
     return found
 
 
+def attach_command(path: str, target: str) -> str:
+    """Return the shell command that attaches to a session or pane of the tmux server whose socket is ``path``."""
+    # The socket is named, because an interactive shell may have another $TMUX_TMPDIR than an ssh command.
+    return shlex.join(["tmux", "-S", path, "attach", "-t", target])
+
+
 def wait_until(condition: Callable[[], object], wait_s: float) -> bool:
     """Poll a condition for up to ``wait_s`` seconds, and return whether it became true."""
     deadline = time.monotonic() + wait_s
@@ -68,6 +74,9 @@ class NewTerminal(ExitStack, ABC):
     pid = 0
     start = ""
     """The program's pid and its start time in clock ticks, both set by :meth:`open`."""
+
+    tmux: tuple[str, ...] = ()
+    """The arguments for :func:`attach_command`, once a terminal in tmux is open."""
 
     def open(self) -> None:
         """Open the terminal with a placeholder process, which waits until :meth:`run` gives it a program.
@@ -136,7 +145,9 @@ class TmuxWindow(NewTerminal):
 
     def _create(self, window: list[str]) -> str:
         """Create the window with these arguments, and return its pane's ID."""
-        return self._tmux("new-window", "-d", "-P", "-F", "#{pane_id}", *window)
+        pane, _, path = self._tmux("new-window", "-d", "-P", "-F", "#{pane_id} #{socket_path}", *window).partition(" ")
+        self.tmux = (path, pane)
+        return pane
 
     def _release(self) -> None:
         self._control("set-option", "-wu", "remain-on-exit")
@@ -181,13 +192,10 @@ class TmuxWindow(NewTerminal):
 class TmuxSession(TmuxWindow):
     """A detached session of the user's default tmux server, which is started if necessary. It needs no terminal.
 
-    ``attach`` is the shell command that attaches to it, once it is open.
-
     :param environ: the environment of a new server, which all its later windows inherit.
     """
 
     hint = "check that 'tmux new-session -d' works, or set [spawn] terminal in the config"
-    attach = ""
 
     def __init__(self, title: str, folder: str, environ: Mapping[str, str]) -> None:
         super().__init__(title, environ)
@@ -204,8 +212,7 @@ class TmuxSession(TmuxWindow):
         pane, _, path = self._tmux(*session, *window, *keep, folder=self._folder).partition(" ")
         if not pane.startswith("%"):  # tmux exits with status 0 if it cannot create its socket
             raise SotbusError("tmux could not start its server; nothing was started", hint=self.hint)
-        # The socket is named, because an interactive shell may have another $TMUX_TMPDIR than an ssh command.
-        self.attach = shlex.join(["tmux", "-S", path, "attach", "-t", name])
+        self.tmux = (path, name)
         return pane
 
 

@@ -55,6 +55,7 @@ from sotbus.node.stalls.disk import DiskStalls
 from sotbus.node.stalls.links import LinkStalls
 from sotbus.node.stalls.schedulers import SchedulerStalls
 from sotbus.node.stalls.sessions import SessionStalls
+from sotbus.node.stalls.spawns import SpawnStalls
 from sotbus.node.stalls.tasks import TaskStalls
 from sotbus.node.stalls.watch import StallWatch
 from sotbus.node.tasks import TaskFailures
@@ -328,6 +329,7 @@ def _build_stall_watch(
     sources = (
         disk,
         SessionStalls(*sessions, jobs.table, state.expected, state.notices, state.receipts, agents, version, time.time),
+        SpawnStalls(waking.mail.clients[HANDLE], agents),
         LinkStalls(
             router, held, state.expected, state.store, partial(members, config_folder(state.setup.environ)), time.time
         ),

@@ -236,6 +236,13 @@ class Entry:
         # One namespace is unknown. A match of both PID and start tick is no accident, but a miss proves nothing.
         return observer.is_alive(process.pid, process.start) or None
 
+    def is_starting(self, observer: Observer) -> bool:
+        """Check whether the handle is reserved for a spawned program that runs on the observer's box.
+
+        The field ``spawned`` describes that program as an entry does. It may be a wrapper of the session's process.
+        """
+        return self.is_spawning and bool(Entry.find_or_empty(self.fields, "spawned").is_alive(observer))
+
     def may_be_alive(self, observer: Observer) -> bool:
         """Check whether a session on the observer's machine may still be using this entry.
 
@@ -247,7 +254,7 @@ class Entry:
         if not self.is_on(observer.host):
             return False
         if self.is_spawning:
-            return self.is_live()
+            return self.is_live() or self.is_starting(observer)
         is_alive = self.is_alive(observer)
         if is_alive is not None:
             return is_alive

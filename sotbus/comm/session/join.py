@@ -251,11 +251,11 @@ def warn_of_live_owner(client: Client, agents: dict[str, Any], wanted: str) -> N
         )
 
 
-def remove_expired_spawns(agents: dict[str, Any], now_s: float) -> None:
-    """Remove the expired entries of spawned sessions that never joined. Their mail is kept."""
-    before = stamp(now_s - LIVE_S)
+def remove_expired_spawns(client: Client, agents: dict[str, Any]) -> None:
+    """Remove the expired entries of spawned sessions that never joined, unless they still run. Their mail is kept."""
+    before = stamp(client.clock() - LIVE_S)
     for handle, entry in list(Entry.items(agents)):
-        if entry.is_spawning and entry.last_seen < before:
+        if entry.is_spawning and entry.last_seen < before and not entry.may_be_alive(client.session):
             del agents[handle]
 
 
@@ -374,7 +374,7 @@ def join(
         taken["qualified"] = "" if wanted else live_bare_name(client, agents, handle)
         taken["before"] = owner_before(client, agents, handle)
         now = stamp(client.clock())
-        remove_expired_spawns(agents, client.clock())
+        remove_expired_spawns(client, agents)
         agents[handle] = _entry(client, agents, now, expertise)
         taken["left"] = leave_others(client, agents, handle)
         taken.update(handle=handle, beside=beside, others=sorted(other for other in agents if other != handle))

@@ -109,7 +109,7 @@ def handle_note(client: Client, handle: str, entry: Entry, *, only_unwakeable: b
     """
     if not only_unwakeable and entry.harness and (found := ask_node(client, entry.host, entry.instance, f"@{handle}")):
         return found.note
-    status = judge_holder(client, entry)
+    status = judge_holder(client, handle, entry)
     if only_unwakeable and not (status.unwakeable or status.obstacle in ENDINGS):
         return ""
     if (
@@ -134,8 +134,13 @@ def ask_node(client: Client, host: str, instance: str, name: str = "") -> Recipi
         return None
 
 
-def judge_holder(client: Client, entry: Entry) -> Status:
+def judge_holder(client: Client, handle: str, entry: Entry) -> Status:
     """Judge the session that holds a registry entry, by the comm folder and this box's processes alone."""
+    if entry.is_spawning:
+        from sotbus.comm.session.starting import judge_spawn
+
+        if status := judge_spawn(client, handle, entry):
+            return status
     is_here = entry.is_on(client.box.declared_host)
     budget = client.settings.wake_budget if is_here else 1  # another box has its own config
     facts = Facts(_record(client, entry), entry, budget, is_agent=bool(entry.harness))

@@ -121,7 +121,10 @@ class Resumable:
             if other.instance.startswith(conversation) and self._runs(other):
                 return f"pid {other.pid}"
         client.ensure()
-        for _, entry in Entry.items(client.registry.agents()):
+        for handle, entry in Entry.items(client.registry.agents()):
+            resumed = Entry.find_or_empty(entry.fields, "spawned").instance
+            if resumed == conversation and entry.is_starting(client.session):
+                return f"as @{shown(handle)}, which has not joined yet"
             if entry.instance.startswith(conversation) and not entry.is_on(client.session.host) and entry.is_live():
                 return f"on {shown(entry.host)}"
         kind = harnesses.named(record.harness)

@@ -30,6 +30,7 @@ from sotbus.wire.operations import SendRequest
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Sequence
     from typing import Any
 
     from sotbus.comm.session.client import Client
@@ -47,6 +48,7 @@ class Spawn:
         self._client = client
         self._project = project
         self._task = ""
+        self._resumed = ""
         self._replaced: Entry | None = None
         self._earlier: dict[str, Any] = {}
         self._nonce = f"{os.getpid()}-{os.urandom(4).hex()}-{os.urandom(4).hex()}"
@@ -76,7 +78,7 @@ class Spawn:
         def put(document: dict[str, Any]) -> bool:
             agents: dict[str, Any] = document["agents"]
             now = client.clock()
-            remove_expired_spawns(agents, now)
+            remove_expired_spawns(client, agents)
             for handle in [key for key, entry in Entry.items(agents) if _exited_before_joining(client, key, entry)]:
                 del agents[handle]
             held = Entry.find_or_empty(agents, name or "")
@@ -112,6 +114,7 @@ class Spawn:
 
         client.registry.update(put, client.settings.lock_wait_s)
         if resumed:
+            self._resumed = resumed
             self._earlier = _read_record(client, self.handle)
         else:
             _drop_record(client, self.handle)  # an earlier spawn's task must not reach this session
@@ -156,6 +159,33 @@ class Spawn:
             sent = node.call(request)
         self._task = digest(None, sent.id)
         self.record(0, "")
+
+    def describe_program(self, pid: int, start: str, harness: str, tmux: Sequence[str]) -> None:
+        """Name the program in the entry that reserves the handle, so that the node watches it until it joins.
+
+        :param harness: its agent program, or ``""`` if its name shows none.
+        :param tmux: the socket and the target by which to attach to it; empty outside tmux.
+
+        *Errors*: registry errors.
+        """
+        session = self._client.session
+
+        def change(entry: Entry) -> bool:
+            if entry.nonce != self._nonce:
+                return False
+            entry.fields["spawned"] = {
+                "host": session.host,
+                "pid": pid,
+                "start": start,
+                "pidns": session.pidns,
+                "harness": harness,
+                "has_task": bool(self._task),
+                "instance": self._resumed,
+                "tmux": list(tmux),
+            }
+            return True
+
+        self._client.registry.edit(self.handle, change, self._client.settings.lock_wait_s)
 
     def has_joined(self) -> bool:
         """Check whether the spawned session has joined, which replaces its provisional registry entry.
@@ -244,6 +274,8 @@ def _is_vacant(client: Client, entry: Entry, *, is_resume: bool) -> bool:
 
     If the process is out of sight, an entry that is no longer live will do: an agent's, or for a resume, any.
     """
+    if entry.is_starting(client.session):
+        return False
     if (is_alive := entry.is_alive(client.session)) is False or _is_of_earlier_boot(client, entry):
         return True
     return is_alive is None and not entry.is_live() and (is_resume or bool(entry.harness))

@@ -31,6 +31,9 @@ DIED, ENDED, CLOSED = ENDINGS = ("died", "ended", "closed")
 
 BUDGET, UNWAKEABLE, UNREAD, SILENT = SPENT, "unwakeable", "unread", "silent"
 
+STARTING, UNJOINED = "starting", "unjoined"
+"""The state of a spawned agent that has not joined, and its obstacle once that is overdue."""
+
 RUNNING = "running"
 """The state of a live recipient that does not report what it is doing, such as a terminal or a service."""
 
@@ -44,6 +47,7 @@ STATES = {
     IDLE: "idle",
     WORKING: "working",
     DONE: "done",
+    STARTING: "starting, and has not joined yet",
     RUNNING: "running, but does not report what it is doing",
     BLOCKED: "blocked, waiting for its user",
     SUSPENDED: "suspended, and reads no mail until its user continues it",
@@ -66,6 +70,9 @@ The end of a turn can go unreported.
 
 READ_S = 60.0
 """Seconds in which an idle agent is normally woken and reads its mail."""
+
+JOIN_S = 60.0
+"""Seconds in which a spawned agent normally joins, even on a busy box."""
 
 SILENT_S = 3600.0
 """Seconds without a hook event after which a turn counts as stuck. A long tool call looks the same."""
@@ -109,11 +116,19 @@ _MAIL = "mail that would wake it is unread"
 _NO_SUCCESS = "no turn has succeeded since; after 5 minutes if it will not be tried again"
 _NOT_TYPED = "you have not typed there since"
 _RESUME = "run 'sotbus spawn --resume {name}'"
+_DESPAWN = "run 'sotbus despawn {name}'"
 RESUME_BY_HAND = "start it again where it ran, and resume its conversation there"
 _RESUME_PAUSED = how_to_resume("{name}")
 
 OBSTACLES = {
     BLOCKED: Obstacle(f"is {STATES[BLOCKED]}", "answer it in its own terminal", 300, "", PRESENT_S),
+    UNJOINED: Obstacle(
+        "has not joined since it was spawned, and probably waits at a dialog",
+        f"answer it in its own terminal, or {_DESPAWN}",
+        300,
+        "",
+        300,
+    ),
     BUDGET: Obstacle(f"is {PAUSE_REASONS[SPENT]}", _RESUME_PAUSED, 0, "", SETTLE_S),
     PAUSED: Obstacle(f"is {PAUSE_REASONS[MANUAL]}", _RESUME_PAUSED, NEVER, "", SETTLE_S),
     LIMIT: Obstacle("has hit a usage limit", "type a prompt into it once the limit has reset", 600, _NO_SUCCESS, 600),
@@ -195,6 +210,20 @@ class Ending:
         self.was_woken = was_woken
 
 
+class Start:
+    """The start of a spawned agent that has not joined.
+
+    :param at: when it was spawned, in seconds since the epoch.
+    """
+
+    def __init__(self, at: float) -> None:
+        self.at = at
+        self.is_awaited = False
+        """True if it should join by itself, or mail waits for it. Otherwise it may just lack its first prompt."""
+        self.attach = ""
+        """The shell command that shows its terminal."""
+
+
 class Facts:
     """A caller's knowledge of a session. Each default means unknown. Times are in seconds since the epoch.
 
@@ -212,6 +241,7 @@ class Facts:
         """Whether its process runs other conversations too."""
         self.is_alive: bool | None = None
         self.is_stopped = False
+        self.start: Start | None = None
         self.ending: Ending | None = None
         self.can_resume: bool | None = None
         """Whether ``sotbus spawn --resume`` can bring it back."""
@@ -350,7 +380,8 @@ class Status:
             return "type a prompt into it, since no mail can wake it"
         if self.retry_at and not self.hint:
             return f"wait, or run 'sotbus pause {name}' to stop the attempts"
-        return self.hint or (OBSTACLES[self.obstacle].remedy.replace("{name}", name) if self.obstacle else "")
+        text = self.hint or (OBSTACLES[self.obstacle].remedy if self.obstacle else "")
+        return text.replace("{name}", name)
 
 
 def describe_state(state: str) -> str:
@@ -374,6 +405,8 @@ def judge(facts: Facts, now: float, *, waits_for_wake: bool = True) -> Status:
     :param waits_for_wake: give it ``READ_S`` after each wake before its mail counts as unread. Wakes that follow each
         other then hide mail that stays unread.
     """
+    if facts.start is not None:
+        return _judge_start(facts, facts.start, now)
     if facts.is_alive is False or (facts.record is not None and facts.record.ended):
         return _judge_ended(facts)
     status = Status(SUSPENDED if facts.is_stopped else _doing(facts))
@@ -393,6 +426,20 @@ def judge(facts: Facts, now: float, *, waits_for_wake: bool = True) -> Status:
     status.person_wakes = _person_wakes(facts, status)
     holds_back_mail = bool(status.pause) or now < status.defer_until
     status.mail_wakes = False if holds_back_mail else status.person_wakes
+    return status
+
+
+def _judge_start(facts: Facts, start: Start, now: float) -> Status:
+    if facts.is_alive is False:  # it has no conversation to resume
+        status = Status(ENDED)
+    elif start.is_awaited and now - start.at >= JOIN_S:
+        status = Status(STARTING, UNJOINED, start.at)
+        if start.attach:
+            status.hint = f"run '{start.attach}' and answer it, or {_DESPAWN}"
+    else:
+        status = Status(STARTING)
+    status.mail_wakes = False
+    status.person_wakes = False
     return status
 
 

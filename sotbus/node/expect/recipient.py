@@ -11,11 +11,13 @@ from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session.budget import MANUAL
 from sotbus.comm.session.other_hosts import list_other_hosts
 from sotbus.comm.session.record import IDLE
+from sotbus.comm.session.starting import judge_spawn
 from sotbus.comm.session.status import BUDGET, CLEARED, DONE, ENDED, PARKED, PAUSED, PERSON, RUNNING, UNREAD, judge
 from sotbus.errors import SotbusError
 from sotbus.node.messages.receipts import SHOWN
 from sotbus.node.peers.public import filter_state
 from sotbus.node.send import folder_nodes
+from sotbus.node.stalls.spawns import spawn_subject
 from sotbus.node.standstill import PastTimes
 from sotbus.node.status_fields import add_status
 from sotbus.node.values import in_thread
@@ -94,7 +96,7 @@ class RecipientStates:
         found = await in_thread(lambda: self._describe(filed, snapshot), bound_s, self._threads)
         if host := self.other_host(filed, snapshot) if host is None else host:
             found = await self._ask_host(host, filed, found, bound_s / 2)
-        if self._is_reported(found.id):
+        if self._is_reported(found.id or spawn_subject(filed.mailbox)):
             found["reported"] = True
         return found if private else filter_state(found)
 
@@ -140,6 +142,8 @@ class RecipientStates:
         """Describe the session that holds a handle. A new holder gets the handle's unread mail, but no other."""
         if (entry := Entry.find(snapshot.agents, filed.mailbox)) is None:
             return RecipientState() if snapshot.trouble else _gone("", ENDED)
+        if status := judge_spawn(self._receipts.index.clients[HANDLE], filed.mailbox, entry):
+            return _describe_spawn(status)
         find = self._instances.find_live  # after /clear on a full disk, the entry still names the old conversation
         if (session := find(entry.instance) or find(self._successors.current(entry.instance))) is not None:
             if self._began_after_reading(session, filed):
@@ -208,6 +212,16 @@ class RecipientStates:
     def _read_at(self, filed: Indexed) -> str:
         """Return a time stamp by which a message had been read, or ``""`` if it is unread."""
         return next((fact.at for fact in self.facts(filed) if fact.state == SHOWN), "")
+
+
+def _describe_spawn(status: Status) -> RecipientState:
+    if status.doing == ENDED:
+        return _gone("", ENDED)
+    found = RecipientState(state=status.doing)
+    if status.obstacle:
+        found.update(obstacle=status.obstacle, obstacle_s=time.time() - status.since)
+        add_status(found, status)
+    return found
 
 
 def _notice_state(status: Status) -> str:

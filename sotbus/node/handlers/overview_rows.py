@@ -15,12 +15,15 @@ from sotbus.comm.registry.handles import is_handle
 from sotbus.comm.session.budget import PAUSE_REASONS
 from sotbus.comm.session.mail import Mailbox
 from sotbus.comm.session.record import BLOCKED, WORKING
+from sotbus.comm.session.starting import judge_spawn
 from sotbus.comm.session.status import (
     BUDGET,
     BUSY,
     CLOSED,
+    ENDED,
     IN_TURN,
     PAUSED,
+    STARTING,
     SUSPENDED,
     UNWAKEABLE,
     Facts,
@@ -210,7 +213,9 @@ class LocalSessions:
             if name not in taken and is_live(name, entry) and is_handle(name):
                 handle = directory.handles.get(name)
                 if handle is not None and handle.live:
-                    found.append(self._handle(name, entry, host))
+                    status = self._handle_status(name, entry)
+                    if status.doing != ENDED:
+                        found.append(self._handle(name, entry, status, host))
         for local in found:
             jobs.add_to(local.row, recipients.node)
         return found
@@ -242,7 +247,10 @@ class LocalSessions:
                     add_status(row, status, name_of(session))
             else:
                 entry = Entry.find_or_empty(agents, name if row.kind == HANDLE else "")
-                harness, state, folder = entry.harness, declared_state(entry), ""
+                status = self._handle_status(name, entry)
+                harness, state, folder = entry.harness, status.state, ""
+                if private:
+                    add_status(row, status, name)
             row.update(harness=clean(harness) or "", state=state)
             if private and (project := clean(entry.repo or os.path.basename(folder))):
                 row["project"] = project
@@ -313,14 +321,21 @@ class LocalSessions:
             row["why"], row["hint"] = _why_unread(facts, status, name_of(session))
         return local
 
-    def _handle(self, name: str, entry: Entry, here: str) -> Local:
-        row, host = self._row(HANDLE, f"@{name}", declared_state(entry)), entry.host[:MAX_TEXT]
+    def _handle_status(self, name: str, entry: Entry) -> Status:
+        """Return the status of a handle's holder for which this node has no session."""
+        return judge_spawn(self._mail.clients[HANDLE], name, entry) or Status(declared_state(entry))
+
+    def _handle(self, name: str, entry: Entry, status: Status, here: str) -> Local:
+        row, host = self._row(HANDLE, f"@{name}", status.state), entry.host[:MAX_TEXT]
+        add_status(row, status, name)
         row.update(handle=name, id=entry.instance[:MAX_TEXT])
         row.update(harness=entry.harness[:MAX_TEXT], summary=entry.summary[:MAX_TEXT])
         if entry.is_on(here):
             row["why"] = "it is not registered with this node, so it has to poll"
         else:
             row.update(box=host, why="only the node of its own box can wake it")
+        if status.doing == STARTING:
+            row.update(why=f"it {status.sentence()}", hint=status.remedy(name))
         return self._with_mail(row, [Mailbox(self._mail.clients[HANDLE], name)])
 
     def _row(self, kind: str, address: str, state: str) -> Session:

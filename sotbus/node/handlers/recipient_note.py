@@ -159,7 +159,7 @@ class RecipientNotes:
             entry, name = Entry.find_or_empty(agents, sent.mailbox), sent.mailbox
             session = self._session(entry.instance)
             if session is None or not entry.is_on(self._router.host):
-                status = await in_thread(partial(judge_holder, self._client, entry), LOOK_S, self._threads)
+                status = await in_thread(partial(judge_holder, self._client, name, entry), LOOK_S, self._threads)
                 return _Recipient(name, status)
         elif sent.kind == INSTANCE and (session := self._session(sent.mailbox)) is not None:
             name = session_label(session, agents) or (session.handle if sent.waits else "")

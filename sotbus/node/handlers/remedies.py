@@ -19,6 +19,7 @@ from sotbus.comm.session.status import (
     PAUSED,
     SILENT,
     SUSPENDED,
+    UNJOINED,
     UNREAD,
 )
 from sotbus.wire.boxes import JOB, JOB_FAILED, JOB_STUCK, JOB_UNTOLD, MAIL, STALL, command_on, is_plain_word
@@ -44,6 +45,8 @@ MAX_DISMISSED = 50
 
 def dismissal(need: Need, box: str) -> str:
     """Return the command that only removes a need of this box (``""`` for the local one), or ``""`` if none does."""
+    if need.cause == UNJOINED and is_plain_word(need.target):
+        return command_on(box, f"despawn {need.target}")
     words = (need.dismiss_by or [])[:MAX_DISMISSED]
     if need.dismiss_by is None and need.cause in (JOB_FAILED, JOB_UNTOLD):  # from an older node
         words = [need.target]

@@ -250,6 +250,7 @@ class Rows:
         for handle, entry in Entry.items(agents):
             if handle not in found and entry.is_alive(self._processes) and not has_moved(entry, moved):
                 found.add(handle)
+        found.update(handle for handle, entry in Entry.items(agents) if entry.is_starting(self._processes))
         return frozenset(found)
 
     def _runs(self, row: WatchedRow) -> bool:

@@ -135,9 +135,9 @@ def test_a_spawn_takes_a_handle_only_if_its_holder_is_gone(client, fields, boot,
 
 def test_a_sender_without_a_node_learns_of_a_death_from_the_lasting_record(client):
     hold_handle(client)
-    assert judge_holder(client, client.registry.find("api")).obstacle == "ended"
+    assert judge_holder(client, "api", client.registry.find("api")).obstacle == "ended"
     ran(client)
-    assert judge_holder(client, client.registry.find("api")).obstacle == "died"
+    assert judge_holder(client, "api", client.registry.find("api")).obstacle == "died"
 
 
 @pytest.mark.parametrize("harness", ["claude", "codex"])
@@ -182,3 +182,12 @@ def test_a_death_in_a_turn_keeps_its_row_and_names_the_command_that_resumes_it(d
     assert "--disallowedTools" in before_start
     assert f"sotbus spawn --resume {ONE} -- OPTIONS" in before_start
     assert rows()[0]["handle"] == "api-vm", "a failed resume leaves the handle with the dead agent"
+
+
+def test_a_resume_that_waits_at_a_dialog_is_not_started_twice(client):
+    ran(client)
+    spawn = Spawn(client, client.project)
+    spawn.announce("api", ONE)
+    spawn.describe_program(os.getpid(), start_ticks(os.getpid()), "claude", ())
+    with pytest.raises(SlotTaken):
+        Resumable(client, "api", [])

@@ -1,0 +1,71 @@
+"""The stalls of spawned agents that have not joined. The node has no session for them yet."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import trio
+
+from sotbus.comm.registry.entry import Entry
+from sotbus.comm.registry.handles import is_handle
+from sotbus.comm.session.starting import judge_spawn
+from sotbus.comm.session.status import NEVER, UNJOINED
+from sotbus.node.stalls.stall import Stall
+from sotbus.runtime.threads import run_in_thread
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Collection, Mapping
+
+    from sotbus.comm.session.client import Client
+
+RECHECK_S = 60.0
+"""Seconds between looks at the registry while no spawn is stalled."""
+
+
+def spawn_subject(handle: str) -> str:
+    """Return the subject of the stall of the spawn that has reserved a handle."""
+    return f"spawn {handle}"
+
+
+class SpawnStalls:
+    """The source of the stalls of this box's spawns.
+
+    :param client: the client of the comm folder.
+    :param agents: returns the registry's entries.
+    """
+
+    def __init__(self, client: Client, agents: Callable[[], Awaitable[Mapping[str, Any]]]) -> None:
+        self._client = client
+        self._agents = agents
+        self._stalls: list[Stall] = []
+        self._check_at = -NEVER
+        self._thread = trio.CapacityLimiter(1)
+
+    async def find(self, _urgent: Collection[str]) -> list[Stall]:
+        if self._stalls or trio.current_time() >= self._check_at:
+            self._stalls = await run_in_thread(partial(self._look, await self._agents()), self._thread)
+            self._check_at = trio.current_time() + RECHECK_S
+        return self._stalls
+
+    def _look(self, agents: Mapping[str, Any]) -> list[Stall]:
+        stalls = []
+        for handle, entry in Entry.items(agents):
+            is_ours = entry.is_spawning and entry.is_on(self._client.box.declared_host) and is_handle(handle)
+            status = judge_spawn(self._client, handle, entry) if is_ours else None
+            if status is not None and status.obstacle == UNJOINED:
+                stall = Stall(
+                    subject=spawn_subject(handle),
+                    cause=status.obstacle,
+                    name=handle,
+                    why=status.sentence(),
+                    remedy=status.remedy(handle),
+                    patience_s=status.patience_s,
+                    waits="its first turn",
+                    since=status.since,
+                    counts_from=status.since,
+                    mark=status.since,
+                    target=handle,
+                )
+                stalls.append(stall)
+        return stalls
