@@ -64,6 +64,7 @@ class Endings:
         self._mutex = threading.Lock()
         self._runs: dict[str, Run] = {}  # replaced whole, never changed
         self._last_holders: dict[str, str] = {}  # the ID of the last session of each handle
+        self._left_mail: dict[tuple[str, Run], bool] = {}  # so that an ended run's record is read once
         self._updated_at: object = None
 
     def load(self) -> None:
@@ -126,10 +127,31 @@ class Endings:
                     if step.has_crashed:
                         is_complete = False
             self._save(runs)
-            by_age = sorted(runs, key=lambda name: runs[name].at or NEVER)
-            sessions = (session for name in by_age for session in self._instances.with_id(name))
-            self._last_holders = {session.handle: str(session.instance) for session in sessions if session.handle}
+            self._find_last_holders(runs)
             self._updated_at = version if is_complete else None
+
+    def _find_last_holders(self, runs: dict[str, Run]) -> None:
+        """Note the last session of each handle. A one-shot run that left its mail for another does not count."""
+        holders: dict[str, str] = {}
+        checked: dict[tuple[str, Run], bool] = {}
+        by_age = sorted(runs, key=lambda name: runs[name].at or NEVER)
+        for name in reversed(by_age):
+            for session in self._instances.with_id(name):
+                if session.handle and not holders.get(session.handle):
+                    leaves_mail = checked[name, runs[name]] = self._leaves_mail(session, runs[name])
+                    holders[session.handle] = "" if leaves_mail else name
+        self._last_holders = holders
+        self._left_mail = checked
+
+    def _leaves_mail(self, session: RegisteredSession, run: Run) -> bool:
+        name = str(session.instance)
+        if not run.how:
+            record = self._reconciler.cached(session)
+        elif (name, run) in self._left_mail:
+            return self._left_mail[name, run]
+        else:
+            record = records.read(self._reconciler.records.path_of_id(name))
+        return record is not None and record.leaves_mail
 
     def _stopped(self, runs: dict[str, Run]) -> Iterator[tuple[str, Run, Record | None]]:
         """Yield the runs that may need an ending, each with its record if that has been read already.
