@@ -373,6 +373,16 @@ class Plugins:
         """Return the names of the environment variables that the plugins need in the node."""
         return [name for _, names in self._call_each("sotbus_environment", lambda _: {}) for name in names]
 
+    def node_variables(self, config: Config) -> list[str]:
+        """Return the variables that setup saves and the node renews. *Errors*: PluginError.
+
+        A login to a cluster needs those of a link over ssh, even if that plugin is not enabled.
+        """
+        names = self.variables()
+        if config.clusters:
+            names += Plugins.load(["ssh"], self.faults).variables()
+        return list(dict.fromkeys(names))
+
     def identify(self, host: str, address: str | None) -> Identity | None:
         """Return the :class:`Identity` that a peer's address contains. The address must be valid.
 

@@ -199,16 +199,12 @@ def record_config(node: NodeControl) -> None:
 
 
 def plugin_variables(config: loader.Config) -> list[str]:
-    """Return the names of the environment variables that the configured plugins need in the node.
-
-    A login to a cluster needs those of a link over ssh.
-    """
-    plugins = dict.fromkeys((*config.plugins, "ssh") if config.clusters else config.plugins)
+    """Return the names of the environment variables that the configured plugins need in the node."""
     try:
-        names = Plugins.load(plugins, lambda _: None).variables()
+        names = Plugins.load(config.plugins, lambda _: None).node_variables(config)
     except PluginError:  # the node reports it when it starts
         return []
-    return [name for name in dict.fromkeys(names) if name not in launch.FIXED]
+    return [name for name in names if name not in launch.FIXED]
 
 
 def forget(node: NodeControl) -> None:

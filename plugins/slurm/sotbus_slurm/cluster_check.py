@@ -1,8 +1,10 @@
-"""The check of a cluster that ``sotbus setup --cluster`` makes: the node's own queries, in one login."""
+"""The check of a cluster that ``sotbus setup --cluster`` makes: the node's own queries, and what a login leaves."""
 
 from __future__ import annotations
 
-from contextlib import AbstractContextManager
+import subprocess
+from collections.abc import Callable
+from contextlib import AbstractContextManager, suppress
 
 from sotbus.api import DialError, SotbusError
 from sotbus_slurm.programs import MissingProgramError, SlurmHost, SlurmPrograms
@@ -15,20 +17,49 @@ WITHOUT_ACCOUNTING = (
     "by default five minutes later"
 )
 
+LEAKS_AGENTS = (
+    "starts an ssh-agent that stays running, and the node logs in once a minute while it follows a job. In your "
+    "shell's startup file there, such as ~/.bashrc, start it only in interactive shells: "
+    """case $- in *i*) eval "$(ssh-agent)" ;; esac"""
+)
 
-def check_cluster(destination: str, login: AbstractContextManager[SlurmHost], timeout_s: float) -> list[str]:
+Login = Callable[[], AbstractContextManager[SlurmHost]]
+
+
+def check_cluster(destination: str, login: Login, timeout_s: float) -> list[str]:
     """Ask a cluster's controller and its accounting, and return the warnings. *Errors*: SotbusError, with a hint.
 
     :param timeout_s: the timeout for each program.
     """
     try:
-        with login as host:
+        with login() as host:
             programs = SlurmPrograms(host)
             _check_controller(destination, programs, timeout_s)
-            return _check_accounting(destination, programs, timeout_s)
+            warnings = _check_accounting(destination, programs, timeout_s)
+            agent = _find_agent(host, timeout_s)
     except SotbusError as error:
         error.hint = error.hint or f"check the name and the network with 'ssh {destination}', and try again"
         raise
+    if agent and _leaves_agent(login, agent, timeout_s):
+        warnings.append(f"each login to {destination} {LEAKS_AGENTS}")
+    return warnings
+
+
+def _find_agent(host: SlurmHost, timeout_s: float) -> str:
+    """Return the pid of the ssh-agent that a login uses on its host, or ``""``. A forwarded agent has none."""
+    with suppress(SotbusError, subprocess.TimeoutExpired):
+        pid = host.run("sh", ["-c", 'echo "$SSH_AGENT_PID"'], timeout_s).stdout.strip()
+        if pid.isdigit():
+            return pid.decode()
+    return ""
+
+
+def _leaves_agent(login: Login, agent: str, timeout_s: float) -> bool:
+    """Check whether a second login gets a new agent while ``agent`` still runs. A profile may reuse it, or stop it."""
+    with suppress(SotbusError, subprocess.TimeoutExpired), login() as host:
+        is_new = _find_agent(host, timeout_s) not in ("", agent)
+        return is_new and host.run("sh", ["-c", f"kill -0 {agent}"], timeout_s).returncode == 0
+    return False
 
 
 def _check_controller(destination: str, programs: SlurmPrograms, timeout_s: float) -> None:

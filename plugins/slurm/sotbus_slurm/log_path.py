@@ -38,6 +38,11 @@ def depends_on_release(record: SlurmRecord) -> bool:
     return any(symbol == "b" for _, symbol in _SYMBOL.findall(f"{record.output} {record.errors}"))
 
 
+def needs_task_record(pattern: str) -> bool:
+    """Check whether an array's pattern has a symbol that a task's index does not give: its job ID or its node."""
+    return any(symbol in "jJN" for _, symbol in _SYMBOL.findall(pattern))
+
+
 def _expand(pattern: str, record: SlurmRecord, task: int | None, release: tuple[int, int] | None) -> str:
     # For a job without --output, squeue prints nothing or this name, even if the job is an array.
     if pattern in ("", f"{record.folder}/slurm-{record.raw_id}.out"):

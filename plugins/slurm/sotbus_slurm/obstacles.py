@@ -19,8 +19,12 @@ _HOLD = re.compile(r"JobHeld(User|Admin)|JobHoldMaxRequeue|ReservationDeleted|.*
 _LIMIT = re.compile(
     r"Partition(TimeLimit|NodeLimit|Config)|BadConstraints|MaxMemPerLimit|InvalidQOS|(QOS|Account)NotAllowed"
     r"|(QOS|Assoc)Max\w+Per(Job|Node)(Limit)?|QOSMin\w+"
+    r"|Job's.(QOS|account).not.permitted.to.use.this.partition.*"
 )
 """The limits that a job exceeds by itself. Those for a user, an account or a group also count other jobs."""
+
+BUDGET = re.compile(r"(QOS|Assoc)Grp\w+(?<!Run)Minutes(Limit)?")
+"""The limits on a group's total use. ``RunMinutes`` counts only running jobs, and so passes when they end."""
 
 _CONDITION = re.compile(r"(after\w*):([0-9]+)(?:_([0-9]+|\*))?(?:\+[0-9]+)?\((unfulfilled|failed)\)")
 
@@ -53,7 +57,7 @@ def _own_obstacle(record: SlurmRecord) -> str:
         return ""  # the reason is that of one choice, and the job may be waiting for another
     if reason == "InvalidAccount":  # without accounting, where no job has a QOS, any waiting job may show this
         return reason if record.account and record.qos else ""
-    return reason if _LIMIT.fullmatch(reason) else ""
+    return reason if _LIMIT.fullmatch(reason) or BUDGET.fullmatch(reason) else ""
 
 
 def _inherited_cause(

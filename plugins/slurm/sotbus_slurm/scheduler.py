@@ -162,7 +162,7 @@ class RemoteSlurmScheduler(_Scheduler):
     def check(self) -> list[str]:
         from sotbus_slurm.cluster_check import check_cluster
 
-        return check_cluster(self.destination, self._connect(PROGRAM_S), PROGRAM_S)
+        return check_cluster(self.destination, partial(self._connect, PROGRAM_S), PROGRAM_S)
 
     @contextmanager
     def _connect(self, timeout_s: float) -> Iterator[SlurmHost]:

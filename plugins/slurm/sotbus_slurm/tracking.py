@@ -8,8 +8,8 @@ from dataclasses import replace
 from sotbus.api import JobOutcome, JobStatus
 from sotbus_slurm.history import JobHistory, Submission
 from sotbus_slurm.ids import SlurmId, format_tasks
-from sotbus_slurm.log_path import depends_on_release, log_paths
-from sotbus_slurm.obstacles import NEVER_SATISFIED
+from sotbus_slurm.log_path import depends_on_release, log_paths, needs_task_record
+from sotbus_slurm.obstacles import BUDGET, NEVER_SATISFIED
 from sotbus_slurm.records import OUTCOMES, Listing, SlurmRecord
 
 ACCOUNTING_WAIT_S = 900
@@ -67,6 +67,7 @@ class SlurmJobUpdate:
         self._other = None if self.records else next(iter(matching), None)
         self._active = [record for record in self.records if record.outcome is None]
         self._awaited = ""
+        self._accounted: list[SlurmRecord] = []
         is_new = history.uid is None
         self._note(self.records)
         if is_new and history.tasks:
@@ -109,6 +110,7 @@ class SlurmJobUpdate:
         history.tasks.update(seen)
         history.is_partial = False
         self.records = self.records or runs
+        self._accounted = runs
         states = history.tasks.values() if history.tasks else [run.state for run in runs]
         if not OUTCOMES.keys() >= set(states):
             self.await_accounting("it has no result yet")
@@ -134,15 +136,35 @@ class SlurmJobUpdate:
             status = self._job_status(obstacle, release)
         else:
             status = self._lost_status()
-        log, errors = last.log, last.detail.partition(ERROR_FILE)[2]
-        if self.records and self._first.output is not None:
-            log, errors = (path and log_prefix + path for path in log_paths(self._first, self.id.task, release))
-        if self._has_never_started():
-            log = errors = ""
+        if BUDGET.fullmatch(obstacle):
+            status = replace(
+                status, detail=f"{status.detail}; too little of that budget is left, but it may be renewed"
+            )
+        log, errors = self._log_paths(release, log_prefix)
         # A hold may be brief, and a new job's reason may be provisional. So it must be seen in two queries in a row.
         is_stuck = NEVER_SATISFIED in obstacle or f"reason: {obstacle}" in last.detail
         detail = _with_error_file(status.detail, errors)
         return replace(status, log=log, detail=detail, stuck=obstacle if is_stuck else "", memo=history.dump())
+
+    def _log_paths(self, release: tuple[int, int] | None, prefix: str) -> tuple[str, str]:
+        """Return the output and the error file.
+
+        For an array these are patterns, or the files of its first failed task if a reader could not work those out.
+        """
+        if self._has_never_started():
+            return "", ""
+        before = self._last.log, self._last.detail.partition(ERROR_FILE)[2]
+        log, errors = before
+        if self.records and self._first.output is not None:
+            log, errors = (path and prefix + path for path in log_paths(self._first, self.id.task, release))
+        failed = [task for task, state in self._history.tasks.items() if _outcome(state) is JobOutcome.FAILED]
+        if not failed or not needs_task_record(f"{log} {errors}"):
+            return log, errors
+        task = min(failed)
+        for record in (*self.records, *self._accounted):
+            if record.tasks == {task} and record.nodes:
+                return log_paths(replace(record, folder="", output=log, errors=errors), task, release)
+        return before if self._last.log else (log, errors)  # Slurm has purged the task, or it never started
 
     @property
     def _first(self) -> SlurmRecord:

@@ -159,7 +159,7 @@ def stuck(job: TrackedJob, submitted_jobs: Sequence[TrackedJob] = ()) -> Notice:
         lines = [f"{_title(job)} cannot start: {reason}.", *_facts(job, is_for_person=not job.hears_more)]
     is_all = len(waiting) == sum(not each.ended for each in submitted_jobs)
     numbers = " ".join(str(each.id) for each in ([job] if is_all else waiting[:LISTED]))
-    lines.append(f"Waiting will not help. Remove the cause, or cancel: sotbus jobs cancel {numbers}")
+    lines.append(f"It stays pending until that changes. Remove the cause, or cancel: sotbus jobs cancel {numbers}")
     return "\n".join(lines), _fields(STUCK, job, time.time() - job.started, is_news=True) | {"reason": reason}
 
 

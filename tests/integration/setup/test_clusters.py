@@ -1,6 +1,8 @@
 """``sotbus setup --cluster``, with stand-ins for ssh and Slurm. tests/slurm has the real ones."""
 
 import json
+import os
+import socket
 
 import pytest
 import tomli
@@ -20,6 +22,7 @@ while [ $# -gt 2 ]; do shift; done
 echo "$1 agent=$SSH_AUTH_SOCK other=$OTHER" >> "$HOME/logins"
 cd "$HOME/remote" || exit
 [ ! -e ssh-error ] || { /bin/cat ssh-error >&2; exit 255; }
+[ ! -e profile ] || . ./profile
 PATH=$PWD:/usr/bin:/bin SHELL=/bin/true exec /bin/sh -c "$2"
 """
 
@@ -93,6 +96,28 @@ def test_a_running_node_follows_a_new_cluster_and_its_removal_names_the_jobs(hom
     plan, _, result = home.run("setup", "--yes", "--no-cluster", "hpc").partition("Done.")
     assert ("1 unfinished job" in plan, "1 unfinished job" in result) == (True, True)
     assert "plugin" not in tomli.loads(home.supplement.read_text())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("first", "second", "is_warned"),
+    [("{alive}", "$$", True), ("{alive}", "{alive}", False), ("$$", "$$", False)],
+    ids=["left running", "reused", "stopped at logout"],
+)
+def test_setup_warns_if_each_login_leaves_an_ssh_agent(home, first, second, is_warned):
+    profile = f"export SSH_AGENT_PID={first}; [ ! -e seen ] || SSH_AGENT_PID={second}; : > seen\n"
+    home.write("remote/profile", profile.format(alive=os.getpid()))
+    assert ("ssh-agent" in home.run("setup", "--yes", "--cluster", "hpc")) == is_warned
+
+
+@pytest.mark.slow
+def test_a_node_with_only_a_cluster_takes_the_ssh_agent_of_a_new_login(home):
+    home.run("setup", "--yes", "--cluster", "hpc", SSH_AUTH_SOCK=f"{home.environ['XDG_RUNTIME_DIR']}/gone")
+    with socket.socket(socket.AF_UNIX) as agent:
+        agent.bind(f"{home.environ['XDG_RUNTIME_DIR']}/new")
+        agent.listen()
+        home.run("track", "--to", "human", "slurm:7@hpc", status=1, SSH_AUTH_SOCK=agent.getsockname(), TEST_COLD="1")
+        assert logins(home)[-1] == f"hpc agent={agent.getsockname()} other="
 
 
 @pytest.mark.never_rerun

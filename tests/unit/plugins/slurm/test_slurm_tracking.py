@@ -637,6 +637,9 @@ def test_a_remote_cluster_has_its_own_user_clock_and_paths_and_one_login_for_eac
                 *("JobHeldAdmin", "launch failed requeued held", "job_requeued_in_held_state", "BadConstraints"),
                 *("QOSMaxGRESPerJob", "QOSMaxWallDurationPerJobLimit", "AssocMaxCpuPerNode", "QOSMinGRES"),
                 *("InvalidQOS", "QOSNotAllowed", "AccountNotAllowed", "PartitionConfig"),
+                *("AssocGrpBillingMinutes", "AssocGrpCPUMinutesLimit", "QOSGrpGRESMinutes"),
+                "Job's QOS not permitted to use this partition (gpu allows gpuq not normal)",
+                "Job's account not permitted to use this partition (gpu denies a,b including a)",
             )
         ),
         ({"Reason": "InvalidAccount", "Account": "a", "QOS": "normal"}, 2),
@@ -645,7 +648,8 @@ def test_a_remote_cluster_has_its_own_user_clock_and_paths_and_one_login_for_eac
             ({"Reason": reason}, None)
             for reason in (
                 *("Priority", "Resources", "BeginTime", "Dependency", "JobArrayTaskLimit", "PartitionDown"),
-                *("QOSMaxJobsPerUserLimit", "QOSMaxGRESPerUser", "AssocMaxJobsLimit", "AssocGrpCPUMinutesLimit"),
+                *("QOSMaxJobsPerUserLimit", "QOSMaxGRESPerUser", "AssocMaxJobsLimit", "AssocGrpCPURunMinutesLimit"),
+                *("QOSGrpBillingRunMinutes", "AssocGrpBilling"),
                 *("ReqNodeNotAvail, Reserved for maintenance", "ReqNodeNotAvail, UnavailableNodes:held", "Reservation"),
                 "InvalidAccount",
             )
@@ -669,6 +673,25 @@ def test_an_array_is_stuck_once_no_task_can_go_on(slurm):
     job = slurm.track(orphans, queued(tasks="1", JobID=8))
     assert job.stuck == ""
     assert slurm.update(job, orphans, queued("COMPLETED", "1", JobID=8)).stuck == "DependencyNeverSatisfied"
+
+
+def test_an_array_whose_logs_are_named_by_job_id_names_those_of_its_first_failed_task(slurm):
+    def task(state, index, job_id):
+        return queued(state, index, JobID=job_id, STDOUT="sweep_%j.out", STDERR="%a_%4j.err")
+
+    job = slurm.track(task("RUNNING", "1", 8), task("RUNNING", "2", 9), task("RUNNING", "3", 7))
+    assert job.log == "/w/sweep_%j.out"
+    job = slurm.update(job, task("COMPLETED", "1", 8), task("FAILED", "2", 9), task("RUNNING", "3", 7))
+    job = slurm.update(job, task("FAILED", "3", 7))  # the others are purged
+    assert (job.outcome, job.log) == (FAILED, "/w/sweep_9.out")
+    assert job.detail.endswith("/w/2_0009.err")
+
+
+def test_the_log_of_a_failed_task_is_named_when_only_accounting_has_it(slurm):
+    job = slurm.track(queued("PENDING", "1-2", STDOUT="sweep_%j.out"))
+    rest = f"{T}|{T}|{T + 5}|00:00:05|1000|gpu1|train|"
+    slurm.sacct = accounted(7, f"8|7_1|FAILED|1:0|{rest}\n7|7_2|COMPLETED|0:0|{rest}")
+    assert slurm.update(job).log == "/w/sweep_8.out"
 
 
 # ---- differences between releases
