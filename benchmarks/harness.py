@@ -140,6 +140,12 @@ def memory_mib(pid: int, field: str = "VmRSS") -> float:
     return int(found[1]) / 1024 if found else 0.0
 
 
+def pss_mib(pid: int) -> float:
+    """Return a process's proportional set size in MiB, which divides each shared page among its users."""
+    (found,) = re.findall(r"^Pss: +(\d+)", Path(f"/proc/{pid}/smaps_rollup").read_text(), re.MULTILINE)
+    return int(found) / 1024
+
+
 @contextmanager
 def running(words: Sequence[str], log: Path, **more: Any) -> Iterator[subprocess.Popen[bytes]]:
     """A process that runs meanwhile and writes to a log; SIGTERM ends it. :param more: for ``Popen``."""

@@ -1,20 +1,26 @@
-"""What a node costs while it has nothing to do."""
+"""The cost of a node and of its agents while they have nothing to do."""
 
 from __future__ import annotations
 
+import json
 import time
+from contextlib import ExitStack
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
 import trio
 
+from benchmarks.agent_place import SOTBUS, Home
 from benchmarks.crowd import crowd
-from benchmarks.harness import RegressionLimit, at_most, cpu_s, memory_mib, sized, until
+from benchmarks.harness import RegressionLimit, at_most, cpu_s, memory_mib, pss_mib, sized, skip, until, until_idle
+from benchmarks.mcp import started_server
 from benchmarks.node_place import NodePlace, free_address
 from sotbus.config.peers import Peer
 from sotbus.testing import FakeInbound
 
 SESSIONS = sized(1000, 3)
+AGENTS = sized(5, 1)
 LINKS = sized(20, 2)
 SETTLE_S = sized(65.0, 0.0)
 """Within a minute the node has saved and indexed what the arrival of the sessions left to do."""
@@ -65,4 +71,37 @@ def node(base: Path) -> None:
     at_most("idle node", percent, RegressionLimit(0.65), "% of a core")
 
 
-BENCHMARKS = (node,)
+def agents(base: Path) -> None:
+    """Measure the processes that sotbus keeps for each of five idle Claude Codes: a watcher, and an MCP server.
+
+    The limit is on PSS, because RSS counts the interpreter's shared pages again for each process.
+    """
+    home = Home(base)
+    with home.running() as node_pid, ExitStack() as stack:
+        sessions = [stack.enter_context(home.agent(f"agent{number}")) for number in range(AGENTS)]
+        for session in sessions:
+            session.hook("turn-end")
+        pids = [session.watch() for session in sessions]
+        until(lambda: json.loads(home.sotbus("node", "--json"))["watchers"] == AGENTS, "the watchers")
+        until_idle(node_pid, *pids)
+        at_most("an idle agent without the MCP server", _report("without the MCP server", pids), 15, "MiB PSS")
+        if not find_spec("mcp"):
+            skip("an idle agent with the MCP server", "the extra 'mcp'")
+            return
+        for session in sessions:
+            server = stack.enter_context(started_server([SOTBUS, "mcp"], home.environ, session.project))
+            pids.append(server.pid)
+        until_idle(*pids)
+        _report("with the MCP server", pids)
+
+
+def _report(case: str, pids: list[int]) -> float:
+    """Print each agent's share of these processes' memory and CPU time, and return its PSS in MiB."""
+    pss = sum(map(pss_mib, pids)) / AGENTS
+    rss = sum(map(memory_mib, pids)) / AGENTS
+    start_s = sum(map(cpu_s, pids)) / AGENTS
+    print(f"each idle agent, {case}: {pss:.1f} MiB PSS, {rss:.1f} MiB RSS, {start_s:.2f} s of CPU time to start")
+    return pss
+
+
+BENCHMARKS = (node, agents)

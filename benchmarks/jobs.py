@@ -5,7 +5,6 @@ from __future__ import annotations
 import ctypes
 import json
 import os
-import re
 import subprocess
 import sys
 import time
@@ -15,7 +14,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from sotbus_slurm.records import QUEUE_FIELDS
 
-from benchmarks.harness import RegressionLimit, at_most, cpu_s, memory_mib, ms, ratio, sized, until, until_idle
+from benchmarks.harness import RegressionLimit, at_most, cpu_s, memory_mib, ms, pss_mib, ratio, sized, until, until_idle
 from benchmarks.node_place import NodePlace, must
 from benchmarks.ssh_links import start_sshd
 from benchmarks.wakes import idle_session, send_to_wake
@@ -118,7 +117,7 @@ def _end_a_job(place: NodePlace, node: int, hole: int) -> JobEnd:
         with place.connect_agent() as sock:
             supervisor = must(sock, encode(1, "job", {"id": job.id}))["pid"]
         until_idle(node, supervisor)
-        pss = re.findall(r"^Pss: +(\d+)", Path(f"/proc/{supervisor}/smaps_rollup").read_text(), re.MULTILINE)
+        pss = pss_mib(supervisor)
         begun = time.perf_counter()
         finish()
         until_woken()
@@ -127,7 +126,7 @@ def _end_a_job(place: NodePlace, node: int, hole: int) -> JobEnd:
     os.unlink(job.log)
     notice = json.loads((place.base / f"state/sotbus/mail/instance/{address.partition('@')[0]}.jsonl").read_text())
     assert (notice["sotbus"]["notice"]["outcome"], notice["msg"][-19:]) == ("succeeded", "epoch 99: loss 0.25"), notice
-    return JobEnd(wake_s, usage.ru_maxrss / 1024, int(pss[0]) / 1024)
+    return JobEnd(wake_s, usage.ru_maxrss / 1024, pss)
 
 
 @contextmanager

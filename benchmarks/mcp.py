@@ -7,9 +7,11 @@ import statistics
 import subprocess
 import sys
 import time
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from importlib.util import find_spec
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from benchmarks.harness import at_most, ms, sized, skip
 from benchmarks.registry import environ_of
@@ -60,9 +62,25 @@ def _report(name: str, rounds: list[tuple[float, float]]) -> float:
 
 
 def _handshake(base: Path, command: list[str], has_tools: bool) -> tuple[float, float]:
-    """The seconds until each of the two responses."""
+    with started_server(command, environ_of(base), base, has_tools=has_tools) as server:
+        return server.initialized_s, server.listed_s
+
+
+class StartedServer(NamedTuple):
+    """An MCP server, and the seconds from its start until each of its first two responses."""
+
+    pid: int
+    initialized_s: float
+    listed_s: float
+
+
+@contextmanager
+def started_server(
+    command: list[str], environ: Mapping[str, str], folder: Path, *, has_tools: bool = True
+) -> Iterator[StartedServer]:
+    """Start a server and list its tools, as an agent does."""
     begun, pipe = time.perf_counter(), subprocess.PIPE
-    with subprocess.Popen(command, stdin=pipe, stdout=pipe, env=environ_of(base), cwd=base, text=True) as server:
+    with subprocess.Popen(command, stdin=pipe, stdout=pipe, env=environ, cwd=folder, text=True) as server:
 
         def send(method: str, **fields: object) -> Any:
             assert server.stdout
@@ -74,8 +92,8 @@ def _handshake(base: Path, command: list[str], has_tools: bool) -> tuple[float, 
         send("notifications/initialized")
         tools = send("tools/list", id=2)["tools"]
         listed = time.perf_counter() - begun
-    assert any(tool["name"] == "inbox" for tool in tools) == has_tools
-    return initialized, listed
+        assert any(tool["name"] == "inbox" for tool in tools) == has_tools
+        yield StartedServer(server.pid, initialized, listed)
 
 
 BENCHMARKS = (start,)
