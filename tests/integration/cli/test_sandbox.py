@@ -4,11 +4,13 @@ import errno
 import json
 import socket
 import subprocess
+from functools import partial
 
 import pytest
 from support.agent_world import conversation, desk
 from support.agents import OWN
 from support.tools import require_tool, skip_or_fail
+from support.world import until
 
 from sotbus.cli import sandbox
 
@@ -59,6 +61,23 @@ def test_programs_get_the_same_code_and_the_specified_text(desk, sandboxed):
     assert (error["error"], ADVICE in error["hint"]) == ("not_joined", True)
     text, hint = sandboxed(session, "comm poll")[2].splitlines()
     assert (text, ADVICE in hint) == ("Not joined — run comm-join.sh first.", True)
+
+
+@pytest.mark.slow
+def test_no_hook_or_error_names_a_tool_after_no_mcp(desk, sandboxed):
+    folder = desk.nodes.base / ".local/share/sotbus/plugins/claude"
+    folder.mkdir(parents=True)
+    (folder / "no-mcp").touch()
+    session = desk.claude(U, lost=["wait"])
+    texts = [session.hook("start")]
+    for event in ("tool", "turn-end"):
+        session.begin_turn()
+        desk.send(U, "hello")
+        texts.append(until(partial(session.hook, event)))
+    texts += [sandboxed(session, command)[2] for command in ("poll", "comm poll", "doctor")]
+    for text in texts:
+        assert "sotbus" in text
+        assert "sotbus tool" not in text
 
 
 def test_permitted_commands_still_work_in_a_sandbox(desk, sandboxed):

@@ -71,6 +71,14 @@ def test_a_projects_setting_outranks_the_users(desk):
     assert harness.shell_limits(environ) == []
 
 
+def test_a_sandbox_after_no_mcp_is_a_warning(desk):
+    kill(desk.sender)
+    write(desk.nodes.base / ".local/share/sotbus/plugins/claude/no-mcp", "")
+    write(desk.nodes.base / ".claude/settings.json", {"sandbox": {"enabled": True}})
+    check = diagnosis(desk)
+    assert (check["status"], "setup --mcp" in check["remedy"]) == ("ok", True)
+
+
 def test_a_sandbox_without_the_mcp_extra_is_a_fault(desk):
     kill(desk.sender)
     write(desk.nodes.base / ".claude/settings.json", {"sandbox": {"enabled": True}})

@@ -131,3 +131,8 @@ def test_the_texts_must_fit_together():
     assert framed(mail("é" * 500), mail("x" * 1000))
     assert not framed(mail("é" * 500), mail("x" * 1001))
     assert not framed(*[mail("")] * (frame.MAX_MESSAGES + 1))
+
+
+def test_only_an_agent_with_tools_is_told_of_them():
+    assert "tool" in framed(mail())
+    assert "tool" not in frame.framed([mail()], "token", str, is_shell_only=True)
