@@ -10,8 +10,8 @@ TOOL_COLUMN = re.compile(r"[^|\n]*\|$", re.MULTILINE)
 
 WITHOUT_TOOLS = {
     "In a sandbox or without a shell, use the tools. As a subagent, prefer them: ": (
-        "As a subagent, use `sotbus inbox --for YOU` and `sotbus send --as YOU NAME 'TEXT'`, where YOU is your name in "
-        "`sotbus recipients`: "
+        "As a subagent, use `sotbus inbox --for YOU` and `sotbus send --as YOU NAME 'TEXT'`, where YOU is your name "
+        "after the `/` in `sotbus recipients`: "
     ),
     " (`idempotency_key`)": "",
 }
