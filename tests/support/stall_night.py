@@ -93,6 +93,9 @@ class Night:
             await self.parts.stalls.look()
         return [alert[:2] for alert in self.alerts[before:]]
 
+    async def needs(self):
+        return await self.parts.handlers.overview.needs.here(trio.current_time() + 5)
+
     def reports(self):
         """Return the text and the fields of each notice for the person."""
         rows = self.store.read("SELECT text, fields FROM notices WHERE recipient LIKE 'human@%' ORDER BY id")

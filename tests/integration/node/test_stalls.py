@@ -493,7 +493,7 @@ async def test_a_job_result_that_an_unwakeable_agent_does_not_read_is_copied_wit
 
 
 async def remedies(night):
-    needs = await night.parts.handlers.overview.needs.here(trio.current_time() + 5)
+    needs = await night.needs()
     return [need.command or need.advice for need in needs if need.kind != "mail"]
 
 

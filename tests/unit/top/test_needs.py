@@ -1,13 +1,15 @@
-"""The commands in a notice, as the person is shown them."""
+"""The commands in a notice or a need, as the person is shown them."""
 
 import pytest
 
 from sotbus.cli import output
 from sotbus.comm.session import budget
 from sotbus.comm.session.status import OBSTACLES
+from sotbus.node.handlers.remedies import dismissal
 from sotbus.node.jobs.wording import left_running
-from sotbus.top.needs import pasteable_text
-from sotbus.wire.results import Message
+from sotbus.top.needs import listing, pasteable_text, summary
+from sotbus.wire.boxes import JOB_FAILED
+from sotbus.wire.results import Message, Need, Overview
 
 TEXT = "run '{0} spawn --resume train', or cancel: {0} jobs cancel 7. sotbus jobs are tracked"
 
@@ -65,3 +67,25 @@ def test_each_remedy_is_pointed_at_its_box(text):
 )
 def test_no_command_is_built_from_other_words(frame, words):
     assert from_peer(frame.format(words)) == frame.format(words)
+
+
+@pytest.mark.parametrize(
+    ("fields", "command"),
+    [
+        ({"kind": "stall", "dismiss_by": ["api", "web"]}, "sotbus on gpu human dismiss api web"),
+        ({"kind": "stall", "dismiss_by": ["api", "$(id)"]}, ""),
+        ({"kind": "stall", "dismiss_by": ["--json"]}, ""),
+        ({"kind": "stall", "cause": "died", "target": "api", "dismiss": "id"}, ""),
+        ({"kind": "job", "dismiss_by": ["7; id"]}, ""),
+        ({"kind": "job", "cause": JOB_FAILED, "target": "7"}, "sotbus on gpu jobs forget 7"),
+        ({"kind": "job", "cause": JOB_FAILED, "target": "7", "dismiss_by": []}, ""),
+    ],
+)
+def test_a_dismissal_is_built_only_from_plain_words(fields, command):
+    assert dismissal(Need(fields), "gpu") == command
+
+
+def test_each_command_has_its_own_line_and_the_screen_shows_whole_entries():
+    need = Need(kind="stall", text="died", command="sotbus spawn --resume api", dismiss="sotbus human dismiss api")
+    assert [line.strip() for line in listing([need], 30)[1:]] == [need.command, need.dismiss]
+    assert [len(summary(Overview(needs=[need] * 3), room)) for room in (3, 4, 6, 7)] == [1, 4, 4, 7]
