@@ -8,6 +8,7 @@ import json
 import os
 import re
 import select
+import signal
 import subprocess
 import sys
 import time
@@ -20,6 +21,8 @@ import journal
 FRAME = re.compile(r'<untrusted-message from="[^"]*"(?: id="([^"]*)")?[^\n]*\n(.*?)\n</untrusted-message>', re.DOTALL)
 
 ERRORS = {"limit": "rate_limit", "outage": "server_error", "login": "authentication_failed"}
+
+SIGNALS = (signal.SIGHUP, signal.SIGTERM)
 
 OWN_PROMPT = "<task-notification>"
 """The beginning of a turn that neither the person nor mail has started."""
@@ -43,6 +46,8 @@ class Agent:
         journal.note(kind, self.name, **fields)
 
     def serve(self, source):
+        for number in SIGNALS:
+            signal.signal(number, self.end_at_signal)
         self.start(source)
         while True:
             if self.wakes:
@@ -77,12 +82,21 @@ class Agent:
         self.note(how)
         self.hook("end", reason="clear" if how == "clear" else "prompt_input_exit")
         if how == "exit":
-            for watcher in self.watchers.values():
-                watcher.kill()
-            (self.profile / f"sessions/{os.getpid()}.json").unlink()
-            sys.exit()
+            self.quit()
         self.conversation, self.tasks = str(uuid.uuid4()), []
         self.start("clear")
+
+    def end_at_signal(self, *_):
+        for number in SIGNALS:
+            signal.signal(number, signal.SIG_IGN)
+        self.hook("end", reason="other")
+        self.quit()
+
+    def quit(self):
+        for watcher in self.watchers.values():
+            watcher.kill()
+        (self.profile / f"sessions/{os.getpid()}.json").unlink(missing_ok=True)
+        sys.exit()
 
     def turn(self, prompt, order=None, is_wake=False):
         self.note("turn", is_wake=is_wake)

@@ -142,6 +142,14 @@ class Box:
         self.cut("off")
         send_signal(self.pids(), signal.SIGKILL)
 
+    def shut_down(self):
+        """Send SIGTERM to everything, as init does, and give it a moment."""
+        pids = [pid for pid in self.pids() if pid != self._init.pid]
+        send_signal(pids, signal.SIGTERM)
+        send_signal(pids, signal.SIGCONT)
+        self._clock.run_until(self._clock.now + 1)
+        self.power_off()
+
     def sleep(self):
         self.is_up, self._slept_at = False, self._clock.now
         self._sleepers = [pid for pid in self.pids() if status(pid)[0] != "T"]

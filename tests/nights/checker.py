@@ -2,11 +2,11 @@
 
 import re
 from collections import Counter, defaultdict
-from itertools import pairwise
+from itertools import pairwise, takewhile
 from typing import NamedTuple
 
 from nights.journal import time_of
-from nights.timeline import ERRORS, GONE, NEVER, OBSTACLES, Timeline, after_total, after_unbroken, has_word
+from nights.timeline import ERRORS, GONE, HALTS, NEVER, OBSTACLES, Timeline, after_total, after_unbroken, has_word
 
 MINUTE, HOUR = 60, 3600
 
@@ -18,6 +18,8 @@ LATE_S = 180
 
 CROSSING_S = 12
 """Seconds within which a node cannot tell whether a question was read before or after its recipient's next message."""
+
+ALL_WELL = "Nothing needs you"
 
 REPORTS = {
     "has died": (["died"], MINUTE),
@@ -50,6 +52,7 @@ class Work(NamedTuple):
 
     :param box: where it is at the time ``since``.
     :param is_awaited: whether the agent or the person has asked for it.
+    :param is_thanks: whether it is a reply that nobody awaited.
     """
 
     what: str
@@ -58,6 +61,7 @@ class Work(NamedTuple):
     since: float
     seen_at: float
     is_awaited: bool
+    is_thanks: bool = False
 
 
 def first(entries):
@@ -71,7 +75,9 @@ class Checker(Timeline):
     """
 
     def __init__(self, layout, entries):
-        super().__init__(layout, entries)
+        entries = list(entries)
+        night = list(takewhile(lambda entry: entry.kind != "morning", entries))
+        super().__init__(layout, night)
         self.failures, self.undecided, self.excused = [], [], Counter()
         self._grounds = defaultdict(set)  # for each agent, the period in which work waited on it
         self._sent = [entry for entry in self.find("sending") if self._was_accepted(entry)]
@@ -81,6 +87,16 @@ class Checker(Timeline):
             self._check_agent(name)
         for channel in ("inbox", "phone"):
             self._check_reports(channel)
+        self._check_morning(entries[len(night) :])
+
+    def _check_morning(self, entries):
+        """Require that the commands which ``top`` showed have worked, and have emptied its list."""
+        for entry in entries:
+            if entry.kind == "pasted" and entry.status != 0:
+                self._fail(entry.at, f"'{entry.command}' failed: {entry.output}")
+        lists = [entry for entry in entries if entry.kind == "top"]
+        if lists and not lists[-1].text.startswith(ALL_WELL):
+            self._fail(lists[-1].at, f"the person could not empty the list: {lists[-1].text}")
 
     def _fail(self, at, text):
         self.failures.append(f"{time_of(min(at, self.dawn))} {text}")
@@ -142,7 +158,8 @@ class Checker(Timeline):
             # A reply goes to the box from which the question came, even if the conversation has moved on.
             since = self._arrival(sent, self._box(question)) if question else sent.at
             box = self._box(question or sent) if since < NEVER else self._box(sent)
-            self._check_work(Work(sent.token, to, box, since if since < NEVER else sent.at, first(seen), is_awaited))
+            work = Work(sent.token, to, box, since if since < NEVER else sent.at, first(seen), is_awaited)
+            self._check_work(work._replace(is_thanks=bool(question) and not is_awaited))
         if sent.expect_s:
             self._check_question(sent, first(seen))
 
@@ -169,7 +186,7 @@ class Checker(Timeline):
     def _check_job(self, job):
         box, seen = self._box(job), self.find("saw", job.who, job.token)
         ended_at = first(self.find("job_ended", job.token))
-        lost_at = first(entry for entry in self.find("event", box, name="power_off") if entry.at > job.at)
+        lost_at = first(entry for entry in self.find("event", box) if entry.name in HALTS and entry.at > job.at)
         late = [entry for entry in seen if "still running" in entry.text]
         ends = [entry for entry in seen if entry not in late]
         self._check_once(late, f"the lateness of {job.token}")
@@ -240,13 +257,14 @@ class Checker(Timeline):
     def _check_open_work(self, name, period, what):
         """Require a report if an agent dies while it has a job or a question open."""
         self._grounds[name] |= period
-        for death in self.episodes(name, "died"):
+        for death in self.episodes(name, "died", "ended"):
             if min(death) - 1 in period and self.place(name, min(death)) == self.place(name, min(period)):
                 self._check_told(name, death, MINUTE, f"died with {what} open")
 
     def _check_work(self, work):
         name, waiting = work.to, self.between(work.since, work.seen_at)
-        self._grounds[name] |= waiting
+        may_be_answer = any(sent.expect_s for sent in self.find("sending", name))
+        self._grounds[name] |= waiting - self.when(name, *GONE) if work.is_thanks and not may_be_answer else waiting
         if work.seen_at == NEVER and any(self._is_of_lost_clear(name, entry) for entry in self.find("inbox")):
             self.excused["reported instead of passed on, since a full disk hid both a resume and a /clear"] += 1
             return
@@ -259,7 +277,8 @@ class Checker(Timeline):
         self._require(work.seen_at, after_unbroken(free, SOON_S), is_moving, f"{name} did not get {work.what}")
         resumed_at = max((max(pause) for pause in self.episodes(name, "paused") if max(pause) + 1 in there), default=0)
         stuck = there & self.between(resumed_at) - self.when(name, "paused")
-        for episode in self.episodes(name, "died", "suspended", *["closed"] * work.is_awaited):
+        endings = GONE if work.is_awaited else ("died", "ended")
+        for episode in self.episodes(name, "suspended", *(() if work.is_thanks else endings)):
             if episode & stuck and not work.is_awaited and self._seems_closed(name, min(episode)):
                 self.excused["ordinary mail for a closed agent, whose next run a full disk hid"] += 1
             else:
@@ -289,6 +308,8 @@ class Checker(Timeline):
         if self.dawn in there:
             if self.dawn in self.when(work.to, "paused", "closed") and not work.is_awaited:
                 self.excused["ordinary mail for an agent that the person paused or closed"] += 1
+            elif self.dawn in self.when(work.to, *GONE) and work.is_thanks:
+                self.excused["a reply that nobody awaited, for an agent that has ended"] += 1
         elif self.dawn not in self.connected(work.box) or not held or self.when(self.place(work.to, NEVER), "full"):
             self.excused["its box stayed off, asleep or full"] += 1
         elif self.layout.roams:
@@ -314,7 +335,9 @@ class Checker(Timeline):
             self._require(ended_at, after_unbroken(period, wait_s), period, f"{name} did not go on with its model back")
         self._grounds[name] |= self.when(name, "busy", *ERRORS)
         for turn in self.episodes(name, "busy"):
-            if len(turn) > 2 and max(turn) in self.when(name, "died") and turn <= self.between(0) - self._full(name):
+            is_wake = any(int(entry.at) == min(turn) for entry in self.find("turn", name, is_wake=True))
+            cut_short = self.when(name, "died", "ended") if is_wake else self.when(name, "died")
+            if len(turn) > 2 and max(turn) in cut_short and turn <= self.between(0) - self._full(name):
                 self._check_open_work(name, turn, "a turn")
 
     def _full(self, name):
@@ -352,7 +375,7 @@ class Checker(Timeline):
 
     def _check_once(self, entries, what):
         for earlier, later in pairwise(entries):
-            is_unconfirmed = self.when(later.who, "died") | self._full(later.who)
+            is_unconfirmed = self.when(later.who, "died", "ended") | self._full(later.who)
             if self.between(earlier.at, later.at) & is_unconfirmed:
                 self.excused["shown twice, since a death or a full disk kept it from being marked as read"] += 1
             else:

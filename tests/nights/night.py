@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -12,7 +13,7 @@ from pathlib import Path
 
 from nights import boxes, journal, schedule
 from nights.boxes import command_line, descendants, send_signal, shell
-from nights.checker import Checker
+from nights.checker import ALL_WELL, Checker
 from nights.journal import NIGHT, note
 from nights.layouts import LAYOUTS
 
@@ -21,6 +22,9 @@ LOOK_S = 8
 
 CALM_S, LONGEST_S = 13 * 60, 90 * 60
 """Seconds for which a night goes on after its last event: at least, for false reports to show, and at most."""
+
+ROUNDS, ROUND_S = 6, 40
+"""How often the person looks at ``top`` in the morning, and the seconds between that. Links return within a minute."""
 
 CONFIG = f"""plugins = ["filesystem", "nfs", "claude"]
 [wake]
@@ -66,8 +70,35 @@ class Night:
         while True:
             note("dawn", "")
             if not Checker(self._layout, journal.read()).undecided or self._clock.now > last + LONGEST_S:
-                return
+                break
             self._pass_until(int(self._clock.now) + 180)
+        note("morning", "")
+        self._repair()
+        self._empty_list(self._layout.boxes[-1])
+
+    def _repair(self):
+        """Do what no command can: bring the boxes back, and attend to the terminals of the agents that still run."""
+        for cure in ("free_disk", "connect", "wake", "go_online", "boot"):
+            for box in self._boxes:
+                with suppress(ImpossibleError):
+                    self._do(cure, box)
+        for name in self._agents:
+            for step in (self.continue_agent, self.continue_watcher, self.heal_model, self.approve, self.type):
+                with suppress(ImpossibleError):
+                    step(name)
+
+    def _empty_list(self, box):
+        """Paste the commands that ``top`` shows, except those that start an agent, until nothing is left."""
+        for _ in range(ROUNDS):
+            self._pass_until(int(self._clock.now) + ROUND_S)
+            _, text = self._run(box, "sotbus top --once")
+            note("top", box, text=text)
+            if text.startswith(ALL_WELL):
+                return
+            for command in re.findall(r"(?m)^    (sotbus .*)", text):
+                if not re.search(" (spawn|doctor)( |$)", command):  # doctor changes nothing, and fails at a fault
+                    status, output = self._run(box, command)
+                    note("pasted", box, command=command, status=status, output=output)
 
     def _do(self, name, who, *details):
         if name in schedule.BOX_FAULTS:
@@ -217,6 +248,26 @@ class Night:
 
     def kill_agent(self, name):
         send_signal([self._running(name).pid], signal.SIGKILL)
+
+    def close_window(self, name):
+        self._end_by_signal(-self._running(name).pid, signal.SIGHUP)
+
+    def terminate_agent(self, name):
+        self._end_by_signal(self._running(name).pid, signal.SIGTERM)
+
+    def _end_by_signal(self, pid, number):
+        self._settle()
+        send_signal([pid], number)
+        send_signal([pid], signal.SIGCONT)
+        self._settle()
+
+    def _settle(self):
+        """Wait until all processes wait, so that an agent has its signal handlers, or has run them."""
+        self._clock.run_until(self._clock.now + 0.01)
+
+    def shut_down(self, box):
+        self._settle()
+        self._boxes[box].shut_down()
 
     def suspend_agent(self, name):
         send_signal([self._running(name).pid], signal.SIGSTOP)

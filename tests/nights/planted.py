@@ -8,5 +8,7 @@ PLANTED = {
     "report-twice": ("sotbus/node/stalls/table.py", "for text, fields in reports:", "for text, fields in reports * 2:"),
     "silent-phone": ("sotbus/node/stalls/watch.py", "if not covered_at and (", "if covered_at and ("),
     "early-deadline": ("sotbus/node/expect/expectations.py", "at + expect_s", "at + expect_s / 2"),
+    "lasting-row": ("sotbus/node/stalls/watch.py", "self._clock.wall, stall.work)", "self._clock.wall)"),
+    "crash": ("sotbus/node/upkeep.py", "state.mutes.expire", "state.mutes.missing"),
     "forgotten-questions": ("sotbus/node/state.py", "    expected.load()\n", ""),
 }

@@ -10,6 +10,7 @@ from pathlib import Path
 from nights import journal
 from nights.checker import Checker
 from nights.layouts import LAYOUTS
+from support.crashes import find_crashes
 from support.paths import ROOT
 
 UNSHARE = ("unshare", "--map-root-user", "--mount", "--net", "--pid", "--fork", "--kill-child", "--mount-proc")
@@ -49,6 +50,10 @@ class Runner:
         entries = journal.read(folder / "journal")
         (folder / "journal.txt").write_text("".join(f"{journal.describe(entry)}\n" for entry in entries))
         checker = Checker(LAYOUTS[schedule.layout], entries)
+        logs = sorted(folder.glob("disks/**/node.log*"))
+        assert logs, f"no node's log is in {folder}"
+        for log in logs:
+            checker.failures += (f"a crash in {log}: {line}" for line in find_crashes(log.read_text(errors="replace")))
         if not checker.failures:
             shutil.rmtree(folder / "disks")
         return checker

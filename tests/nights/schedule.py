@@ -31,6 +31,8 @@ AGENT_FAULTS = {
     "fail_model": "heal_model",
     "dialog": "approve",
     "kill_agent": "resume",
+    "close_window": "resume",
+    "terminate_agent": "resume",
     "suspend_agent": "continue_agent",
     "kill_watcher": "type",
     "suspend_watcher": "continue_watcher",
@@ -38,6 +40,7 @@ AGENT_FAULTS = {
 BOX_FAULTS = {
     "kill_node": None,
     "power_off": "boot",
+    "shut_down": "boot",
     "sleep": "wake",
     "cut": "connect",
     "fill_disk": "free_disk",

@@ -48,6 +48,10 @@ def reported(at, text="api has died"):
     return [{"at": at, "kind": kind, "who": "desk", "text": text} for kind in ("inbox", "phone")]
 
 
+def morning(*titles):
+    return [{"at": 2000, "kind": "morning"}, *({"at": 2040, "kind": "top", "text": title} for title in titles)]
+
+
 KILLED = {"at": 10, "kind": "event", "who": "api", "name": "kill_agent"}
 SAW = {"at": 21, "kind": "saw", "who": "api", "text": "m1 never"}
 SLEEP = [
@@ -65,6 +69,10 @@ REBOOT = [{"at": at, "kind": "event", "who": "desk", "name": name} for at, name 
         ([SAW, SAW], "twice"),
         ([SAW, *reported(700)], "a false report"),
         ([KILLED, *reported(700)], ""),
+        ([KILLED | {"name": "close_window"}], "did not say so"),
+        ([KILLED | {"name": "close_window"}, *reported(700, "api is no longer running")], ""),
+        ([SAW, *morning("Needs you: 1", "Nothing needs you on this box.")], ""),
+        ([SAW, *morning("Needs you: 1")], "could not empty the list"),
         ([KILLED, reported(700)[0]], "the phone did not say so"),
         ([KILLED, *reported(1700)], "the inbox did not say so"),
         ([KILLED, *SLEEP, *reported(1700)], ""),

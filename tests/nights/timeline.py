@@ -4,7 +4,7 @@ import re
 from collections import defaultdict
 
 ERRORS = ("limit", "outage", "login")
-GONE = ("died", "closed")
+GONE = ("died", "ended", "closed")
 WHILE_RUNNING = (*ERRORS, "suspended", "blocked", "deaf", "paused")
 OBSTACLES = (*GONE, *WHILE_RUNNING)
 
@@ -22,6 +22,8 @@ CHANGES = {
 
 EVENTS = {
     "kill_agent": (["died"], (*WHILE_RUNNING, "busy")),
+    "close_window": (["ended"], (*WHILE_RUNNING, "busy")),
+    "terminate_agent": (["ended"], (*WHILE_RUNNING, "busy")),
     "suspend_agent": (["suspended"], ()),
     "continue_agent": ((), ["suspended"]),
     "kill_watcher": (["deaf"], ()),
@@ -32,6 +34,7 @@ EVENTS = {
     "fail_model": (["no model"], ()),
     "heal_model": ((), ["no model"]),
     "power_off": (["off"], ()),
+    "shut_down": (["off"], ()),
     "boot": ((), ["off"]),
     "sleep": (["off", "offline"], ()),
     "wake": ((), ["off"]),
@@ -42,6 +45,9 @@ EVENTS = {
     "free_disk": ((), ["full"]),
 }
 """The same for the events of a schedule."""
+
+HALTS = {"power_off": "kill_agent", "shut_down": "terminate_agent"}
+"""The events that end all processes of a box, and what each does to its agents."""
 
 NEVER = 10**9
 
@@ -75,11 +81,13 @@ class Timeline:
                 self._change(entry.who, entry.at, *change)
             if entry.kind == "started":
                 self._change(entry.who, entry.at, [entry.box], set(layout.boxes) - {entry.box})
-            for name in self.agents if entry.name == "power_off" else ():
+            for name in self.agents if entry.name in HALTS else ():
                 if self.place(name, entry.at) == entry.who and int(entry.at) not in self.when(name, *GONE):
-                    self._change(name, entry.at, *EVENTS["kill_agent"])
+                    self._change(name, entry.at, *EVENTS[HALTS[entry.name]])
 
     def _change(self, who, at, begun, ended):
+        if "ended" in begun and int(at) in self.when(self.place(who, at), "full"):
+            begun = ["died"]  # its end hook can record nothing
         for condition in (*begun, *ended):
             spans = self._spans[who, condition]
             is_open = spans and spans[-1][1] == NEVER
