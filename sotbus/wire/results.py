@@ -307,7 +307,7 @@ class Woken(Result):
 
 
 class Dismissal(Result):
-    """A dismissed stall, with the fields of :class:`Stall`. ``waits`` is empty if no stall was known."""
+    """A dismissed stall, with the fields of :class:`Stall`. ``waits`` is empty if nothing waits."""
 
     subject: str
     name: str

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from layouts.layouts import People
 from layouts.mail import BETWEEN_PEOPLE, MAIL, TO_SOT_COMM, Mail, not_found
-from layouts.sessions import Box, SotCommBox
+from layouts.sessions import Agent, Box, SotCommBox
 from netns.boxes import wait_until
 
 
@@ -81,6 +81,23 @@ class Matrix(ExitStack):
         for box in self.boxes.values():
             box.terminal.read(f"job-of-{box.node}")
 
+    def check_dismissal(self):
+        """End an agent that has a job, and dismiss it from another box. This does not wait a minute for its entry."""
+        box = next(box for box in reversed(self.boxes.values()) if box.hub is not box)
+        agent = Agent(box.hub, "dismissed")
+        agent.hook("start")
+        job = json.loads(agent.run("run", "--json", "--", "sleep", "600"))
+        agent.hook("end")
+        on_hub = f"sotbus on {box.hub.node}"
+        wait_until(
+            lambda: "kept: 1 unfinished job" in box.shell.run(f"{on_hub} human dismiss {agent.handle}", status=None),
+            "the dismissal",
+            self._timeout_s,
+        )
+        box.hub.terminal.run("jobs", "cancel", str(job["id"]))
+        box.shell.run(f"{on_hub} jobs forget {job['id']}")
+        assert "dismissed" not in str(json.loads(box.terminal.run("top", "--json"))["needs"])
+
     def _paste_commands(self, box):
         hub = box.hub
         own = [other.node for other in self.boxes.values() if other.user == box.user]
@@ -96,7 +113,10 @@ class Matrix(ExitStack):
             assert row.get("local") or ("unread" in row) == is_own, row
 
         commands = re.findall(r"^ +(sotbus .*)", box.terminal.run("top", "--once"), re.MULTILINE)
-        for need, command in zip(found["needs"], commands, strict=True):
+        assert commands == [line for need in found["needs"] for line in (need["command"], need["dismiss"]) if line]
+        for need in found["needs"]:
+            command = need["command"]
+            assert need["dismiss"] == (f"{command} forget {need['target']}" if need["kind"] == "job" else "")
             output = box.shell.run(f"{command} 2>errors || ! cat errors")  # notes there tell of the other boxes
             assert expected[need["kind"], need["node"]] in output, f"{box.node}$ {command}\n{output}"
 

@@ -36,6 +36,9 @@ def make_tests(layout):
         def test_each_command_that_top_prints_works(self, matrix):
             matrix.check_needs()
 
+        def test_an_ended_agent_is_dismissed_from_another_box(self, matrix):
+            matrix.check_dismissal()
+
         @pytest.mark.never_rerun
         @pytest.mark.parametrize("cell", cells(layout), ids=str)
         def test_mail(self, matrix, cell):

@@ -51,10 +51,11 @@ class DismissalService:
             if len(found) > 1:
                 raise Ambiguous(f"{quoted(name)} names several entries", map(_unique_name, found))
             if found:
-                result = Dismissal(subject=found[0].subject, name=found[0].name, waits=found[0].waits)
+                result = Dismissal(subject=found[0].subject, name=found[0].name)
             else:
                 result = await in_thread(partial(self._find_ended, name), bound_s, self._thread)
-            await self._stalls.dismiss(result.subject)
+            stall = await self._stalls.dismiss(result.subject)
+            result["waits"] = stall.waits if stall else ""
             return result
         raise Busy("the node is still looking at its sessions", hint="try again")
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
@@ -16,7 +17,7 @@ from sotbus.node.handlers.remedies import MAX_DISMISSED
 from sotbus.node.jobs.job import describe
 from sotbus.node.notices import GONE, PENDING, UNDELIVERED, UNREAD
 from sotbus.node.stalls import wording
-from sotbus.node.stalls.schedulers import CLUSTER_LOGIN, SCHEDULER_DOWN
+from sotbus.node.stalls.schedulers import CLUSTER_LOGIN, SCHEDULER_DOWN, scheduler_subject
 from sotbus.node.stalls.stall import LISTED_S
 from sotbus.node.values import in_thread
 from sotbus.resolve.local import HANDLE
@@ -26,7 +27,7 @@ from sotbus.wire.listing import PARKED
 from sotbus.wire.results import Need, Session
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Collection, Iterator, Sequence
 
     from sotbus.comm.session.mail import Mailbox
     from sotbus.node.handlers.overview_rows import LocalSessions
@@ -98,11 +99,12 @@ class OwnWork:
         found += (
             _stall(UNCHECKED, each, is_private) for each in early if each.cause in (SCHEDULER_DOWN, CLUSTER_LOGIN)
         )
-        return found + await in_thread(self._read, deadline - trio.current_time(), self._thread)
+        stalled = self._stalls.dismissed() | {stall.subject for stall in reported}
+        return found + await in_thread(partial(self._read, stalled), deadline - trio.current_time(), self._thread)
 
-    def _read(self) -> list[Need]:
+    def _read(self, stalled: Collection[str]) -> list[Need]:
         stuck = [
-            _job(job, JOB_STUCK, f"cannot start: {describe(job).stuck}")
+            _stuck_job(job, can_cancel=scheduler_subject(job.kind) not in stalled)
             for job in reversed(self._jobs.unfinished())
             if job.status.stuck
         ]
@@ -151,6 +153,13 @@ def _job(job: TrackedJob, cause: str, what: str) -> Need:
     age_s = max(0, int(time.time() - (job.ended or job.started)))
     text = f'job {job.id} "{describe(job).name}" {what}'
     return Need(kind=JOB, cause=cause, text=text, age_s=age_s, target=str(job.id))
+
+
+def _stuck_job(job: TrackedJob, *, can_cancel: bool) -> Need:
+    need = _job(job, JOB_STUCK, f"cannot start: {describe(job).stuck}")
+    if not can_cancel:
+        need["dismiss_by"] = [need.target]
+    return need
 
 
 def _limited(needs: Sequence[Need], most: int, noun: str) -> list[Need]:

@@ -15,7 +15,7 @@ import trio
 
 from sotbus.comm.session.record import BLOCKED
 from sotbus.comm.session.status import BUDGET, NEVER, UNREAD
-from sotbus.errors import SotbusError
+from sotbus.errors import Busy, SotbusError
 from sotbus.node.stalls import wording
 from sotbus.node.stalls.awake import AwakeClock
 from sotbus.node.stalls.disk import CANNOT_WRITE
@@ -145,17 +145,21 @@ class StallWatch:
         """Return the subjects whose present stall has been dismissed."""
         return {key[0] for key, episode in self._episodes.items() if self._is_dismissed(episode.stall)}
 
-    async def dismiss(self, subject: str) -> None:
-        """Neither list nor report a subject's stall any more, until new work waits for it.
+    async def dismiss(self, subject: str) -> Stall | None:
+        """Neither list nor report a subject's stall any more, until new work waits for it. Return it, if any.
 
-        *Errors*: StoreError; the dismissal then holds in this run, and a later pass stores it.
+        *Errors*: Busy, StoreError; the dismissal then holds in this run, and a later pass stores it.
         """
         async with self._looking:
             await self._gather(subject)  # work that the watch has not seen yet would bring the stall back
-            for episode in self._episodes.values():
-                if episode.stall.subject == subject and episode.stall.work:
-                    self._dismiss(episode.stall)
-            await run_in_thread(partial(self._commit, dict(self._reported), []), self._thread)
+            stalls = (episode.stall for episode in self._episodes.values())
+            found = next((stall for stall in stalls if stall.subject == subject and stall.work), None)
+            if found is not None:
+                self._dismiss(found)
+            if self._thread.borrowed_tokens:
+                raise Busy("the node's store is slow, so the dismissal is not saved yet", hint="try again")
+            await self._save()
+            return found
 
     def _dismiss(self, stall: Stall) -> None:
         self._reported[stall.key] = Reported(stall.mark, stall.group, self._clock.wall, stall.work)

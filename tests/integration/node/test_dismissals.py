@@ -145,11 +145,13 @@ async def test_a_name_must_select_one_ended_agent_of_this_box(night, mock_clock)
 
 
 async def test_a_scheduler_that_never_answers_can_be_dismissed_and_keeps_its_jobs(night, mock_clock):
-    night.agent("api").start_job("slurm")
+    job = night.agent("api").start_job("slurm")
     await night.wait(63 * MINUTE, 50)
     assert await commands(night) == ["sotbus human dismiss slurm"]
     await dismiss(night, "slurm")
     assert (await commands(night), len(night.parts.state.jobs.table.unfinished())) == ([], 1)
+    night.parts.state.jobs.table.update([(job.id, JobStatus(job.status.id, stuck="PartitionTimeLimit"))])
+    assert await commands(night) == ["sotbus jobs forget 1"]  # it cannot be cancelled
 
 
 async def test_the_failed_jobs_that_are_only_counted_share_a_command(night, mock_clock):

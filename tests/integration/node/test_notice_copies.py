@@ -2,6 +2,7 @@
 
 import os
 import subprocess
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
@@ -113,3 +114,12 @@ def test_the_copy_of_a_notice_that_had_its_notification_gives_no_second_one(node
     node.store.commit("INSERT INTO alerts SELECT message_id, 0, 'mail', '', '[]' FROM notices", ())
     copied(node, OVERDUE_S)
     assert node.mail("service", "human")[-1]["sotbus"]["notice"]["notified"]
+
+
+def test_a_result_that_waits_under_a_handle_is_copied_once_its_terminal_is_closed(node):
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as process:
+        node.instances.restore(replace(node.register(U, process.pid), handle="term"), is_open=True)
+        notify(node, U, "done")
+        node.store.commit("UPDATE notices SET target = 'term@u.vm'", ())  # this node has no comm folder
+        assert copied(node, OVERDUE_S) == []
+    assert copied(node, OVERDUE_S) == ["Copy of a notice for term@u.vm, which is not running:\ndone"]

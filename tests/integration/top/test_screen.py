@@ -9,14 +9,18 @@ from contextlib import asynccontextmanager
 
 import pytest
 from support.bus.bus import enter
+from support.jobs import gated as gated
+from support.jobs import listed, until_notice
 from support.world import WAIT_S
 from textual import events
 
 from sotbus.client.inbox import InboxClient
+from sotbus.doctor.checks.jobs import judge
 from sotbus.top.app import KEYS, SESSIONS, Top
 from sotbus.top.client import TopClient
 from sotbus.top.inbox import InboxSender
 from sotbus.top.sender import UserSender
+from sotbus.wire.results import Job
 
 HOSTILE = "[bold red]x[/] [@click=app.quit]y[/] [/oops] \x1b]0;t\x07 \u202e"
 ESCAPED = r"[bold red]x[/] [@click=app.quit]y[/] [/oops] \x1b]0;t\x07 \u202e"
@@ -413,3 +417,31 @@ async def test_the_person_follows_the_feed_pauses_agents_and_gets_a_late_reply(f
     assert api.json("reply", answer["sotbus"]["id"], "deployed")["outcome"] == "delivered"
     assert [mail.text for mail in (await TopClient().inbox(InboxClient.unread)).messages] == ["deployed"]
     assert "top-vm" not in here.registry()["agents"]
+
+
+@pytest.mark.slow
+@with_asyncio
+async def test_the_person_dismisses_an_ended_agent_and_doctor_agrees(federation, monkeypatch, gated):
+    here = federation.site("ann.vm")
+    federation.star(here, federation.site("ann.gpu"))
+    federation.start()
+    enter(here, monkeypatch)
+    api, web = here.agent("api"), here.agent("web")
+    gated(api).finish()
+    until_notice(web, 1, "unread")
+    async with top() as screen:
+        await screen.shows("@api")
+        await screen.select("@api")
+        await screen.press("d")
+        await screen.shows("is not an ended agent")
+        await screen.press("escape", "slash")
+        await screen.enter("parked")
+        api.end()
+        await screen.shows("(1 of ")
+        await screen.press("d")
+        await screen.shows("dismissed api; kept: 1 job result")
+    job = Job(listed(web)[1])
+    assert (job.notice, judge([job], time.time() + 3600).remedy) == ("unread", "")
+    done = here.command("human", "dismiss", "--json", "web", "api")
+    refusal, repeated = map(json.loads, done.stdout.splitlines())
+    assert (done.returncode != 0, refusal["name"], repeated["subject"]) == (True, "web", api.id)
