@@ -8,6 +8,7 @@ import subprocess
 import time
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import trio
 
@@ -52,7 +53,7 @@ class Night:
         self.client, self.store = setup.make_client(), Store(setup.store)
         self.client.clock = time.time
         self.client.ensure()
-        log = SimpleNamespace(info=lambda *_, **__: None, warning=lambda *_, **__: None)
+        log = Mock()
         state = load_state(setup, self.store, build_sessions(setup, self.store), self.client, log)
         self.links = Links({}, self.peers)
         router = Router(Folder(), self.links, state.sessions.recipients, lambda _handle: False)

@@ -92,9 +92,10 @@ class TaskStalls:
         """Watch until cancelled."""
         while True:
             await tick(TICK_S)
-            await self._look(pipeline)
+            await self.look(pipeline)
 
-    async def _look(self, pipeline: Pipeline) -> None:
+    async def look(self, pipeline: Pipeline) -> None:
+        """Report a new episode, send a report that is still waiting, or end an episode that is over."""
         now = trio.current_time()
         if any(work.last_at >= self._looked_at and not work.is_bug for work in self.failures.current()):
             self._disk.suspect()

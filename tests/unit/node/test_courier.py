@@ -4,6 +4,7 @@ import json
 import time
 from contextlib import closing
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -17,6 +18,7 @@ from sotbus.node.notices import Notices
 from sotbus.node.peers.links import Links
 from sotbus.node.send.held import HeldMail, HoldFull
 from sotbus.node.sessions.successors import Successors
+from sotbus.node.tasks import TaskFailures
 from sotbus.plugin.link_delivery import LinkDelivery
 from sotbus.plugin.protocols import NotSentError
 from sotbus.times import DAY_S
@@ -133,6 +135,19 @@ async def test_the_sender_is_told_when_mail_expires_after_an_unanswered_attempt(
     await trio.sleep(HOLD_DAYS * DAY_S)
     await desk.deliver()
     assert desk.returned() == [(tried, "outcome unknown"), (untried, "expired")]
+
+
+async def test_a_message_that_crashes_holds_up_no_other(desk, laptop, autojump_clock):
+    bad = await desk.post("bad")
+    desk.store.commit("UPDATE crossings SET line = ?", (b"{}",))
+    await desk.post("good")
+    laptop.is_up = True
+    failures = TaskFailures(Mock())
+    await failures.supervise("courier", desk.deliver)
+    assert laptop.filed == ["good"]
+    [work] = failures.current()
+    assert bad in work.name
+    assert work.is_lasting
 
 
 async def test_new_mail_follows_held_mail_when_the_link_is_back(desk, laptop, autojump_clock):
