@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections import Counter, defaultdict
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 import trio
 
@@ -28,6 +28,19 @@ if TYPE_CHECKING:
     from sotbus.wire.results import LinkStatus
 
 LINK_LOGIN, LINK_DOWN = "link-login", "link-down"
+
+
+class _Waits(NamedTuple):
+    """The work that waits on a link, in words and as the tokens of :attr:`Stall.work`."""
+
+    text: str = ""
+    work: frozenset[str] = frozenset()
+
+    @classmethod
+    def from_counts(cls, counts: Counter[str]) -> _Waits:
+        """Number the things of each kind, so that more of them are new work, and fewer are not."""
+        tokens = (f"{noun.split()[0]}-{number}" for noun, count in counts.items() for number in range(count))
+        return cls(list_counts(counts), frozenset(tokens))
 
 
 def link_subject(peer: str) -> str:
@@ -81,7 +94,7 @@ class LinkStalls:
                     found[link.node] = self._stall(link, waits[link.node], pool, is_online=is_online)
         return list(found.values())
 
-    def _stall(self, link: LinkStatus, waits: str, pool: Collection[str], *, is_online: bool) -> Stall:
+    def _stall(self, link: LinkStatus, waits: _Waits, pool: Collection[str], *, is_online: bool) -> Stall:
         peer = self._router.links.peers.get(link.node)
         if link.hint:
             cause, why, patience_s = LINK_LOGIN, "stays down until you log in or act", LOGIN_S
@@ -97,11 +110,12 @@ class LinkStalls:
             link.hint or f"check that {link.node} and its node are running; 'sotbus peers' shows the link",
             patience_s,
             detail=link.why,
-            waits=waits,
+            waits=waits.text,
+            work=waits.work,
             since=self._down_since[link.node],
         )
 
-    async def _waits(self) -> dict[str, str]:
+    async def _waits(self) -> dict[str, _Waits]:
         """Describe what waits on each peer. Reports and copies do not count, nor does a notice that was copied."""
         query = "SELECT target, count(*) FROM notices WHERE state = ? AND NOT copied GROUP BY target"
         notices = await run_in_thread(lambda: self._store.read(query, [PENDING]), self._thread)
@@ -113,7 +127,8 @@ class LinkStalls:
         for noun, counts in (("notice", notices), (REPLY, awaited.items())):
             for address, count in counts:
                 waits[peer_for(self._router, address)][noun] += count
-        found = {peer: list_counts(counts) for peer, counts in waits.items()}
+        found = {peer: _Waits.from_counts(counts) for peer, counts in waits.items()}
         for peer, node in self._held.held_elsewhere():
-            found[peer] = ", ".join(filter(None, (found.get(peer), f"mail that {node} holds")))
+            text, work = found.get(peer, _Waits())
+            found[peer] = _Waits(", ".join(filter(None, (text, f"mail that {node} holds"))), work | {node})
         return found

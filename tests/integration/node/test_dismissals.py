@@ -7,6 +7,7 @@ import pytest
 from support.stall_night import HOUR, MINUTE, Night
 
 from sotbus.comm.session.record import WORKING
+from sotbus.config.peers import Peer
 from sotbus.errors import SotbusError
 from sotbus.node.expect.table import Expectation
 from sotbus.node.handlers.dismissals import DismissalService
@@ -152,6 +153,19 @@ async def test_a_scheduler_that_never_answers_can_be_dismissed_and_keeps_its_job
     assert (await commands(night), len(night.parts.state.jobs.table.unfinished())) == ([], 1)
     night.parts.state.jobs.table.update([(job.id, JobStatus(job.status.id, stuck="PartitionTimeLimit"))])
     assert await commands(night) == ["sotbus jobs forget 1"]  # it cannot be cancelled
+
+
+async def test_a_link_that_stays_down_can_be_dismissed_until_more_waits_on_it(night, mock_clock):
+    night.peers = [Peer("bob", "gpu", allow=("send",))]
+    await night.start()
+    statistics = {"transport": {"peers": [{"name": "bob.gpu", "why": "refused", "hint": "log in"}]}}
+    night.links.deliveries = {"fake": SimpleNamespace(statistics=lambda: statistics)}
+    for name in ("api", "web"):
+        night.parts.held.restore([("bob.gpu", "bob.gpu", f"{name}@bob.gpu", 1, 9, time.time())])
+        assert len(await night.wait(3 * MINUTE)) == 1
+        assert await commands(night) == ["sotbus human dismiss link-bob.gpu"]
+        await dismiss(night, "link-bob.gpu")
+        assert (await night.wait(3 * MINUTE), await commands(night)) == ([], [])
 
 
 async def test_the_failed_jobs_that_are_only_counted_share_a_command(night, mock_clock):
