@@ -256,3 +256,14 @@ def test_a_one_shot_run_gets_earlier_mail_only_by_resuming_the_conversation_that
         run.finish()
         run.exit()
         assert run.heard == heard
+
+
+def test_a_one_shot_run_that_leaves_the_mail_leaves_the_closed_conversation_its_name(desk, closed):
+    def remedy(number):
+        rows = map(json.loads, desk.sender.run("recipients", "--json", "--status", "parked")[1].splitlines())
+        statuses = (row.get("status", {}) for row in rows if row["address"].startswith(conversation(number)))
+        return next((status["remedy"] for status in statuses if status.get("obstacle") == "closed"), "")
+
+    OneShot(desk, 2, "p1").exit()
+    until(lambda: conversation(2) in remedy(2))
+    assert closed in remedy(1)
