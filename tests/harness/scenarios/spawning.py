@@ -11,6 +11,7 @@ from harness.drivers.hermes import Hermes
 from harness.drivers.opencode import Opencode1, Opencode2
 from harness.drivers.pi import Pi
 from harness.scenario import scenario
+from harness.scenarios.outages import SHORT
 from harness.terminal import wait_until
 
 from sotbus.comm.session.resume_prompt import RESUMED
@@ -184,3 +185,48 @@ def resumed_without_its_options(box):
     box.sotbus("despawn", agent.handle)
     resume(box, agent, re.search(r"--resume\s+(\S+)\s+--\s+OPTIONS", output)[1], "--", *options)
     assert "denied" in agent.run("echo ran")
+
+
+def spawn_into_new_folder(box, kind, task):
+    """Spawn an agent that stops at a dialog. Wait for the report, and return the terminal of its command to attach."""
+    folder = box.home.path / "new"
+    (folder / ".pi").mkdir(parents=True)
+    (folder / ".pi/settings.json").write_text("{}")  # Pi asks only about a folder with settings
+    box.sotbus("spawn", str(folder), "--name", "new", "--task", task, "--", kind.PROGRAM)
+    report = wait_until(lambda: re.search("'(tmux .*?)'", box.sotbus("human"), re.DOTALL), "a report", interval_s=3)
+    assert [row["state"] for row in box.json("top")["sessions"] if row.get("handle") == "new"] == ["starting"]
+    assert "sotbus despawn new" in box.sotbus("top", "--once")
+    return box.terminal(*shlex.split(report[1]))
+
+
+def expect_no_need(box):
+    wait_until(lambda: not box.json("top")["needs"], "nothing needs the person", interval_s=2)
+
+
+@scenario(Claude, Codex, Pi, environ=SHORT)
+def spawn_at_dialog(box, kind):
+    task = unique("task")
+    agent = kind(box, spawn_into_new_folder(box, kind, task))
+    if kind is Claude:
+        agent.terminal.answer("❯ No, exit", "Down")
+        agent.terminal.answer("trust this folder", "Enter")
+    elif kind is Codex:
+        agent.terminal.trust_hooks()
+    else:
+        agent.terminal.answer("Trust project", "Enter")
+    agent.adopt()
+    agent.expect_joined()
+    assert agent.handle == "new"
+    assert task in agent.request.everything + agent.read_mail()
+    expect_no_need(box)
+
+
+@scenario(Hermes, environ=SHORT)
+def spawn_without_login(box, kind):
+    del box.environ["ANTHROPIC_API_KEY"]
+    path = box.home.path / ".hermes/config.yaml"
+    path.write_text(re.sub(r"(?m)^model:\n( .*\n)+", "", path.read_text()))
+    spawn_into_new_folder(box, kind, unique("task")).expect("Run setup now?")
+    box.sotbus("despawn", "new")
+    expect_no_need(box)
+    assert not box.live_handles()
