@@ -54,7 +54,8 @@ class Upkeep:
         """
         thread = trio.CapacityLimiter(1)
         while True:
-            await run_in_thread(self._state.hand_over.retry, thread)
+            with Step("subagents' mail", SotbusError):
+                await run_in_thread(self._state.hand_over.retry, thread)
             await run_in_thread(self._state.sessions.instances.park_dead, thread)
             with Step("probes", SotbusError):  # the next pass retries
                 await run_in_thread(self._state.probes.remove, thread)

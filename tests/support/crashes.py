@@ -11,8 +11,8 @@ from pathlib import Path
 
 TRACEBACK = "Traceback (most recent call last)"
 
-SHORTAGE = re.compile("StoreError|NoThread|No space left|quota exceeded")
-"""The errors with which a task may end while the disk or the process table is full."""
+SHORTAGE = re.compile("StoreError|NoThread|No space left|quota exceeded|Too many open files")
+"""The errors with which a task may end for lack of disk space, threads or file descriptors."""
 
 BUNDLED_PLUGINS = {path.name for path in Path(__file__).parents[2].glob("plugins/*")}
 
@@ -35,8 +35,8 @@ def _is_crash(line):
         event = json.loads(line)
     except ValueError:  # a kill or a full disk has cut it
         return False
-    if event["event"] == "plugin failed":
-        return event.get("plugin") in BUNDLED_PLUGINS and "where" in event
+    if event["event"] == "plugin failed":  # a foreseen error, such as a port in use, has a hint
+        return event.get("plugin") in BUNDLED_PLUGINS and "where" in event and "hint" not in event
     if event["event"] in ("task ended", "step failed") and SHORTAGE.search(line):
         return False
     return "error_type" in event

@@ -22,6 +22,7 @@ from sotbus.comm.mailbox.blocks import end_of_last_line, whole_lines_between
 from sotbus.errors import SotbusError
 from sotbus.node.messages.lines import index_rows
 from sotbus.node.store.database import StoreError, transaction
+from sotbus.node.tasks import Step
 from sotbus.node.values import Indexed
 from sotbus.resolve.local import HANDLE, INSTANCE, SUBAGENT
 from sotbus.wire import message
@@ -215,11 +216,10 @@ class MessageIndex:
         """
         with self._mutex:
             self._opened()
-        try:
+        with Step(f"mailbox {key}"), suppress(SotbusError):
             self._index_mailbox(kind, self.clients[kind], key)
-        except SotbusError:
-            return False
-        return True
+            return True
+        return False
 
     def lines_in(self, path: str) -> int:
         """Return the number of lines that a mailbox file had at the last :meth:`update`."""

@@ -176,7 +176,10 @@ class Reconciler:
             self._joined = {key: handles for key, handles in self._joined.items() if key in self._latest}
             self.version += len(before) - len(self._latest)
             self.mail_version += len(before) - len(self._latest)
-        self._hand_over.retry()
+        with Step("subagents' mail", SotbusError):
+            self._hand_over.retry()
+        if self._hand_over.waiting:
+            is_complete = False
         self._listed_at = changed_at if is_complete and self._client.clock() - changed_at > QUIET_S else 0.0
 
     def recover(self, mailboxes: str, forget_before_s: float) -> None:
