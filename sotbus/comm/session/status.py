@@ -377,7 +377,7 @@ class Status:
         if self.has_menu:
             return "answer the menu in its own terminal"
         if self.needs_terminal and self.obstacle in (BUDGET, PAUSED):
-            return "type a prompt into it, since no mail can wake it"
+            return f"run 'sotbus resume {name}', and type a prompt into it, since no mail can wake it"
         if self.retry_at and not self.hint:
             return f"wait, or run 'sotbus pause {name}' to stop the attempts"
         text = self.hint or (OBSTACLES[self.obstacle].remedy if self.obstacle else "")

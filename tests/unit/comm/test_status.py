@@ -132,9 +132,9 @@ def test_formatting_changes_neither_the_facts_nor_the_status():
         assert vars(status) == verdict, conditions
 
 
-def test_resume_is_advised_only_if_mail_would_then_wake_the_session():
+def test_resume_alone_is_advised_only_if_mail_would_then_wake_the_session():
     for conditions in all_combinations():
-        is_advised = "sotbus resume" in judge(gather(*conditions), NOW).remedy("api")
+        is_advised = "or run 'sotbus resume" in judge(gather(*conditions), NOW).remedy("api")
         assert is_advised == ("pause" in conditions and not conditions & STOP_ALL_MAIL), conditions
 
 
