@@ -13,7 +13,7 @@ from pathlib import Path
 import psutil
 import pytest
 from sotbus_hermes.extension import host
-from sotbus_hermes.extension.conversation import WAKE_PROMPT
+from sotbus_hermes.extension.conversation import SHELL_WAKE_PROMPT
 from sotbus_hermes.extension.hook_runner import PATIENCE_S
 from sotbus_hermes.harness import make
 from support import hermes_host
@@ -188,7 +188,7 @@ def test_mail_is_context_and_not_the_prompt_and_is_proved_only_by_a_response(sta
         else:
             call("api_request_error", reason="overloaded")
         call("on_session_end", completed=True, interrupted=token == "interrupted")
-    assert set(hermes.call("queued")) == {WAKE_PROMPT}
+    assert set(hermes.call("queued")) == {SHELL_WAKE_PROMPT}
     hooks.expect("turn-abort")
 
     call("pre_llm_call", user_message="[IMPORTANT: Background process 1 completed]")
