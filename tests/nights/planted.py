@@ -9,6 +9,6 @@ PLANTED = {
     "silent-phone": ("sotbus/node/stalls/watch.py", "if not covered_at and (", "if covered_at and ("),
     "early-deadline": ("sotbus/node/expect/expectations.py", "at + expect_s", "at + expect_s / 2"),
     "lasting-row": ("sotbus/node/stalls/watch.py", "self._clock.wall, stall.work)", "self._clock.wall)"),
-    "crash": ("sotbus/node/upkeep.py", "state.mutes.expire", "state.mutes.missing"),
+    "crash": ("sotbus/node/upkeep.py", "probes.remove,", "probes.missing,"),
     "forgotten-questions": ("sotbus/node/state.py", "    expected.load()\n", ""),
 }
