@@ -22,6 +22,11 @@ if TYPE_CHECKING:
     from sotbus.comm.session.client import Client
 
 
+def spawn_subject(handle: str) -> str:
+    """Return the subject of the stall of the spawn that has reserved a handle."""
+    return f"spawn {handle}"
+
+
 def judge_spawn(client: Client, handle: str, entry: Entry) -> Status | None:
     """Judge a spawned program that has not joined. This blocks on files.
 

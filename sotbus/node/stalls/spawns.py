@@ -9,7 +9,7 @@ import trio
 
 from sotbus.comm.registry.entry import Entry
 from sotbus.comm.registry.handles import is_handle
-from sotbus.comm.session.starting import judge_spawn
+from sotbus.comm.session.starting import judge_spawn, spawn_subject
 from sotbus.comm.session.status import NEVER, UNJOINED
 from sotbus.node.stalls.stall import Stall
 from sotbus.runtime.threads import run_in_thread
@@ -21,11 +21,6 @@ if TYPE_CHECKING:
 
 RECHECK_S = 60.0
 """Seconds between looks at the registry while no spawn is stalled."""
-
-
-def spawn_subject(handle: str) -> str:
-    """Return the subject of the stall of the spawn that has reserved a handle."""
-    return f"spawn {handle}"
 
 
 class SpawnStalls:

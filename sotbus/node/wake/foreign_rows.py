@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+import socket
 from typing import TYPE_CHECKING
 
 from sotbus.client.node import SOCKET, is_sotd_socket
 from sotbus.comm.session.session import is_foreign_row
-from sotbus.node.sockets.listener import is_listening
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -26,4 +26,8 @@ def is_woken_by_sotd(harness: str, entry: Entry | None, environ: Mapping[str, st
     if harness not in SOTD_HARNESSES or entry is None or not is_foreign_row(entry):
         return False
     path = environ.get(SOCKET, "").removeprefix("unix:")
-    return is_sotd_socket(path) and is_listening(path)
+    if not is_sotd_socket(path):
+        return False
+    with socket.socket(socket.AF_UNIX) as probe:
+        probe.setblocking(False)
+        return probe.connect_ex(path) == 0
