@@ -25,7 +25,7 @@ STYLES = {MAIL: "", UNCHECKED: "yellow"}
 _NAME = r"[\w.][\w.~:@-]*"
 _FORMS = "|".join(
     (
-        f"(?:spawn --resume|resume|pause) {_NAME}",
+        f"(?:spawn --resume|despawn|resume|pause) {_NAME}",
         "jobs(?: --json| cancel(?: [0-9]+)+)?",
         f"track(?: --expect DURATION [0-9]+| {_NAME}(?: or {_NAME})*)?",
         "doctor(?: --all)?",
