@@ -19,7 +19,7 @@ WITHOUT_TOOLS = {
 
 
 def read_skill(*, is_shell_only: bool) -> str:
-    """Return the text of ``SKILL.md``. :param is_shell_only: whether the agent lacks the tools."""
+    """Return the text of ``SKILL.md``, without the passages about the tools if the agent lacks them."""
     text = resources.files("sotbus.plugin").joinpath("SKILL.md").read_text("utf-8")
     if not is_shell_only:
         return text

@@ -53,8 +53,8 @@ def test_every_listed_address_resolves_and_senders_learn_the_state(federation: F
 
     for member in (web, twin):
         member.ok("pause", "web")
-    assert "note: web on gpu is paused by its user. " in api.run("send", "web@gpu", "x")[2]
-    assert "note: web is paused by its user. " in api.run("send", "web@vm", "x")[2]
+    assert "note: web on gpu is paused by its user, and nothing can wake it" in api.run("send", "web@gpu", "x")[2]
+    assert "note: web is paused by its user, and nothing can wake it" in api.run("send", "web@vm", "x")[2]
     until(lambda: "paused" in api.ok("recipients", "--node", "vm"))
     here.process.end()
     status, out, errors = api.run("send", "@web", "x")
