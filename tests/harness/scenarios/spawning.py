@@ -224,8 +224,7 @@ def spawn_at_dialog(box, kind):
 @scenario(Hermes, environ=SHORT)
 def spawn_without_login(box, kind):
     del box.environ["ANTHROPIC_API_KEY"]
-    path = box.home.path / ".hermes/config.yaml"
-    path.write_text(re.sub(r"(?m)^model:\n( .*\n)+", "", path.read_text()))
+    (box.home.path / ".hermes/config.yaml").write_text("plugins: {enabled: [sotbus]}")
     spawn_into_new_folder(box, kind, unique("task")).expect("Run setup now?")
     box.sotbus("despawn", "new")
     expect_no_need(box)
