@@ -403,3 +403,19 @@ def test_a_program_that_ignores_sighup_is_killed_but_a_reused_pid_is_not(
         assert is_alive(program.pid, start)
         terminals.end(program.pid, str(start))
         assert program.wait() == -9
+
+
+@pytest.mark.slow
+def test_an_asker_learns_that_a_spawned_agent_is_still_starting(served_boss: Spawner) -> None:
+    boss = served_boss
+    assert boss("spawn", str(boss.api), "--name", "new", "--", "bash", "-c", "exec -a claude cat").returncode == 0
+    socket, pane = entries(boss.world)["new"]["spawned"]["tmux"]
+    assert (socket, boss.tmux("display-message", "-p", "-t", pane, "#{window_name}")) == (boss.socket, "new\n")
+    assert boss("send", "--expect", "1s", "new", "ready?").returncode == 0
+    assert "It is starting" in boss("poll", "--wait", "30").stdout
+    sender = Agent(boss.world, "pi", "sender")
+    try:
+        sender.join("sender")
+        until(lambda: "is starting" in sender.run("send", "new", "and now?")[2])
+    finally:
+        sender.end()
