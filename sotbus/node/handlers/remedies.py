@@ -12,6 +12,7 @@ from sotbus.comm.session.status import (
     BUDGET,
     ENDINGS,
     FAILED,
+    FAILURES,
     LIMIT,
     LOGIN,
     OBSTACLES,
@@ -74,10 +75,12 @@ def remedy(need: Need, inbox: str | None, *, is_local: bool) -> tuple[str, str]:
         return "", command_on(box, f"{BY_NAME[need.cause]} {target}")
     if need.kind == STALL and target and need.cause in BY_MAIL and inbox is not None and is_plain_word(need.node):
         return BY_MAIL[need.cause], command_on(inbox, f"human send {target}@{need.node} 'go on'")
-    if need.cause == TASK_FAILS:
+    if need.cause == TASK_FAILS and target:
         return f"if it returns, see '{command_on(box, 'doctor')}'", command_on(box, "node restart")
-    if is_local and need.advice:
+    if is_local and need.advice and need.cause != TASK_FAILS:
         return need.advice, ""
+    if need.cause in (UNJOINED, BUDGET) or (need.cause in FAILURES and not need.target):
+        return "it needs you at its terminal; its own box says more", command_on(box, "top --once")
     if need.cause in IN_TERMINAL or need.cause in BY_MAIL:
         return OBSTACLES[need.cause].remedy, ""
     return "", command_on(box, "doctor")

@@ -119,6 +119,11 @@ class HeldTable:
         """Return each peer, node and address with the number, the size and the oldest time of its messages."""
         return self._store.read("SELECT peer, node, address, count(*), sum(size), min(at) FROM held GROUP BY 1, 2, 3")
 
+    def newest_number(self, peer: str, node: str) -> int:
+        """Return the number of a destination's last message, or 0. Numbers are never reused."""
+        [(number,)] = self._store.read("SELECT max(number) FROM held WHERE peer = ? AND node = ?", (peer, node))
+        return number or 0
+
     def span(self, peer: str, node: str) -> tuple[float, float]:
         """Return when a destination's first message was written and when the next one expires; zeros if it has none."""
         where = "FROM held WHERE peer = ?1 AND node = ?2"

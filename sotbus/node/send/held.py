@@ -162,6 +162,10 @@ class HeldMail:
             status["held"] = held
         return status
 
+    def newest_number(self, queue: HeldQueue) -> int:
+        """Return the number of a queue's last message. This blocks. *Errors*: StoreError."""
+        return self._table.newest_number(queue.peer, queue.node)
+
     def held_elsewhere(self) -> list[tuple[str, str]]:
         """Return each peer to which this node cannot forward another node's held mail, together with that node."""
         since = trio.current_time() - STILL_HELD_S

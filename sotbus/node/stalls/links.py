@@ -5,7 +5,9 @@ from __future__ import annotations
 import time
 from collections import Counter, defaultdict
 from contextlib import suppress
-from typing import TYPE_CHECKING, NamedTuple
+from dataclasses import dataclass, field
+from functools import partial
+from typing import TYPE_CHECKING
 
 import trio
 
@@ -30,17 +32,21 @@ if TYPE_CHECKING:
 LINK_LOGIN, LINK_DOWN = "link-login", "link-down"
 
 
-class _Waits(NamedTuple):
-    """The work that waits on a link, in words and as the tokens of :attr:`Stall.work`."""
+@dataclass
+class _Waits:
+    """The work that waits on a link.
 
-    text: str = ""
-    work: frozenset[str] = frozenset()
+    :param holders: the other nodes that hold mail for it.
+    :param work: the tokens of :attr:`Stall.work`.
+    """
 
-    @classmethod
-    def from_counts(cls, counts: Counter[str]) -> _Waits:
-        """Number the things of each kind, so that more of them are new work, and fewer are not."""
-        tokens = (f"{noun.split()[0]}-{number}" for noun, count in counts.items() for number in range(count))
-        return cls(list_counts(counts), frozenset(tokens))
+    counts: Counter[str] = field(default_factory=Counter)
+    holders: list[str] = field(default_factory=list)
+    work: set[str] = field(default_factory=set)
+
+    def text(self) -> str:
+        parts = [list_counts(self.counts), *(f"mail that {node} holds" for node in self.holders)]
+        return ", ".join(filter(None, parts))
 
 
 def link_subject(peer: str) -> str:
@@ -110,25 +116,31 @@ class LinkStalls:
             link.hint or f"check that {link.node} and its node are running; 'sotbus peers' shows the link",
             patience_s,
             detail=link.why,
-            waits=waits.text,
-            work=waits.work,
+            waits=waits.text(),
+            work=frozenset(waits.work),
             since=self._down_since[link.node],
         )
 
     async def _waits(self) -> dict[str, _Waits]:
         """Describe what waits on each peer. Reports and copies do not count, nor does a notice that was copied."""
-        query = "SELECT target, count(*) FROM notices WHERE state = ? AND NOT copied GROUP BY target"
+        query = "SELECT target, count(*), max(id) FROM notices WHERE state = ? AND NOT copied GROUP BY target"
         notices = await run_in_thread(lambda: self._store.read(query, [PENDING]), self._thread)
-        awaited = Counter(each.address for each in (self._expected.open | self._expected.warned).values())
-        waits: defaultdict[str, Counter[str]] = defaultdict(Counter)
-        for queue in self._held.queues:
-            if queue.addresses:
-                waits[queue.peer]["held message"] += queue.addresses.total()
-        for noun, counts in (("notice", notices), (REPLY, awaited.items())):
-            for address, count in counts:
-                waits[peer_for(self._router, address)][noun] += count
-        found = {peer: _Waits.from_counts(counts) for peer, counts in waits.items()}
+        found: defaultdict[str, _Waits] = defaultdict(_Waits)
+        for queue in list(self._held.queues):
+            if count := queue.addresses.total():
+                newest = await run_in_thread(partial(self._held.newest_number, queue), self._thread)
+                waits = found[queue.peer]
+                waits.counts["held message"] += count
+                waits.work.add(f"held-{newest}")
+        for address, count, newest in notices:
+            waits = found[peer_for(self._router, address)]
+            waits.counts["notice"] += count
+            waits.work.add(f"notice-{newest}")
+        for expected in (self._expected.open | self._expected.warned).values():
+            waits = found[peer_for(self._router, expected.address)]
+            waits.counts[REPLY] += 1
+            waits.work.add(f"question-{expected.at}")
         for peer, node in self._held.held_elsewhere():
-            text, work = found.get(peer, _Waits())
-            found[peer] = _Waits(", ".join(filter(None, (text, f"mail that {node} holds"))), work | {node})
-        return found
+            found[peer].holders.append(node)
+            found[peer].work.add(node)
+        return dict(found)

@@ -62,7 +62,7 @@ def running_stalls(
     status = judge(facts, now, waits_for_wake=False)
     record, stall = facts.record, _stall(session, status, counted(unread, "unread message") if unread else "")
     if status.pause == budget.SPENT and record is not None:
-        yield _spent_budget(session, facts.budget, record.paused_at, stall.waits)
+        yield _spent_budget(session, status, facts.budget, record.paused_at, stall.waits)
     if status.obstacle == BLOCKED:
         length = f"{status.patience_s // 60:.0f} minutes"
         why = f"has waited at a dialog for {length}"
@@ -93,8 +93,12 @@ def _failed_turn(session: RegisteredSession, stall: Stall, status: Status, failu
     )
 
 
-def _spent_budget(session: RegisteredSession, size: int, at: float, waits: str) -> Stall:
+def _spent_budget(session: RegisteredSession, status: Status, size: int, at: float, waits: str) -> Stall:
+    """Describe a spent budget. If another obstacle outranks it, the remedy is for that one."""
     stall = _stall(session, Status(PAUSED, BUDGET, at), waits)
+    stall = replace(stall, remedy=status.remedy(stall.name))
+    if status.obstacle != BUDGET:
+        stall = replace(stall, why=f"{stall.why}, and {status.sentence()}", target="")
     text = (
         f"{stall.name} is paused: mail woke it so often that its budget of {size} wakes ran out. It may be in a "
         f"loop with another agent. Its mail is still filed. To let it go on, {stall.remedy} on its box."
@@ -199,6 +203,6 @@ def _target(session: RegisteredSession, status: Status) -> str:
     """Return the name by which a command can resume or wake a session, or ``""`` if none can."""
     if not session.harness or status.resume_by is None:
         return ""
-    if status.needs_terminal:
+    if status.needs_terminal and status.obstacle in FAILURES:
         return ""
     return status.resume_by or session.handle or str(session.instance)

@@ -253,8 +253,8 @@ class SessionStalls:
     def _mailboxes(self, session: RegisteredSession, agents: Mapping[str, Any]) -> list[Mailbox]:
         """Return a session's mailboxes, with that of a handle which its end released and nobody has taken since."""
         boxes, handle = self._mail.mailboxes(session, agents), session.handle
-        holder = self._instances.find_live(Entry.find_or_empty(agents, handle).instance)
-        is_free = handle not in agents or (holder is not None and self._endings.has_lost_name(holder))  # a one-shot run
+        holders = self._instances.with_id(Entry.find_or_empty(agents, handle).instance)
+        is_free = handle not in agents or any(map(self._endings.has_lost_name, holders))  # as a one-shot run has
         is_released = handle and is_free and not session.process and self._endings.get(session)
         if is_released and not self._endings.has_lost_name(session):
             boxes.append(Mailbox(self._mail.clients[HANDLE], handle))

@@ -40,7 +40,8 @@ SEND_EVERY_S = 60.0
 
 LISTED = 3
 
-REMEDY = "run 'sotbus node restart'; if the error returns and its cause is unclear, report it with the node's log"
+AFTER_ERROR = "remove the cause of that error; the node keeps trying"
+AFTER_BUG = "run 'sotbus node restart'; if the error returns and its cause is unclear, report it with the node's log"
 
 
 class TaskStalls:
@@ -77,12 +78,14 @@ class TaskStalls:
         lasting = [work for work in self.failures.current() if work.is_lasting]
         if not lasting:
             return []
+        has_bug = any(work.is_bug for work in lasting)  # a restart cures no damaged file or wrong permission
         stall = Stall(
             subject=TASKS,
             cause=TASK_FAILS,
             name="the node",
             why=f"keeps failing at {counted(len(lasting), 'background task')}",
-            remedy=REMEDY,
+            remedy=AFTER_BUG if has_bug else AFTER_ERROR,
+            target=TASKS if has_bug else "",
             detail="; ".join(f"{work.name}: {work.error}" for work in lasting[:LISTED]),
             since=lasting[0].since,
         )

@@ -267,3 +267,12 @@ def test_a_one_shot_run_that_leaves_the_mail_leaves_the_closed_conversation_its_
     OneShot(desk, 2, "p1").exit()
     until(lambda: conversation(2) in remedy(2))
     assert closed in remedy(1)
+
+
+def test_mail_still_waits_for_its_conversation_after_a_one_shot_run_was_killed(desk):
+    agent = Reader(desk, 1)
+    desk.send("p1-vm", "earlier")
+    agent.hook("end", reason="other")
+    kill(agent.agent)
+    kill(OneShot(desk, 2, "p1").agent)
+    until(lambda: "1 unread message" in desk.nodes.command("human", "dismiss", agent.conversation).stdout)

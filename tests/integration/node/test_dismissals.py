@@ -155,13 +155,15 @@ async def test_a_scheduler_that_never_answers_can_be_dismissed_and_keeps_its_job
     assert await commands(night) == ["sotbus jobs forget 1"]  # it cannot be cancelled
 
 
-async def test_a_link_that_stays_down_can_be_dismissed_until_more_waits_on_it(night, mock_clock):
+async def test_a_link_that_stays_down_can_be_dismissed_until_new_work_waits_on_it(night, mock_clock):
     night.peers = [Peer("bob", "gpu", allow=("send",))]
     await night.start()
     statistics = {"transport": {"peers": [{"name": "bob.gpu", "why": "refused", "hint": "log in"}]}}
     night.links.deliveries = {"fake": SimpleNamespace(statistics=lambda: statistics)}
-    for name in ("api", "web"):
-        night.parts.held.restore([("bob.gpu", "bob.gpu", f"{name}@bob.gpu", 1, 9, time.time())])
+    night.parts.held.restore([("bob.gpu", "bob.gpu", "api@bob.gpu", 1, 9, time.time())])
+    for name in ("first", "as many as before, but new"):
+        night.store.commit("DELETE FROM held", ())
+        night.store.commit("INSERT INTO held VALUES (NULL, ?, 'bob.gpu', 'bob.gpu', '', '', 9, 0, 0, 0, 0)", [name])
         assert len(await night.wait(3 * MINUTE)) == 1
         assert await commands(night) == ["sotbus human dismiss link-bob.gpu"]
         await dismiss(night, "link-bob.gpu")

@@ -67,7 +67,8 @@ def failing(night):
 @pytest.mark.parametrize("error", [KeyError("a bug"), FolderError("no folder")], ids=repr)
 async def test_work_that_keeps_failing_is_reported_once_for_each_episode(night, mock_clock, error):
     assert await work(night, 3 * MINUTE, error) == [ALARM]
-    assert len(night.parts.stalls.open_stalls()) == 1
+    command = "sotbus node restart" if isinstance(error, KeyError) else "sotbus doctor"
+    assert [need.command for need in await night.needs() if need.kind == "stall"] == [command]
     for _ in range(2):
         await night.start()
         assert await work(night, 3 * MINUTE, error) == []

@@ -516,6 +516,17 @@ async def test_a_stall_needs_the_person_from_its_report_until_the_hook_that_ends
     assert await remedies(night) == [resume]
 
 
+async def test_a_row_offers_no_command_that_another_obstacle_would_defeat(night, mock_clock):
+    stopped = night.agent("stopped")
+    pause(stopped, "budget")
+    suspend(stopped)
+    at_menu = night.agent("menu")
+    fail(at_menu, "limit")
+    at_menu.facts.update(has_dialog=True, is_busy=True)
+    await night.wait(8 * MINUTE)
+    assert set(await remedies(night)) == {"run 'fg' in its terminal", "answer the menu in its own terminal"}
+
+
 @pytest.mark.parametrize("outcome", JobOutcome)
 async def test_a_job_needs_the_person_while_it_is_stuck_or_its_failure_is_unread(night, outcome):
     agent, table = night.agent("api"), night.parts.state.jobs.table
