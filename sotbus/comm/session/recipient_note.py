@@ -79,9 +79,9 @@ def describe(name: str, status: Status, *, by_person: bool = False, is_quiet: bo
 def _condition(status: Status) -> str:
     """Name a recipient's obstacle or else its state, and its pause, in words that follow its name."""
     pause = PAUSE_REASONS.get(status.pause)
-    if pause and status.state == PAUSED:
+    if pause and (status.state == PAUSED or status.obstacle in (BUDGET, PAUSED)):
         return f"is {pause}"
-    if status.obstacle in (SUSPENDED, CLOSED, UNWAKEABLE, BUDGET, PAUSED):  # its state tells a sender more
+    if status.obstacle in (SUSPENDED, CLOSED, UNWAKEABLE):  # its state tells a sender more
         text = f"is {describe_state(status.doing)}"
     else:
         text = status.sentence()

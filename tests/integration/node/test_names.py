@@ -53,13 +53,13 @@ def test_every_listed_address_resolves_and_senders_learn_the_state(federation: F
 
     for member in (web, twin):
         member.ok("pause", "web")
-    assert "note: web on gpu is paused by its user, and nothing can wake it" in api.run("send", "web@gpu", "x")[2]
-    assert "note: web is paused by its user, and nothing can wake it" in api.run("send", "web@vm", "x")[2]
+    assert "note: web on gpu is paused by its user. " in api.run("send", "web@gpu", "x")[2]
+    assert "note: web is paused by its user. " in api.run("send", "web@vm", "x")[2]
     until(lambda: "paused" in api.ok("recipients", "--node", "vm"))
     here.process.end()
     status, out, errors = api.run("send", "@web", "x")
     assert (status, out) == (0, "  filed -> @web\n")
-    assert errors.startswith("note: @web is paused by its user, and nothing can wake it: no node runs")
+    assert errors.startswith("note: @web is paused by its user. ")
 
 
 def test_an_older_node_sends_without_describing_the_recipient(monkeypatch: pytest.MonkeyPatch) -> None:
