@@ -59,7 +59,7 @@ def test_every_listed_address_resolves_and_senders_learn_the_state(federation: F
     here.process.end()
     status, out, errors = api.run("send", "@web", "x")
     assert (status, out) == (0, "  filed -> @web\n")
-    assert errors.startswith("note: @web is paused by its user. ")
+    assert errors.startswith("note: @web is paused by its user, and nothing can wake it: no node runs")
 
 
 def test_an_older_node_sends_without_describing_the_recipient(monkeypatch: pytest.MonkeyPatch) -> None:
