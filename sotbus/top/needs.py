@@ -73,6 +73,8 @@ def entries(needs: Sequence[Need], width: int | None = None) -> list[list[Styled
 
 def dismissal_line(done: Dismissal) -> str:
     """Confirm a dismissal, and say that nothing was deleted."""
+    if not done.dismissed:
+        return shown(f"{done.name} has no entry to dismiss")
     return shown(f"dismissed {done.name}" + (f"; kept: {done.waits}" if done.waits else ""))
 
 

@@ -307,10 +307,11 @@ class Woken(Result):
 
 
 class Dismissal(Result):
-    """A dismissed stall, with the fields of :class:`Stall`. ``waits`` is empty if nothing waits."""
+    """A dismissed stall, with the fields of :class:`Stall`. ``dismissed`` is false if the session had none."""
 
     subject: str
     name: str
+    dismissed: bool = True
     waits: str = ""
 
 

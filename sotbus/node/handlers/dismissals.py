@@ -55,6 +55,7 @@ class DismissalService:
             else:
                 result = await in_thread(partial(self._find_ended, name), bound_s, self._thread)
             stall = await self._stalls.dismiss(result.subject)
+            result["dismissed"] = stall is not None
             result["waits"] = stall.waits if stall else ""
             return result
         raise Busy("the node is still looking at its sessions", hint="try again")

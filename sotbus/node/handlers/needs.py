@@ -137,7 +137,13 @@ class NeedsService:
             cause, why, advice, command = TOO_OLD, "its sotbus is too old", "upgrade sotbus there", ""
         elif contact.outcome == DOWN:
             cause, why = DOWN, f"unreachable: {why}" if why and "unreachable" not in why else why or "unreachable"
-            advice, command = "after a sleep, give the link a minute", "sotbus doctor --all"
+            command = "sotbus doctor --all"
+            advice = "after a sleep, give the link a minute"
+            hub = self._router.links.hub
+            linked_from = self.box_name(hub) if hub and not is_peer else ""
+            if is_plain_word(contact.node):
+                unlink = command_on(linked_from, f"unlink {contact.node} --local")
+                advice += f"; if it is gone for good, run '{unlink}'"
             if is_peer and contact.hint:  # from this node's transport
                 advice, command = contact.hint, ""
         text = _line(f"not checked: {why}")

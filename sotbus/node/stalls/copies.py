@@ -54,13 +54,20 @@ class NoticeCopies:
         self._is_paused = is_paused
         self._added_at: dict[int, float] = {}  # by notice, on the AwakeClock
 
-    def copy_due(self, clock: AwakeClock, covered: Collection[str], stuck_ids: Collection[str] = ()) -> int:
+    def copy_due(
+        self,
+        clock: AwakeClock,
+        covered: Collection[str],
+        stuck_ids: Collection[str] = (),
+        dismissed_at: Mapping[str, float] = {},
+    ) -> int:
         """Store a copy of each notice that is stuck at this time, and return their number. This blocks.
 
         A notice that is for the person already is not copied.
 
         :param covered: the subjects that have a stall. Its report is the alarm, so a copy that it explains is none.
         :param stuck_ids: the running sessions that have been reported for not reading their mail.
+        :param dismissed_at: when each dismissed session was dismissed. The notices that it had by then are not copied.
 
         *Durability*: a copy is committed together with the mark on its original, so it is made once.
         *Errors*: StoreError.
@@ -74,7 +81,9 @@ class NoticeCopies:
         self._added_at = {number: self._added_at.get(number, clock.now - clock.since(at)) for number, at, *_ in rows}
         explain = cache(partial(self._why, stuck_ids=stuck_ids))
         due = []
-        for number, _, state, target, fields in rows:
+        for number, at, state, target, fields in rows:
+            if state == UNREAD and at <= dismissed_at.get(target, 0.0):
+                continue
             if clock.now - self._added_at[number] >= (OVERDUE_S if state in (PENDING, UNREAD) else SETTLED_S):
                 with Step(f"notice {number}"):
                     if explain(state, target) and _is_news(json.loads(fields)):

@@ -314,7 +314,8 @@ class StallWatch:
             self._copy_at = self._clock.now + COPY_EVERY_S
             covered = {key[0] for key, episode in self._episodes.items() if self._covers_copies(episode)}
             deaf = {key[0] for key, episode in self._episodes.items() if key[1] == MAIL and self._was_reported(episode)}
-            copy = partial(self._copies.copy_due, self._clock, covered, deaf)
+            dismissed_at = {key[0]: row.at for key, row in self._reported.items() if row.dismissed}
+            copy = partial(self._copies.copy_due, self._clock, covered, deaf, dismissed_at)
             with Step("copies", SotbusError):
                 if await run_in_thread(copy, self._thread):
                     self._on_notice()

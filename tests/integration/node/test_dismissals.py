@@ -102,6 +102,24 @@ async def test_the_deadline_of_a_dismissed_question_is_no_new_work(night, mock_c
     assert (night.alerts, await commands(night)) == ([], [])
 
 
+async def test_a_dismissed_result_does_not_return_as_a_copy(night, mock_clock):
+    api = night.agent("api")
+    job = api.start_job("run")
+    api.kill()
+    await end_job(night, job, JobOutcome.SUCCEEDED)
+    await night.wait(3 * MINUTE)
+    assert (await dismiss(night, "api")).dismissed
+    before = night.reports()
+    await night.wait(15 * MINUTE)
+    assert night.reports() == before
+
+
+async def test_an_ended_agent_without_an_entry_is_not_called_dismissed(night, mock_clock):
+    night.agent("api").kill()
+    await night.wait(MINUTE)
+    assert not (await dismiss(night, "api")).dismissed
+
+
 @pytest.mark.parametrize("steps", ["cancel", "forget", "cancel forget", "fail forget"])
 async def test_a_cancelled_or_forgotten_job_is_no_waiting_work(night, mock_clock, steps):
     api = night.agent("api")
