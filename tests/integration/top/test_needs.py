@@ -86,3 +86,5 @@ def test_a_box_that_does_not_tell_is_named_and_never_counted_as_zero(lab):
     hub.process.end()
     laptop.until_links(up=False)
     assert title() == "Needs you: nothing known; not checked: gpu, hub"
+    advice = {need["box"]: need["advice"] for need in overview(laptop)["needs"]}
+    assert f"'sotbus unlink {hub.name} --local'" in advice["hub"]
