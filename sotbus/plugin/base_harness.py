@@ -99,6 +99,9 @@ class BaseHarness:
     needs_waker = False
     """Whether an idle session is woken by the plugin's waker, and not by a hook. That cannot reach a container."""
 
+    woken_by_sotd = False
+    """Whether sot-comm's daemon recognises the agent's prompt, and so wakes it in one of its rows."""
+
     foreground_s = 0.0
     """Seconds after which the agent, by default, moves a running command to the background; 0 if it never does.
 

@@ -7,14 +7,12 @@ from typing import TYPE_CHECKING
 
 from sotbus.client.node import SOCKET, is_sotd_socket
 from sotbus.comm.session.session import is_foreign_row
+from sotbus.machine import harnesses
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from sotbus.comm.registry.entry import Entry
-
-SOTD_HARNESSES = ("claude",)
-"""The agents whose prompt ``sotd`` recognises, as of 0.7. It wakes no others."""
 
 
 def is_woken_by_sotd(harness: str, entry: Entry | None, environ: Mapping[str, str]) -> bool:
@@ -23,7 +21,10 @@ def is_woken_by_sotd(harness: str, entry: Entry | None, environ: Mapping[str, st
     :param entry: that handle's registry entry.
     :param environ: the agent's environment.
     """
-    if harness not in SOTD_HARNESSES or entry is None or not is_foreign_row(entry):
+    if entry is None or not is_foreign_row(entry):
+        return False
+    kind = harnesses.named(harness)
+    if kind is None or not kind.harness.woken_by_sotd:
         return False
     path = environ.get(SOCKET, "").removeprefix("unix:")
     if not is_sotd_socket(path):
