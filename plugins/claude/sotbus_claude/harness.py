@@ -53,6 +53,7 @@ class Claude(BaseHarness):
 
     name = "claude"
     parkable = reports_exit = True
+    woken_by_sotd = True
     foreground_s = 120.0
     programs = ("claude", "claude.exe", "claude bg-spare")
     """Its daemon starts a background session by the executable's real path, or uses a spare process with that title."""
