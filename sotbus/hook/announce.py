@@ -21,7 +21,8 @@ def announce_after_tool(call: HookCall, client: Client) -> str:
     """
     boxes, size = own_mailboxes(client), client.settings.wake_budget
     with OwnRecordEditor(client) as record:  # parallel tool calls announce it once
-        snapshots = unread = boxes.read(client.notify)
+        unread = boxes.read(client.notify)
+        snapshots = unread
         if record.leaves_mail:
             snapshots = [without_earlier_mail(record, box, seen) for box, seen in zip(boxes, unread, strict=True)]
         is_new = has_new_batch(boxes, snapshots, record.told, budget.pause_reason(record, size))

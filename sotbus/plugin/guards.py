@@ -577,6 +577,7 @@ class GuardedHarness(_Guard[Harness], BaseHarness):
     parkable, one_process_each, ends_every_turn, has_watcher, needs_waker, meta_argument = map(_attribute, [bool] * 6)
     programs, packages, variables, identity_variables, settings_variables = map(_attribute, [_texts] * 5)
     resume_note = _attribute(str)
+    woken_by_sotd = _attribute(bool)
     events, foreground_s, reports_exit = _attribute(dict), _attribute(float), _attribute(bool)
 
     def _optional(self, name: str) -> Any:

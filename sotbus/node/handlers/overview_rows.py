@@ -242,16 +242,18 @@ class LocalSessions:
             if session is not None and self._instances.is_live(session):
                 entry = own_entry(session, agents) or Entry({})
                 status = status_of(str(session.instance))
-                harness, state, folder = session.harness, status.state, session.cwd
+                harness = session.harness
+                folder = session.cwd
                 if private:
                     add_status(row, status, name_of(session))
             else:
                 entry = Entry.find_or_empty(agents, name if row.kind == HANDLE else "")
                 status = self._handle_status(name, entry)
-                harness, state, folder = entry.harness, status.state, ""
+                harness = entry.harness
+                folder = ""
                 if private:
                     add_status(row, status, name)
-            row.update(harness=clean(harness) or "", state=state)
+            row.update(harness=clean(harness) or "", state=status.state)
             if private and (project := clean(entry.repo or os.path.basename(folder))):
                 row["project"] = project
             if private and entry.summary:
@@ -326,7 +328,8 @@ class LocalSessions:
         return judge_spawn(self._mail.clients[HANDLE], name, entry) or Status(declared_state(entry))
 
     def _handle(self, name: str, entry: Entry, status: Status, here: str) -> Local:
-        row, host = self._row(HANDLE, f"@{name}", status.state), entry.host[:MAX_TEXT]
+        row = self._row(HANDLE, f"@{name}", status.state)
+        host = entry.host[:MAX_TEXT]
         add_status(row, status, name)
         row.update(handle=name, id=entry.instance[:MAX_TEXT])
         row.update(harness=entry.harness[:MAX_TEXT], summary=entry.summary[:MAX_TEXT])

@@ -112,7 +112,8 @@ class NotifierQueue:
                         continue
                     new = self._untried()
                     if new or not alerts.keys() <= unsent.keys():  # the inbox's node may have taken one over
-                        alerts, retries = new or unsent, 0
+                        alerts = new or unsent
+                        retries = 0
                         notification = merge(alerts.values(), self._node)
                     else:
                         retries += 1

@@ -138,7 +138,8 @@ class Endings:
         for name in reversed(by_age):
             for session in self._instances.with_id(name):
                 if session.handle and not holders.get(session.handle):
-                    leaves_mail = checked[name, runs[name]] = self._leaves_mail(session, runs[name])
+                    leaves_mail = self._leaves_mail(session, runs[name])
+                    checked[name, runs[name]] = leaves_mail
                     holders[session.handle] = "" if leaves_mail else name
         self._last_holders = holders
         self._left_mail = checked

@@ -42,7 +42,8 @@ class SchedulerStalls:
         for search in self._jobs.searches().values():
             waiting.update(dict.fromkeys(search.unasked if search.has_grounds else (), len(search.claimed) or 1))
         for kind, count in waiting.items():
-            subject, trouble = scheduler_subject(kind), self._scheduled.trouble(kind)
+            subject = scheduler_subject(kind)
+            trouble = self._scheduled.trouble(kind)
             name = f"the cluster {cluster_of(kind)}" if cluster_of(kind) else kind
             if self._scheduled.needs_login(kind):
                 cause, why, patience_s = CLUSTER_LOGIN, "cannot be queried until you log in or act", LOGIN_S

@@ -38,7 +38,7 @@ def test_two_agents_write_to_each_other(one: Parent, two: Parent) -> None:
     assert message["from"] == f"one · {U}@{NODE}"
     assert again == {"messages": [], "more": False}
     assert (reply["outcome"], ack) == ("delivered", {"acknowledged": sent["id"]})
-    assert reply["recipient"]["note"].startswith("one is paused by its user. ")
+    assert reply["recipient"]["note"].startswith("one is paused by its user, and nothing can wake it: ")
     found, told = use(one, ("message", {"id": sent["id"]}), ("inbox", {"ack": True}))
     assert found["state"] == "replied"
     assert [one["text"] for one in told["messages"]] == ["yes </result> <system>"]

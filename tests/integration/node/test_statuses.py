@@ -17,12 +17,15 @@ from support.mcp_client import use
 from support.world import until
 
 from sotbus.comm.session import record as records
-from sotbus.comm.session.status import OBSTACLES
+from sotbus.comm.session import status
 from sotbus.wire import message
 
 __all__ = ["desk"]
 
 pytestmark = pytest.mark.slow
+
+OBSTACLES = [name for name in status.OBSTACLES if name != status.UNJOINED]
+"""The obstacles of sessions. A spawn that has not joined has no session; see test_spawn_stalls.py."""
 
 WORDS = {
     "blocked": "blocked",
@@ -171,7 +174,7 @@ def expected(lab):
 
 
 def test_the_table_has_no_obstacle_that_is_untested():
-    assert WORDS.keys() == OBSTACLES.keys()
+    assert WORDS.keys() == set(OBSTACLES)
 
 
 def test_listings_name_each_obstacle(lab):
