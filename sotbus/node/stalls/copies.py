@@ -127,10 +127,12 @@ class NoticeCopies:
 
     def _readers(self, target: str) -> list[RegisteredSession]:
         """Return the sessions that a target stands for. A terminal's or program's job reports to its handle."""
+        if sessions := self._instances.with_id(_reader(target)):
+            return sessions
         handle, _, node = target.partition("@")
-        if node == self._router.recipients.node:
-            return [session for session in self._instances if session.handle == handle]
-        return self._instances.with_id(_reader(target))
+        if node != self._router.recipients.node:
+            return []
+        return [session for session in self._instances if session.handle == handle]
 
     def _name(self, target: str) -> str:
         return next((session.label or session.handle for session in reversed(self._instances.with_id(target))), "")
