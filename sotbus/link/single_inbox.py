@@ -1,4 +1,8 @@
-"""The part of ``sotbus link --inbox`` that points other boxes at the person's inbox on this one."""
+"""The part of ``sotbus link --inbox`` that points other boxes at the person's inbox on this one.
+
+In a login pool, the first host is changed. Each other host follows when an agent next starts or ends a turn there.
+Until then the first host passes its mail on; after ``unlink``, its mail for the person fails until then.
+"""
 
 from __future__ import annotations
 

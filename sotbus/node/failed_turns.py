@@ -1,4 +1,8 @@
-"""The task that notices failed turns, gives back the budget that they did not use, and begins further attempts."""
+"""The task that notices failed turns, gives back the budget that they did not use, and begins further attempts.
+
+Codex's daemon closes a conversation only a minute after ``/clear``, ``/new`` or ``/quit``. An attempt that is due in
+that minute still starts a turn.
+"""
 
 from __future__ import annotations
 
@@ -156,7 +160,7 @@ class FailedTurns:
         run = self._attempts.find(key, failure)
         if run is not known:
             self._end(key)
-        if max(run.failed_at, run.attempted_at) > now + JUMP_S:  # the clock was set back
+        if max(run.failed_at, run.attempted_at) > now + JUMP_S:  # the clock was set back; the delay may start again
             run = self._save(key, run._replace(failed_at=failure.at, attempted_at=0.0))
         if failure.at > run.failed_at:
             was_answered = failure.had_output and failure.at == failure.since

@@ -1,1 +1,1 @@
-"""Questions that await an answer: ``send --expect``, and agents that wait in ``ask`` (docs/stalls.md)."""
+"""Questions that await an answer: ``send --expect``, and agents that wait in ``ask`` (docs/unattended.md)."""

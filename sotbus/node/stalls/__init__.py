@@ -1,1 +1,1 @@
-"""The stall watch, which tells the person of work that cannot move on (docs/stalls.md)."""
+"""The stall watch, which tells the person of work that cannot move on (docs/unattended.md)."""

@@ -1,4 +1,8 @@
-"""A clock that stands still while the machine sleeps or the node is frozen, and ignores changes of the date."""
+"""A clock that stands still while the machine sleeps or the node is frozen, and ignores changes of the date.
+
+A new node cannot tell for how long the box was awake. So a stall's time starts again after a reboot, and when the node
+restarts on a box that has slept.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The stall of a node that cannot write. Nothing is tested until a real write has failed."""
+"""The stall of a node that cannot write. Nothing is tested until a real write has failed.
+
+Agents cannot record anything meanwhile. Mail that they read counts as unread, and a conversation that is both resumed
+and cleared may be reported as gone. A node that restarts announces the disk, and the stalls since it filled, again.
+"""
 
 from __future__ import annotations
 

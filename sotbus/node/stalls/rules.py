@@ -1,4 +1,4 @@
-"""The conditions under which a session's obstacle is a stall (docs/stalls.md). This module does no I/O.
+"""The conditions under which a session's obstacle is a stall (docs/unattended.md). This module does no I/O.
 
 :func:`~sotbus.comm.session.status.judge` names the obstacle, and its table has the words and the patience.
 """
