@@ -7,7 +7,7 @@ counts as ended only if its last activity predates this boot. Each machine write
 the second may not write to the folder.
 
 All times come from the file server's clock. One case goes undetected: a clone that has held the lock since before this
-machine booted.
+machine booted. If the server's clock is set back around a reboot, the earlier boot looks like a clone for a while.
 """
 
 from __future__ import annotations

@@ -88,6 +88,7 @@ def is_named(file: os.stat_result, path: str) -> bool:
 def open_file(path: str, *, polling: bool = False) -> FileLock:
     """Open or create a lock file, without locking it. *Errors*: OSError."""
     opener = mounts.open_file if polling else os.open
+    # It is opened for writing too, because NFS refuses an exclusive lock on a read-only descriptor.
     try:  # it nearly always exists; for an empty file, O_CREAT makes root look up the folder's owner
         return FileLock(*open_with_status(path, os.O_RDWR, opener))
     except FileNotFoundError:

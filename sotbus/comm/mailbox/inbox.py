@@ -103,7 +103,8 @@ class Inbox:
     def _append_locked(self, line: bytes | Work, cut: list[int], deadline: float) -> None:
         """Open and lock the inbox file, truncate any incomplete last line, then write and sync.
 
-        The caller must hold the inbox's separate lock file.
+        The caller must hold the inbox's separate lock file. On NFS, an inbox that was opened before that lock was
+        taken would have a stale size, so it is opened and closed here.
         """
         try:
             fd, leased, length = self._open_locked(deadline) if self._alone else self._open_fenced(deadline)
