@@ -3,6 +3,8 @@
 The program acts either as the session that it runs in, or under a name of its own.
 
 A named program is a separate session: the terminal or agent that started it keeps its own handle.
+A command that the program starts keeps that handle too. The node, however, attributes a call to the nearest registered
+process, so the command's mail to addresses comes from the program's newest bus.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 Mail is always filed where it was addressed, so it does not matter whether it came before or after the change, or how.
 Each line is then filed for the heir with a token, and recorded as passed. After a kill in between, the token in the
 heir's mailbox shows that it is there already.
+
+After ``/clear``, the original stays queued for the old conversation, unless it is a notice. After a move to another
+node, it counts as read. An heir that is not running gets its share when it is resumed.
 """
 
 from __future__ import annotations

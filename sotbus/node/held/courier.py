@@ -2,6 +2,10 @@
 
 An attempt is stored before it is made. A message whose attempt had no certain result is sent again only after its node
 was asked for it, and only while that node certainly remembers its ID.
+
+New mail that can be held waits behind a backlog, which therefore grows while senders write faster than it is sent.
+Notices, and mail that cannot be held, may overtake it. A full mailbox or a service that is down delays only the mail
+for that address.
 """
 
 from __future__ import annotations
