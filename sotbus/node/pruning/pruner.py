@@ -3,6 +3,7 @@
 The logs of jobs that ended that long ago are removed too.
 
 If a run is killed, the next run finishes its work: each step can be repeated, and the files are removed last.
+A session that is resumed before then may see its read messages once more.
 """
 
 from __future__ import annotations

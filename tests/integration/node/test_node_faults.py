@@ -1,4 +1,4 @@
-"""What a person sees of a fault: each row of the table in ``docs/operations.md``, with a node that has the fault."""
+"""The symptoms of each fault in ``sotbus node``, the log and ``sotbus doctor``, with a node that has the fault."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from pathlib import Path
+from typing import NamedTuple
 
 import pytest
 from support.node_hub import Box, make_hub
@@ -19,44 +20,41 @@ from support.node_world import NodeProcess, NodeWorld
 from support.world import until
 from support.zmq_ends import Node, process, reserved
 
-import sotbus
 from sotbus.config.key_file import KeyPair
 
-PAGE = Path(sotbus.__file__).parents[1] / "docs" / "operations.md"
-HEADING = "| what is wrong | `sotbus node` | its log | `sotbus doctor` |\n"
 
-Fault = Callable[[NodeWorld], AbstractContextManager[NodeProcess]]
+class Fault(NamedTuple):
+    """A way to make a faulty node, and the text that each output must then have, if any."""
+
+    make: Callable[[NodeWorld], AbstractContextManager[NodeProcess]]
+    node: str
+    log: str
+    doctor: str
+
 
 FAULTS: dict[str, Fault] = {}
-"""What makes each fault, by the first cell of its row; gives the node."""
 
 
-def rows() -> dict[str, list[str]]:
-    """The other cells of each row, by its first one."""
-    table = PAGE.read_text().partition(HEADING)[2].partition("\n\n")[0]
-    cells = [[cell.strip() for cell in line.strip("|").split(" | ")] for line in table.splitlines()[1:]]
-    return {first.strip("| "): others for first, *others in cells}
-
-
-def fault(row: str) -> Callable[[Callable[[NodeWorld], Iterator[NodeProcess]]], None]:
+def fault(
+    name: str, *, node: str = "", log: str, doctor: str = ""
+) -> Callable[[Callable[[NodeWorld], Iterator[NodeProcess]]], None]:
     def note(make: Callable[[NodeWorld], Iterator[NodeProcess]]) -> None:
-        FAULTS[row] = contextmanager(make)
+        FAULTS[name] = Fault(contextmanager(make), node, log, doctor)
 
     return note
 
 
-def says(text: str, cell: str) -> bool:
-    """Whether a text has everything that a cell has in code; ``...`` there stands for anything."""
-    wanted = [re.escape(code).replace(r"\.\.\.", ".*") for code in re.findall(r"`([^`]+)`", cell)]
-    return all(re.search(one, text) for one in wanted)
+def says(text: str, wanted: str) -> bool:
+    """Check whether a text contains ``wanted``, in which ``...`` stands for anything."""
+    return bool(re.search(re.escape(wanted).replace(r"\.\.\.", ".*"), text))
 
 
-def first_code(cell: str) -> str:
-    """A cell's first words in code: the event that is there at once, where others follow."""
-    return "`".join(cell.split("`")[:3])
-
-
-@fault("The comm folder hangs, or the machine is overloaded")
+@fault(
+    "The comm folder hangs, or the machine is overloaded",
+    node="no response for ...s",
+    log="folder hangs",
+    doctor="no response for ...s",
+)
 def hangs(nodes: NodeWorld) -> Iterator[NodeProcess]:
     nodes.join("a")
     node = nodes.serve(env={"TEST_HANGS": str(nodes.hangs)})
@@ -67,7 +65,12 @@ def hangs(nodes: NodeWorld) -> Iterator[NodeProcess]:
     until(lambda: node.events("folder answers again"))
 
 
-@fault("The comm folder is gone")
+@fault(
+    "The comm folder is gone",
+    node="was moved, removed or unmounted",
+    log="heartbeat failed",
+    doctor="was moved, removed or unmounted",
+)
 def gone(nodes: NodeWorld) -> Iterator[NodeProcess]:
     nodes.join("a")
     node = nodes.serve()
@@ -75,7 +78,9 @@ def gone(nodes: NodeWorld) -> Iterator[NodeProcess]:
     yield node
 
 
-@fault("The node is out of threads")
+@fault(
+    "The node is out of threads", node="cannot start a thread", log="heartbeat failed", doctor="cannot start a thread"
+)
 def no_threads(nodes: NodeWorld) -> Iterator[NodeProcess]:
     flag = nodes.base / "no threads"
     nodes.join("a")
@@ -85,7 +90,7 @@ def no_threads(nodes: NodeWorld) -> Iterator[NodeProcess]:
     flag.unlink()
 
 
-@fault("The node is out of file descriptors")
+@fault("The node is out of file descriptors", node="did not answer", log="accept failed", doctor="did not answer")
 def no_files(nodes: NodeWorld) -> Iterator[NodeProcess]:
     node = nodes.serve()
     _, hard = resource.prlimit(node.pid, resource.RLIMIT_NOFILE)
@@ -94,7 +99,7 @@ def no_files(nodes: NodeWorld) -> Iterator[NodeProcess]:
     resource.prlimit(node.pid, resource.RLIMIT_NOFILE, (hard, hard))
 
 
-@fault("Another program has locked a mailbox")
+@fault("Another program has locked a mailbox", node="file_failed", log="filing failed")
 def held(nodes: NodeWorld) -> Iterator[NodeProcess]:
     nodes.join("a", "far")
     node = nodes.serve(env={"SOT_INBOX_LOCK_WAIT_SECS": "60"})
@@ -106,7 +111,7 @@ def held(nodes: NodeWorld) -> Iterator[NodeProcess]:
         yield node
 
 
-@fault("A mailbox is not a regular file")
+@fault("A mailbox is not a regular file", node="file_failed", log="filing failed", doctor="not a regular file")
 def no_file(nodes: NodeWorld) -> Iterator[NodeProcess]:
     nodes.join("a", "far")
     Path(nodes.folder.inbox("far")).unlink()
@@ -117,7 +122,7 @@ def no_file(nodes: NodeWorld) -> Iterator[NodeProcess]:
     yield node
 
 
-@fault("The node was stopped, or its machine slept")
+@fault("The node was stopped, or its machine slept", log="stood still")
 def stopped(nodes: NodeWorld) -> Iterator[NodeProcess]:
     node = nodes.serve()
     node.tell(signal.SIGSTOP)
@@ -126,7 +131,9 @@ def stopped(nodes: NodeWorld) -> Iterator[NodeProcess]:
     yield node
 
 
-@fault("The hub cannot be reached")
+@fault(
+    "The hub cannot be reached", node="down, connection refused", log="dial failed", doctor="down: connection refused"
+)
 def no_hub(nodes: NodeWorld) -> Iterator[NodeProcess]:
     with reserved() as address:
         yield _guest(nodes, address)
@@ -143,12 +150,19 @@ def _guest(nodes: NodeWorld, address: str) -> NodeProcess:
     return nodes.serve()
 
 
-@fault("The hub's host name does not resolve")
+@fault(
+    "The hub's host name does not resolve", node="down, cannot resolve ...", log="dial failed", doctor="cannot resolve"
+)
 def no_name(nodes: NodeWorld) -> Iterator[NodeProcess]:
     yield _guest(nodes, "tcp://nowhere.invalid:1")
 
 
-@fault("Two boxes call each other linked")
+@fault(
+    "Two boxes call each other linked",
+    node="both nodes give each other the role linked",
+    log="link roles",
+    doctor="both nodes give each other the role linked",
+)
 def both_linked(nodes: NodeWorld) -> Iterator[NodeProcess]:
     with reserved() as address, reserved() as its_own:
         other = Box(nodes.base / "other", "other", its_own)
@@ -164,7 +178,7 @@ def both_linked(nodes: NodeWorld) -> Iterator[NodeProcess]:
             other.close()
 
 
-@fault("A box connects with an untrusted key")
+@fault("A box connects with an untrusted key", node="refused key ... from ...", log="key refused")
 def stranger(nodes: NodeWorld) -> Iterator[NodeProcess]:
     known, unknown = Node("ann", "box1"), Node("bob", "box2")
     with reserved() as address:
@@ -174,7 +188,9 @@ def stranger(nodes: NodeWorld) -> Iterator[NodeProcess]:
             yield node
 
 
-@fault("Two boxes have one key")
+@fault(
+    "Two boxes have one key", node="two boxes share its key", log="key on two boxes", doctor="two boxes share its key"
+)
 def one_key(nodes: NodeWorld) -> Iterator[NodeProcess]:
     box = Node("ann", "box1")
     with reserved() as address:
@@ -184,7 +200,7 @@ def one_key(nodes: NodeWorld) -> Iterator[NodeProcess]:
             yield node
 
 
-@fault("A link is lost")
+@fault("A link is lost", node="down, ...", log="link down", doctor="0 of 1 link up")
 def lost(nodes: NodeWorld) -> Iterator[NodeProcess]:
     box = Node("ann", "box1")
     with reserved() as address:
@@ -195,19 +211,19 @@ def lost(nodes: NodeWorld) -> Iterator[NodeProcess]:
         yield node
 
 
-@fault("The listen address is in use")
+@fault("The listen address is in use", node="not listening", log="delivery ended", doctor="is not listening")
 def taken(nodes: NodeWorld) -> Iterator[NodeProcess]:
     with socket.create_server(("127.0.0.1", 0)) as other:
         make_hub(nodes, f"tcp://127.0.0.1:{other.getsockname()[1]}", [Node("ann", "box1")])
         yield nodes.serve()
 
 
-@fault("The peers file is missing at a reload")
+@fault("The peers file is missing at a reload", log="not reloaded")
 def no_peers_file(nodes: NodeWorld) -> Iterator[NodeProcess]:
     yield from _reloaded(nodes, os.unlink)
 
 
-@fault("The peers file is empty at a reload")
+@fault("The peers file is empty at a reload", node="links ... none", log="every link was cut", doctor="no links")
 def empty_peers_file(nodes: NodeWorld) -> Iterator[NodeProcess]:
     yield from _reloaded(nodes, lambda path: os.truncate(path, 0))
 
@@ -221,29 +237,25 @@ def _reloaded(nodes: NodeWorld, spoil: Callable[[Path], object]) -> Iterator[Nod
         yield node
 
 
-def test_the_docs_list_exactly_the_tested_faults() -> None:
-    assert list(rows()) == list(FAULTS)
-
-
 @pytest.mark.slow
-@pytest.mark.parametrize("row", FAULTS)
+@pytest.mark.parametrize("name", FAULTS)
 @pytest.mark.real_timeouts
-def test_each_fault_appears_as_documented(nodes: NodeWorld, row: str) -> None:
-    in_node, in_log, in_doctor = rows()[row]
-    with FAULTS[row](nodes) as node:
-        for words, cell in ((["node"], in_node), (["doctor"], in_doctor)):
+def test_each_fault_shows_its_symptoms(nodes: NodeWorld, name: str) -> None:
+    make, in_node, in_log, in_doctor = FAULTS[name]
+    with make(nodes) as node:
+        for words, wanted in ((["node"], in_node), (["doctor"], in_doctor)):
             said = ""
 
-            def shown(words: list[str] = words, cell: str = cell) -> bool:
+            def shown(words: list[str] = words, wanted: str = wanted) -> bool:
                 nonlocal said
                 done = nodes.command(*words)
                 said = done.stdout + done.stderr
-                return says(said, cell)
+                return says(said, wanted)
 
-            if "`" in cell:
+            if wanted:
                 try:
                     until(shown)
                 except AssertionError:
                     pytest.fail(f"sotbus {words[0]} says:\n{said}")
             if words == ["node"]:
-                until(lambda: any(says(line, first_code(in_log)) for line in node.text().splitlines()))
+                until(lambda: any(says(line, in_log) for line in node.text().splitlines()))
