@@ -42,8 +42,12 @@ def claude_hook_output(event: str, text: str, summary: str = "") -> str:
 class BaseHarness:
     """A base class for the adapter of an agent program: a :class:`Harness` with a default for every optional member.
 
-    See docs/plugins.md, "Harness". A subclass needs ``name`` and ``programs``. The defaults suit an agent extension
+    See docs/harnesses.md. A subclass needs ``name`` and ``programs``. The defaults suit an agent extension
     that calls ``sotbus hook`` with sotbus's own event and field names.
+
+    Commands read the members that identify a session from a cache, and import no plugin. A harness with its own
+    ``runs_in`` is imported whenever ``programs`` matches, or always if it has none. A harness without ``variables`` is
+    imported by the commands of its own sessions.
     """
 
     name = ""

@@ -151,7 +151,8 @@ class Filing:
     :param message_id: if set, the message is stored only once, however often it is delivered.
     :param node: the node that has the mailbox. A delivery plugin that can reach several nodes needs this.
     :param via: the node that forwarded the message, or ``""`` for a local sender.
-    :param more: further fields to store with the message, by their JSON keys.
+    :param more: further fields to store with the message, by their JSON keys. An ID that the node generated is in
+        ``more["id"]``.
     """
 
     sender: str
@@ -444,6 +445,9 @@ class Waker(Protocol):
     SotbusError. With it, ``async check_notify()`` may check the settings for ``sotbus doctor`` without sending. It
     returns a list of warnings, each a SotbusError, and raises one if nothing could be sent. These errors are logged and
     shown, so they must not contain secrets.
+
+    If only some destinations fail, ``notify`` raises an error whose ``code`` is ``partly_sent``. After any other error
+    the events count as unsent, and may return in a new notification.
     """
 
     def facts(self, environ: Mapping[str, str]) -> dict[str, str]:

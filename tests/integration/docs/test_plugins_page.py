@@ -127,7 +127,12 @@ def test_every_protocol_is_documented_with_its_members(protocol: str) -> None:
 def test_every_further_member_of_the_base_harness_is_documented() -> None:
     documented = {line.partition("(")[0] for line in listed((ROOT / "docs/harnesses.md").read_text())}
     further = {name for name in vars(api.BaseHarness) if not name.startswith("_")} - vars(Harness).keys()
-    assert documented == further - {"has_own_test"}
+    assert documented <= further
+    attributes = re.findall(r'^    (\w+)\b.* = .*\n    """', inspect.getsource(api.BaseHarness), re.MULTILINE)
+    for name in further - set(attributes):
+        member = vars(api.BaseHarness)[name]
+        assert isinstance(member, (types.FunctionType, property)), f"{name} has no docstring"
+        assert member.__doc__, f"{name} has no docstring"
 
 
 def test_every_name_of_the_api_is_on_the_page() -> None:

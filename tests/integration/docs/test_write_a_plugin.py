@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import shutil
+import signal
+import subprocess
+import sys
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from support.doc_examples import write_files
+from support.doc_examples import code_blocks, page_section, write_files
 from support.installed import install, run
 from support.paths import ROOT
 
@@ -26,6 +31,16 @@ reports = []
 plugins = Plugins.load(["filesystem", "flag"], reports.append)
 wakers = plugins.wakers(BoxFacts("vm", "user", None, "/comm"))
 print(json.dumps([plugins.loaded[1].described, plugins.loaded[1].hooks, [name for name, _ in wakers], len(reports)]))
+"""
+
+EXCHANGE = """
+until box one sotbus peers | grep 'two: up'; do sleep 0.1; done
+box one sotbus join web
+box two sotbus join trainer
+box one sotbus ask trainer@two 'which checkpoint?' &
+id=$(box two sotbus poll --wait | grep -o '01[0-9A-Z]\\{24\\}')
+box two sotbus reply $id 'step 4200'
+wait $!
 """
 
 
@@ -51,23 +66,22 @@ def test_the_page_has_as_many_files_as_it_says(tmp_path: Path) -> None:
         "tests/test_contract.py",
         "sotbus_flag/unix.py",
         "tests/test_unix.py",
-        "sotbus_flag/archive.py",
-        "tests/test_archive.py",
     ]
     assert len((tmp_path / "sotbus_flag/unix.py").read_text().splitlines()) < 80
     assert "Three files" in PAGE
-    assert PAGE.count("```") == 2 * 7
+    assert PAGE.count("```") == 2 * 6
 
 
 @pytest.mark.quick
-def test_the_page_shows_the_example_package(tmp_path: Path) -> None:
+def test_the_page_shows_or_links_each_file_of_the_example_package(tmp_path: Path) -> None:
     shown = {name: (tmp_path / name).read_text() for name in write_files(PAGE, tmp_path)}
     files = [PACKAGE / "pyproject.toml", *PACKAGE.glob("*/*.py")]
+    files = [path for path in files if f"](../{path.relative_to(ROOT)})" not in PAGE]
     assert shown == {str(path.relative_to(PACKAGE)): path.read_text() for path in files}, "run 'make docs'"
 
 
 def test_the_plugin_is_loaded_by_the_name_that_the_page_gives_it(target: Path, tmp_path: Path) -> None:
-    assert 'plugins = ["filesystem", "flag"]' in PAGE
+    assert 'plugins = ["flag"]' in PAGE
     done = run(target, "-c", LOADED, cwd=tmp_path)
     assert done.returncode == 0, done.stderr
     assert json.loads(done.stdout) == ["plugin 'flag' (sotbus-flag 0.1)", ["sotbus_wake"], ["flag"], 0]
@@ -78,6 +92,23 @@ def test_the_contract_suite_and_its_own_tests_pass(target: Path, source: Path) -
     done = run(target, "-m", "pytest", "-p", "no:cacheprovider", "-W", "error", cwd=source)
     assert done.returncode == 0, done.stdout
     assert re.search(r"\b59 passed in", done.stdout), done.stdout
+
+
+@pytest.mark.slow
+def test_the_transport_links_the_two_boxes_of_the_tutorial(target: Path, tmp_path: Path) -> None:
+    configs, box, *_, cleanup = code_blocks(page_section("tutorial.md", "Two boxes on one machine"), "sh")
+    [start] = code_blocks(PAGE, "sh")
+    box = box.replace("env -i", f"env -i PYTHONPATH={target}")
+    command = ["bash", "-ec", configs + box + start + EXCHANGE + cleanup]
+    environ = {"PATH": f"{Path(sys.executable).parent}:{os.defpath}"}
+    with subprocess.Popen(command, cwd=tmp_path, env=environ, stdout=subprocess.PIPE, start_new_session=True) as shell:
+        try:
+            output, _ = shell.communicate(timeout=90)
+        finally:
+            with suppress(ProcessLookupError):
+                os.killpg(shell.pid, signal.SIGKILL)
+    assert shell.returncode == 0, output
+    assert b"] step 4200" in output
 
 
 def test_the_page_names_every_suite_and_fake() -> None:

@@ -109,9 +109,12 @@ def ops(world: World) -> Iterator[Ops]:
 
 def test_the_protocol_page_names_every_operation_and_who_may_ask_for_it() -> None:
     page = (ROOT / "docs" / "protocol.md").read_text()
-    table = page.partition("| op | over |")[2].partition("\n\n")[0]
-    named = {name: set(over.split(", ")) for name, over in re.findall(r"^\| `(.+?)` \| (.+?) \|", table, re.MULTILINE)}
-    ways = {"socket": CLIENTS, "links": BOXES, "`agent.sock`": {AGENT}}
+    ways = {"`sotbus.sock`": CLIENTS, "links": BOXES, "`agent.sock`": {AGENT}}
+    named: dict[str, set[str]] = {}
+    for way, section in re.findall(r"^#+ [\w ]*\b[Oo]n (\S+)\n(.*?)(?=^#)", page, re.MULTILINE | re.DOTALL):
+        table = section.partition("| op |")[2].partition("\n\n")[0]
+        for name in re.findall(r"^\| `(.+?)` \|", table, re.MULTILINE):
+            named.setdefault(name, set()).add(way)
     assert named == {
         operation.name: {way for way, callers in ways.items() if operation.callers >= callers}
         for operation in OPERATIONS.values()
