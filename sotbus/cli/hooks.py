@@ -71,7 +71,7 @@ def _install(plan: SetupPlan, installer: Installer, *, sure: bool) -> int:
     if not installer.is_there():
         raise SotbusError(
             f"command '{installer.program}' not found; nothing was installed",
-            hint=f"install {title}, or put it on the PATH",
+            hint=agent_steps.editor_advice(installer) or f"install {title}, or put it on the PATH",
         )
     if obstacle := installer.obstacle():
         manual = installer.manual_settings()

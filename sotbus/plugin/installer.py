@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import copy
+import glob
 import json
 import os
+import re
 import shlex
 import shutil
 import subprocess
@@ -39,6 +41,9 @@ It identifies the file even if the installer's folder, which holds the list of i
 """
 
 SETUP = "run 'sotbus setup'"
+
+EDITOR_FOLDERS = (".vscode*", ".cursor*", ".local/share/code-server")
+"""Patterns for the folders, in the home folder, in which VS Code, Cursor and their servers keep ``extensions``."""
 
 
 @dataclass(frozen=True)
@@ -106,6 +111,9 @@ class Installer:
     NOTICE = NOTICE
     """A sentence to put into each of :meth:`files`, so that an outdated copy is not mistaken for the user's file."""
 
+    EDITOR_PROGRAM = ""
+    """A glob pattern for the copy of the agent's program in an editor's ``extensions`` folder, if it has one."""
+
     PROFILE_FILE = ""
     """The path, relative to a profile's folder, of a file that :meth:`install` writes or edits in every profile."""
 
@@ -136,6 +144,22 @@ class Installer:
         self.python = installation.python()
         """The program that runs this installation's Python, even without the user's environment."""
         self.choose_mcp(wanted=not is_shell_only(name, environ))
+        if self.EDITOR_PROGRAM and os.path.isdir(self.folder) and not shutil.which(name):
+            # The user has connected the editor's copy. Each update moves it, so its path is not recorded.
+            self.program = self.editor_program() or name
+
+    def editor_program(self) -> str:
+        """Return the path of the newest copy of the agent's program in an editor's extension, or ``""``."""
+        if not self.EDITOR_PROGRAM:
+            return ""
+
+        def version(path: str) -> list[int]:
+            return [int(number) for number in re.findall(r"\d+", path.rpartition("/extensions/")[2])]
+
+        found: list[str] = []
+        for editor in EDITOR_FOLDERS:
+            found += glob.glob(f"{glob.escape(self.home)}/{editor}/extensions/{self.EDITOR_PROGRAM}")
+        return max(filter(shutil.which, sorted(found)), key=version, default="")
 
     def choose_mcp(self, *, wanted: bool) -> None:
         """Make :meth:`files` and :meth:`install` include the MCP server, or leave it out. Nothing is written."""

@@ -24,7 +24,9 @@ def find_agents(plan: SetupPlan) -> list[Installer]:
     """Return the installers of the agents that are on this machine and can be connected."""
     known, usable = installers(os.environ).values(), []
     found = [installer for installer in known if installer.is_there()]
-    if not found:
+    advice = [editor_advice(installer) for installer in known if installer not in found]
+    plan.notes += filter(None, advice)
+    if not found and not any(advice):
         programs = ", ".join(installer.program for installer in known)
         plan.notes.append(f"No agent ({programs}) is on the PATH. Install one, then run setup again.")
     for installer in found:
@@ -37,6 +39,15 @@ def find_agents(plan: SetupPlan) -> list[Installer]:
         else:
             usable.append(installer)
     return usable
+
+
+def editor_advice(installer: Installer) -> str:
+    """Say how to connect an agent that is not on the PATH, if an editor's extension has it. Otherwise return ``""``."""
+    program = installer.editor_program()
+    if not program:
+        return ""
+    command = f'PATH="$PATH":{shlex.quote(os.path.dirname(program))} sotbus setup'
+    return f"{installer.title} is only in an editor's extension. To connect it, run once: {command}"
 
 
 def profiles(installer: Installer, record: SetupRecord) -> Sequence[Installer]:

@@ -33,6 +33,7 @@ MANAGED_FOLDER = "/Library/Application Support/ClaudeCode" if system.NAME == "da
 
 
 class ClaudeInstaller(MarketplaceInstaller):
+    EDITOR_PROGRAM = "anthropic.claude-code-*/resources/native-binary/claude"
     MCP_REASON = ""
     PROFILE_FILE = "settings.json"
     MARKETPLACE_KEYS = ("extraKnownMarketplaces", NAME)

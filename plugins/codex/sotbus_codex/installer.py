@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import hashlib
 import os
+import shlex
+import shutil
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -15,7 +17,7 @@ from sotbus_codex.rules import allowed_commands
 
 NAME, PLUGIN = MarketplaceInstaller.PLUGIN_NAME, MarketplaceInstaller.PLUGIN_ID
 
-REVIEW = "Codex runs new or changed hooks only after you review them: start codex, and trust the sotbus hooks."
+REVIEW = "Codex runs new or changed hooks only after you review them: start {}, and trust the sotbus hooks."
 
 TOOLS = ("plugins", PLUGIN, "mcp_servers", NAME, "tools")
 
@@ -40,6 +42,7 @@ SYSTEM_FOLDER = "/etc/codex"
 
 class CodexInstaller(MarketplaceInstaller):
     ADD, REMOVE = "add", "remove"
+    EDITOR_PROGRAM = "openai.chatgpt-*/bin/*/codex"
     MCP_REASON = "its sandbox blocks the commands"
     PROFILE_FILE = "config.toml"
     MARKETPLACE_KEYS = ("marketplaces", NAME)
@@ -97,7 +100,7 @@ class CodexInstaller(MarketplaceInstaller):
             raise SotbusError(text, hint=f"{install_hint('mcp')} && sotbus setup")
         super().check()
         if not self.reviewed():
-            hint = "start codex, and review the hooks that it shows"
+            hint = f"start {self._typed_program()}, and review the hooks that it shows"
             raise SotbusError(f"Codex does not run the hooks in {self.profile_folder} until you review them", hint=hint)
 
     def status(self) -> Mapping[str, str]:
@@ -106,8 +109,15 @@ class CodexInstaller(MarketplaceInstaller):
         return {**found, "reviewed": reviewed} if found["hooks"].startswith("installed") else found
 
     def notes(self, *, changed: bool) -> Sequence[str]:
-        notes = [REVIEW] if changed or not self.reviewed() else []
+        notes = [REVIEW.format(self._typed_program())] if changed or not self.reviewed() else []
         return notes if self.mcp_command else [*notes, "Codex needs the MCP tools to read mail."]
+
+    def _typed_program(self) -> str:
+        """Return the command that starts Codex in a terminal. An editor's copy may be on the PATH only for setup."""
+        bundled = self.editor_program()
+        if shutil.which(self.program) == bundled:
+            return shlex.join([bundled, "--no-daemon"])  # the daemon needs a complete installation
+        return self.program
 
     def rules(self) -> Rules:
         return Rules(
