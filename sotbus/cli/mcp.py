@@ -1,4 +1,4 @@
-"""``sotbus mcp``: run the MCP server, or print the settings that an agent needs to start it (docs/agents.md)."""
+"""``sotbus mcp``: run the MCP server, or print the settings that an agent needs to start it (docs/mcp.md)."""
 
 from __future__ import annotations
 

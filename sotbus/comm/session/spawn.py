@@ -1,4 +1,4 @@
-"""The registry entry, first task and spawn record of a session that ``sotbus spawn`` starts (docs/agents.md).
+"""The registry entry, first task and spawn record of a session that ``sotbus spawn`` starts (docs/spawning.md).
 
 The session gets its handle before its program runs, so that mail can be sent to it at once.
 """

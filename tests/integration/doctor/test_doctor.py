@@ -760,7 +760,8 @@ def test_doctor_exits_1_and_prints_a_fault_last_with_its_remedy(seeded: World) -
 
 
 def test_the_docs_list_exactly_the_existing_checks() -> None:
-    documented = re.findall(r"^\| `([a-z-]+)` \|", DOCS.read_text().partition("## Checks")[2], flags=re.MULTILINE)
+    rows = re.findall(r"^\|.*", DOCS.read_text().partition("## Checks")[2], flags=re.MULTILINE)
+    documented = re.findall(r"`([a-z][a-z-]+)`", "".join(rows))
     proofs = [(round_trip.NAME, None), *probe.PROOFS, (peer.FOUND, None), *peer.STEPS]
     assert documented == [name for name, _ in [*checkup.all_checks(), *proofs]]
 
