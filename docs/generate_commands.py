@@ -23,8 +23,8 @@ INTRODUCTION = """\
 
 # Command reference
 
-`sotbus COMMAND --help` prints the same information. Every command also takes `--config FILE`, and `sotbus --version`
-prints the version. See [command-line conventions](command-line.md) for message text, durations and JSON errors."""
+`sotbus COMMAND --help` prints the same information, with examples. Every command also takes `--config FILE`.
+See [command-line conventions](command-line.md) for message text, durations and JSON errors."""
 
 COMMON_OPTIONS = {"-h", "--config", "-V"}
 
@@ -37,7 +37,7 @@ def page() -> str:
     index = [(group, ", ".join(f"[`{name}`](#{name})" for name in names)) for group, names in groups.items()]
     blocks = [INTRODUCTION, table(("group", "commands"), index), prose(str(root.epilog).splitlines()[-1])]
     for group, names in groups.items():
-        blocks.append(f"## {group.capitalize()}")
+        blocks.append(f"## {group.capitalize().replace('Sot-', 'sot-')}")
         for name in names:
             blocks += [f"### {name}", *(menu if name == "comm" else section)(parsers[name])]
     return "\n\n".join(blocks) + "\n"
@@ -52,8 +52,7 @@ def section(parser: Parser, summary: str = "") -> Iterator[str]:
     if arguments:
         yield table(("argument", "meaning"), [(f"`{spelling(one)}`", marked_up(str(one.help))) for one in arguments])
     if parser.epilog:
-        examples, *notes = parser.epilog.removeprefix("examples:\n").split("\n\n")
-        yield code(examples_of(examples))
+        _examples, *notes = parser.epilog.split("\n\n")
         yield from (prose(line) for note in notes for line in note.splitlines())
     for branches in subcommands(parser):
         for choice in branches._choices_actions:
@@ -96,13 +95,6 @@ def spelling(argument: argparse.Action) -> str:
 
 def value(argument: argparse.Action) -> str:
     return f"{{{','.join(argument.choices)}}}" if argument.choices else str(argument.metavar or argument.dest.upper())
-
-
-def examples_of(text: str) -> str:
-    """Shell lines, with the explanations as aligned comments."""
-    rows = [re.split(r" {2,}", line.strip(), maxsplit=1) for line in text.splitlines()]
-    width = max((len(row[0]) for row in rows if row[1:]), default=0)
-    return "\n".join(f"{row[0]:<{width}}  # {row[1]}" if row[1:] else row[0] for row in rows)
 
 
 def marked_up(text: str) -> str:

@@ -143,4 +143,5 @@ def is_help(word: str) -> bool:
 
 def may_be_option(word: str) -> bool:
     name = word.partition("=")[0]
-    return name == "-h" or (name.startswith("--") and name[2:3].isalpha() and " " not in name)
+    is_short = len(name) == 2 and name[0] == "-" and name[1].isalpha()
+    return is_short or (name.startswith("--") and name[2:3].isalpha() and " " not in name)

@@ -13,7 +13,7 @@ import sys
 import time
 
 from sotbus.cli import output
-from sotbus.cli.base_parser import LITERAL, InvalidArguments, is_help
+from sotbus.cli.base_parser import LITERAL, InvalidArguments, is_help, may_be_option
 from sotbus.errors import EX_FAILED, EX_USAGE, UsageError
 from sotbus.machine.harnesses import BUNDLED
 from sotbus.package import __version__
@@ -31,11 +31,20 @@ else:
 
 EVERYDAY, MESSAGES, SESSIONS = "everyday commands", "messages", "sessions and addresses"
 JOBS, ADMINISTRATION, FOR_PROGRAMS = "jobs", "administration", "called by other programs"
+SOT_COMM = "sot-comm's forms, which need no node"
 
 COMMANDS: dict[str, Namespace] = {}
 """The commands that :func:`command` has registered, in the order of ``sotbus --help``."""
 
 COMM_COMMANDS = ("join", "leave", "send", "poll", "unread", "list", "whoami", "init", "status", "log", "watch", "prune")
+
+TAGLINE = "Durable messages between coding agents, terminals and scripts."
+
+FIRST_STEPS = """\
+  sotbus join alice                 take a name; agents do so by themselves
+  sotbus recipients                 see who is there
+  sotbus ask api-vm 'which port?'   ask, and wait for the reply
+  sotbus reply ID '8080'            answer a message that 'sotbus poll' shows"""
 
 
 def command(group: str, module: str, summary: str) -> Callable[[Declare], None]:
@@ -79,27 +88,39 @@ def _root() -> Parser:
 
     parser = Parser(prog="sotbus")
     parser.set_defaults(config=None, script=False)
-    _menu(parser, {name: entry.group for name, entry in COMMANDS.items()})
+    _menu(parser, {name: entry.group for name, entry in COMMANDS.items()}, FIRST_STEPS)
     return parser
 
 
-def _menu(parser: Parser, groups: dict[str, str], notes: str = "") -> None:
+def _listing(groups: dict[str, str]) -> str:
+    """Format commands with their summaries. ``groups`` maps each command to the heading that it is listed under."""
+    sections = dict.fromkeys(groups.values(), "")
+    for name, group in groups.items():
+        sections[group] += f"\n  {name:<11} {COMMANDS[name].summary}"
+    return "\n\n".join(f"{group}:{lines}" for group, lines in sections.items())
+
+
+def _overview(parser: Parser) -> str:
+    """Return what bare ``sotbus`` prints. It must fit on a screen of 80 by 24."""
+    everyday = {name: entry.group for name, entry in COMMANDS.items() if entry.group == EVERYDAY}
+    return (
+        f"{parser.format_usage()}{TAGLINE}\n\n"
+        f"{_listing(everyday)}\n\n"
+        f"examples:\n{FIRST_STEPS}\n\n"
+        "'sotbus --help' lists all commands; 'sotbus help COMMAND' describes one."
+    )
+
+
+def _menu(parser: Parser, groups: dict[str, str], examples: str) -> None:
     """Set up a parser whose first argument is a command name, as for ``sotbus`` and ``sotbus comm``.
 
     :param groups: maps each command to the heading under which the help lists it.
     """
-    listing = dict.fromkeys(groups.values(), "")
-    for name, group in groups.items():
-        listing[group] += f"\n  {name:<11} {COMMANDS[name].summary}"
     parser.usage = "%(prog)s [--config FILE] COMMAND [ARGUMENT ...]"
     parser.describe(
-        "Durable messages between coding agents, terminals and scripts."
-        + "".join(f"\n\n{group}:{lines}" for group, lines in listing.items()),
-        "  %(prog)s join                   take a handle named after this project and host\n"
-        "  %(prog)s list                   list the sessions\n"
-        "  %(prog)s send @api-vm 'done'    send a message\n"
-        "  %(prog)s poll                   read your mail\n\n"
-        f"{notes}'%(prog)s help COMMAND' or '%(prog)s COMMAND --help' describes a command.\n"
+        f"{TAGLINE}\n\n{_listing(groups)}",
+        f"{examples}\n\n"
+        "'%(prog)s help COMMAND' or '%(prog)s COMMAND --help' describes a command.\n"
         "exit status: 0 success, 1 failure, 2 usage error, 3 handle in use, 75 try again",
     )
     parser.add_argument("-V", "--version", action="version", version=f"sotbus {__version__}", help="print the version")
@@ -114,12 +135,24 @@ def _read_command(parser: Parser, words: list[str], names: list[str]) -> Namespa
     if options:
         parser.parse(options)  # --help and --version exit here, whatever follows
     if not rest:
-        parser.print_help()
+        is_script = parser.get_default("script")
+        output.answer(parser.format_help().rstrip() if is_script else _overview(parser))
         parser.exit(EX_USAGE)
     if rest[0] not in names:
         raise _unknown(rest[0], parser.prog, names)
     _add_branches(parser, rest[:1])
-    return parser.parse([*options, *(LITERAL + word for word in rest)])
+    try:
+        return parser.parse([*options, *(LITERAL + word for word in rest)])
+    except UsageError as error:
+        if not parser.get_default("script"):
+            error.hint = _hint(rest[0], rest[1:]) or error.hint
+        raise
+
+
+def _hint(name: str, arguments: list[str]) -> str:
+    from sotbus.cli import hints
+
+    return hints.find(name, arguments)
 
 
 def _add_branches(parent: Parser, names: Iterable[str]) -> dict[str, Parser]:
@@ -143,17 +176,21 @@ def declare_branch(parser: Parser, name: str, *, script: bool) -> None:
 def _unknown(name: str, program: str, names: list[str]) -> UsageError:
     from difflib import get_close_matches
 
-    close = get_close_matches(name, names, n=1)
+    close = get_close_matches(name, names, n=1, cutoff=0.7)  # a typing error, and not another word
     if name in COMMANDS:
         hint = f"run 'sotbus {name}' instead"
-    elif name == "--json":
-        hint = "put it after the command"
+    elif known := _hint(name, []):
+        hint = known
+    elif close:
+        hint = f"did you mean '{close[0]}'?"
     else:
-        hint = f"did you mean '{close[0]}'?" if close else f"run '{program} --help' to list the commands"
+        hint = f"run '{program} --help' to list the commands"
     return UsageError(f"{program}: unknown {'option' if name.startswith('-') else 'command'} {name!r}; {hint}")
 
 
 # Values and shared options
+
+TARGET_HELP = "a name from 'sotbus recipients', NAME@NODE, or @handle"
 
 
 def _checked(read: Callable[[str], object]) -> Callable[[str], object]:
@@ -264,15 +301,28 @@ def _add_expect(parser: Parser) -> None:
 
 # Free text (docs/command-line.md, Message text)
 
+NO_TARGET = "no target; use @name or --broadcast"
+"""The wording of sot-comm, which scripts may look for."""
+
+MESSAGE_FORMS = {
+    "send": "run 'sotbus send NAME TEXT'; 'sotbus recipients' lists the names",
+    "ask": "run 'sotbus ask NAME TEXT'; 'sotbus recipients' lists the names",
+    "reply": "run 'sotbus reply ID TEXT'; 'sotbus poll' and 'sotbus log' show the IDs",
+}
+
 
 def _read_message(parser: Parser, words: list[str]) -> Namespace:
     """Parse ``[OPTION ...] TARGET TEXT ...``, for ``ask`` and ``reply``."""
     options, rest = parser.split_options(parser.config_first(words))
     _check_target_first(parser, rest)
-    if not rest or rest[0].startswith("-"):
-        parser.parse(words)  # prints the help, or names an unknown option or the missing target
-        raise _not_sent(parser, "give a target and a text")
+    if not rest or rest[0].startswith("-") or _is_quoted_text(rest):
+        given = parser.parse(words)  # prints the help, or names an unknown option or the missing target
+        raise _not_sent(parser, "give a target and a text", MESSAGE_FORMS[given.subcommand])
     return _with_text(parser, options, rest[:1], rest[1:], strict=True)
+
+
+def _is_quoted_text(words: list[str]) -> bool:
+    return len(words) == 1 and " " in words[0]
 
 
 def _read_send(parser: Parser, words: list[str], *, script: bool = False) -> Namespace:
@@ -288,9 +338,10 @@ def _read_send(parser: Parser, words: list[str], *, script: bool = False) -> Nam
     if not script:
         _check_target_first(parser, rest)
     is_address = to != "--broadcast" and not to.startswith("@")
-    if is_address and (to.startswith("-") or len(rest) < 2):
+    lacks_target = to.startswith("-") or rest in ([], [""]) or _is_quoted_text(rest)
+    if is_address and lacks_target:
         parser.parse([*options, "", ""])  # prints the help, or names an invalid option
-        raise _no_target(parser, rest)
+        raise _no_target(parser, rest, script=script)
     if to == "--broadcast":
         if "--id" in map(parser.option, [*options, first]):
             raise UsageError(
@@ -308,12 +359,38 @@ def _read_send(parser: Parser, words: list[str], *, script: bool = False) -> Nam
         raise _not_sent(parser, "--broadcast can only be combined with --json")
     if given.sender is not None and given.child is not None:
         raise _not_sent(parser, "give --from or --as, not both")
-    if to.startswith("@") and rest[dash] == "--" and dash > 1 and all("@" in word for word in rest[1:dash]):
+    if not given.broadcast and len(given.targets) == 1:
+        _note_further_recipients(parser, to, rest[1:])
+    return given
+
+
+def _note_further_recipients(parser: Parser, to: str, text: list[str]) -> None:
+    """Print a note if the text begins with words that look like recipients."""
+    others = []
+    for word in text[:-1]:
+        if "@" not in word or " " in word:
+            break
+        others.append(word)
+    if others:
         parser.note(
             f"only {to} is a recipient, and the words after it are sent as text; to send to several recipients, "
-            f"start with an address: 'sotbus send {' '.join(rest[:dash])[1:]} -- TEXT'"
+            f"run 'sotbus send {to.removeprefix('@')} {' '.join(others)} -- TEXT'"
         )
-    return given
+
+
+def _note_unknown_option(parser: Parser, name: str, text: list[str]) -> None:
+    """Print a note if a word of a message was probably meant as an option, which the command ``name`` lacks."""
+    if text[0] in ("-", "--") or any(map(parser.option, text)):
+        return  # parse_with_text has judged these
+    after_quoted_text = 1 if " " in text[0] else 0
+    for position, word in enumerate(text):
+        if " " in word or not may_be_option(word):
+            continue
+        hint = _hint(name, [word])
+        if hint or position == after_quoted_text:
+            hint = hint or f"'sotbus {name} --help' lists the options"
+            parser.note(f"{word.partition('=')[0]} is not an option, and is sent as text; {hint}")
+            return
 
 
 def _check_target_first(parser: Parser, words: list[str]) -> None:
@@ -340,6 +417,7 @@ def _with_text(parser: Parser, options: list[str], to: list[str], text: list[str
     if not given.text:
         hint = f"run '{parser.prog} {to[0]} TEXT'; '-' as TEXT reads standard input"
         raise _not_sent(parser, f"missing message text for {to[0]}", hint)
+    _note_unknown_option(parser, given.subcommand, text)
     given.targets, given.text = to, None if given.text == text[:1] == ["-"] else " ".join(given.text)
     return given
 
@@ -348,17 +426,19 @@ def _not_sent(parser: Parser, text: str, hint: str = "") -> UsageError:
     return InvalidArguments(f"{text}; nothing was sent", EX_FAILED, hint or f"run '{parser.prog} --help' for usage")
 
 
-def _no_target(parser: Parser, words: list[str]) -> UsageError:
+def _no_target(parser: Parser, words: list[str], *, script: bool) -> UsageError:
     from sotbus.comm.registry.handles import is_handle
 
     word = [*words, "", ""][words[:1] == ["--"]]
     if words and words[0].startswith("-") and words[0] not in ("-", "--"):
         return _not_sent(parser, f"unknown option {word.partition('=')[0]}")
+    if not script:
+        return InvalidArguments(NO_TARGET, EX_FAILED, MESSAGE_FORMS["send"])
     hint = "run 'sotbus send @handle TEXT' or 'sotbus send --broadcast TEXT'"
     if word[:1] not in ("", "-", "@"):
         hint = f"to send to the handle, write @{word}; " if is_handle(word) else ""
         hint += "run 'sotbus list' to list handles, or 'sotbus recipients' to list addresses"
-    return InvalidArguments("no target; use @name or --broadcast", EX_FAILED, hint)
+    return InvalidArguments(NO_TARGET, EX_FAILED, hint)
 
 
 def _read_note(parser: Parser, words: list[str]) -> Namespace:
@@ -396,7 +476,7 @@ def _read_human(parser: Parser, words: list[str]) -> Namespace:
             raise UsageError("sotbus human dismiss: missing name", hint="run 'sotbus top --once' to see the commands")
         if given.action != "dismiss" and given.target is not None:
             raise UsageError(f"sotbus human: unexpected argument {given.target!r}")
-    elif not after or after[0].startswith("-"):
+    elif not after or after[0].startswith("-") or _is_quoted_text(after):
         parser.parse(words)  # prints the help, or names an unknown option
         raise _not_sent(parser, f"give {'a target' if rest[0] == 'send' else 'the number of a message'} and a text")
     elif rest[0] == "send" and "--" in after[2:] and after[1] != "--":
@@ -406,6 +486,7 @@ def _read_human(parser: Parser, words: list[str]) -> Namespace:
         if not given.text:
             hint = f"run 'sotbus human {rest[0]} {after[0]} TEXT'; '-' as TEXT reads standard input"
             raise _not_sent(parser, "missing message text", hint)
+        _note_unknown_option(parser, "human", after[1:])
         given.text = None if given.text == after[1:2] == ["-"] else " ".join(given.text)
     if given.n is not None and given.action != "log":
         raise UsageError("sotbus human: -n works only with log", hint="run 'sotbus human log -n COUNT'")
@@ -520,65 +601,47 @@ def _setup(parser: Parser) -> None:
     parser.flag("--enrol", SUPPRESS)
 
 
-@command(EVERYDAY, "membership", "take a handle for this session")
+@command(EVERYDAY, "membership", "take a name for this session")
 def _join(parser: Parser) -> None:
     parser.describe(
-        "Take a handle, so that this session can receive mail. By default the handle is derived from the project "
+        "Take a handle: the name at which this session receives mail. By default it is derived from the project "
         "folder and the host name; further sessions in the same folder get the suffix -2, -3 and so on.",
         "  sotbus join\n"
-        "  sotbus join --name reviewer --expertise 'rust, databases'\n\n"
+        "  sotbus join reviewer --expertise 'rust, databases'\n\n"
         "exit status: 0 joined, 1 failure, 2 usage error, 3 another session holds the handle or self file (see "
         "--repin)",
     )
-    parser.add("--name", "the handle to take: 1 to 64 characters from A-Za-z0-9._-")
+    name = parser.add_mutually_exclusive_group()
+    about = "the handle to take: 1 to 64 characters from A-Za-z0-9._-"
+    parser.add("handle", about, "handle", nargs="?", metavar="NAME", group=name)
+    parser.add("--name", "the same as NAME", group=name)
     parser.add("--expertise", "comma-separated topics that this session knows about", metavar="LIST")
     parser.flag("--repin", "take the handle or self file even if another session holds it")
     parser.flag("--fresh", "mark the mail that is already in the mailbox as read")
     parser.add("--pid", "tie the session's lifetime to this process (default: detected)", type=int)
 
 
-@command(EVERYDAY, "listing", "list sessions and what they are doing")
-def _list(parser: Parser) -> None:
+@command(EVERYDAY, "addresses", "list the names you can send to")
+def _recipients(parser: Parser) -> None:
     parser.describe(
-        "List the handles with their host, project, liveness, expertise and work state, live ones first. If more "
-        "than ten are stale, they are only counted; '--status all' and --json include them.",
-        "  sotbus list\n  sotbus list --status all\n  sotbus list --name api\n  sotbus list --status live --json",
+        "List the services, sessions and subagents of this node, and of the linked nodes that allow it. Each row has "
+        "the shortest address to send to, the project, the state and the summary. "
+        "A subagent is idle between turns, and its mail then goes to its session. Nodes "
+        "that could not be listed are reported on standard error.\n\n"
+        "Live recipients come first. If more than ten are not live, they are only counted; '--status all' and --json "
+        "include them.",
+        "  sotbus recipients\n"
+        "  sotbus recipients --node gpu\n"
+        "  sotbus recipients --status parked --name review\n"
+        "  sotbus recipients --json\n\n"
+        "exit status: 0 success (even if the list is partial), 1 unknown node or node not running",
     )
-    parser.add("--status", "list only handles with this status", choices=("live", "stale", "all"))
-    parser.add("--name", "list only entries whose handle or project contains TEXT", metavar="TEXT", default="")
-    parser.flag("--json", "print one JSON array")
-
-
-@command(EVERYDAY, "send", "send a message")
-def _send(parser: Parser) -> None:
-    parser.describe(
-        "File a message in another session's mailbox, and print one result line per recipient. For @handle, the "
-        "result is 'filed' once the message is on disk, or 'FAILED' on standard error; nothing is queued or retried. "
-        "For an address, it is 'delivered', 'queued' (the conversation is parked), 'held' (its node is "
-        "unreachable; see 'sotbus held') or 'FAILED'.\n\n"
-        "Addresses need a running node, and so do --id, --key, --as, --expect, --expires and, without --from, --quiet. "
-        "A script that has not joined can send to an address, or with --from to any target. To send to several "
-        "recipients, list them before --, starting with an address. Options go before the target, or after a text "
-        "that is '-' or one quoted argument containing a space.",
-        "  sotbus send @api-vm 'the schema is in docs/schema.md'\n"
-        "  sotbus send guard 'the build is red' --expires=2h\n"
-        "  sotbus send --expect 10m guard 'may I deploy?'\n"
-        "  sotbus send guard @api-vm -- 'the build is green again'\n"
-        "  sotbus send --from cron @api-vm 'the backup is done'\n"
-        "  git diff | sotbus send @review-vm -\n"
-        "  sotbus send --broadcast 'rebooting in five minutes'\n\n"
-        "exit status: 0 on disk for every recipient, 1 failure, 2 --id with --broadcast, 75 try again",
+    parser.add("--node", "show only this node, given by name, nickname or host", metavar="NODE", default="")
+    parser.add("--status", "list only recipients with this status", choices=("live", "busy", "parked", "idle", "all"))
+    parser.add(
+        "--name", "list only recipients whose name, handle, label or ID contains TEXT", metavar="TEXT", default=""
     )
-    _add_message(parser, "TARGET", "@handle, or an address from 'sotbus recipients'", "handle")
-    _add_expect(parser)
-    parser.add("--from", "send anonymously under this name, without joining", dest="sender", metavar="NAME")
-    parser.flag("--broadcast", "send a copy to every other live handle; copies do not count as unread")
-    parser.usage = (
-        "%(prog)s [OPTION ...] TARGET TEXT ...\n"
-        "       %(prog)s [OPTION ...] ADDRESS TARGET ... -- TEXT ...\n"
-        "       %(prog)s [--json] --broadcast TEXT ..."
-    )
-    parser.read = _read_send
+    parser.flag("--json", "print one JSON object per recipient")
 
 
 @command(EVERYDAY, "conversations", "send a message and wait for the reply")
@@ -591,7 +654,7 @@ def _ask(parser: Parser) -> None:
         "exit status: 0 reply received, 1 failure, 75 no reply yet, or none can return",
     )
     parser.add("--wait", "give up after this time, such as 10m (default: no limit)", type=seconds, metavar="DURATION")
-    _add_message(parser, "TARGET", "@handle or an address", "handle")
+    _add_message(parser, "TARGET", TARGET_HELP, "handle")
 
 
 @command(EVERYDAY, "send", "reply to a message by its ID")
@@ -605,7 +668,37 @@ def _reply(parser: Parser) -> None:
     _add_expect(parser)
 
 
-@command(EVERYDAY, "poll", "read new messages")
+@command(EVERYDAY, "send", "send a message without waiting")
+def _send(parser: Parser) -> None:
+    parser.describe(
+        "Send a message, and print one result line per recipient: 'delivered' (it is on disk), 'queued' (the "
+        "conversation is parked), 'held' (its node is unreachable; see 'sotbus held') or 'FAILED'. A script can send "
+        "without joining. To send to several recipients, list them before --, starting with one that is not a @handle. "
+        "Options go before the target, or after a text that is '-' or one quoted argument containing a space.\n\n"
+        "@handle is sot-comm's form of a target. Its result is 'filed' or 'FAILED', and nothing is queued or retried. "
+        "The sender must have joined, or give --from. It needs no node, except with --id, --key, --as, --expect, "
+        "--expires and, without --from, --quiet.",
+        "  sotbus send api-vm 'the build is red'\n"
+        "  sotbus send --expect 10m guard@gpu 'may I deploy?'\n"
+        "  sotbus send guard api-vm -- 'the build is green again'\n"
+        "  git diff | sotbus send review-vm -\n"
+        "  sotbus send --from cron @api-vm 'the backup is done'\n"
+        "  sotbus send --broadcast 'rebooting in five minutes'\n\n"
+        "exit status: 0 on disk for every recipient, 1 failure, 2 --id with --broadcast, 75 try again",
+    )
+    _add_message(parser, "TARGET", TARGET_HELP, "handle")
+    _add_expect(parser)
+    parser.add("--from", "send anonymously under this name, without joining", dest="sender", metavar="NAME")
+    parser.flag("--broadcast", "send a copy to every other live handle; copies do not count as unread")
+    parser.usage = (
+        "%(prog)s [OPTION ...] TARGET TEXT ...\n"
+        "       %(prog)s [OPTION ...] ADDRESS TARGET ... -- TEXT ...\n"
+        "       %(prog)s [--json] --broadcast TEXT ..."
+    )
+    parser.read = _read_send
+
+
+@command(EVERYDAY, "poll", "read this session's new messages")
 def _poll(parser: Parser) -> None:
     parser.describe(
         "Show new messages, oldest first, and mark them as read. In a coding agent's session, the text is limited to "
@@ -622,7 +715,7 @@ def _poll(parser: Parser) -> None:
     _add_form(parser)
 
 
-@command(EVERYDAY, "human", "read and answer your own mail")
+@command(EVERYDAY, "human", "read and answer what agents wrote to you")
 def _human(parser: Parser) -> None:
     parser.describe(
         "Show the new mail in your inbox, which agents reach as 'human', and mark it as read. You can also answer it, "
@@ -750,7 +843,7 @@ def _unread(parser: Parser) -> None:
     parser.describe(
         "Print the number of lines in an inbox and the number of unread messages. Nothing is marked as read.",
         "  sotbus unread              prints '12 3' for 12 lines, of which 3 are unread\n"
-        "  sotbus unread @api-vm      count another handle's mail\n\n"
+        "  sotbus unread api-vm       count another handle's mail\n\n"
         "exit status: 0 success, 1 failure, 75 the inbox is locked; try again",
     )
     parser.add("handle", "the handle (default: this session's)", "handle", nargs="?")
@@ -777,7 +870,7 @@ def _log(parser: Parser) -> None:
         "messages that the next poll will show but that do not count as unread: broadcasts, a handle's messages to "
         "its own @handle, and messages addressed to another handle.",
         "  sotbus log                 the last 20 messages of this session\n"
-        "  sotbus log -n 5 @api-vm    the last five of another handle\n"
+        "  sotbus log -n 5 api-vm     the last five of another handle\n"
         '  sotbus log --all --json    all messages, as {"unread": ..., "new": ..., "message": {...}}\n\n'
         "exit status: 0 success, 1 not joined or no such handle, 75 the inbox is locked; try again",
     )
@@ -812,7 +905,7 @@ def _watch(parser: Parser) -> None:
         "Watching does not keep the session live.",
         "  sotbus watch               follow this session's mail\n"
         "  sotbus watch --unread      show the pending messages first\n"
-        "  sotbus watch @api-vm       follow another session's mail\n"
+        "  sotbus watch api-vm        follow another session's mail\n"
         "  sotbus watch --json | jq --unbuffered .msg\n\n"
         "exit status: 1 not joined, no such handle or output closed, 130 interrupted (Ctrl-C)",
     )
@@ -969,7 +1062,7 @@ def _status(parser: Parser) -> None:
     from sotbus.comm.session import work_state
 
     parser.describe(
-        "Set this session's work state, which 'sotbus list' shows. The summary is one line of at most "
+        "Set this session's work state, which 'sotbus recipients' shows. The summary is one line of at most "
         f"{work_state.MAX_SUMMARY_CHARACTERS} characters; its words are joined by spaces. Omitting it clears the "
         "previous summary.",
         "  sotbus status working 'moving the parser to its own crate'\n"
@@ -1029,29 +1122,6 @@ def _despawn(parser: Parser) -> None:
     parser.add("name", "the session's handle", "handle")
 
 
-@command(SESSIONS, "addresses", "list the addresses you can send to")
-def _recipients(parser: Parser) -> None:
-    parser.describe(
-        "List the services, sessions and subagents of this node, and of the linked nodes that allow it. Each row has "
-        "the shortest address to send to, the project, the state and the summary. "
-        "A subagent is idle between turns, and its mail then goes to its session. Nodes "
-        "that could not be listed are reported on standard error.\n\n"
-        "Live recipients come first. If more than ten are not live, they are only counted; '--status all' and --json "
-        "include them.",
-        "  sotbus recipients\n"
-        "  sotbus recipients --node gpu\n"
-        "  sotbus recipients --status parked --name review\n"
-        "  sotbus recipients --json\n\n"
-        "exit status: 0 success (even if the list is partial), 1 unknown node or node not running",
-    )
-    parser.add("--node", "show only this node, given by name, nickname or host", metavar="NODE", default="")
-    parser.add("--status", "list only recipients with this status", choices=("live", "busy", "parked", "idle", "all"))
-    parser.add(
-        "--name", "list only recipients whose name, handle, label or ID contains TEXT", metavar="TEXT", default=""
-    )
-    parser.flag("--json", "print one JSON object per recipient")
-
-
 @command(SESSIONS, "addresses", "show the recipient that an address resolves to")
 def _resolve(parser: Parser) -> None:
     parser.describe(
@@ -1059,7 +1129,7 @@ def _resolve(parser: Parser) -> None:
         "Nothing is sent.",
         "  sotbus resolve guard\n\nexit status: 0 exactly one recipient, 1 none or several, or node not running",
     )
-    parser.add("address", "@handle or an address", "handle")
+    parser.add("address", TARGET_HELP, "handle")
     parser.flag("--json", "print one JSON object")
 
 
@@ -1116,7 +1186,7 @@ def _node(parser: Parser) -> None:
         "  sotbus node stop        stop it until the next restart, setup or reboot\n"
         "  sotbus node restart     stop it if it is running, then start it as 'sotbus setup' did",
     )
-    parser.add("action", "stop or restart the node", nargs="?", choices=("stop", "restart"))
+    parser.add("action", "the action (default: status)", nargs="?", choices=("status", "stop", "restart"))
     parser.flag("--json", "print one JSON object")
     parser.flag("--revive", SUPPRESS)  # for sotbus.setup.keeper, also that of an earlier release
 
@@ -1560,15 +1630,33 @@ def _bridge(parser: Parser) -> None:
     parser.add("--print", "print the node's socket or the hub's endpoint, then exit", choices=("socket", "relay"))
 
 
-@command(FOR_PROGRAMS, "", "run a sot-comm command: sotbus comm send ...")
+@command(SOT_COMM, "listing", "list the handles, for 'sotbus send @HANDLE TEXT'")
+def _list(parser: Parser) -> None:
+    parser.describe(
+        "List the handles in this box's comm folder, with their host, project, liveness, expertise and work state. "
+        "This needs no node. 'sotbus recipients' also lists services and linked boxes.\n\n"
+        "Live handles come first. If more than ten are stale, they are only counted; '--status all' and --json "
+        "include them.",
+        "  sotbus list\n  sotbus list --status all\n  sotbus list --name api\n  sotbus list --status live --json",
+    )
+    parser.add("--status", "list only handles with this status", choices=("live", "stale", "all"))
+    parser.add("--name", "list only entries whose handle or project contains TEXT", metavar="TEXT", default="")
+    parser.flag("--json", "print one JSON array")
+
+
+@command(SOT_COMM, "", "run a sot-comm command: sotbus comm send ...")
 def _comm(parser: Parser) -> None:
     parser.set_defaults(script=True)
     _menu(
         parser,
         dict.fromkeys(COMM_COMMANDS, "commands"),
+        "  sotbus comm join                   take a handle named after this project and host\n"
+        "  sotbus comm list                   list the sessions\n"
+        "  sotbus comm send @api-vm 'done'    send a message\n"
+        "  sotbus comm poll                   read your mail\n\n"
         "These commands and the comm-*.sh wrappers parse arguments as the sot-comm scripts do:\n"
         "  join NAME       the first argument is the handle\n"
         "  send            --broadcast can appear anywhere; all else after the target is text, even '--';\n"
         "                  '-' alone sends the piped input, or a dash if there is none;\n"
-        "                  '--file PATH' instead of a text sends that file\n\n",
+        "                  '--file PATH' instead of a text sends that file",
     )

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+
 from sotbus.cli import layout, output
 from sotbus.cli.context import open_client
 from sotbus.comm.registry.entry import Entry, age_s
@@ -46,7 +48,16 @@ def run_list(given: Namespace) -> int:
     _table(rows)
     if omitted:
         output.out(layout.omitted_note(omitted, status))
+    if not given.script and os.isatty(1) and _has_links(client):
+        output.err("note: this lists only one comm folder; run 'sotbus recipients' to include your linked boxes")
     return 0
+
+
+def _has_links(client: Client) -> bool:
+    try:
+        return bool(client.settings.peer_roles())
+    except SotbusError:  # a faulty peers file must not fail a command that needs no node
+        return False
 
 
 def _me(client: Client, agents: dict[str, Any]) -> str:

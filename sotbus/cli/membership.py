@@ -16,7 +16,7 @@ def run_join(given: Namespace) -> int:
     listed = given.expertise if given.expertise is not None else client.environ.get("SOT_COMM_EXPERTISE", "")
     joined = register.join(
         client,
-        name=given.name,
+        name=given.name if given.handle is None else given.handle.removeprefix("@"),
         expertise=register.parse_expertise(listed),
         repin=given.repin,
         fresh=given.fresh,

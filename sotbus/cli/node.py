@@ -34,7 +34,7 @@ def run_node(given: Namespace) -> int:
     if given.revive:
         return _revive()
     box = this_box()
-    if given.action:
+    if given.action in ("stop", "restart"):
         if given.json:
             raise UsageError(f"sotbus node: --json cannot be combined with {given.action}")
         return _control(given.action, box)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 
 from sotbus.comm.session import self_file
 from sotbus.comm.session.former_hosts import former_hosts
@@ -39,13 +40,11 @@ def explain(client: Client) -> NotJoined:
             text,
             hint=f"this machine has files under its former name {former}; run 'sotbus init --rename {former}'",
         )
-    elsewhere = ", ".join(f"@{file.handle} in {file.root}" for file in _elsewhere(client)[:NAMED_AT_MOST])
-    return NotJoined(
-        text,
-        hint=f"this session is {elsewhere}; run 'sotbus join' to take a handle here too"
-        if elsewhere
-        else "run 'sotbus join'",
-    )
+    files = _elsewhere(client)[:NAMED_AT_MOST]
+    if not files:
+        return NotJoined(text, hint="run 'sotbus join'")
+    elsewhere = ", ".join(f"@{file.handle} in {file.root}" for file in files)
+    return NotJoined(text, hint=f"this session is {elsewhere}; go back with: cd {shlex.quote(files[0].root)}")
 
 
 def _elsewhere(client: Client) -> list[SelfFile]:

@@ -72,7 +72,7 @@ class Parser(BaseParser, argparse.ArgumentParser):
         return [*options, *others, *rest]
 
     def note(self, text: str) -> None:
-        output.err(f"note: {text}")
+        output.err(f"note: {output.shown(text)}")
 
     def parse_known_args(self, args: Any = None, namespace: Any = None) -> tuple[Any, list[str]]:  # noqa: ARG002
         """Parse a subcommand's arguments with the function in ``self.read``.
@@ -87,6 +87,14 @@ class Parser(BaseParser, argparse.ArgumentParser):
         raise InvalidArguments(
             f"{self.prog}: {message.replace(LITERAL, '')}", self.usage_status, usage=self.format_usage
         )
+
+    def _print_message(self, message: str, file: object = None) -> None:  # noqa: ARG002
+        """Print the help or the version. A reader that has closed the pipe is no error."""
+        try:
+            output.out(message.removesuffix("\n"))
+            output.flush()
+        except BrokenPipeError:
+            output.silence()
 
     def _get_value(self, action: argparse.Action, arg_string: str) -> Any:
         return super()._get_value(action, arg_string.removeprefix(LITERAL))

@@ -45,6 +45,8 @@ def validate(
     """
 
     def elsewhere(name: str) -> str:
+        if name in ("host", "hostname"):
+            return "; to give this box another name, set the environment variable SOT_SELF_HOST"
         table = next((key.table for key in keys if key.name == name), None)
         if table is None:
             return ""

@@ -253,14 +253,21 @@ def test_a_message_id_without_a_node_says_how_to_get_one(two: World) -> None:
     )
 
 
-def test_a_send_without_a_target_explains_targets(two: World) -> None:
+@pytest.mark.parametrize("name", ["alice", "@alice"])
+def test_join_takes_the_name_as_an_argument(world: World, name: str) -> None:
+    assert world.sotbus("a", "join", name, "--name", "bob").returncode == 2
+    assert world.sotbus("a", "join", name, "--fresh").stdout.startswith("Joined sot-comm as @alice ")
+
+
+def test_a_comm_send_without_a_target_explains_targets(two: World) -> None:
     said = "run 'sotbus list' to list handles, or 'sotbus recipients' to list addresses"
     for words, hint in {
         ("hi",): f"to send to the handle, write @hi; {said}",
         ("two words",): said,
         ("",): "run 'sotbus send @handle TEXT' or 'sotbus send --broadcast TEXT'",
     }.items():
-        assert two.sotbus("a", "send", *words).stderr == f"no target; use @name or --broadcast\nhint: {hint}\n"
+        done = two.sotbus("a", "comm", "send", *words)
+        assert done.stderr == f"no target; use @name or --broadcast\nhint: {hint}\n"
 
 
 @pytest.mark.parametrize("command", ["poll", "unread", "log", "comm poll"])

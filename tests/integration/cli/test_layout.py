@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import pty
+import subprocess
 import sys
 import termios
 from pathlib import Path
@@ -90,3 +91,26 @@ def test_wide_and_long_names_keep_the_columns_of_the_list(world: World) -> None:
     lines = world.sotbus("a", "list").stdout.splitlines()[1::2]
     assert len(lines) == 3
     assert len({cells(line[: line.index(" live ")]) for line in lines}) == 1
+
+
+def test_list_names_recipients_only_to_a_person_with_linked_boxes(world: World) -> None:
+    def is_noted(*words):
+        return "'sotbus recipients'" in on_terminal(world, *words, columns=200)[-1]
+
+    world.sotbus("a", "join")
+    assert not is_noted("list")
+    assert world.sotbus("a", "keys", "trust", "ann.gpu", "--via", "ssh", "--address", "ssh:gpu").returncode == 0
+    assert is_noted("list")
+    assert not is_noted("comm", "list")
+    assert world.sotbus("a", "list").stderr == ""
+
+
+@pytest.mark.parametrize("words", [[], ["--help"], ["send", "--help"], ["--version"]])
+def test_help_for_a_reader_that_has_gone_is_quiet(words: list[str]) -> None:
+    reader, writer = os.pipe()
+    os.close(reader)
+    with open(writer, "wb") as closed:
+        done = subprocess.run(
+            [sys.executable, "-m", "sotbus", *words], stdout=closed, stderr=subprocess.PIPE, check=False
+        )
+    assert (done.returncode, done.stderr) == (0 if words else 2, b"")

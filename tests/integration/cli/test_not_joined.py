@@ -52,7 +52,7 @@ def test_the_handles_of_the_same_session_in_other_folders_are_named(world: World
         identity = SelfFile(handle, handle, f"/projects/{handle}")
         self_file.write(f"{world.folder.selves}/vm__sotbus-leader-{leaf}.txt", identity)
     error = explain(client_of(world, terminal=1))
-    assert error.hint == "this session is @mine in /projects/mine; run 'sotbus join' to take a handle here too"
+    assert error.hint == "this session is @mine in /projects/mine; go back with: cd /projects/mine"
 
 
 @pytest.mark.parametrize(("terminal", "harness", "pin"), [(0, "", True), (1, "", False), (0, "claude", False)])

@@ -111,6 +111,10 @@ def test_a_folder_may_begin_with_a_tilde(file: Path, monkeypatch: pytest.MonkeyP
             "message, node, notify, plugin, plugins, spawn, topology, wake",
         ),
         ("max_bytes = 5\n", "1: unknown top-level table or key 'max_bytes'; it belongs in [message]"),
+        (
+            "[box]\nhost = 'gpu'\n",
+            "2: [box] has no key 'host'; to give this box another name, set the environment variable SOT_SELF_HOST",
+        ),
         ("[message]\nmax_byte = 5\n", "2: [message] has no key 'max_byte'; did you mean 'max_bytes'?"),
         ("[message]\nhome = 5\n", "2: [message] has no key 'home'; it belongs in [comm]"),
         (

@@ -256,6 +256,7 @@ def test_a_node_without_a_runtime_folder_is_found_from_a_login_session(nodes: No
     place = f"{nodes.runtime}/sotbus-{os.geteuid()}/sotbus.sock"
     assert until(lambda: node.events("started"))[0]["socket"] == place
     assert nodes.command("node").stdout.count(place) == 1
+    assert nodes.command("node", "status").stdout.count(place) == 1
     checked = nodes.command("serve", "--check")
     assert f"{place}: in use by the running node (pid {node.pid}" in checked.stdout
     sent = nodes.sotbus("a", "send", "--id", "m1", "@far", "x")  # only a node takes a message ID

@@ -59,7 +59,7 @@ def test_arguments(line, expected, capsys):
         ("'two words' --quiet please", "two words --quiet please", False, True),
         ("'two words' --quiet --expires soon", "two words --quiet --expires soon", False, True),
         ("'two words' --key", "two words --key", False, True),
-        ("'two words' --force", "two words --force", False, False),
+        ("'two words' --force", "two words --force", False, True),
         ("-- 'two words' --quiet", "two words --quiet", False, False),
         ("-- -", "-", False, False),
         ("- --quite", "- --quite", False, True),

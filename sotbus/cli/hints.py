@@ -1,0 +1,118 @@
+"""Hints for commands and options that a new user guesses, and that sotbus spells differently."""
+
+from __future__ import annotations
+
+MESSAGE = "send|ask|reply|human"
+
+HINTS = {
+    # Commands that do not exist
+    "start|up|install|enable|daemon|server|quickstart": (
+        "run 'sotbus setup' to connect your agents and start the node; 'sotbus spawn' starts an agent"
+    ),
+    "stop|down|shutdown|kill": (
+        "run 'sotbus node stop' to stop the node, 'sotbus jobs cancel ID' for a job, or 'sotbus despawn NAME' for a "
+        "spawned agent"
+    ),
+    "restart|reload": "run 'sotbus node restart'",
+    "uninstall|teardown|disable|reset": "run 'sotbus setup --remove'; it keeps your mail",
+    "upgrade|update": "install the new version as you installed this one, then run 'sotbus setup'",
+    "version|-v": "run 'sotbus --version'",
+    "--json": "put it after the command",
+    "check|health|test|diagnose|debug": "run 'sotbus doctor' to check the installation",
+    "info|stats|dashboard|monitor|ui|tui": "run 'sotbus top' to see all sessions, or 'sotbus node' for the node",
+    "who|ls|ps|agents|sessions|users|names|handles|contacts|addresses": "run 'sotbus recipients'",
+    "me|id|name": "run 'sotbus whoami'; 'sotbus join NAME' takes a name",
+    "login|rename|nick": "run 'sotbus join NAME'",
+    "logout|quit|exit|unregister": "run 'sotbus leave'",
+    "read|recv|receive|get|fetch|mail|messages": (
+        "run 'sotbus poll' to read this session's mail, or 'sotbus human' to read your own inbox"
+    ),
+    "wait|listen|follow|tail|subscribe|peek": (
+        "run 'sotbus poll --wait' to wait for mail, or 'sotbus watch --unread' to follow it without marking it read"
+    ),
+    "history|search|grep|find": "run 'sotbus log', or 'sotbus log --grep PATTERN'",
+    "logs": "run 'sotbus log' for past messages; 'sotbus jobs' names each job's log file",
+    "show|view|cat|receipt|sent|outbox": (
+        "run 'sotbus thread ID' for a message and its replies, 'sotbus message ID' for its delivery status, or "
+        "'sotbus held' for mail that waits"
+    ),
+    "tell|say|msg|dm|post|write|wake|chat": "run 'sotbus send NAME TEXT'; mail wakes an idle agent",
+    "broadcast|publish|announce|wall": "run 'sotbus send --broadcast TEXT'",
+    "request|call|query": "run 'sotbus ask NAME TEXT'",
+    "answer|respond": "run 'sotbus reply ID TEXT', with the ID that 'sotbus poll' shows",
+    "ping": "run 'sotbus resolve NAME' to look up a recipient, or 'sotbus peers' to test the links",
+    "block|ignore": "run 'sotbus mute NAME'",
+    "unblock": "run 'sotbus unmute NAME'",
+    "unpause|continue": "run 'sotbus resume NAME'",
+    "dismiss": "run 'sotbus human dismiss NAME'",
+    "delete|rm|remove|clean|cleanup|clear|purge|gc": "run 'sotbus prune'; it deletes nothing without --yes",
+    "submit|exec|sbatch": "run 'sotbus run -- COMMAND'",
+    "cancel": "run 'sotbus jobs cancel ID' for a job, or 'sotbus held cancel ID' for mail that waits",
+    "connect|pair|invite|add": "run 'sotbus link HOST' for your own box, or 'sotbus link --invite' for a colleague's",
+    "disconnect": "run 'sotbus unlink NODE'",
+    "links|nodes|hosts|boxes|machines": "run 'sotbus peers'",
+    "ssh|remote": "run 'sotbus on BOX COMMAND'",
+    # Commands that mean something else
+    "status": "this sets a session's work state; run 'sotbus top' to see all sessions, or 'sotbus node' for the node",
+    "inbox": "this reads a subagent's mail; run 'sotbus poll' for this session's, or 'sotbus human' for your own inbox",
+    "message": "this shows a delivery status; run 'sotbus send NAME TEXT' to send, or 'sotbus log' to see the IDs",
+    # Actions and arguments that do not exist
+    "jobs|held|service|plugins|mutes|recipients|human|node list|ls|show|status|info|read|inbox": (
+        "run 'sotbus {command}' without '{word}'"
+    ),
+    "node start": "run 'sotbus node restart', or 'sotbus setup' the first time",
+    "jobs kill|stop": "run 'sotbus jobs cancel ID'",
+    "jobs log|logs|output|tail": "run 'sotbus jobs'; it names each job's log file",
+    "jobs wait": "run 'sotbus poll --wait'; a job's end arrives as mail",
+    "peers add|remove": "run 'sotbus link HOST' to add a peer, or 'sotbus unlink NODE' to remove one",
+    "config set|edit": "edit the file that 'sotbus config path' prints, then run 'sotbus setup'",
+    "plugins enable|disable|add|install": "edit 'plugins' in the file that 'sotbus config path' prints",
+    "notify *": "run 'sotbus notify --add' to connect your phone, or 'sotbus send human TEXT' to write to yourself",
+    "register *": "run 'sotbus join NAME' to take a name, or 'sotbus service register NAME' for a service",
+    "leave *": "run 'sotbus leave' for this session, or 'sotbus leave --name NAME' for another",
+    "poll *": "run 'sotbus log NAME' to see another session's mail",
+    "list|recipients *": "run 'sotbus recipients', or search with 'sotbus recipients --name TEXT'",
+    # Options that do not exist
+    f"{MESSAGE} --file|-f|--attach|--stdin": "to send a file's text, write '- < FILE' in place of the text",
+    f"{MESSAGE} -m|--message|--msg|--text|--body": "the text needs no option",
+    "send|ask --to": "run 'sotbus {command} NAME TEXT'",
+    "send --all": "run 'sotbus send --broadcast TEXT'",
+    "send --wait|--timeout": "to wait for the reply, run 'sotbus ask --wait 10m NAME TEXT'",
+    "send --reply-to|--reply": "run 'sotbus reply ID TEXT'",
+    "ask|poll --timeout|-t|-w": "to limit the wait, write 'sotbus {command} --wait 10m'",
+    "poll|log --follow|-f|--watch": "run 'sotbus watch' to follow new mail",
+    "poll --peek|--all|--from|--since|-n": "run 'sotbus log'; it marks nothing as read, and has filters",
+    "run --notify": "run 'sotbus run --to NAME -- COMMAND'",
+    "setup|link|prune --dry-run": "without --yes, it shows its plan before it changes anything",
+}
+"""Maps a guess to its hint. The first row that matches is used.
+
+A guess is a command, and optionally one more word: an option anywhere on the line, or the first argument. ``|``
+separates alternatives, and ``*`` stands for any first argument.
+"""
+
+
+def find(command: str, arguments: list[str]) -> str:
+    """Return the hint for a command line that was not understood, or ``""``."""
+    for guess, hint in HINTS.items():
+        commands, _, words = guess.partition(" ")
+        if command not in commands.split("|"):
+            continue
+        if not words:
+            return hint
+        if word := _matching_word(words.split("|"), arguments):
+            return hint.format(command=command, word=word)
+    return ""
+
+
+def _matching_word(guessed: list[str], arguments: list[str]) -> str:
+    for position, word in enumerate(arguments):
+        if word == "--":
+            break
+        name = word.partition("=")[0]
+        if word.startswith("-"):
+            if name in guessed:
+                return name
+        elif position == 0 and (word in guessed or "*" in guessed):
+            return word
+    return ""

@@ -1,0 +1,104 @@
+"""A natural guess works, or its error names the command that does."""
+
+import re
+import shlex
+
+import pytest
+
+from sotbus.cli import commands, hints, shortcut
+from sotbus.cli.main import main
+
+
+@pytest.mark.parametrize(
+    ("line", "status", "named"),
+    [
+        ("stop", 2, ["node stop"]),
+        ("help stop", 2, ["node stop"]),
+        ("start", 2, ["setup"]),
+        ("read", 2, ["poll"]),
+        ("status", 2, ["top"]),
+        ("--config f status --json", 2, ["top"]),
+        ("inbox", 2, ["poll", "human"]),
+        ("jobs list", 2, ["jobs"]),
+        ("notify 'it is done'", 2, ["send human TEXT"]),
+        ("ask --timeout=5 bob hi", 1, ["ask --wait 10m"]),
+        ("send bob", 1, ["send bob TEXT"]),
+        ("send", 1, ["send NAME TEXT", "recipients"]),
+        ("send 'two words'", 1, ["send NAME TEXT", "recipients"]),
+        ("ask 'which port?'", 1, ["ask NAME TEXT", "recipients"]),
+        ("reply 'it is 8080'", 1, ["reply ID TEXT", "poll"]),
+    ],
+)
+def test_the_error_names_the_right_command(line, status, named, capsys):
+    assert main(shlex.split(line)) == status
+    error = capsys.readouterr().err
+    assert [command for command in named if f"'sotbus {command}'" not in error] == []
+
+
+@pytest.mark.parametrize("guess", hints.HINTS)
+def test_each_hint_is_reached_and_its_commands_are_valid(guess, capsys):
+    names, _, words = guess.partition(" ")
+    name = names.split("|")[0]
+    word = words.split("|")[0]
+    assert main([name, word, "x"] if word else [name]) != 0
+    hint = hints.HINTS[guess].format(command=name, word=word)
+    assert hint in capsys.readouterr().err
+    for line in re.findall(r"'sotbus (\w[^']*)'", hint):
+        line = {"spawn": "spawn . -- claude", "ask --wait 10m": "ask --wait 10m bob hi"}.get(line, line)
+        assert commands.parse(line.replace("ID", "7").split()).subcommand == line.split()[0]
+
+
+def test_a_missing_text_is_the_same_error_for_a_name_and_a_handle(capsys):
+    assert main(["send", "@bob"]) == 1
+    for_handle = capsys.readouterr().err
+    assert main(["send", "bob"]) == 1
+    assert capsys.readouterr().err == for_handle.replace("@", "")
+
+
+@pytest.mark.parametrize(
+    ("line", "text", "noted"),
+    [
+        ("send bob --file notes", "--file notes", "'- < FILE'"),
+        ("send @bob -m hi", "-m hi", "needs no option"),
+        ("send bob --urgent hi", "--urgent hi", "'sotbus send --help'"),
+        ("human send bob -m hi", "-m hi", "needs no option"),
+        ("ask bob are you there --timeout 5", "are you there --timeout 5", "--wait"),
+        ("send @bob @alice hi", "@alice hi", "'sotbus send bob @alice -- TEXT'"),
+        ("send bob alice@gpu hi", "alice@gpu hi", "'sotbus send bob alice@gpu -- TEXT'"),
+    ],
+)
+def test_a_guessed_option_or_recipient_is_still_text_but_is_noted(line, text, noted, capsys):
+    assert shortcut.parse(line.split()) is None
+    assert commands.parse(line.split()).text == text
+    [note] = capsys.readouterr().err.splitlines()
+    assert "sent as text" in note
+    assert noted in note
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "send bob -- -m hi",
+        "send bob '-m is missing'",
+        "send bob '--file=x is wrong'",
+        "send bob try ls -l",
+        "send bob '@alice said so'",
+        "send bob ann@example.org",
+        "send bob -- @alice said so",
+        "comm send @bob -m hi",
+        "comm send @bob @alice hi",
+    ],
+)
+def test_an_ordinary_text_gets_no_note(line, capsys):
+    commands.parse(shlex.split(line))
+    assert capsys.readouterr().err == ""
+
+
+def test_bare_sotbus_fits_on_one_screen_and_teaches_one_way(capsys):
+    assert main([]) == 2
+    shown = capsys.readouterr().out
+    lines = shown.splitlines()
+    assert len(lines) <= 22, "the command and the next prompt take two lines of the 24"
+    assert max(map(len, lines)) < 80
+    assert all(f"sotbus {words}" in shown for words in ("recipients", "ask api-vm", "reply", "--help"))
+    assert "@" not in shown
