@@ -30,8 +30,16 @@ def exists(page: Path, link: str) -> bool:
 
 
 def test_every_link_has_its_file_and_heading() -> None:
-    pages = [ROOT / "README.md", ROOT / "CHANGELOG.md", *DOCS.rglob("*.md")]
+    pages = [ROOT / "README.md", ROOT / "CHANGELOG.md", ROOT / "examples/README.md", *DOCS.rglob("*.md")]
     assert [f"{page.name}: {link}" for page in pages for link in links(page) if not exists(page, link)] == []
+
+
+def test_every_page_that_the_code_or_an_example_names_exists() -> None:
+    folders = [ROOT / name for name in ("sotbus", "plugins", "conf", "examples", "benchmarks")]
+    files = [file for folder in folders for file in folder.rglob("*") if file.suffix in (".py", ".toml", ".md", ".sh")]
+    named = {(file, link) for file in files for link in re.findall(r"\bdocs/[\w/-]+\.md(?:#[\w-]+)?", file.read_text())}
+    assert len(named) > 50
+    assert [f"{file}: {link}" for file, link in named if not exists(ROOT / "README.md", link)] == []
 
 
 def test_the_index_has_every_page() -> None:
