@@ -6,7 +6,7 @@
             print(message.sender, message.text)
 
 Blocking calls (locks, disks, mounts) run in at most three worker threads per bus: one sends, one reads, and one
-keeps the handle live. ``docs/python-api.md`` has the details.
+keeps the handle live. See ``docs/python-api.md`` for examples.
 """
 
 from __future__ import annotations

@@ -291,7 +291,7 @@ def _check_recipients(client: Client, given: Namespace) -> None:
     """Check that every recipient exists before anything is sent.
 
     All words before ``--`` are recipients. Without this check, an unquoted text that contains ``--`` would be sent to
-    those of its first words that happen to be addresses.
+    those of its first words that happen to be addresses. A recipient that a hub must look up is not checked.
     """
     from sotbus.comm.session.autostart import make_node_client
     from sotbus.wire.operations import ResolveRequest

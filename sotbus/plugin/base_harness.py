@@ -53,7 +53,10 @@ class BaseHarness:
     name = ""
 
     programs: Sequence[str] = ()
-    """The base names of the agent's programs, in lower case; for a script, without the extension."""
+    """The base names of the agent's programs, in lower case; for a script, without the extension.
+
+    They also match an executable at ``NAME/versions/1.2.3``, and a script or module that node, bun or python runs.
+    """
 
     packages: Sequence[str] = ()
     """The agent's npm packages. Any script in one of them counts as the agent's program."""

@@ -34,7 +34,8 @@ def sotbus_settings() -> type | None:
     """Return the type of the plugin's settings, or None. Called when the config is read.
 
     The type is a frozen dataclass. It is filled from the table ``[plugin.<name>]`` and passed back as ``settings`` or
-    ``box.settings``. The hook may be in either of a plugin's two modules.
+    ``box.settings``. The hook may be in either of a plugin's two modules. A lock manager should have it in its own
+    module, or every command imports the whole plugin to find it.
     """
 
 

@@ -100,7 +100,7 @@ class Addresses:
         format.
     :param own: the address at which others connect to this node, or None if this node does not listen.
     :param identify: takes a valid address, and returns the :class:`Identity` of the node that it names. It is for
-        transports that identify peers by their addresses instead of by public keys.
+        transports that identify peers by their addresses instead of by public keys. Only this plugin gets such a peer.
     """
 
     scheme: str

@@ -292,6 +292,7 @@ class TurnRequest(Request[results.Bound], op="turn"):
     """A notification that a subagent starts or stops working on a turn (``action`` is ``begin`` or ``end``).
 
     ``begin`` also gives the subagent an address if it has none yet, as :class:`BindRequest` does.
+    Repeating a request has no effect. A turn also ends with its session's process.
     """
 
     action: str
@@ -397,7 +398,7 @@ class MessageRequest(Request[results.Receipt], op="message"):
 
 
 class AckRequest(Request[results.Acknowledged], op="ack"):
-    """A request to acknowledge received messages, as the caller or as its subagent ``child``."""
+    """A request to acknowledge received messages, all or none, as the caller or as its subagent ``child``."""
 
     ids: list[str]
     note: str = ""

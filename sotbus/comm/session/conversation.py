@@ -51,6 +51,9 @@ def named_above(harness: str, below: Iterable[int], proc: str = PROC) -> str:
     been started with a changed environment. Each ancestor's environment is read as it was at the ancestor's start, so
     later setenv(3) calls have no effect (proc_pid_environ(5)).
 
+    A shell may replace itself with the only program of its command line. If that line sets the variable, the agent
+    program's value is lost.
+
     :param below: the PIDs of the processes between the agent program and the caller, from the agent program down.
     """
     for pid in below:

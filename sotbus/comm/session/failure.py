@@ -39,7 +39,8 @@ class TurnEvent:
     :param kind: ``output`` for a response of the model; ``ended`` for a turn that ended without an error, also by an
         interrupt; ``limit``, ``outage``, ``login`` (also billing) or ``other`` for one that failed. ``waiting`` if the
         agent program has begun to wait for a limit's reset in order to continue by itself, ``cancelled`` if the person
-        has ended that wait, and ``stopped`` if the program has.
+        has ended that wait, and ``stopped`` if the program has. The node does not retry the turn after ``waiting`` or
+        ``cancelled``.
     :param at: the time of the event, in seconds since the epoch.
     :param resets_at: for ``limit``, when it resets; 0 if that is unknown.
 

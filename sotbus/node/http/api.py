@@ -203,6 +203,7 @@ class Api:
         """Stream a service's mail as server-sent events.
 
         The first page is fetched before the response starts, so that a failure can still set the HTTP status.
+        The header ``X-Accel-Buffering`` keeps nginx from holding events back.
         """
         where, after = _mailbox(sender), request.headers.get("last-event-id", "")
         arrival = self._shared.waiters.next(*where)
