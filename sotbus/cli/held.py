@@ -1,4 +1,4 @@
-"""``sotbus held``: the mail that waits on this node for an unreachable one (docs/federation.md)."""
+"""``sotbus held``: the mail that waits on this node for an unreachable one (docs/conversations.md)."""
 
 from __future__ import annotations
 

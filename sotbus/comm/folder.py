@@ -244,7 +244,7 @@ def refresh_folder(path: str) -> None:
     """Make an NFS client drop its cached listing of a folder, like :func:`touch_folder`, but ignore errors.
 
     The read that follows reports any error. Without this call, another machine's change may not be visible for 30 s
-    (measured on NFS v4.2; docs/shared-folders.md).
+    (measured on NFS v4.2).
     """
     try:
         touch_folder(path)

@@ -1,4 +1,7 @@
-"""``make nights``: generate nights from seeds, play them, and check them. See docs/CONTRIBUTING.md."""
+"""``make nights``: generate nights from seeds, play them, and check them. See docs/CONTRIBUTING.md.
+
+The order of simultaneous events can differ between replays of one story.
+"""
 
 import argparse
 import os

@@ -1,4 +1,7 @@
-"""``make soak``: many messages among three nodes with faults, a busy service, then power cuts."""
+"""``make soak``: many messages among three nodes with faults, a busy service, then power cuts.
+
+The seed selects the messages, and the order, spacing and length of the faults. Their timing still varies between runs.
+"""
 
 from __future__ import annotations
 

@@ -50,6 +50,7 @@ class NetworkFileSystem(api.FileSystem):
         ]
     )
     network = True
+    # MooseFS keeps its locks local with mfsnobsdlocks, but only 'doctor --probe --peer' detects that.
     local_lock_options = (
         *("localflocks", "lockproto=lock_nolock"),  # GFS2 and OCFS2
         "nobrl",  # CIFS

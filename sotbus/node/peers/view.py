@@ -208,6 +208,7 @@ class View:
             same handles, which must be counted only once.
         """
         here, links = self._own.name, self._links
+        # A node's name does not prove its user. So without a certificate, each key counts as a separate user.
         users = {
             name: OWN_USER if one.same_user else one.owner or one.public_key or name
             for name, one in links.in_view.items()

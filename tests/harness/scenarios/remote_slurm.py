@@ -1,4 +1,7 @@
-"""An agent on a laptop runs jobs on a real Slurm cluster behind a jump host, at the real interval of the queries."""
+"""An agent on a laptop runs jobs on a real Slurm cluster behind a jump host, at the real interval of the queries.
+
+These scenarios need root, Slurm and tcsh, and are skipped without them.
+"""
 
 import re
 import shlex
