@@ -1,4 +1,7 @@
-"""Installs sotbus into the Antigravity CLI as a plugin, of which ``agy plugin install`` makes its own copy."""
+"""Installs sotbus into the Antigravity CLI as a plugin, of which ``agy plugin install`` makes its own copy.
+
+The real CLI was never run. The location of installed plugins and the form of permission rules are assumptions.
+"""
 
 from __future__ import annotations
 

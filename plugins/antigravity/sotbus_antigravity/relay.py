@@ -3,6 +3,9 @@
 ``agy`` has no hook for a resumed conversation, a prompt, a subagent or an end, so they are inferred from
 ``PreInvocation`` and ``Stop``. It also waits for every hook, so the time that sotbus may take is bounded here.
 
+The real CLI was never run. The hooks' format is the one that the SDK's engine documents. That lock files distinguish a
+subagent from a new conversation is an assumption.
+
 ``sotbus setup`` installs a copy of this file. It imports nothing of sotbus, which may be broken or missing, and reads
 processes with a copy of sotbus's back end for the operating system.
 """

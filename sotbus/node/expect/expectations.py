@@ -251,6 +251,7 @@ class Expectations:
         before, is_question = dict(expected.ends), (lambda _: False) if is_warned else self._table.has
         is_answered = has_answer(expected, paths, self._node, is_question, is_unread=unread_to is not None)
         if unread_to is not None:
+            # Reading is noticed only at the next check, so a message from just before it may count as the answer.
             expected.ends = before | unread_to  # later lines may follow the reading
         if expected.ends != before and not is_answered:
             self._table.save_ends(expected)

@@ -283,6 +283,7 @@ class JobService:
         when it is closed.
 
         The notice will carry the caller's text, so the caller's rate limit and the recipient's mutes apply now.
+        A mute on another node does not stop the notice, and a target behind a hub is not checked.
 
         *Errors*: those of a send to ``to``, except that its node may be unreachable for now.
         """

@@ -2,6 +2,8 @@
 
 Two hooks are avoided. One that decides about tool calls would count as the agent's safety policy, and one for the end
 of a session makes the SDK raise on exit once the engine has closed the connection after an error.
+
+No hook runs when one of the program's own triggers starts a turn, so that counts as idle until its first tool call.
 """
 
 from __future__ import annotations
