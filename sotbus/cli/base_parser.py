@@ -129,10 +129,10 @@ class BaseParser:
 class InvalidArguments(UsageError):
     """A usage error with its own exit status, because commands differ in the status that they use for usage errors.
 
-    ``usage``, if given, is a function that returns a synopsis to print before the error.
+    ``usage``, if given, is a synopsis to print before the error.
     """
 
-    def __init__(self, text: str, status: int, hint: str = "", usage: Callable[[], str] | None = None) -> None:
+    def __init__(self, text: str, status: int, hint: str = "", usage: str = "") -> None:
         super().__init__(text, hint=hint)
         self.exit_status, self.usage = status, usage
 

@@ -66,7 +66,7 @@ def parse(words: list[str]) -> Namespace:
         return _root().parse_args(words)
     except InvalidArguments as error:
         if error.usage:
-            output.err(error.usage().rstrip())
+            output.err(error.usage.rstrip())
         raise
 
 
@@ -140,13 +140,22 @@ def _read_command(parser: Parser, words: list[str], names: list[str]) -> Namespa
         parser.exit(EX_USAGE)
     if rest[0] not in names:
         raise _unknown(rest[0], parser.prog, names)
-    _add_branches(parser, rest[:1])
+    branch = _add_branches(parser, rest[:1])[rest[0]]
     try:
         return parser.parse([*options, *(LITERAL + word for word in rest)])
     except UsageError as error:
-        if not parser.get_default("script"):
-            error.hint = _hint(rest[0], rest[1:]) or error.hint
+        if not parser.get_default("script") and rest[0] not in ("comm", "hook"):
+            _add_advice(error, branch, rest)
         raise
+
+
+def _add_advice(error: UsageError, branch: Parser, words: list[str]) -> None:
+    """Give a usage error the hint for a known guess, or else the command's examples if it only has a synopsis."""
+    if hint := _hint(words[0], words[1:]):
+        error.hint = hint
+    elif isinstance(error, InvalidArguments) and error.usage:
+        examples = str(branch.epilog).partition("\n\n")[0]
+        error.usage += examples
 
 
 def _hint(name: str, arguments: list[str]) -> str:
@@ -431,7 +440,8 @@ def _no_target(parser: Parser, words: list[str], *, script: bool) -> UsageError:
 
     word = [*words, "", ""][words[:1] == ["--"]]
     if words and words[0].startswith("-") and words[0] not in ("-", "--"):
-        return _not_sent(parser, f"unknown option {word.partition('=')[0]}")
+        hint = "" if script else "run 'sotbus send NAME TEXT'; 'sotbus send --help' lists the options"
+        return _not_sent(parser, f"unknown option {word.partition('=')[0]}", hint)
     if not script:
         return InvalidArguments(NO_TARGET, EX_FAILED, MESSAGE_FORMS["send"])
     hint = "run 'sotbus send @handle TEXT' or 'sotbus send --broadcast TEXT'"
@@ -459,7 +469,8 @@ def _read_run(parser: Parser, words: list[str]) -> Namespace:
     """Parse ``[OPTION ...] [--] COMMAND ...``. Every word after the program's name belongs to the command."""
     options, rest = parser.split_options(words)
     if rest[:1] != ["--"] and rest and rest[0].startswith("-"):
-        raise UsageError(f"sotbus run: unknown option {rest[0]!r}", hint="run 'sotbus run --help' for usage")
+        hint = "run 'sotbus run --help' for usage"
+        raise InvalidArguments(f"sotbus run: unknown option {rest[0]!r}", EX_USAGE, hint, parser.format_usage())
     given = parser.parse([*options, *(LITERAL + word for word in (rest[1:] if rest[:1] == ["--"] else rest))])
     if not given.command:
         raise UsageError("sotbus run: missing command", hint="run 'sotbus run -- COMMAND [ARGUMENT ...]'")
@@ -689,7 +700,7 @@ def _send(parser: Parser) -> None:
     _add_message(parser, "TARGET", TARGET_HELP, "handle")
     _add_expect(parser)
     parser.add("--from", "send anonymously under this name, without joining", dest="sender", metavar="NAME")
-    parser.flag("--broadcast", "send a copy to every other live handle; copies do not count as unread")
+    parser.flag("--broadcast", "send a copy to every other live handle in this comm folder; copies are not unread mail")
     parser.usage = (
         "%(prog)s [OPTION ...] TARGET TEXT ...\n"
         "       %(prog)s [OPTION ...] ADDRESS TARGET ... -- TEXT ...\n"
@@ -1546,7 +1557,7 @@ def _prune(parser: Parser) -> None:
         "  sotbus prune --message ID     preview removing one message, such as a leaked secret\n"
         "  sotbus prune --rows           preview removing old registry entries\n"
         "  sotbus prune --ended --yes    remove the data of ended sessions\n\n"
-        "exit status: 0 success or nothing to do, 1 failure, 75 an inbox is locked; try again",
+        "exit status: 0 success or nothing to do, 1 failure, 75 an inbox is locked (1 with --ended); try again",
     )
     whose = parser.add_mutually_exclusive_group()
     parser.add("handle", "the handle (default: this session's)", "handle", nargs="?", group=whose)

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from fnmatch import fnmatchcase
+
 MESSAGE = "send|ask|reply|human"
+
+NODE_LOG = "the node logs to 'journalctl --user -t sotbus', or to node.log in its state folder (~/.local/state/sotbus)"
 
 HINTS = {
     # Commands that do not exist
     "start|up|install|enable|daemon|server|quickstart": (
-        "run 'sotbus setup' to connect your agents and start the node; 'sotbus spawn' starts an agent"
+        "run 'sotbus setup' to connect your agents and start the node; 'sotbus spawn . -- claude' starts an agent"
     ),
     "stop|down|shutdown|kill": (
         "run 'sotbus node stop' to stop the node, 'sotbus jobs cancel ID' for a job, or 'sotbus despawn NAME' for a "
@@ -21,6 +25,7 @@ HINTS = {
     "check|health|test|diagnose|debug": "run 'sotbus doctor' to check the installation",
     "info|stats|dashboard|monitor|ui|tui": "run 'sotbus top' to see all sessions, or 'sotbus node' for the node",
     "who|ls|ps|agents|sessions|users|names|handles|contacts|addresses": "run 'sotbus recipients'",
+    "inspect|describe|whois|finger|lookup": "run 'sotbus recipients --name TEXT', or 'sotbus resolve NAME'",
     "me|id|name": "run 'sotbus whoami'; 'sotbus join NAME' takes a name",
     "login|rename|nick": "run 'sotbus join NAME'",
     "logout|quit|exit|unregister": "run 'sotbus leave'",
@@ -31,7 +36,7 @@ HINTS = {
         "run 'sotbus poll --wait' to wait for mail, or 'sotbus watch --unread' to follow it without marking it read"
     ),
     "history|search|grep|find": "run 'sotbus log', or 'sotbus log --grep PATTERN'",
-    "logs": "run 'sotbus log' for past messages; 'sotbus jobs' names each job's log file",
+    "logs": f"run 'sotbus log' for past messages; 'sotbus jobs' names each job's log file; {NODE_LOG}",
     "show|view|cat|receipt|sent|outbox": (
         "run 'sotbus thread ID' for a message and its replies, 'sotbus message ID' for its delivery status, or "
         "'sotbus held' for mail that waits"
@@ -51,68 +56,89 @@ HINTS = {
     "connect|pair|invite|add": "run 'sotbus link HOST' for your own box, or 'sotbus link --invite' for a colleague's",
     "disconnect": "run 'sotbus unlink NODE'",
     "links|nodes|hosts|boxes|machines": "run 'sotbus peers'",
-    "ssh|remote": "run 'sotbus on BOX COMMAND'",
+    "ssh": "run 'sotbus on BOX COMMAND'",
+    "remote": "run 'sotbus link HOST' to add a box, 'sotbus peers' to list them, or 'sotbus on BOX COMMAND'",
     # Commands that mean something else
+    "status busy|away": "run 'sotbus status working TEXT' or 'sotbus status idle'",
     "status": "this sets a session's work state; run 'sotbus top' to see all sessions, or 'sotbus node' for the node",
     "inbox": "this reads a subagent's mail; run 'sotbus poll' for this session's, or 'sotbus human' for your own inbox",
     "message": "this shows a delivery status; run 'sotbus send NAME TEXT' to send, or 'sotbus log' to see the IDs",
     # Actions and arguments that do not exist
-    "jobs|held|service|plugins|mutes|recipients|human|node list|ls|show|status|info|read|inbox": (
-        "run 'sotbus {command}' without '{word}'"
-    ),
+    "jobs|held|service|plugins|mutes|recipients|human|node list|ls|show|status|info|read": "run 'sotbus {command}'",
+    "link add|create|new": "run 'sotbus link HOST'",
+    "link rm|remove|delete|--remove|--delete|-d": "run 'sotbus unlink NODE'",
+    "link -l|--list|-v": "run 'sotbus peers'",
+    "node log|logs": NODE_LOG,
     "node start": "run 'sotbus node restart', or 'sotbus setup' the first time",
     "jobs kill|stop": "run 'sotbus jobs cancel ID'",
+    "jobs rm|delete|prune|clean|clear": "run 'sotbus jobs forget ID'; 'sotbus prune --ended' removes old logs",
+    "service add|create|start": "run 'sotbus service run NAME -- COMMAND'; the command reads the mail itself",
+    "service stop|rm|remove|delete": "stop its process, then run 'sotbus service release NAME'",
     "jobs log|logs|output|tail": "run 'sotbus jobs'; it names each job's log file",
     "jobs wait": "run 'sotbus poll --wait'; a job's end arrives as mail",
     "peers add|remove": "run 'sotbus link HOST' to add a peer, or 'sotbus unlink NODE' to remove one",
     "config set|edit": "edit the file that 'sotbus config path' prints, then run 'sotbus setup'",
     "plugins enable|disable|add|install": "edit 'plugins' in the file that 'sotbus config path' prints",
+    "notify off|disable|remove|rm": "run 'sotbus notify --remove'",
+    "notify test|--test": "run 'sotbus notify'",
     "notify *": "run 'sotbus notify --add' to connect your phone, or 'sotbus send human TEXT' to write to yourself",
     "register *": "run 'sotbus join NAME' to take a name, or 'sotbus service register NAME' for a service",
     "leave *": "run 'sotbus leave' for this session, or 'sotbus leave --name NAME' for another",
     "poll *": "run 'sotbus log NAME' to see another session's mail",
-    "list|recipients *": "run 'sotbus recipients', or search with 'sotbus recipients --name TEXT'",
+    "list|recipients *": "run 'sotbus recipients', with '--node BOX' or '--name TEXT' to filter",
     # Options that do not exist
-    f"{MESSAGE} --file|-f|--attach|--stdin": "to send a file's text, write '- < FILE' in place of the text",
+    f"{MESSAGE} --file|-f|--attach|-a|--stdin": "to send a file's text, write '- < FILE' in place of the text",
     f"{MESSAGE} -m|--message|--msg|--text|--body": "the text needs no option",
+    "send|ask -s|--subject": "a message has only a text: run 'sotbus {command} NAME TEXT'",
     "send|ask --to": "run 'sotbus {command} NAME TEXT'",
     "send --all": "run 'sotbus send --broadcast TEXT'",
     "send --wait|--timeout": "to wait for the reply, run 'sotbus ask --wait 10m NAME TEXT'",
     "send --reply-to|--reply": "run 'sotbus reply ID TEXT'",
-    "ask|poll --timeout|-t|-w": "to limit the wait, write 'sotbus {command} --wait 10m'",
+    "ask --timeout|-t|-w": "to limit the wait, run 'sotbus ask --wait 10m NAME TEXT'",
+    "poll --timeout|-t|-w": "run 'sotbus poll --wait 10m'",
+    "ack --all|-a": "run 'sotbus poll --ack' to read and acknowledge all new mail",
     "poll|log --follow|-f|--watch": "run 'sotbus watch' to follow new mail",
     "poll --peek|--all|--from|--since|-n": "run 'sotbus log'; it marks nothing as read, and has filters",
+    "run -d|--detach|--background": "a job always runs in the background: run 'sotbus run -- COMMAND'",
+    "run|jobs|spawn --host|--on|--node|--box": "to use another box, run 'sotbus on BOX COMMAND'",
     "run --notify": "run 'sotbus run --to NAME -- COMMAND'",
     "setup|link|prune --dry-run": "without --yes, it shows its plan before it changes anything",
 }
-"""Maps a guess to its hint. The first row that matches is used.
+"""Maps a guess that is a usage error to its hint. The first row that matches is used.
 
 A guess is a command, and optionally one more word: an option anywhere on the line, or the first argument. ``|``
-separates alternatives, and ``*`` stands for any first argument.
+separates alternatives, and ``*`` stands for any text in the first argument.
 """
 
+UNKNOWN_NAMES = {
+    "send *,*": "to send to several recipients, run 'sotbus send NAME NAME -- TEXT'",
+    "send all|everyone|everybody": "run 'sotbus send --broadcast TEXT'",
+    "send|ask *:*": "to reach another box, run 'sotbus {command} NAME@BOX TEXT'",
+    "reply [1-9]|[1-9][0-9]|#*": "to answer a message in your own inbox, run 'sotbus human reply NUMBER TEXT'",
+    "reply [a-z]*": "run 'sotbus reply ID TEXT' with an ID from 'sotbus log', or 'sotbus send NAME TEXT'",
+    "link ls|list|show|status": "to list the links, run 'sotbus peers'",
+}
+"""Like ``HINTS``, for a first argument that is well formed. These apply only once it has turned out to name nothing."""
 
-def find(command: str, arguments: list[str]) -> str:
+
+def find(command: str, arguments: list[str], table: dict[str, str] = HINTS) -> str:
     """Return the hint for a command line that was not understood, or ``""``."""
-    for guess, hint in HINTS.items():
+    for guess, hint in table.items():
         commands, _, words = guess.partition(" ")
         if command not in commands.split("|"):
             continue
-        if not words:
-            return hint
-        if word := _matching_word(words.split("|"), arguments):
-            return hint.format(command=command, word=word)
+        if not words or _matches(words.split("|"), arguments):
+            return hint.format(command=command)
     return ""
 
 
-def _matching_word(guessed: list[str], arguments: list[str]) -> str:
+def _matches(guessed: list[str], arguments: list[str]) -> bool:
     for position, word in enumerate(arguments):
         if word == "--":
             break
-        name = word.partition("=")[0]
         if word.startswith("-"):
-            if name in guessed:
-                return name
-        elif position == 0 and (word in guessed or "*" in guessed):
-            return word
-    return ""
+            if word.partition("=")[0] in guessed:
+                return True
+        elif position == 0 and any(fnmatchcase(word, pattern) for pattern in guessed):
+            return True
+    return False

@@ -12,7 +12,7 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import fields
 from functools import partial
 
-from sotbus.cli import output
+from sotbus.cli import hints, output
 from sotbus.cli.context import this_box
 from sotbus.cli.watchdog import watchdog
 from sotbus.config.schema import await_plugins
@@ -68,8 +68,12 @@ def run_link(given: Namespace) -> int:
         **{field.name: value for field in fields(Options) if (value := getattr(given, field.name)) is not None}
     )
     if given.destination is not None:
-        with _pairing(given) as pairing:
-            pairing.link(given.destination, given.remote_command or "", options)
+        try:
+            with _pairing(given) as pairing:
+                pairing.link(given.destination, given.remote_command or "", options)
+        except SotbusError as error:
+            error.hint = hints.find("link", [given.destination], hints.UNKNOWN_NAMES) or error.hint
+            raise
         return 0
     _prepare()
     with closing(open_box(this_box())) as local:

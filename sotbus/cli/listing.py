@@ -48,16 +48,19 @@ def run_list(given: Namespace) -> int:
     _table(rows)
     if omitted:
         output.out(layout.omitted_note(omitted, status))
-    if not given.script and os.isatty(1) and _has_links(client):
-        output.err("note: this lists only one comm folder; run 'sotbus recipients' to include your linked boxes")
+    if not given.script:
+        note_linked_boxes(client, "this lists only one comm folder")
     return 0
 
 
-def _has_links(client: Client) -> bool:
+def note_linked_boxes(client: Client, limit: str) -> None:
+    """Tell a person at a terminal, if this box has links, that a command left the linked boxes out."""
     try:
-        return bool(client.settings.peer_roles())
+        is_needed = os.isatty(1) and bool(client.settings.peer_roles())
     except SotbusError:  # a faulty peers file must not fail a command that needs no node
-        return False
+        return
+    if is_needed:
+        output.err(f"note: {limit}; run 'sotbus recipients' to see the sessions of your linked boxes")
 
 
 def _me(client: Client, agents: dict[str, Any]) -> str:

@@ -85,7 +85,7 @@ class Parser(BaseParser, argparse.ArgumentParser):
         if "unrecognized arguments" in message or "ignored explicit argument" in message:
             message = re.sub(r"://[^\s']+", "://...", message)  # a misplaced URL may be a secret
         raise InvalidArguments(
-            f"{self.prog}: {message.replace(LITERAL, '')}", self.usage_status, usage=self.format_usage
+            f"{self.prog}: {message.replace(LITERAL, '')}", self.usage_status, usage=self.format_usage()
         )
 
     def _print_message(self, message: str, file: object = None) -> None:  # noqa: ARG002

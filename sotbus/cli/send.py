@@ -85,6 +85,10 @@ def run_send(given: Namespace) -> int:
             outbox = _open_outbox(client, given)
         if outbox and given.broadcast:
             _broadcast(outbox, results, send, as_json=given.json)
+            if not given.script:
+                from sotbus.cli.listing import note_linked_boxes
+
+                note_linked_boxes(client, "a broadcast reaches only one comm folder")
         else:
             results.attempt(given.targets, send)
         if outbox and _takes_notes(given):
@@ -278,8 +282,11 @@ def send_request(client: Client, given: Namespace, to: str, text: str, sender: s
     try:
         sent = make_node_client(client).send(request.replace(to="", re=to) if given.subcommand == "reply" else request)
     except Refused as error:
+        from sotbus.cli import hints
         from sotbus.comm.session.relay import explain
 
+        if error.code == "not_found" and "@" not in to:
+            error.hint = hints.find(given.subcommand, [to], hints.UNKNOWN_NAMES) or error.hint
         explain(client, to, error)
         raise
     if sent.recipient is not None and not (sent.recipient.unwakeable or _wants_state(client, given)):

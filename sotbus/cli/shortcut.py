@@ -130,6 +130,9 @@ class LeanParser(BaseParser):
     def add_subparsers(self, **_: object) -> NoReturn:
         raise NeedsArgparse
 
+    def format_usage(self) -> NoReturn:
+        raise NeedsArgparse
+
     def note(self, text: str) -> None:
         raise NeedsArgparse(text)
 

@@ -254,7 +254,7 @@ def unknown(message_id: str) -> NotFound:
     """Build the error for an unknown message ID."""
     return NotFound(
         f"message {bounded(message_id)} not found on this node",
-        hint="'sotbus poll' shows the ID of each message sent to an address",
+        hint="give the whole ID; 'sotbus poll' and 'sotbus log' show it for each message sent to an address",
     )
 
 

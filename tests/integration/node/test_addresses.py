@@ -203,6 +203,22 @@ def test_a_retry_is_filed_once_and_gets_the_first_response(bench: Bench) -> None
     assert [line["msg"] for line in bench.mailbox("instance", V)] == ["once"]
 
 
+def test_a_guessed_form_of_recipient_is_shown_the_right_one(bench: Bench) -> None:
+    agent = bench.agent()
+    agent.join("one")
+    for command, to, form in (
+        ("send", "one,two", "send NAME NAME -- TEXT"),
+        ("send", "all", "send --broadcast TEXT"),
+        ("ask", "gpu:one", "ask NAME@BOX TEXT"),
+        ("reply", "one", "reply ID TEXT"),
+        ("reply", "3", "human reply NUMBER TEXT"),
+        ("send", "two", "recipients"),
+    ):
+        status, _, errors = agent.run(command, to, "hello")
+        assert status == 1
+        assert f"'sotbus {form}'" in errors
+
+
 @pytest.mark.slow
 def test_every_word_behind_an_address_is_text(bench: Bench) -> None:
     agent = bench.agent()

@@ -2,11 +2,13 @@
 
 import re
 import shlex
+from unittest.mock import Mock
 
 import pytest
 
 from sotbus.cli import commands, hints, shortcut
 from sotbus.cli.main import main
+from sotbus.errors import SotbusError
 
 
 @pytest.mark.parametrize(
@@ -21,8 +23,9 @@ from sotbus.cli.main import main
         ("inbox", 2, ["poll", "human"]),
         ("jobs list", 2, ["jobs"]),
         ("notify 'it is done'", 2, ["send human TEXT"]),
-        ("ask --timeout=5 bob hi", 1, ["ask --wait 10m"]),
+        ("ask --timeout=5 bob hi", 1, ["ask --wait 10m NAME TEXT"]),
         ("send bob", 1, ["send bob TEXT"]),
+        ("send --urgent bob hi", 1, ["send NAME TEXT"]),
         ("send", 1, ["send NAME TEXT", "recipients"]),
         ("send 'two words'", 1, ["send NAME TEXT", "recipients"]),
         ("ask 'which port?'", 1, ["ask NAME TEXT", "recipients"]),
@@ -40,12 +43,30 @@ def test_each_hint_is_reached_and_its_commands_are_valid(guess, capsys):
     names, _, words = guess.partition(" ")
     name = names.split("|")[0]
     word = words.split("|")[0]
-    assert main([name, word, "x"] if word else [name]) != 0
-    hint = hints.HINTS[guess].format(command=name, word=word)
+    assert main([name, word, "x", "y"] if word else [name]) != 0
+    hint = hints.HINTS[guess].format(command=name)
     assert hint in capsys.readouterr().err
     for line in re.findall(r"'sotbus (\w[^']*)'", hint):
-        line = {"spawn": "spawn . -- claude", "ask --wait 10m": "ask --wait 10m bob hi"}.get(line, line)
         assert commands.parse(line.replace("ID", "7").split()).subcommand == line.split()[0]
+
+
+@pytest.mark.parametrize(
+    ("line", "example"),
+    [
+        ("config --list", "sotbus config show"),
+        ("log --oneline", "sotbus log -n 5"),
+        ("run --nice make", "sotbus run --name"),
+    ],
+)
+def test_a_guess_without_a_hint_is_shown_the_examples(line, example, capsys):
+    assert main(line.split()) != 0
+    assert example in capsys.readouterr().err
+
+
+def test_link_list_names_peers_if_there_is_no_such_host(monkeypatch, capsys):
+    monkeypatch.setattr("sotbus.cli.link._pairing", Mock(side_effect=SotbusError("cannot connect to list with ssh")))
+    assert main(["link", "list"]) == 1
+    assert "'sotbus peers'" in capsys.readouterr().err
 
 
 def test_a_missing_text_is_the_same_error_for_a_name_and_a_handle(capsys):
