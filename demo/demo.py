@@ -168,7 +168,8 @@ def job_wakes(api: Shell) -> None:
 
 
 def torn_inbox(api: Shell, web: Shell, base: Path) -> None:
-    say("5. The node is stopped, and a crashed writer has left half a line in api's mailbox. Mail still arrives:")
+    say("5. The node is stopped, and a crashed writer has left half a line in api's mailbox.")
+    print("   sot-comm's form, @handle, needs no node, so this mail still arrives:")
     inbox = next((base / "comm" / "inbox").glob("api-*.jsonl"))
     with inbox.open("ab") as file:
         file.write(b'{"from":"web","to":"ap')

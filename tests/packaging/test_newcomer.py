@@ -103,9 +103,9 @@ def test_the_first_block_of_the_readme_works_when_pasted_at_once(with_uv: Newcom
     with_uv.run(str(with_uv.home / ".local/bin/sotbus"), "node")
 
 
-def test_the_readme_builds_copies_and_installs_a_wheel(with_uv: Newcomer) -> None:
+def test_the_cluster_recipe_builds_copies_and_installs_a_wheel(with_uv: Newcomer) -> None:
     folders = {"laptop": with_uv.clone, "login1": with_uv.home}
-    for step in transcript(README):
+    for step in transcript((ROOT / "docs/cluster.md").read_text()):
         if step.command.startswith(("uv ", "scp ")):
             with_uv.run("sh", "-c", f'scp() {{ cp "$1" ~; }}; {step.command}', cwd=folders[step.who])
     with_uv.run(str(with_uv.home / ".local/bin/sotbus"), "--version")

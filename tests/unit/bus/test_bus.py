@@ -461,14 +461,15 @@ async def test_a_program_outside_a_session_is_told_to_pass_a_name(here: World) -
             pass
 
 
-def test_the_readmes_example_runs_unchanged(here: World, capsys: pytest.CaptureFixture[str]) -> None:
-    page = Path(__file__).parents[3] / "README.md"
-    code = re.search(r"```python\n(.*?)```", page.read_text(), re.DOTALL)
-    assert code is not None
-    exec(compile(code[1], str(page), "exec"), {"__name__": "__main__"})
-    printed = capsys.readouterr().out.splitlines()
-    assert re.fullmatch(r"filed for shouter at \d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ", printed[0])
-    assert printed[1:] == ["shouter says HELLO"]
+async def test_two_named_buses_exchange_a_reply_without_a_node(here: World) -> None:
+    async with sotbus.open_bus("shouter") as shouter, sotbus.open_bus("asker") as asker:
+        receipt = await asker.send("@shouter", "hello")
+        request = await anext(shouter.messages())
+        await request.reply(request.text.upper())
+        reply = await anext(asker.messages())
+    assert receipt.to == "shouter"
+    assert re.fullmatch(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ", receipt.ts)
+    assert (reply.sender, reply.text) == ("shouter", "HELLO")
 
 
 async def test_a_call_from_asyncio_says_what_to_do(world: World) -> None:

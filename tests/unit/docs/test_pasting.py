@@ -26,7 +26,9 @@ def find_blocks(page):
 
 @pytest.mark.parametrize("pitfall", PITFALLS)
 def test_no_block_of_commands_has_a(pitfall):
-    blocks = [step.command for step in transcript(README.read_text())]
+    blocks = []
+    for page in (README, ROOT / "docs/tutorial.md", ROOT / "docs/cluster.md"):
+        blocks += [step.command for step in transcript(page.read_text())]
     for page in (README, *ROOT.glob("docs/*.md")):
         if page.name != "commands.md":  # it has synopses, from the help texts
             blocks += find_blocks(page)

@@ -1,0 +1,30 @@
+"""The README's exchange and its service. tests/packaging/test_newcomer.py follows its installation."""
+
+from support.doc_examples import code_blocks
+from support.paths import ROOT
+from support.reader import PageAgent, PageBox, PageTerminal, Reader
+from support.world import until
+
+README = (ROOT / "README.md").read_text()
+
+
+def hide_notes(command):
+    """Drop the note of ``ask`` on what the recipient is doing, which depends on timing."""
+    return f"{command} 2>/dev/null" if command.startswith("sotbus ask ") else command
+
+
+def test_an_agent_and_the_service_answer_as_the_readme_shows():
+    exchange, service = README.split("## A service in Python")
+    with PageBox("vm") as box:
+        terminal = PageTerminal(box)
+        terminal.run("sotbus setup --yes")
+        web = PageAgent(box, "web")
+        web.later_output = web.finish  # it waits in ask, and not for a wake
+        api = PageAgent(box, "api")
+        reader = Reader(hide_notes, web=lambda: web, api=lambda: api)
+        reader.follow(exchange)
+
+        box.write("shouter.py", *code_blocks(service, "python"))
+        terminal.start("python shouter.py")
+        until(lambda: "shouter" in web.run("sotbus recipients"))
+        reader.follow(service)
