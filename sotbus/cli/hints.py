@@ -8,15 +8,23 @@ MESSAGE = "send|ask|reply|human"
 
 NODE_LOG = "the node logs to 'journalctl --user -t sotbus', or to node.log in its state folder (~/.local/state/sotbus)"
 
+BROADCAST = "run 'sotbus send --broadcast TEXT'; it leaves out linked boxes, which need 'sotbus send NAME NAME -- TEXT'"
+
+AT_BOOT = (
+    "to start the node at boot, run 'sotbus setup' and 'loginctl enable-linger'; without systemd, add "
+    "'@reboot ~/.local/bin/sotbus node restart' to your crontab"
+)
+
 HINTS = {
     # Commands that do not exist
-    "start|up|install|enable|daemon|server|quickstart": (
+    "start|up|install|daemon|server|quickstart": (
         "run 'sotbus setup' to connect your agents and start the node; 'sotbus spawn . -- claude' starts an agent"
     ),
     "stop|down|shutdown|kill": (
         "run 'sotbus node stop' to stop the node, 'sotbus jobs cancel ID' for a job, or 'sotbus despawn NAME' for a "
         "spawned agent"
     ),
+    "enable|autostart": AT_BOOT,
     "restart|reload": "run 'sotbus node restart'",
     "uninstall|teardown|disable|reset": "run 'sotbus setup --remove'; it keeps your mail",
     "upgrade|update": "install the new version as you installed this one, then run 'sotbus setup'",
@@ -37,12 +45,10 @@ HINTS = {
     ),
     "history|search|grep|find": "run 'sotbus log', or 'sotbus log --grep PATTERN'",
     "logs": f"run 'sotbus log' for past messages; 'sotbus jobs' names each job's log file; {NODE_LOG}",
-    "show|view|cat|receipt|sent|outbox": (
-        "run 'sotbus thread ID' for a message and its replies, 'sotbus message ID' for its delivery status, or "
-        "'sotbus held' for mail that waits"
-    ),
+    "show|view|cat|receipt": "run 'sotbus thread ID' to read a message, or 'sotbus message ID' for its status",
+    "sent|outbox": "run 'sotbus log RECIPIENT --from SENDER' on the recipient's box; 'sotbus held' lists what waits",
     "tell|say|msg|dm|post|write|wake|chat": "run 'sotbus send NAME TEXT'; mail wakes an idle agent",
-    "broadcast|publish|announce|wall": "run 'sotbus send --broadcast TEXT'",
+    "broadcast|publish|announce|wall": BROADCAST,
     "request|call|query": "run 'sotbus ask NAME TEXT'",
     "answer|respond": "run 'sotbus reply ID TEXT', with the ID that 'sotbus poll' shows",
     "ping": "run 'sotbus resolve NAME' to look up a recipient, or 'sotbus peers' to test the links",
@@ -68,16 +74,17 @@ HINTS = {
     "link add|create|new": "run 'sotbus link HOST'",
     "link rm|remove|delete|--remove|--delete|-d": "run 'sotbus unlink NODE'",
     "link -l|--list|-v": "run 'sotbus peers'",
+    "node enable|install": AT_BOOT,
     "node log|logs": NODE_LOG,
     "node start": "run 'sotbus node restart', or 'sotbus setup' the first time",
     "jobs kill|stop": "run 'sotbus jobs cancel ID'",
     "jobs rm|delete|prune|clean|clear": "run 'sotbus jobs forget ID'; 'sotbus prune --ended' removes old logs",
-    "service add|create|start": "run 'sotbus service run NAME -- COMMAND'; the command reads the mail itself",
+    "service add|create|start": "run 'sotbus service run NAME -- COMMAND'; the command must poll and reply",
     "service stop|rm|remove|delete": "stop its process, then run 'sotbus service release NAME'",
     "jobs log|logs|output|tail": "run 'sotbus jobs'; it names each job's log file",
     "jobs wait": "run 'sotbus poll --wait'; a job's end arrives as mail",
     "peers add|remove": "run 'sotbus link HOST' to add a peer, or 'sotbus unlink NODE' to remove one",
-    "config set|edit": "edit the file that 'sotbus config path' prints, then run 'sotbus setup'",
+    "config set|edit|--global|--edit": "edit the file that 'sotbus config path' prints, then run 'sotbus setup'",
     "plugins enable|disable|add|install": "edit 'plugins' in the file that 'sotbus config path' prints",
     "notify off|disable|remove|rm": "run 'sotbus notify --remove'",
     "notify test|--test": "run 'sotbus notify'",
@@ -91,9 +98,9 @@ HINTS = {
     f"{MESSAGE} -m|--message|--msg|--text|--body": "the text needs no option",
     "send|ask -s|--subject": "a message has only a text: run 'sotbus {command} NAME TEXT'",
     "send|ask --to": "run 'sotbus {command} NAME TEXT'",
-    "send --all": "run 'sotbus send --broadcast TEXT'",
+    "send --all": BROADCAST,
     "send --wait|--timeout": "to wait for the reply, run 'sotbus ask --wait 10m NAME TEXT'",
-    "send --reply-to|--reply": "run 'sotbus reply ID TEXT'",
+    "send|reply --reply-to|--reply|--last": "run 'sotbus reply ID TEXT'; 'sotbus log' shows the IDs",
     "ask --timeout|-t|-w": "to limit the wait, run 'sotbus ask --wait 10m NAME TEXT'",
     "poll --timeout|-t|-w": "run 'sotbus poll --wait 10m'",
     "ack --all|-a": "run 'sotbus poll --ack' to read and acknowledge all new mail",
@@ -101,6 +108,7 @@ HINTS = {
     "poll --peek|--all|--from|--since|-n": "run 'sotbus log'; it marks nothing as read, and has filters",
     "run -d|--detach|--background": "a job always runs in the background: run 'sotbus run -- COMMAND'",
     "run|jobs|spawn --host|--on|--node|--box": "to use another box, run 'sotbus on BOX COMMAND'",
+    "run -e|--env|--cwd|-C": "a job gets your folder and variables; or run 'sotbus run -- env NAME=VALUE COMMAND'",
     "run --notify": "run 'sotbus run --to NAME -- COMMAND'",
     "setup|link|prune --dry-run": "without --yes, it shows its plan before it changes anything",
 }
@@ -112,7 +120,7 @@ separates alternatives, and ``*`` stands for any text in the first argument.
 
 UNKNOWN_NAMES = {
     "send *,*": "to send to several recipients, run 'sotbus send NAME NAME -- TEXT'",
-    "send all|everyone|everybody": "run 'sotbus send --broadcast TEXT'",
+    "send all|everyone|everybody": BROADCAST,
     "send|ask *:*": "to reach another box, run 'sotbus {command} NAME@BOX TEXT'",
     "reply [1-9]|[1-9][0-9]|#*": "to answer a message in your own inbox, run 'sotbus human reply NUMBER TEXT'",
     "reply [a-z]*": "run 'sotbus reply ID TEXT' with an ID from 'sotbus log', or 'sotbus send NAME TEXT'",

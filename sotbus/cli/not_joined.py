@@ -52,22 +52,30 @@ def _elsewhere(client: Client) -> list[SelfFile]:
 
     Handles that are no longer in the registry are left out.
     """
-    session, folder = client.session, client.folder.selves
-    if session.guarded or session.own_path.endswith(self_file.NOPANE):
-        return []
-    start = os.path.basename(session.own_path)[:-ROOT_SUFFIX] + "-"
     try:
         agents = client.registry.agents()
-        names = sorted(os.listdir(folder))
+        paths = _self_files(client)
     except (OSError, RegistryUnreadable):
         return []
     found = []
-    for name in names:
-        if name.startswith(start) and len(name) == len(start) + ROOT_SUFFIX - 1:
-            try:
-                file = self_file.read(f"{folder}/{name}")
-            except FolderError:
-                continue
-            if file is not None and file.handle in agents:
-                found.append(file)
+    for path in paths:
+        try:
+            file = self_file.read(path)
+        except FolderError:
+            continue
+        if file is not None and file.handle in agents:
+            found.append(file)
     return found
+
+
+def _self_files(client: Client) -> list[str]:
+    """Return the paths of this session's self files. It has one for each project, unless a variable names the file."""
+    session = client.session
+    if session.guarded:
+        return [session.own_path]
+    if session.own_path.endswith(self_file.NOPANE):
+        return []
+    start = os.path.basename(session.own_path)[:-ROOT_SUFFIX] + "-"
+    length = len(start) + ROOT_SUFFIX - 1
+    names = sorted(os.listdir(client.folder.selves))
+    return [f"{client.folder.selves}/{name}" for name in names if name.startswith(start) and len(name) == length]

@@ -55,6 +55,12 @@ def test_the_handles_of_the_same_session_in_other_folders_are_named(world: World
     assert error.hint == "this session is @mine in /projects/mine; go back with: cd /projects/mine"
 
 
+def test_a_pinned_session_in_another_folder_is_sent_back(world: World) -> None:
+    world.sotbus("a", "join")
+    done = world.run("poll", cwd=world.project("b"), session="a")
+    assert done.stderr.endswith(f"go back with: cd {world.project('a')}\n")
+
+
 @pytest.mark.parametrize(("terminal", "harness", "pin"), [(0, "", True), (1, "", False), (0, "claude", False)])
 def test_an_unidentifiable_session_is_told_to_set_a_self_file(
     world: World, terminal: int, harness: str, pin: bool
