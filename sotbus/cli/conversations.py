@@ -62,7 +62,10 @@ def run_ask(given: Namespace) -> int:
     if not may_be_shortened and foreground.is_watched():  # otherwise the reply stays unread, and wakes the agent
         from sotbus.bus.blocking import pass_over
 
-        pass_over(client, line, given.child or "")
+        try:
+            pass_over(client, line, given.child or "")
+        except (SotbusError, OSError) as error:  # a failure would make a script repeat an answered request
+            output.err(output.shown(f"note: 'sotbus poll' may show this reply again. {error}"))
     return 0
 
 

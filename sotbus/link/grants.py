@@ -124,7 +124,7 @@ def _ungranted_rows(box: Facts, entries: Sequence[Peer], after: Sequence[Peer]) 
         yield "boxes", "only this box; to join all your boxes with theirs, both of you add --all-boxes"
     for entry in entries:
         if colleagues and not why_not_covered(entry, box.user):
-            yield "boxes", f"your colleagues will reach {entry.name} too, through {', '.join(colleagues)}"
+            yield "boxes", f"your colleagues ({', '.join(colleagues)}) will reach {entry.name} too"
 
 
 def _left_out_rows(box: Facts, peer: Peer) -> Iterator[tuple[str, str]]:

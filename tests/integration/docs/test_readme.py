@@ -28,3 +28,16 @@ def test_an_agent_and_the_service_answer_as_the_readme_shows():
         terminal.start("python shouter.py")
         until(lambda: "shouter" in web.run("sotbus recipients"))
         reader.follow(service)
+
+
+def test_an_answered_question_succeeds_outside_the_folder_of_the_handle():
+    with PageBox("vm") as box:
+        terminal = PageTerminal(box)
+        terminal.run("sotbus setup --yes && sotbus join left")
+        box.write("shouter.py", *code_blocks(README, "python"))
+        PageTerminal(box).start("python shouter.py")
+        until(lambda: "shouter" in terminal.run("sotbus recipients"))
+        shown = terminal.run("cd /usr; sotbus ask shouter hello 2>&1; echo status $?")
+        assert "HELLO" in shown
+        assert "may show this reply again" in shown
+        assert "status 0" in shown
