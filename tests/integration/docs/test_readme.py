@@ -1,5 +1,6 @@
 """The README's exchange and its service. tests/packaging/test_newcomer.py follows its installation."""
 
+import pytest
 from support.doc_examples import code_blocks
 from support.paths import ROOT
 from support.reader import PageAgent, PageBox, PageTerminal, Reader
@@ -30,6 +31,7 @@ def test_an_agent_and_the_service_answer_as_the_readme_shows():
         reader.follow(service)
 
 
+@pytest.mark.slow
 def test_an_answered_question_succeeds_outside_the_folder_of_the_handle():
     with PageBox("vm") as box:
         terminal = PageTerminal(box)

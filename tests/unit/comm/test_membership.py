@@ -646,7 +646,7 @@ def test_the_library_also_refuses_an_invalid_handle(world: World) -> None:
         (["join", "-x"], 2),
         (["join", "--nam", "x"], 2),
         (["join", "--name"], 2),
-        (["join", "stray"], 2),
+        (["join", "alice", "stray"], 2),
         (["join", "--pid", "x"], 2),
         (["comm", "join", "--nosuch"], 2),
         (["leave", "--nosuch"], 1),
@@ -671,4 +671,4 @@ def test_comm_join_takes_the_first_word_for_the_name_as_the_scripts_do(world: Wo
         ("stray", "--name=dave"): "dave",
     }.items():
         assert sotbus("comm", "join", *words).out.startswith(f"Joined sot-comm as @{handle}  ("), words
-    assert sotbus("join", "erin").status == 2, "sotbus itself takes no stray word"
+    assert sotbus("join", "erin", "stray").status == 2, "sotbus itself takes no stray word"
