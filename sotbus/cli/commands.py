@@ -487,7 +487,7 @@ def _read_human(parser: Parser, words: list[str]) -> Namespace:
             raise UsageError("sotbus human dismiss: missing name", hint="run 'sotbus top --once' to see the commands")
         if given.action != "dismiss" and given.target is not None:
             raise UsageError(f"sotbus human: unexpected argument {given.target!r}")
-    elif not after or after[0].startswith("-") or _is_quoted_text(after):
+    elif not after or after[0].startswith("-"):
         parser.parse(words)  # prints the help, or names an unknown option
         raise _not_sent(parser, f"give {'a target' if rest[0] == 'send' else 'the number of a message'} and a text")
     elif rest[0] == "send" and "--" in after[2:] and after[1] != "--":
@@ -495,7 +495,8 @@ def _read_human(parser: Parser, words: list[str]) -> Namespace:
     else:
         given = parser.parse_with_text([*before, *between, rest[0], LITERAL + after[0]], after[1:])
         if not given.text:
-            hint = f"run 'sotbus human {rest[0]} {after[0]} TEXT'; '-' as TEXT reads standard input"
+            target = "NAME" if rest[0] == "send" else "NUMBER"
+            hint = f"run 'sotbus human {rest[0]} {target} TEXT'; '-' as TEXT reads standard input"
             raise _not_sent(parser, "missing message text", hint)
         _note_unknown_option(parser, "human", after[1:])
         given.text = None if given.text == after[1:2] == ["-"] else " ".join(given.text)
@@ -560,7 +561,10 @@ def _read_comm_join(parser: Parser, words: list[str]) -> Namespace:
         options += leading
         if rest:
             (options if rest[0].startswith("-") else names).append(rest.pop(0))
-    return parser.parse([*(f"--name={name}" for name in names[:1]), *options])
+    given = parser.parse([*(f"--name={name}" for name in names[:1]), *options])
+    if given.handle is not None or "--" in options:  # argparse takes words such as "-5" for the name
+        parser.error(f"unrecognized arguments: {given.handle or '--'}")
+    return given
 
 
 # The commands

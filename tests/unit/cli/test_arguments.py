@@ -174,7 +174,7 @@ INVALID = {
     2: [
         "sned", "--json list", "--config", "list --config=", "comm doctor", "keys", "config", "status busy x",
         "ack ID --as -- x", "log --grep (", "log -n 0", "doctor --peer --wait=nan", "send --id m --broadcast x",
-        "send --broadcast --id m x",
+        "send --broadcast --id m x", "comm join -5", "comm join -- a",
     ],
 }  # fmt: skip
 

@@ -26,6 +26,7 @@ from sotbus.errors import SotbusError
         ("ask --timeout=5 bob hi", 1, ["ask --wait 10m NAME TEXT"]),
         ("send bob", 1, ["send bob TEXT"]),
         ("send --urgent bob hi", 1, ["send NAME TEXT"]),
+        ("human reply 'go on'", 1, ["human reply NUMBER TEXT"]),
         ("send", 1, ["send NAME TEXT", "recipients"]),
         ("send 'two words'", 1, ["send NAME TEXT", "recipients"]),
         ("ask 'which port?'", 1, ["ask NAME TEXT", "recipients"]),
