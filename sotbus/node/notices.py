@@ -6,6 +6,8 @@ idempotency key. So it is filed exactly once, wherever the node is killed (docs/
 A notice for a conversation follows that conversation. If it is still unread when another conversation has taken over
 (see :class:`~sotbus.node.sessions.successors.Successors`), it is withdrawn and sent to that one. To another node, it
 follows like all mail (:mod:`sotbus.node.following`).
+
+All SQL for the ``notices`` table is in this module, except for its schema.
 """
 
 from __future__ import annotations
@@ -105,6 +107,24 @@ class Notice(NamedTuple):
     replaces: str
 
 
+class UncopiedNotice(NamedTuple):
+    """The part of a :class:`Notice` that decides whether the person gets a copy."""
+
+    id: int
+    at: float
+    state: str
+    target: str
+    fields: str
+
+
+class UnsentCount(NamedTuple):
+    """The number of notices that wait to be sent to one target, and the ID of the newest."""
+
+    target: str
+    total: int
+    newest_id: int
+
+
 class Notices:
     """The node's outgoing notices. Methods that are not async block on the disk, except :meth:`look_now`.
 
@@ -145,6 +165,13 @@ class Notices:
         """Delete a notice as part of the caller's transaction. If it has not been filed yet, it never will be."""
         database.execute("DELETE FROM notices WHERE id = ?", (number,))
 
+    def mark_copied(self, database: sqlite3.Connection, *numbers: int) -> None:
+        """Record, as part of the caller's transaction, that the person gets these notices or copies of them.
+
+        A marked notice is never copied again, and does not count as unsent work.
+        """
+        database.execute(f"UPDATE notices SET copied = 1 WHERE id IN ({_placeholders(numbers)})", numbers)
+
     def withdraw(self, number: int) -> None:
         """Delete a notice for a session of this node, if it exists, so that the session does not get it any more."""
         for notice in self.find([number]).values():
@@ -163,7 +190,7 @@ class Notices:
 
     def find(self, numbers: Collection[int]) -> dict[int, Notice]:
         """Return these notices by number, after checking which of the unread ones have been read since."""
-        found = self._select(f"id IN ({', '.join('?' * len(numbers))})", *numbers)
+        found = self._select(f"id IN ({_placeholders(numbers)})", *numbers)
         return {notice.id: self._check_read(notice) for notice in found}
 
     def target_for(self, recipient: str) -> str:
@@ -183,6 +210,35 @@ class Notices:
         """Return the targets of the notices that are not filed yet."""
         rows = self._store.read("SELECT DISTINCT target FROM notices WHERE state = ?", [PENDING])
         return {target for (target,) in rows}
+
+    def pending_for(self, target: str, *, limit: int) -> list[Notice]:
+        """Return the oldest notices for a target that are not filed yet, in order."""
+        return self._select("state = ? AND target = ? ORDER BY id LIMIT ?", PENDING, target, limit)
+
+    def count_unsent(self) -> list[UnsentCount]:
+        """Count each target's notices that are not filed yet, except those marked by :meth:`mark_copied`."""
+        query = "SELECT target, count(*), max(id) FROM notices WHERE state = ? AND NOT copied GROUP BY target"
+        return [UnsentCount(*row) for row in self._store.read(query, [PENDING])]
+
+    def uncopied(self, *, except_for: Collection[str]) -> list[UncopiedNotice]:
+        """Return the notices that are not known to be read, filed by another node or copied, oldest first.
+
+        :param except_for: the recipients whose notices are left out.
+        """
+        query = (
+            "SELECT id, at, state, target, fields FROM notices "
+            f"WHERE NOT copied AND recipient NOT IN ({_placeholders(except_for)}) AND state IN (?, ?, ?, ?) ORDER BY id"
+        )
+        rows = self._store.read(query, (*except_for, UNDELIVERED, GONE, PENDING, UNREAD))
+        return [UncopiedNotice(*row) for row in rows]
+
+    @staticmethod
+    def is_read_condition(column: str) -> str:
+        """Return an SQL condition with which another table's query tests that a notice is known to be read. No I/O.
+
+        :param column: the qualified name of the column that holds the notice's number, such as ``jobs.notice``.
+        """
+        return f"EXISTS (SELECT 1 FROM notices WHERE notices.id = {column} AND notices.state = '{READ}')"
 
     def address(self, notice: Notice) -> str:
         """Return the address to which a notice is sent. This does not block."""
@@ -318,6 +374,10 @@ class Notices:
         columns = ", ".join(f"{name} = ?" for name in changes)
         sql = f"UPDATE notices SET {columns} WHERE message_id = ? AND state <> ?"
         self._store.commit(sql, [*changes.values(), notice.message_id, SENT])
+
+
+def _placeholders(values: Collection[object]) -> str:
+    return ", ".join("?" * len(values))
 
 
 def _is_own_session(target: str) -> bool:

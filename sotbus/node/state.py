@@ -204,7 +204,7 @@ def load_state(setup: Setup, store: Store, sessions: Sessions, client: Client, l
         alerts=AlertTable(store),
         stalls=stalls,
         task_stalls=StallTable(store, notices, person.address, for_tasks=True),
-        open_work=OpenWork(summary, store, receipts, instances, jobs.table, expected, LossStalls(folder, stalls)),
+        open_work=OpenWork(summary, notices, receipts, instances, jobs.table, expected, LossStalls(folder, stalls)),
     )
 
 

@@ -200,7 +200,7 @@ def build_parts(
     forwarder = Forwarder(
         router, successors, state.hand_over, receipts, notices, state.expected, writers[INSTANCE], wakes.filed
     )
-    alerts = MailAlerts(notifications, router, store, with_text=config.notify_text)
+    alerts = MailAlerts(notifications, router, store, notices, with_text=config.notify_text)
     pipeline = Pipeline(
         repeats,
         router,
@@ -331,7 +331,7 @@ def _build_stall_watch(
         SessionStalls(*sessions, jobs.table, state.expected, state.notices, state.receipts, agents, version, time.time),
         SpawnStalls(waking.mail.clients[HANDLE], agents),
         LinkStalls(
-            router, held, state.expected, state.store, partial(members, config_folder(state.setup.environ)), time.time
+            router, held, state.expected, state.notices, partial(members, config_folder(state.setup.environ)), time.time
         ),
         state.open_work.loss,
         SchedulerStalls(jobs.table, jobs.scheduled),

@@ -89,6 +89,15 @@ def test_the_packages_of_a_cold_send_need_only_the_standard_library(imports):
     assert foreign == {("sotbus.machine.macos", "psutil")}
 
 
+def test_only_the_notices_module_has_sql_for_its_table():
+    def modules_with(pattern):
+        return {module for module, path in SOURCES.items() if re.search(pattern, path.read_text())}
+
+    table = r"""[\s"'f]+notices\b"""  # the statement may continue in the next string literal
+    assert modules_with(rf"\b(FROM|JOIN|INTO|UPDATE( OR \w+)?){table}") == {"sotbus.node.notices"}
+    assert modules_with(rf"\b(TABLE|ON){table}") == {"sotbus.node.store.database"}
+
+
 PLATFORM_NAMES = re.compile(
     r"IS_MACOS|sys\.platform|platform\.system|.*\.sysname|.*inotify_\w+|.*pidfd_\w+|.*\.(epoll|kqueue)"
     r"|(time\.)?CLOCK_(BOOTTIME|MONOTONIC)|.*(SO_PEERCRED|F_FULLFSYNC|fdatasync|SC_CLK_TCK)|psutil(\..*)?"

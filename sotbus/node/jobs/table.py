@@ -13,7 +13,6 @@ from sotbus.errors import BadRequest, Refused
 from sotbus.machine.processes import ProcessId
 from sotbus.node.jobs import wording
 from sotbus.node.jobs.job import RUN, Search, TrackedJob
-from sotbus.node.notices import READ
 from sotbus.node.store.database import StoreError, read_only
 from sotbus.plugin.protocols import JobOutcome, JobStatus, Submitter
 from sotbus.resolve.errors import NotFound
@@ -123,11 +122,9 @@ class JobTable:
         The ``notice`` of a job that a command submitted is that of their summary, or 0 until there is one.
         """
         outcomes = (f'%"outcome": "{outcome.value}"%' for outcome in (JobOutcome.FAILED, JobOutcome.UNKNOWN))
-        where = (
-            "ended > ? AND (status LIKE ? OR status LIKE ?) "
-            "AND NOT EXISTS (SELECT 1 FROM notices WHERE notices.id = notice AND state = ?) ORDER BY ended DESC"
-        )
-        jobs = self._select(where, since_s, *outcomes, READ)
+        is_read = self._notices.is_read_condition("jobs.notice")
+        where = f"ended > ? AND (status LIKE ? OR status LIKE ?) AND NOT {is_read} ORDER BY ended DESC"
+        jobs = self._select(where, since_s, *outcomes)
         summaries = dict(self._store.read("SELECT parent, notice FROM jobs WHERE parent AND notice")) if jobs else {}
         return [replace(job, notice=summaries.get(job.parent, 0)) if job.parent else job for job in jobs]
 

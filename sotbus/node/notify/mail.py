@@ -17,7 +17,6 @@ import trio
 from sotbus.address import parse
 from sotbus.errors import SotbusError
 from sotbus.label import HUMAN
-from sotbus.node.notices import PENDING
 from sotbus.node.notify import wording
 from sotbus.node.notify.table import REMEMBERED
 from sotbus.runtime.threads import run_in_thread
@@ -26,6 +25,7 @@ from sotbus.wire.message import NOTIFIED, is_from_node
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+    from sotbus.node.notices import Notices
     from sotbus.node.notify.notifications import Notifications
     from sotbus.node.send.routing import Router
     from sotbus.node.store.store import Store
@@ -38,12 +38,15 @@ class MailAlerts:
     :param with_text: the config's ``notify.text``.
     """
 
-    def __init__(self, notifications: Notifications, router: Router, store: Store, *, with_text: bool) -> None:
+    def __init__(
+        self, notifications: Notifications, router: Router, store: Store, notices: Notices, *, with_text: bool
+    ) -> None:
         self._notifications = notifications
         self._table = notifications.table
         self._router = router
         self._person = router.recipients.person
         self._store = store
+        self._notices = notices
         self._with_text = with_text
         self._thread = trio.CapacityLimiter(1)
 
@@ -70,11 +73,11 @@ class MailAlerts:
             return
         if new.sender.is_remote or not is_from_node(new.fields) or not self._is_inbox(new.to):
             return
-        query = "SELECT message_id, fields, text FROM notices WHERE state = ? AND target = ? ORDER BY id LIMIT ?"
-        read = partial(self._store.read, query, (PENDING, new.to, REMEMBERED // 2))
+        read_pending = partial(self._notices.pending_for, new.to, limit=REMEMBERED // 2)
         with suppress(SotbusError):  # the notice is tried again
-            for message_id, fields, text in await run_in_thread(read, self._thread):
-                self._add(message_id, new.sender, {"origin": new.fields["origin"], "notice": json.loads(fields)}, text)
+            for notice in await run_in_thread(read_pending, self._thread):
+                fields = {"origin": new.fields["origin"], "notice": json.loads(notice.fields)}
+                self._add(notice.message_id, new.sender, fields, notice.text)
         await self._table.save()
 
     def _add(self, message_id: str, sender: Sender, fields: Mapping[str, Any], text: str) -> bool:

@@ -72,12 +72,8 @@ class NoticeCopies:
         *Durability*: a copy is committed together with the mark on its original, so it is made once.
         *Errors*: StoreError.
         """
-        query = (
-            "SELECT id, at, state, target, fields FROM notices WHERE NOT copied AND recipient NOT IN (?, ?) "
-            "AND state IN (?, ?, ?, ?) ORDER BY id"
-        )
         inboxes = self._person.address, self._router.full_inbox_address()
-        rows = self._store.read(query, (*inboxes, UNDELIVERED, GONE, PENDING, UNREAD))
+        rows = self._notices.uncopied(except_for=inboxes)
         self._added_at = {number: self._added_at.get(number, clock.now - clock.since(at)) for number, at, *_ in rows}
         explain = cache(partial(self._why, stuck_ids=stuck_ids))
         due = []
@@ -110,7 +106,7 @@ class NoticeCopies:
             if has_alert or (link_subject(peer) if peer else _reader(notice.target)) in covered:
                 fields["notified"] = True
             copy = self._notices.add(database, self._person.address, text, {**fields, "copy_for": address})
-            database.execute("UPDATE notices SET copied = 1 WHERE id IN (?, ?)", (notice.id, copy))
+            self._notices.mark_copied(database, notice.id, copy)
 
     def _why(self, state: str, target: str, stuck_ids: Collection[str]) -> str:
         """Say why a notice in this state does not reach its target, or return ``""`` if it does."""

@@ -14,7 +14,6 @@ import trio
 from sotbus.address import parse
 from sotbus.errors import SotbusError
 from sotbus.machine.network import is_online
-from sotbus.node.notices import PENDING
 from sotbus.node.peers.status import link_statuses
 from sotbus.node.stalls.stall import DOWN_S, LOGIN_S, Stall
 from sotbus.node.stalls.wording import REPLY, list_counts
@@ -24,9 +23,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
     from sotbus.node.expect.table import ExpectationTable
+    from sotbus.node.notices import Notices
     from sotbus.node.send.held import HeldMail
     from sotbus.node.send.routing import Router
-    from sotbus.node.store.store import Store
     from sotbus.wire.results import LinkStatus
 
 LINK_LOGIN, LINK_DOWN = "link-login", "link-down"
@@ -72,7 +71,7 @@ class LinkStalls:
         router: Router,
         held: HeldMail,
         expected: ExpectationTable,
-        store: Store,
+        notices: Notices,
         list_pool: Callable[[], Collection[str]],
         clock: Callable[[], float] = time.time,
         is_online: Callable[[], bool] = is_online,
@@ -80,7 +79,7 @@ class LinkStalls:
         self._router = router
         self._held = held
         self._expected = expected
-        self._store = store
+        self._notices = notices
         self._list_pool = list_pool
         self._clock = clock
         self._is_online = is_online
@@ -123,8 +122,7 @@ class LinkStalls:
 
     async def _waits(self) -> dict[str, _Waits]:
         """Describe what waits on each peer. Reports and copies do not count, nor does a notice that was copied."""
-        query = "SELECT target, count(*), max(id) FROM notices WHERE state = ? AND NOT copied GROUP BY target"
-        notices = await run_in_thread(lambda: self._store.read(query, [PENDING]), self._thread)
+        notices = await run_in_thread(self._notices.count_unsent, self._thread)
         found: defaultdict[str, _Waits] = defaultdict(_Waits)
         for queue in list(self._held.queues):
             if count := queue.addresses.total():

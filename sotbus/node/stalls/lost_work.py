@@ -22,7 +22,6 @@ from sotbus.comm.mailbox.state_folder import StateMail
 from sotbus.config import documents
 from sotbus.errors import SotbusError
 from sotbus.files import error_reason, file_version
-from sotbus.node.notices import PENDING
 from sotbus.node.notify.digest import STALLED
 from sotbus.node.pauses import name_of
 from sotbus.node.stalls.stall import Stall
@@ -43,10 +42,10 @@ if TYPE_CHECKING:
     from sotbus.node.expect.table import ExpectationTable
     from sotbus.node.jobs.table import JobTable
     from sotbus.node.messages.receipts import Receipts
+    from sotbus.node.notices import Notices
     from sotbus.node.send.held import HeldMail
     from sotbus.node.sessions.instances import Instances
     from sotbus.node.stalls.table import StallTable
-    from sotbus.node.store.store import Store
     from sotbus.node.values import Dispatch, Outgoing
 
 STATE_LOST = "state-lost"
@@ -151,7 +150,7 @@ class OpenWork:
     def __init__(
         self,
         path: str,
-        store: Store,
+        notices: Notices,
         receipts: Receipts,
         instances: Instances,
         jobs: JobTable,
@@ -160,7 +159,7 @@ class OpenWork:
     ) -> None:
         self.loss = loss
         self._path = path
-        self._store = store
+        self._notices = notices
         self._receipts = receipts
         self._instances = instances
         self._jobs = jobs
@@ -217,7 +216,7 @@ class OpenWork:
 
     def _write(self, stored: str) -> bool:
         """Do the blocking part of :meth:`update`. *Errors*: SotbusError, OSError."""
-        ((unsent,),) = self._store.read("SELECT count(*) FROM notices WHERE state = ? AND NOT copied", [PENDING])
+        unsent = sum(count.total for count in self._notices.count_unsent())
         self._check_mailboxes()
         stored = ", ".join(filter(None, (stored, list_counts({"unsent notice": unsent}))))
         summary = Summary(stored, {box: self._name(*box) for box in self._unread})

@@ -68,7 +68,7 @@ class StallTable:
             for text, fields in reports:
                 number = self._notices.add(database, self.inbox, text, fields)
                 # Like a copy, a report is for the person already, and is no work that waits on a link.
-                database.execute("UPDATE notices SET copied = 1 WHERE id = ?", (number,))
+                self._notices.mark_copied(database, number)
 
         self._store.change_with_deferred(write)
         self.saved = reported

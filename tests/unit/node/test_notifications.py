@@ -50,7 +50,7 @@ class Person:
         self.node = Notifications(guarded, table, "ann.vm", log)
         inbox = SimpleNamespace(has_received=lambda sent: sent.mailbox == "human")
         router = SimpleNamespace(recipients=SimpleNamespace(person=inbox))
-        self._alerts = MailAlerts(self.node, router, self.store, with_text=with_text)
+        self._alerts = MailAlerts(self.node, router, self.store, notices=None, with_text=with_text)
         nursery.start_soon(self.node.run)
 
     async def mail(self, name="web", text="private", to="human", message_id="", is_remote=False, **fields):
