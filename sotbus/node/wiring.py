@@ -52,11 +52,15 @@ from sotbus.node.send.pipeline import Counters, Pipeline, Waiters
 from sotbus.node.send.repeats import Repeats
 from sotbus.node.stalls.copies import NoticeCopies
 from sotbus.node.stalls.disk import DiskStalls
+from sotbus.node.stalls.inspector import SessionInspector
 from sotbus.node.stalls.links import LinkStalls
+from sotbus.node.stalls.mailboxes import SessionMailboxes
+from sotbus.node.stalls.pending import PendingWork
 from sotbus.node.stalls.schedulers import SchedulerStalls
-from sotbus.node.stalls.sessions import SessionStalls
+from sotbus.node.stalls.sessions import SessionStalls, Watchlist
 from sotbus.node.stalls.spawns import SpawnStalls
 from sotbus.node.stalls.tasks import TaskStalls
+from sotbus.node.stalls.unread import UnreadReader
 from sotbus.node.stalls.watch import StallWatch
 from sotbus.node.tasks import TaskFailures
 from sotbus.node.upkeep import Upkeep
@@ -324,11 +328,9 @@ def _build_stall_watch(
     def is_paused(session: RegisteredSession) -> bool:
         return bool(pause_reason(waking.mail.last_record(session), budget))
 
-    known = state.sessions
-    sessions = known.instances, known.children, known.successors, state.endings, waking.statuses, waking.mail
     sources = (
         disk,
-        SessionStalls(*sessions, jobs.table, state.expected, state.notices, state.receipts, agents, version, time.time),
+        _build_session_stalls(state, router, waking, version),
         SpawnStalls(waking.mail.clients[HANDLE], agents),
         LinkStalls(
             router, held, state.expected, state.notices, partial(members, config_folder(state.setup.environ)), time.time
@@ -340,6 +342,37 @@ def _build_stall_watch(
     node, on_notice = state.sessions.recipients.node, state.notices.look_now
     return StallWatch(
         sources, tasks.current, state.stalls, copies, waking.notifications, node, on_notice, version, time.time
+    )
+
+
+def _build_session_stalls(state: State, router: Router, waking: Waking, version: Callable[[], object]) -> SessionStalls:
+    """Build the source of the sessions' stalls: a watchlist says when to look at each, and an inspector looks."""
+    sessions = state.sessions
+    jobs = state.jobs.table
+    watchlist = Watchlist(
+        instances=sessions.instances,
+        successors=sessions.successors,
+        endings=state.endings,
+        jobs=jobs,
+        last_record=waking.mail.last_record,
+        clock=time.time,
+    )
+    mailboxes = SessionMailboxes(
+        instances=sessions.instances, children=sessions.children, endings=state.endings, mail=waking.mail
+    )
+    reader = UnreadReader(
+        successors=sessions.successors, receipts=state.receipts, expected=state.expected, jobs=jobs, clock=time.time
+    )
+    inspector = SessionInspector(
+        successors=sessions.successors, statuses=waking.statuses, mailboxes=mailboxes, reader=reader, clock=time.time
+    )
+    return SessionStalls(
+        watchlist=watchlist,
+        inspector=inspector,
+        pending=PendingWork(successors=sessions.successors, jobs=jobs, expected=state.expected, notices=state.notices),
+        statuses=waking.statuses,
+        agents=partial(_read_agents, router),
+        sessions_version=version,
     )
 
 
