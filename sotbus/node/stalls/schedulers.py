@@ -20,7 +20,8 @@ if TYPE_CHECKING:
     from sotbus.node.jobs.scheduled import ScheduledJobs
     from sotbus.node.jobs.table import JobTable
 
-SCHEDULER_DOWN, CLUSTER_LOGIN = "scheduler-down", "cluster-login"
+SCHEDULER_DOWN = "scheduler-down"
+CLUSTER_LOGIN = "cluster-login"
 
 
 def scheduler_subject(kind: str) -> str:
@@ -37,34 +38,54 @@ class SchedulerStalls:
         self._thread = trio.CapacityLimiter(1)
 
     async def find(self, _urgent: Collection[str]) -> list[Stall]:
-        found = []
-        waiting = Counter(job.kind for job in self._jobs.unfinished() if job.kind not in (RUN, PID))
+        stalls = []
+        for kind, job_count in self._count_waiting_jobs().items():
+            stall = await self._find_stall(kind, job_count)
+            if stall is not None:
+                stalls.append(stall)
+        return stalls
+
+    def _count_waiting_jobs(self) -> Counter[str]:
+        """Count the jobs that depend on each scheduler: unfinished ones, and those that are still searched for."""
+        counts = Counter(job.kind for job in self._jobs.unfinished() if job.kind not in (RUN, PID))
         for search in self._jobs.searches().values():
-            waiting.update(dict.fromkeys(search.unasked if search.has_grounds else (), len(search.claimed) or 1))
-        for kind, count in waiting.items():
-            subject = scheduler_subject(kind)
-            trouble = self._scheduled.trouble(kind)
-            name = f"the cluster {cluster_of(kind)}" if cluster_of(kind) else kind
-            if self._scheduled.needs_login(kind):
-                cause, why, patience_s = CLUSTER_LOGIN, "cannot be queried until you log in or act", LOGIN_S
-            elif bool(trouble) and await run_in_thread(self._is_online, self._thread):
-                cause, why, patience_s = SCHEDULER_DOWN, "cannot be queried", DOWN_S
-            else:
-                found += [Stall(subject)] * bool(trouble or kind not in self._scheduled.answered)
+            if not search.has_grounds:
                 continue
-            remedy, waits, target = self._scheduled.remedy(kind), counted(count, "job"), cluster_of(kind) or kind
-            job_ids = [*(job.id for job in self._jobs.unfinished(kind)), *self._jobs.searches(kind)]
-            stall = Stall(
-                subject,
-                cause=cause,
-                name=name,
-                why=why,
-                remedy=remedy,
-                patience_s=patience_s,
-                detail=trouble,
-                waits=waits,
-                target=target,
-                work=frozenset(map(str, job_ids)),
-            )
-            found.append(stall)
-        return found
+            job_count = max(1, len(search.claimed))  # a job that is only suspected has no ID yet
+            counts.update(dict.fromkeys(search.unasked, job_count))
+        return counts
+
+    async def _find_stall(self, kind: str, job_count: int) -> Stall | None:
+        """Return the stall of the scheduler ``kind``, or None if it is known to answer."""
+        subject = scheduler_subject(kind)
+        trouble = self._scheduled.trouble(kind)
+        if self._scheduled.needs_login(kind):
+            cause = CLUSTER_LOGIN
+            why = "cannot be queried until you log in or act"
+            patience_s = LOGIN_S
+        elif trouble and await run_in_thread(self._is_online, self._thread):
+            cause = SCHEDULER_DOWN
+            why = "cannot be queried"
+            patience_s = DOWN_S
+        elif trouble or kind not in self._scheduled.answered:
+            # This box is offline, or has no answer yet: nothing to report, but an earlier stall may not be over.
+            return Stall(subject)
+        else:
+            return None
+
+        cluster = cluster_of(kind)
+        remedy = self._scheduled.remedy(kind)
+        job_ids = [job.id for job in self._jobs.unfinished(kind)]
+        job_ids.extend(self._jobs.searches(kind))
+        return Stall(
+            subject,
+            cause=cause,
+            name=f"the cluster {cluster}" if cluster else kind,
+            why=why,
+            remedy=remedy,
+            patience_s=patience_s,
+            detail=trouble,
+            waits=counted(job_count, "job"),
+            target=cluster or kind,
+            work=frozenset(map(str, job_ids)),
+        )

@@ -39,15 +39,19 @@ class SpawnStalls:
 
     async def find(self, _urgent: Collection[str]) -> list[Stall]:
         if self._stalls or trio.current_time() >= self._check_at:
-            self._stalls = await run_in_thread(partial(self._look, await self._agents()), self._thread)
+            agents = await self._agents()
+            self._stalls = await run_in_thread(partial(self._look, agents), self._thread)
             self._check_at = trio.current_time() + RECHECK_S
         return self._stalls
 
     def _look(self, agents: Mapping[str, Any]) -> list[Stall]:
+        """Return a stall for each agent that was spawned on this box and has failed to join. This blocks on files."""
         stalls = []
         for handle, entry in Entry.items(agents):
             is_ours = entry.is_spawning and entry.is_on(self._client.box.declared_host) and is_handle(handle)
-            status = judge_spawn(self._client, handle, entry) if is_ours else None
+            if not is_ours:
+                continue
+            status = judge_spawn(self._client, handle, entry)
             if status is not None and status.obstacle == UNJOINED:
                 stall = Stall(
                     subject=spawn_subject(handle),

@@ -76,7 +76,9 @@ class Stall:
 
         Reading makes the oldest mail newer. If it becomes older, more has come, dated by a clock that is behind.
         """
-        return self.mark <= mark if self.is_marked_by_mail else self.mark == mark
+        if self.is_marked_by_mail:
+            return self.mark <= mark
+        return self.mark == mark
 
 
 class StallSource(Protocol):

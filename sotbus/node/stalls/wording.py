@@ -30,7 +30,8 @@ REPLY = "awaited reply"
 def list_counts(counts: Mapping[str, int]) -> str:
     """List what waits, given the number for each noun."""
     plurals = {REPLY: "awaited replies"}
-    return ", ".join(counted(count, noun, plurals.get(noun, "")) for noun, count in counts.items() if count)
+    phrases = [counted(count, noun, plurals.get(noun, "")) for noun, count in counts.items() if count]
+    return ", ".join(phrases)
 
 
 def describe(stall: Stall) -> results.Stall:
@@ -51,15 +52,19 @@ def report(stalls: Sequence[Stall], node: str, *, is_backlog: bool) -> tuple[str
     """Return the text and the fields of the notice that reports these stalls."""
     first = stalls[0]
     if first.notice is not None:
-        return first.notice[0], dict(first.notice[1])
-    parts = [_paragraph(stall, node) for stall in stalls[:MAX_LISTED]]
+        own_text, own_fields = first.notice
+        return own_text, dict(own_fields)
+
+    paragraphs = []
     if is_backlog:
-        parts.insert(0, f"The node {node} now reports stalls, and has found {len(stalls)} from before.")
+        paragraphs.append(f"The node {node} now reports stalls, and has found {len(stalls)} from before.")
     elif len(stalls) > 1:
-        parts.insert(0, f"{counted(len(stalls), 'stall')} on {node} are of one kind.")
+        paragraphs.append(f"{counted(len(stalls), 'stall')} on {node} are of one kind.")
+    paragraphs += [_paragraph(stall, node) for stall in stalls[:MAX_LISTED]]
     if len(stalls) > MAX_LISTED:
-        parts.append(f"Run 'sotbus node --json' there for the other {len(stalls) - MAX_LISTED}.")
-    return "\n\n".join(parts), {
+        paragraphs.append(f"Run 'sotbus node --json' there for the other {len(stalls) - MAX_LISTED}.")
+
+    fields: dict[str, object] = {
         "kind": STALLED,
         "cause": BACKLOG if is_backlog else first.cause,
         "count": len(stalls),
@@ -68,18 +73,30 @@ def report(stalls: Sequence[Stall], node: str, *, is_backlog: bool) -> tuple[str
         "why": first.why,
         "since": stamp(first.since),
     }
+    return "\n\n".join(paragraphs), fields
 
 
 def _paragraph(stall: Stall, node: str) -> str:
-    waits = [f"Waiting: {stall.waits}."] if stall.waits else []
-    since, remedy = f"Since: {time_of_day(stall.since)}.", f"On {node}: {_line(stall.remedy)}."
-    return "\n".join([f"{_sentence(stall)}.", since, *waits, remedy])
+    """Format one stall of a report: what is stuck, since when, the work that waits, and the remedy."""
+    lines = [f"{_sentence(stall)}.", f"Since: {time_of_day(stall.since)}."]
+    if stall.waits:
+        lines.append(f"Waiting: {stall.waits}.")
+    lines.append(f"On {node}: {_line(stall.remedy)}.")
+    return "\n".join(lines)
 
 
 def _sentence(stall: Stall) -> str:
-    return f"{stall.name} {stall.why}" + (f": {_line(stall.detail)}" if stall.detail else "")
+    """Say what is stuck and why, without a final period."""
+    sentence = f"{stall.name} {stall.why}"
+    if stall.detail:
+        sentence += f": {_line(stall.detail)}"
+    return sentence
 
 
 def _line(text: str) -> str:
     """Shorten a text to one printable line, so that it cannot pose as a part of the report."""
-    return shown(" ".join(text[:MAX_DETAIL].split())) + "..." * (len(text) > MAX_DETAIL)
+    words = text[:MAX_DETAIL].split()
+    line = shown(" ".join(words))
+    if len(text) > MAX_DETAIL:
+        line += "..."
+    return line
