@@ -112,7 +112,7 @@ class SessionInspector:
         elif session.harness:
             stalls += self._running_stalls(watched, facts, agents, now)
         watched.looked_at = now
-        return Finding(tuple(stalls), is_alive=facts.is_alive, is_active=_is_active_agent(session, facts, status))
+        return Finding(tuple(stalls), is_alive=bool(facts.is_alive), is_active=_is_active_agent(session, facts, status))
 
     def _moved_stalls(self, watched: WatchedSession, node: str, agents: Mapping[str, Any]) -> list[Stall]:
         """Return the stall of a conversation that has moved to ``node``, for the first mailbox here that has mail."""

@@ -59,15 +59,16 @@ class SchedulerStalls:
         """Return the stall of the scheduler ``kind``, or None if it is known to answer."""
         subject = scheduler_subject(kind)
         trouble = self._scheduled.trouble(kind)
+        is_failing = bool(trouble)
         if self._scheduled.needs_login(kind):
             cause = CLUSTER_LOGIN
             why = "cannot be queried until you log in or act"
             patience_s = LOGIN_S
-        elif trouble and await run_in_thread(self._is_online, self._thread):
+        elif is_failing and await run_in_thread(self._is_online, self._thread):
             cause = SCHEDULER_DOWN
             why = "cannot be queried"
             patience_s = DOWN_S
-        elif trouble or kind not in self._scheduled.answered:
+        elif is_failing or kind not in self._scheduled.answered:
             # This box is offline, or has no answer yet: nothing to report, but an earlier stall may not be over.
             return Stall(subject)
         else:
