@@ -367,54 +367,120 @@ def _revoke_all_boxes(here: NodeKeyContext, peer: Peer) -> None:
 def _build_peer(given: Namespace, here: NodeKeyContext, values: dict[str, Any]) -> tuple[Peer | None, Peer]:
     """Build a peer's entry from the options of ``sotbus keys trust``, after validating them.
 
-    Return the existing entry, or None if there is none, and the new entry.
+    Return the existing entry, or None if there is none, and the new entry. Nothing is written.
 
-    *Errors*: BadRequest, ConfigError.
+    :param values: the fields of the entry that the command line sets.
+
+    *Errors*: BadRequest, ConfigError, UsageError.
     """
-    key = given.public_key
-    if key is not None and not peers.is_public_key(key):
+    if given.public_key is not None and not peers.is_public_key(given.public_key):
         raise BadRequest(f"invalid public key; expected {peers.EXPECTED_KEY}", hint="put the key in single quotes")
     trusted = peers.read(here.peers_file)
     old = next((peer for peer in trusted if peer.is_called(given.name)), None)
-    address = old.address if given.address is None and old and not old.public_key else given.address
+
+    address = given.address
+    if address is None and old is not None and not old.public_key:
+        address = old.address  # it may contain the identity of this keyless peer
+    by_identity = False
     if address:
-        malformed = "" if peers.is_address(address) else f"expected {peers.EXPECTED_ADDRESS}"
-        problem = here.address_problem(address) or malformed
-        if problem:
-            raise BadRequest(f"invalid address {address!r}: {problem}")
-    by_identity = bool(address) and here.is_identity(address)
-    is_own = given.same_user and given.name.count(".") > 1 and given.name.startswith(f"{here.user}.")
-    user, host = peers.split_node_name(given.name, given.user or (old.user if old else here.user if is_own else None))
-    changed: dict[str, Any] = {name: None if value == "" else value for name, value in values.items()}
-    if "view" in values:
-        changed["states_view"] = True
-    changed |= {"user": user, "host": host}
-    peer = Peer(**(asdict(old) if old else {}) | changed)
-    if key is None:
-        is_keyless = bool(address or peer.via) and not here.plugins().needs_key(here.host, peer)
-        key = old.public_key if old and not is_keyless else ""
-        if is_keyless and not by_identity:
-            peer = replace(peer, via=here.plugins().carrier(here.host, peer))
-        if not values or not (key or is_keyless or peer.via):
+        _check_address(here, address)
+        by_identity = here.is_identity(address)
+
+    peer = _merge_options(given, here, values, old)
+    if given.public_key is None:
+        names_transport = bool(address or peer.via)
+        is_keyless = names_transport and not here.plugins().needs_key(here.host, peer)
+        if is_keyless:
+            if not by_identity:
+                peer = replace(peer, via=here.plugins().carrier(here.host, peer))
+            peer = replace(peer, public_key="")  # drop the old entry's key
+        has_key_or_transport = bool(peer.public_key or is_keyless or peer.via)
+        if not values or not has_key_or_transport:
             raise UsageError(f"sotbus keys trust: {EXPECTED}")
-    peer = replace(peer, public_key=key)
-    if (by_identity or peer.via) and (problem := here.own.peer_problem(peer, here.plugins())):
-        raise BadRequest(f"{given.name} {problem}; nothing was changed")
-    if not by_identity and peer.is_called(here.name):
-        raise BadRequest(f"{given.name} is this node itself; nothing was changed")
-    if key == _own_public(here):
-        raise BadRequest(f"that is this node's own public key, not {given.name}'s; nothing was changed")
-    holder = next((other for other in trusted if key and other.public_key == key and other is not old), None)
-    if holder is not None:
-        raise BadRequest(f"{holder.name} already has that public key; nothing was changed")
-    is_pinned = old is not None and bool(old.public_key or here.is_identity(old.address))
-    if old is not None and is_pinned and (old.public_key or old.address) != (key or peer.address) and not given.replace:
-        was = f"key (fingerprint {_fingerprint(old)})" if old.public_key else f"identity ({old.address})"
-        raise BadRequest(
-            f"{old.name} is already trusted with a different {was}; nothing was changed",
-            hint="confirm the change with the node's owner, then use --replace",
-        )
+
+    _check_against_own_node(here, given.name, peer, by_identity=by_identity)
+    _check_key_is_unused(peer, others=[other for other in trusted if other is not old])
+    if old is not None:
+        _check_credential_change(here, old, peer, may_replace=given.replace)
     return old, peer
+
+
+def _check_address(here: NodeKeyContext, address: str) -> None:
+    """Raise BadRequest if a peer's address is invalid. A plugin's explanation is preferred to the general one."""
+    if problem := here.address_problem(address):
+        raise BadRequest(f"invalid address {address!r}: {problem}")
+    if not peers.is_address(address):
+        raise BadRequest(f"invalid address {address!r}: expected {peers.EXPECTED_ADDRESS}")
+
+
+def _merge_options(given: Namespace, here: NodeKeyContext, values: dict[str, Any], old: Peer | None) -> Peer:
+    """Return a copy of the entry ``old``, or a default entry, with the name and fields from the command line.
+
+    :param values: the fields to set. An empty string clears a field.
+
+    *Errors*: BadRequest if the name cannot be split into a user and a host.
+    """
+    user, host = peers.split_node_name(given.name, _peer_user(given, here, old))
+    fields = asdict(old) if old else {}
+    for name, value in values.items():
+        fields[name] = None if value == "" else value
+    if "view" in values:
+        fields["states_view"] = True
+    fields.update(user=user, host=host)
+    return Peer(**fields)
+
+
+def _peer_user(given: Namespace, here: NodeKeyContext, old: Peer | None) -> str | None:
+    """Return the user part of a peer's name, ``USER.HOST``, or None if it must be read from the name alone."""
+    if given.user:
+        return str(given.user)
+    if old is not None:
+        return old.user
+    is_ambiguous = given.name.count(".") > 1
+    if given.same_user and is_ambiguous and given.name.startswith(f"{here.user}."):
+        return here.user
+    return None
+
+
+def _check_against_own_node(here: NodeKeyContext, name: str, peer: Peer, *, by_identity: bool) -> None:
+    """Raise BadRequest if this node cannot use the peer's identity or transport, or if the peer is this node itself.
+
+    :param name: the peer's name as the user typed it.
+    :param by_identity: whether the peer's address contains an identity, such as a SPIFFE ID.
+    """
+    if by_identity or peer.via:
+        problem = here.own.peer_problem(peer, here.plugins())
+        if problem:
+            raise BadRequest(f"{name} {problem}; nothing was changed")
+    if not by_identity and peer.is_called(here.name):
+        raise BadRequest(f"{name} is this node itself; nothing was changed")
+    if peer.public_key == _own_public(here):
+        raise BadRequest(f"that is this node's own public key, not {name}'s; nothing was changed")
+
+
+def _check_key_is_unused(peer: Peer, others: list[Peer]) -> None:
+    """Raise BadRequest if another trusted peer has this peer's public key."""
+    if not peer.public_key:
+        return
+    for other in others:
+        if other.public_key == peer.public_key:
+            raise BadRequest(f"{other.name} already has that public key; nothing was changed")
+
+
+def _check_credential_change(here: NodeKeyContext, old: Peer, new: Peer, *, may_replace: bool) -> None:
+    """Raise BadRequest if the key or identity by which a peer is trusted would change without ``--replace``."""
+    has_credential = bool(old.public_key) or here.is_identity(old.address)
+    if not has_credential or may_replace:
+        return
+    old_credential = old.public_key or old.address
+    new_credential = new.public_key or new.address
+    if old_credential == new_credential:
+        return
+    description = f"key (fingerprint {_fingerprint(old)})" if old.public_key else f"identity ({old.address})"
+    raise BadRequest(
+        f"{old.name} is already trusted with a different {description}; nothing was changed",
+        hint="confirm the change with the node's owner, then use --replace",
+    )
 
 
 def _own_public(here: NodeKeyContext) -> str | None:
