@@ -5,6 +5,7 @@ from __future__ import annotations
 from argparse import Namespace
 from contextlib import suppress
 from functools import partial
+from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.cli import output
 from sotbus.cli.context import this_box
@@ -35,7 +36,12 @@ from sotbus.setup.notifier import running_notifiers
 from sotbus.setup.plan import SetupPlan
 from sotbus.setup.record import SetupRecord
 
+if TYPE_CHECKING:
+    from sotbus.plugin.installer import Installer
+
 AGAIN = "fix that and run this command again; finished steps are kept"
+
+CLUSTERS_ELSEWHERE = "sotbus setup: the clusters cannot be changed here"
 
 OTHER_PORT = (
     "change 'listen' in the config, and the address on the boxes that dial this one; "
@@ -43,7 +49,16 @@ OTHER_PORT = (
 )
 
 
+class PlannedInstallation(NamedTuple):
+    """The steps that set up a box, the agents that they connect, and whether the box will run its own node."""
+
+    plan: SetupPlan
+    agents: list[Installer]
+    has_node: bool
+
+
 def run_setup(given: Namespace) -> int:
+    """Set up this box, undo that (``--remove``), or enrol it in its login pool. Return the exit status."""
     choices = (given.permissions, given.mcp, given.systemd, given.state, given.pool, given.cluster, given.no_cluster)
     if given.remove and any(choice is not None for choice in choices):
         raise UsageError("sotbus setup: --remove can only be combined with --yes")
@@ -53,79 +68,166 @@ def run_setup(given: Namespace) -> int:
         watchdog.stop()
         pool.enrol_on_demand(this_box())
         return 0
-    node, plan = NodeControl(this_box()), SetupPlan()
-    record = node.record
+    node = NodeControl(this_box())
     node.client.folder.check_owner()
     watchdog.stop()  # the agents' programs and the user may take long
-    is_guest = uses_host_node(node.client)
+    in_container = uses_host_node(node.client)
     if given.remove:
-        if not is_guest:
-            pool_steps.remove(plan, node)
-            node_steps.remove(plan, node)
-            trial_steps.remove(plan, node)
-            kept_host_name.remove(plan)
-        agent_steps.remove(plan, record)
-        mcp_steps.forget(plan)
-        if not is_guest:
-            libraries.remove(plan)
-    else:
-        clusters = cluster_steps.choose(node.config, given.cluster or (), given.no_cluster or ())
-        pool_steps.recall_choices(node)
-        record.permissions = record.permissions if given.permissions is None else given.permissions
-        record.systemd = record.systemd if given.systemd is None else given.systemd
-        if not (libraries.install(plan) or is_guest):
-            libraries.remove(plan)
-        kept_host_name.install(plan)
-        agents = agent_steps.find_agents(plan)
-        what = f"create the config file, the comm folder {node.client.folder.root} and ~/.local/bin/sotd, if missing"
-        joins_pool = not is_guest and pool_steps.is_guest(node, given.pool)
-        if clusters is not None and (is_guest or joins_pool):
-            where = "the container's host" if is_guest else "the first host of the login pool"
-            raise UsageError("sotbus setup: the clusters cannot be changed here", hint=f"run this command on {where}")
-        needs_link = not (is_guest or joins_pool) and system.SHARES_FOLDERS
-        hub = guest_steps.find_hub(node, starts_pool=bool(given.pool)) if needs_link else ""
-        if is_guest:
-            plan.notes.append("This container uses its host's node, so only its agents were set up.")
-        elif not joins_pool:
-            plan.add("init", what, partial(_init, may_claim=not hub))
-        if has_node := not is_guest and trial_steps.install(plan, node):
-            pool_steps.install(plan, node, [agent.name for agent in agents], given.state, given.pool, clusters)
-        if clusters is not None and has_node:
-            cluster_steps.install(plan, node, clusters, given.cluster or ())
-        elif clusters is not None:
-            plan.notes.append("The clusters were not changed, because only a node follows jobs.")
-        if joins_pool:  # only now does its config name the hub
-            plan.add("init", what, _init)
-        mcp_steps.choose(plan, agents, wanted=given.mcp)
-        agent_steps.install(plan, record, agents)
-        if has_node:
-            legacy.remember_old_servers(record)
-            if hub:  # after the steps that save this process's copy of the record
-                guest_steps.install(plan, node, hub, partial(_line, "link"), group="test")
-            what = "send a message and a reply through the node, between two temporary sessions"
-            test = partial(_test_node, plan, node)
-            plan.add("test", what, test, group="test")  # a failure in a group shows the notes
+        return _uninstall(node, yes=given.yes, in_container=in_container)
+    return _install(node, given, in_container=in_container)
+
+
+def _install(node: NodeControl, given: Namespace, *, in_container: bool) -> int:
+    """Plan the installation, show the plan, ask for confirmation, and apply it. Return the exit status.
+
+    :param in_container: whether this is a container that uses its host's node.
+
+    *Errors*: SotbusError if planning or a step fails.
+    """
+    plan, agents, has_node = _plan_installation(node, given, in_container=in_container)
     if not plan.steps:
-        output.out("Nothing to remove." if given.remove else "No agent was found, and this container needs no node.")
+        output.out("No agent was found, and this container needs no node.")
         return 0
     _show(plan)
-    has_rules = not given.remove and record.permissions and any(agent.rules() for agent in agents)
-    if not given.yes and not _confirm(record, has_rules=has_rules):
+    has_rules = node.record.permissions and any(agent.rules() for agent in agents)
+    if not given.yes and not _confirm(node.record, has_rules=has_rules):
         output.out("Nothing was changed.")
         return EX_FAILED
     failed = apply(plan)
-    if not failed and given.remove:
+    _report_outcome(plan, failed, success="Done. Check it at any time with 'sotbus doctor'.")
+    if has_node and running_notifiers(node) == []:
+        output.out("\nNothing from this box reaches your phone until you run 'sotbus notify --add'.")
+    return 0
+
+
+def _plan_installation(node: NodeControl, given: Namespace, *, in_container: bool) -> PlannedInstallation:
+    """Collect the steps that set up this box, in the order in which they will run.
+
+    Each ``install`` or ``remove`` here adds steps to the plan, without running them. The user's choices are noted in
+    ``node.record``, which those steps save.
+
+    :param in_container: whether this is a container that uses its host's node.
+    """
+    plan = SetupPlan()
+    record = node.record
+    clusters = cluster_steps.choose(node.config, added=given.cluster or (), removed=given.no_cluster or ())
+    pool_steps.recall_choices(node)
+    if given.permissions is not None:
+        record.permissions = given.permissions
+    if given.systemd is not None:
+        record.systemd = given.systemd
+
+    needs_launchers = libraries.install(plan)
+    if not needs_launchers and not in_container:
+        libraries.remove(plan)
+    kept_host_name.install(plan)
+    agents = agent_steps.find_agents(plan)
+
+    has_node = False
+    hub = ""
+    if in_container:
+        if clusters is not None:
+            raise UsageError(CLUSTERS_ELSEWHERE, hint="run this command on the container's host")
+        plan.notes.append("This container uses its host's node, so only its agents were set up.")
+    else:
+        has_node, hub = _plan_node(plan, node, given, agents, clusters)
+
+    mcp_steps.choose(plan, agents, wanted=given.mcp)
+    agent_steps.install(plan, record, agents)
+    if has_node:
+        legacy.remember_old_servers(record)
+        if hub:  # after the steps that save this process's copy of the record
+            guest_steps.install(plan, node, hub, partial(_line, "link"), group="test")
+        description = "send a message and a reply through the node, between two temporary sessions"
+        test = partial(_test_node, plan, node)
+        plan.add("test", description, test, group="test")  # a failure in a group shows the notes
+    return PlannedInstallation(plan=plan, agents=agents, has_node=has_node)
+
+
+def _plan_node(
+    plan: SetupPlan, node: NodeControl, given: Namespace, agents: list[Installer], clusters: list[str] | None
+) -> tuple[bool, str]:
+    """Add the steps that create the config and the comm folder, run the node, and change its clusters.
+
+    Return whether this box will run a node, and the hub to which it must still be linked, or ``""``.
+
+    :param clusters: the clusters that the config is to name, or None to keep the current ones.
+
+    *Errors*: UsageError if a host that joins a login pool is asked to change the clusters.
+    """
+    joins_pool = pool_steps.is_guest(node, given.pool)
+    if joins_pool and clusters is not None:
+        raise UsageError(CLUSTERS_ELSEWHERE, hint="run this command on the first host of the login pool")
+
+    init_text = f"create the config file, the comm folder {node.client.folder.root} and ~/.local/bin/sotd, if missing"
+    hub = ""
+    if not joins_pool:
+        if system.SHARES_FOLDERS:
+            hub = guest_steps.find_hub(node, starts_pool=bool(given.pool))
+        plan.add("init", init_text, partial(_init, may_claim=not hub))
+
+    has_node = trial_steps.install(plan, node)  # false if the self-test of an experimental system fails
+    if has_node:
+        agent_names = [agent.name for agent in agents]
+        pool_steps.install(plan, node, agent_names, state=given.state, pattern=given.pool, clusters=clusters)
+        if clusters is not None:
+            cluster_steps.install(plan, node, clusters, added=given.cluster or ())
+    elif clusters is not None:
+        plan.notes.append("The clusters were not changed, because only a node follows jobs.")
+
+    if joins_pool:  # its config names the hub only after the pool's steps
+        plan.add("init", init_text, _init)
+    return has_node, hub
+
+
+def _uninstall(node: NodeControl, *, yes: bool, in_container: bool) -> int:
+    """Plan the removal of what setup installed, show the plan, ask unless ``yes``, and apply it.
+
+    Return the exit status. *Errors*: SotbusError if a step fails; the setup record is then kept for another attempt.
+    """
+    record = node.record
+    plan = _plan_removal(node, in_container=in_container)
+    if not plan.steps:
+        output.out("Nothing to remove.")
+        return 0
+    _show(plan)
+    if not yes and not _confirm(record, has_rules=False):
+        output.out("Nothing was changed.")
+        return EX_FAILED
+    failed = apply(plan)
+    if not failed:
         remove_quietly(record.path)
         remove_quietly(stop_marker(record.path))
+    _report_outcome(plan, failed, success="Removed.")
+    return 0
+
+
+def _plan_removal(node: NodeControl, *, in_container: bool) -> SetupPlan:
+    """Collect the steps that undo setup. A container that uses its host's node only disconnects its agents."""
+    plan = SetupPlan()
+    if not in_container:
+        pool_steps.remove(plan, node)
+        node_steps.remove(plan, node)
+        trial_steps.remove(plan, node)
+        kept_host_name.remove(plan)
+    agent_steps.remove(plan, node.record)
+    mcp_steps.forget(plan)
+    if not in_container:
+        libraries.remove(plan)
+    return plan
+
+
+def _report_outcome(plan: SetupPlan, failed: list[str], *, success: str) -> None:
+    """Print ``success`` if no step failed, and each of the plan's notes once. Then raise SotbusError if a step failed.
+
+    :param failed: the topics of the failed steps.
+    """
     if not failed:
-        output.out("\nRemoved." if given.remove else "\nDone. Check it at any time with 'sotbus doctor'.")
+        output.out(f"\n{success}")
     for note in dict.fromkeys(plan.notes):
         output.out(f"- {output.shown(note)}")
     if failed:
         raise SotbusError(f"setup failed for {', '.join(failed)}", hint=AGAIN)
-    if not given.remove and has_node and running_notifiers(node) == []:
-        output.out("\nNothing from this box reaches your phone until you run 'sotbus notify --add'.")
-    return 0
 
 
 def apply(plan: SetupPlan) -> list[str]:
