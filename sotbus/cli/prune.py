@@ -59,6 +59,9 @@ if TYPE_CHECKING:
 
 DAY_S = 86_400
 
+DEFAULT_OLDER_DAYS = 7
+"""The default of ``--older``."""
+
 PROGRESS_AFTER_S = 0.5
 """Delay before progress is first shown, so that short work shows none."""
 
@@ -75,63 +78,100 @@ OFFLINE_PAUSE_S = 0.05
 
 
 def run_prune(given: Namespace) -> int:
+    """Check the options, run the kind of pruning that they select, and return the exit status."""
     if given.older is not None and not (given.rows or given.ended):
         raise UsageError("sotbus prune: --older needs --rows or --ended")
     if given.unread and not given.ended:
         raise UsageError("sotbus prune: --unread needs --ended")
     client = open_client()
+    older_days = given.older or DEFAULT_OLDER_DAYS
     if given.ended:
-        return prune_ended(client, given.older or 7, unread=given.unread, yes=given.yes, as_json=given.json)
+        return prune_ended(client, older_days, unread=given.unread, yes=given.yes, as_json=given.json)
     if given.rows:
-        return prune_rows(client, given.older or 7, yes=given.yes, as_json=given.json)
+        return prune_rows(client, older_days, yes=given.yes, as_json=given.json)
     if given.message is not None:
         return _prune_one(client, given.message, yes=given.yes, as_json=given.json)
+    return _prune_read_mail(client, given)
+
+
+def _prune_read_mail(client: Client, given: Namespace) -> int:
+    """Report how much read mail each selected mailbox holds, and remove it if ``--yes`` is given.
+
+    An error in one mailbox does not stop the others. Return ``EX_FAILED`` if any error has that exit status, and
+    otherwise the highest status.
+    """
     report = output.answer if given.yes else output.out
-    files: list[str] = []
-    if given.all:
-        files = _files(client)
-        names = [box for box in _mailboxes_among(client, files) if handles.is_handle(box.key)]
-    elif given.addresses:
-        names, files = _address_mailboxes(client)
-    else:
-        names = messages.named_mailboxes(client, given.handle)
-        names[1:] = [box for box in names[1:] if os.path.lexists(box.path)]
-    if names:
-        prune.check_manager(names[0].client)
+    boxes, files = _select_mailboxes(client, given)
+    if boxes:
+        prune.check_manager(boxes[0].client)
     elif not given.json:
         report("There are no inboxes.")
+
     progress = ProgressLine()
-    # Search a folder of thousands of inboxes once, and not for each of them.
-    killed = {file.rpartition(".jsonl.prune.")[0] for file in files if ".jsonl.prune." in file}
-    statuses, agents = {0}, _entries_or_none(client)
+    # A killed prune leaves a temporary file. Search a folder of thousands of inboxes once, and not for each of them.
+    keys_with_leftovers = {file.rpartition(".jsonl.prune.")[0] for file in files if ".jsonl.prune." in file}
+    entries = _entries_or_none(client)
+    statuses = {0}
     rows: list[dict[str, Any]] = []
-    for name in names:
+    for box in boxes:
+        may_have_leftovers = not files or box.key in keys_with_leftovers
         try:
-            try:
-                if (entry := Entry.find(agents, name.owner or "")) and _is_read_by_another_daemon(client, entry):
-                    plan = prune.survey(name.client, name.key, progress)
-                    plan.pruned = plan.freed = 0
-                    plan.skipped = f"it belongs to {describe_row(entry)}; prune it from inside that row"
-                elif given.yes:
-                    plan = prune.prune(name.client, name.key, progress, sweep=not files or name.key in killed)
-                else:
-                    plan = prune.survey(name.client, name.key, progress)
-            finally:
-                progress.clear()
+            plan = _prune_mailbox(client, box, entries, progress, yes=given.yes, sweep=may_have_leftovers)
         except SotbusError as error:
-            statuses.add(output.report(error))
-            rows.append({"handle": name.key, "error": str(error)})
-        else:
-            rows.append(_row(plan))
-            if not given.json:
-                report(_sentence(plan))
+            status = output.report(error)
+            statuses.add(status)
+            rows.append({"handle": box.key, "error": str(error)})
+            continue
+        rows.append(_row(plan))
+        if not given.json:
+            report(_sentence(plan))
+
     if given.json:
         report(json.dumps(rows, ensure_ascii=True))
-    elif not given.yes and any(row.get("freed_bytes") for row in rows):
-        report("Nothing was changed; add --yes to prune.")
-    if given.all and names and not (given.json or given.yes):
-        report("To see what ended sessions have left, run 'sotbus prune --ended'.")
+    elif not given.yes:
+        if any(row.get("freed_bytes") for row in rows):
+            report("Nothing was changed; add --yes to prune.")
+        if given.all and boxes:
+            report("To see what ended sessions have left, run 'sotbus prune --ended'.")
     return EX_FAILED if EX_FAILED in statuses else max(statuses)
+
+
+def _select_mailboxes(client: Client, given: Namespace) -> tuple[list[Mailbox], list[str]]:
+    """Return the mailboxes that the options select, and the file names in their folders, if those were listed."""
+    if given.all:
+        files = _files(client)
+        inboxes = [box for box in _mailboxes_among(client, files) if handles.is_handle(box.key)]
+        return inboxes, files
+    if given.addresses:
+        return _address_mailboxes(client)
+    boxes = messages.named_mailboxes(client, given.handle)
+    existing_others = [box for box in boxes[1:] if os.path.lexists(box.path)]
+    return boxes[:1] + existing_others, []  # the first is reported even if it has no file
+
+
+def _prune_mailbox(
+    client: Client, box: Mailbox, entries: dict[str, Any], progress: ProgressLine, *, yes: bool, sweep: bool
+) -> Plan:
+    """Prune one mailbox if ``yes`` is true, and otherwise only survey it. Skip an inbox that another daemon reads.
+
+    :param entries: the registry's entries, by handle.
+    :param sweep: also search for the temporary files of a killed prune, and remove them.
+
+    *Errors*: SotbusError.
+    """
+    try:
+        entry = Entry.find(entries, box.owner or "")
+        if entry and _is_read_by_another_daemon(client, entry):
+            plan = prune.survey(box.client, box.key, progress)
+            plan.pruned = 0
+            plan.freed = 0
+            plan.skipped = f"it belongs to {describe_row(entry)}; prune it from inside that row"
+            return plan
+        if yes:
+            return prune.prune(box.client, box.key, progress, sweep=sweep)
+        return prune.survey(box.client, box.key, progress)
+    finally:
+        progress.clear()
 
 
 def _mailboxes_among(client: Client, files: list[str]) -> list[Mailbox]:
