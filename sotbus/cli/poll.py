@@ -17,9 +17,9 @@ from sotbus.wire import message, plain_lines
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from argparse import Namespace
-    from collections.abc import Callable
     from typing import Any
 
+    from sotbus.comm.mailbox.reader import Snapshot
     from sotbus.comm.session.client import Client
 
 
@@ -68,100 +68,187 @@ def _show_subagent(client: Client, child: str, given: Namespace) -> int:
 def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
     """Print the new messages in these mailboxes, then mark them as read. Return the exit status."""
     handle = boxes[0].owner
-    warnings: list[str] = []
-
-    def warn(text: str, emit: Callable[[str], None] = output.err) -> None:
-        warnings.append(text)
-        emit(text)
-
+    warnings = _Warnings()
     if given.wait is not None:
-        from sotbus.cli.watch import first_mail
-        from sotbus.comm.session.autostart import ensure_node
-
-        gc.enable()
-        ensure_node(client, 0)  # notices and the mail of other boxes need it
-        if boxes.missing:
-            boxes.read(warn)
-        snapshots = first_mail(boxes, given.wait)
+        snapshots = _wait_for_mail(client, boxes, given.wait, warnings)
         if snapshots is None:  # an empty result, not an error: --json prints nothing
             output.err(f"No new messages within {given.wait:g}s.")
             return EX_TRY_AGAIN
-    elif not boxes.missing and not any(messages.is_there(box.path) for box in boxes):
+    elif _never_had_mail(boxes):
         if not given.json:
             output.out("No messages.")
         output.flush()
         _touch(client, handle)
         return 0
+    elif given.json:
+        snapshots = boxes.read(warnings.to_stderr)
     else:
         try:
-            snapshots = boxes.read(warn if given.json else lambda text: warn(text, output.out))
+            snapshots = boxes.read(warnings.to_stdout)
         except InboxBusy as busy:
-            if given.json:
-                raise
             output.out(str(busy.for_scripts() if given.script else busy))  # on standard output, as sot-comm specifies
             output.err(f"hint: run 'sotbus {given.subcommand}' again")
             return busy.exit_status
     if snapshots[0].shrank:
-        warn(
+        warnings.to_stderr(
             f"note: the mailbox of @{boxes[0].key} has fewer lines than were read from it, so it was truncated or "
             "replaced; showing all of it. To free space, use 'sotbus prune' instead"
         )
-    number = passed_over = remaining = 0
-    ages, expired = messages.Ages(client.clock()), []
-    render = _renderer(client, given, ages)
-    is_bounded = bool(client.session.harness) and not (given.json or given.raw or given.script)
-    if is_bounded:
-        room = poll_page.room_beside([*warnings, _skipped_note(boxes, 10**9)])  # the count is known only later
-        snapshots, remaining = poll_page.first_page(snapshots, render, room)
 
-    def format_message(line: bytes, value: dict[str, Any]) -> tuple[str, bool]:
-        if given.json:
-            return messages.as_json(line), False
-        return poll_page.fit(line, value, render, room) if is_bounded else (render(value), False)
-
-    is_incomplete = bool(remaining)
-    seen_to: list[str] = []
-    mark = (lambda _ts: b"") if given.script or given.raw else ages.mark
-    for block in in_order(snapshots):
-        for run, is_plain in [(block, False)] if is_bounded else plain_lines.runs(block):
-            if is_plain:
-                output.out_lines(run if given.json else plain_lines.as_text(run, mark))
-                number += run.count(b"\n")
-                continue
-            for line in run[:-1].split(b"\n"):
-                value = message.parse(line)
-                if value is None:
-                    passed_over += message.is_strange(line)
-                else:
-                    number += 1
-                    shown, is_cut = format_message(line, value)
-                    is_incomplete |= is_cut
-                    seen_to += messages.attested_ids(value)
-                    if message.is_expired(value, ages.now):
-                        expired.append(shown)  # printed last, apart from current mail
-                    else:
-                        output.out(shown)
-    for shown in expired:
-        output.out(shown)
-    if number == 0 and not given.json:
-        output.out("No new messages.")
-    if remaining:
-        again = "'sotbus poll'" if given.subcommand == "poll" else "the same command"
-        output.out(f"note: {remaining} more message{'s are' if remaining > 1 else ' is'} waiting; run {again} again")
-    if is_incomplete:
-        output.err(poll_page.INCOMPLETE)
-    if passed_over:
-        output.err(_skipped_note(boxes, passed_over))
+    printer = _MailPrinter(client, given, room=_room_for_messages(client, boxes, given, warnings))
+    page, remaining = printer.select_page(snapshots)
+    printer.print_messages(page)
+    printer.print_notes(boxes, remaining)
     output.flush()
-    boxes.advance(snapshots)
+
+    boxes.advance(page)  # only after the flush, so that a failure to print loses no mail
     if remaining and given.subcommand == "poll" and not client.session.subagent:
         note_unfinished_read(client)
     try:
-        if seen_to and getattr(given, "ack", False):
-            _acknowledge(client, seen_to)
+        if printer.message_ids and getattr(given, "ack", False):
+            _acknowledge(client, printer.message_ids)
     finally:
         _touch(client, handle)
     return 0
+
+
+def _wait_for_mail(client: Client, boxes: Mailboxes, wait_s: float, warnings: _Warnings) -> list[Snapshot] | None:
+    """Wait for a new message, and return a snapshot of each mailbox, or None if none arrives in ``wait_s`` seconds."""
+    from sotbus.cli.watch import first_mail
+    from sotbus.comm.session.autostart import ensure_node
+
+    gc.enable()  # commands start without the collector, but this one may run for long
+    ensure_node(client, 0)  # notices and the mail of other boxes need it
+    if boxes.missing:
+        boxes.read(warnings.to_stderr)  # raises that error now, or only warns if another mailbox has mail
+    return first_mail(boxes, wait_s)
+
+
+def _never_had_mail(boxes: Mailboxes) -> bool:
+    """Return whether all the session's mailboxes could be located, and none of them has a file yet."""
+    return not boxes.missing and not any(messages.is_there(box.path) for box in boxes)
+
+
+def _room_for_messages(client: Client, boxes: Mailboxes, given: Namespace, warnings: _Warnings) -> int | None:
+    """Return how many bytes of messages a poll may print, or None for no limit.
+
+    Only an agent's ordinary text output is limited; see :mod:`sotbus.cli.poll_page`.
+    """
+    is_agent = bool(client.session.harness)
+    if not is_agent or given.json or given.raw or given.script:
+        return None
+    longest_skipped_note = _skipped_note(boxes, count=10**9)  # the real count is known only later
+    return poll_page.room_beside([*warnings.printed, longest_skipped_note])
+
+
+class _Warnings:
+    """The warnings that a poll prints before its messages. They count towards the size limit of its output."""
+
+    def __init__(self) -> None:
+        self.printed: list[str] = []
+
+    def to_stdout(self, text: str) -> None:
+        self.printed.append(text)
+        output.out(text)
+
+    def to_stderr(self, text: str) -> None:
+        self.printed.append(text)
+        output.err(text)
+
+
+class _MailPrinter:
+    """The printer of one poll's messages, and of the notes that follow them.
+
+    :param room: the bytes that the messages may take, or None for no limit.
+    """
+
+    def __init__(self, client: Client, given: Namespace, room: int | None) -> None:
+        self.message_ids: list[str] = []
+        """The IDs of the printed messages that can be acknowledged."""
+        self._given = given
+        self._room = room
+        self._ages = messages.Ages(client.clock())
+        self._render = _renderer(client, given, self._ages)
+        self._expired_texts: list[str] = []
+        self._message_count = 0
+        self._invalid_count = 0
+        self._has_cut_message = False
+
+    def select_page(self, snapshots: list[Snapshot]) -> tuple[list[Snapshot], int]:
+        """Return the snapshots shortened to the messages that fit the size limit, and the number left out."""
+        if self._room is None:
+            return snapshots, 0
+        return poll_page.first_page(snapshots, self._render, self._room)
+
+    def print_messages(self, snapshots: list[Snapshot]) -> None:
+        """Print the new messages in order, except that expired ones come last, apart from current mail."""
+        for block in in_order(snapshots):
+            if self._room is not None:  # each message must be measured, so none is printed in bulk
+                self._parse_and_print(block)
+                continue
+            for lines, is_plain in plain_lines.runs(block):
+                if is_plain:
+                    self._print_in_bulk(lines)
+                else:
+                    self._parse_and_print(lines)
+        for text in self._expired_texts:
+            output.out(text)
+
+    def print_notes(self, boxes: Mailboxes, remaining: int) -> None:
+        """Say so if there was no new mail, if the output is incomplete, or if invalid lines were skipped.
+
+        :param remaining: the number of messages that did not fit the size limit, and stay unread.
+        """
+        if self._message_count == 0 and not self._given.json:
+            output.out("No new messages.")
+        if remaining:
+            messages_are = "messages are" if remaining > 1 else "message is"
+            command = "'sotbus poll'" if self._given.subcommand == "poll" else "the same command"
+            output.out(f"note: {remaining} more {messages_are} waiting; run {command} again")
+        if remaining or self._has_cut_message:
+            output.err(poll_page.INCOMPLETE)
+        if self._invalid_count:
+            output.err(_skipped_note(boxes, self._invalid_count))
+
+    def _print_in_bulk(self, lines: bytes) -> None:
+        """Print and count mailbox lines that are simple enough to need no JSON parser."""
+        if self._given.json:
+            text = lines
+        elif self._given.script or self._given.raw:
+            text = plain_lines.as_text(lines, mark=lambda _ts: b"")  # without the messages' ages
+        else:
+            text = plain_lines.as_text(lines, mark=self._ages.mark)
+        output.out_lines(text)
+        self._message_count += lines.count(b"\n")
+
+    def _parse_and_print(self, lines: bytes) -> None:
+        """Print and count the messages in these mailbox lines. Keep expired ones for later, and count invalid lines.
+
+        :param lines: whole lines, with their newlines.
+        """
+        for line in lines[:-1].split(b"\n"):
+            value = message.parse(line)
+            if value is None:
+                if message.is_strange(line):  # a pruned line is blank, and not invalid
+                    self._invalid_count += 1
+                continue
+            self._message_count += 1
+            text, is_cut = self._format(line, value)
+            if is_cut:
+                self._has_cut_message = True
+            self.message_ids += messages.attested_ids(value)
+            if message.is_expired(value, self._ages.now):
+                self._expired_texts.append(text)
+            else:
+                output.out(text)
+
+    def _format(self, line: bytes, value: dict[str, Any]) -> tuple[str, bool]:
+        """Format a message, given as its stored line and parsed. Also return whether it was cut to the size limit."""
+        if self._given.json:
+            return messages.as_json(line), False
+        if self._room is None:
+            return self._render(value), False
+        return poll_page.fit(line, value, self._render, self._room)
 
 
 def _skipped_note(boxes: Mailboxes, count: int) -> str:
