@@ -70,34 +70,91 @@ def agents(place: Place) -> Check:
         raise NotChecked("the node gives no valid response (see node)")
     records = [record for record in Records(place.folder, place.box).live() if record.harness]
     hooked = [record for record in records if record.activity and record.interactive]
-    if place.node.status is None and hooked:
-        names = some([_name(record.handle, record.instance) for record in hooked])
-        if not system.may_run_node():
-            return ok(f"{names} must poll: without the experimental node, nothing wakes an idle agent on macOS")
-        _, remedy = refusal(place.client) or ("", "run 'sotbus setup' or 'sotbus node restart'")
-        return fault(f"no node is running, so nothing wakes {names}", remedy)
-    rows = _ask_node(place) if place.node.status is not None and place.node.serves(place.folder.root) else {}
-    problems = [problem for record in hooked for problem in _record_problems(place, record, rows)]
-    problems += [problem for row in rows.values() for problem in _wake_problems(place, row)]
-    problems += _not_joined(place, {record.pid for record in records})
+    is_node_running = place.node.status is not None
+    if hooked and not is_node_running:
+        return _report_missing_node(place, hooked)
+    wake_checks: dict[str, WakeCheck] = {}
+    if is_node_running and place.node.serves(place.folder.root):
+        wake_checks = _ask_node(place)
+    sessions = list(wake_checks.values())
+
+    faults: list[Problem] = []
+    for record in hooked:
+        faults += _record_problems(place, record, wake_checks)
+    for session in sessions:
+        faults += _wake_problems(place, session)
+    faults += _not_joined(place, recorded={record.pid for record in records})
     installed = [installer for installer in place.installers.values() if installer.is_installed()]
-    problems += [problem for installer in installed for problem in _tool_problems(place, installer)]
-    waiting = [
+    for installer in installed:
+        faults += _tool_problems(place, installer)
+
+    notes = _first_prompt_notes(place)
+    warnings = _find_warnings(place, sessions, installed)
+    if faults or warnings:
+        return _report_problems(faults=faults, warnings=warnings, sessions=sessions, notes=notes)
+    return _report_healthy(place, sessions, installed, notes)
+
+
+def _report_missing_node(place: Place, hooked: list[Record]) -> Check:
+    """Report that no node wakes these agents. That is a fault, unless this system may not run a node."""
+    names = some([_name(record.handle, record.instance) for record in hooked])
+    if not system.may_run_node():
+        return ok(f"{names} must poll: without the experimental node, nothing wakes an idle agent on macOS")
+    remedy = "run 'sotbus setup' or 'sotbus node restart'"
+    if autostart_refusal := refusal(place.client):
+        _, remedy = autostart_refusal
+    return fault(f"no node is running, so nothing wakes {names}", remedy)
+
+
+def _first_prompt_notes(place: Place) -> list[str]:
+    """Return a sentence for each running agent that will join only after its first prompt."""
+    return [
         f"{terminal.title} in {terminal.root} (pid {terminal.pid}) needs a first prompt before it joins"
         for terminal in unprompted(place.folder, place.box, place.environ)
     ]
-    report = fault if problems else warning
-    problems += [_describe_pause(row) for row in rows.values() if row.paused]
-    problems += [problem for row in rows.values() for problem in _other_obstacles(row)]
-    problems += _old_servers(place)
-    problems += [problem for installer in installed for problem in _needs_omitted_server(place, installer)]
-    if problems:
-        stopped = [_summary(row) for row in rows.values() if row.status and row.status.obstacle in (BLOCKED, SUSPENDED)]
-        texts = [*(text for text, _ in problems), *stopped, *waiting]
-        return report("; ".join(texts), "; ".join(dict.fromkeys(remedy for _, remedy in problems)))
-    running = [some(list(map(_summary, rows.values()))), *waiting] if rows else waiting
-    limits = filter(None, (_limits(place, installer) for installer in installed))
-    return ok("; ".join([*(running or ["no agent with hooks is running"]), *limits]))
+
+
+def _find_warnings(place: Place, sessions: list[WakeCheck], installed: list[Installer]) -> list[Problem]:
+    """Return the problems that are not faults: paused or stalled sessions, and outdated or omitted MCP servers."""
+    warnings = [_describe_pause(session) for session in sessions if session.paused]
+    for session in sessions:
+        warnings += _other_obstacles(session)
+    warnings += _old_servers(place)
+    for installer in installed:
+        warnings += _needs_omitted_server(place, installer)
+    return warnings
+
+
+def _report_problems(
+    *, faults: list[Problem], warnings: list[Problem], sessions: list[WakeCheck], notes: list[str]
+) -> Check:
+    """Combine all problems into one result, which is a fault if any of them is, and otherwise a warning.
+
+    Its text also names the blocked and suspended sessions, and ends with ``notes``.
+    """
+    problems = faults + warnings
+    texts = [text for text, _ in problems]
+    stopped = [session for session in sessions if session.status and session.status.obstacle in (BLOCKED, SUSPENDED)]
+    texts += [_summary(session) for session in stopped]
+    texts += notes
+    distinct_remedies = dict.fromkeys(remedy for _, remedy in problems)
+    report = fault if faults else warning
+    return report("; ".join(texts), "; ".join(distinct_remedies))
+
+
+def _report_healthy(place: Place, sessions: list[WakeCheck], installed: list[Installer], notes: list[str]) -> Check:
+    """Return a passing result that gives the sessions' states, ``notes``, and the agents that must use MCP tools."""
+    texts: list[str] = []
+    if sessions:
+        summaries = [_summary(session) for session in sessions]
+        texts.append(some(summaries))
+    texts += notes
+    if not texts:
+        texts.append("no agent with hooks is running")
+    for installer in installed:
+        if limits := _limits(place, installer):
+            texts.append(limits)
+    return ok("; ".join(texts))
 
 
 def after_upgrade(place: Place) -> list[Problem]:
