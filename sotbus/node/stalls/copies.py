@@ -15,9 +15,9 @@ from sotbus.plugin.protocols import JobOutcome
 
 if TYPE_CHECKING:
     import sqlite3
-    from collections.abc import Callable, Collection, Mapping
+    from collections.abc import Callable, Collection, Mapping, Sequence
 
-    from sotbus.node.notices import Notice, Notices
+    from sotbus.node.notices import Notice, Notices, UncopiedNotice
     from sotbus.node.send.routing import Router
     from sotbus.node.stalls.awake import AwakeClock
     from sotbus.node.store.store import Store
@@ -65,61 +65,116 @@ class NoticeCopies:
 
         A notice that is for the person already is not copied.
 
-        :param covered: the subjects that have a stall. Its report is the alarm, so a copy that it explains is none.
+        :param covered: the subjects that have a stall. Its report is the alarm, so their copies notify nobody.
         :param stuck_ids: the running sessions that have been reported for not reading their mail.
         :param dismissed_at: when each dismissed session was dismissed. The notices that it had by then are not copied.
 
         *Durability*: a copy is committed together with the mark on its original, so it is made once.
         *Errors*: StoreError.
         """
-        inboxes = self._person.address, self._router.full_inbox_address()
-        rows = self._notices.uncopied(except_for=inboxes)
-        self._added_at = {number: self._added_at.get(number, clock.now - clock.since(at)) for number, at, *_ in rows}
-        explain = cache(partial(self._why, stuck_ids=stuck_ids))
-        due = []
-        for number, at, state, target, fields in rows:
-            if state == UNREAD and at <= dismissed_at.get(target, 0.0):
-                continue
-            if clock.now - self._added_at[number] >= (OVERDUE_S if state in (PENDING, UNREAD) else SETTLED_S):
-                with Step(f"notice {number}"):
-                    if explain(state, target) and _is_news(json.loads(fields)):
-                        due.append(number)
+        inboxes = (self._person.address, self._router.full_inbox_address())
+        uncopied = self._notices.uncopied(except_for=inboxes)
+        self._update_added_at(uncopied, clock)
+        due = self._select_due(uncopied, clock, stuck_ids, dismissed_at)
         count = 0
         for start in range(0, len(due), BATCH):
-            found = self._notices.find(due[start : start + BATCH])  # this also finds out which have been read
-            stuck = [(each, why) for each in found.values() if (why := self._why(each.state, each.target, stuck_ids))]
-            if stuck:
-                self._store.change(partial(self._copy, stuck, covered))
-            count += len(stuck)
+            count += self._copy_batch(due[start : start + BATCH], covered, stuck_ids)
         return count
 
-    def _copy(self, stuck: list[tuple[Notice, str]], covered: Collection[str], database: sqlite3.Connection) -> None:
-        for notice, why in stuck:
-            name, address = self._name(_reader(notice.target)), self._notices.address(notice)
-            detail = f" ({notice.why})" if notice.why and notice.state != UNREAD else ""
-            text = f"Copy of a notice for {name or address}, {why}{detail}:\n{notice.text}"
-            fields = {key: value for key, value in json.loads(notice.fields).items() if key != "own"}
-            peer = peer_for(self._router, address)
-            has_alert = database.execute("SELECT 1 FROM alerts WHERE key = ?", (notice.message_id,)).fetchone()
-            if name:
-                fields["copy_for_name"] = name
-            if has_alert or (link_subject(peer) if peer else _reader(notice.target)) in covered:
-                fields["notified"] = True
-            copy = self._notices.add(database, self._person.address, text, {**fields, "copy_for": address})
-            self._notices.mark_copied(database, notice.id, copy)
+    def _update_added_at(self, notices: Sequence[UncopiedNotice], clock: AwakeClock) -> None:
+        """Remember when each of these notices was added, on the awake clock, and forget all others."""
+        added_at = {}
+        for notice in notices:
+            if notice.id in self._added_at:
+                added_at[notice.id] = self._added_at[notice.id]
+            else:
+                added_at[notice.id] = clock.now - clock.since(notice.at)
+        self._added_at = added_at
 
-    def _why(self, state: str, target: str, stuck_ids: Collection[str]) -> str:
+    def _select_due(
+        self,
+        notices: Sequence[UncopiedNotice],
+        clock: AwakeClock,
+        stuck_ids: Collection[str],
+        dismissed_at: Mapping[str, float],
+    ) -> list[int]:
+        """Return the numbers of the notices that have waited long enough, look stuck, and are news to the person."""
+        why_stuck = cache(partial(self._why_stuck, stuck_ids=stuck_ids))  # many notices share a target
+        due = []
+        for notice in notices:
+            is_dismissed = notice.state == UNREAD and notice.at <= dismissed_at.get(notice.target, 0.0)
+            if is_dismissed:
+                continue
+            waited_s = clock.now - self._added_at[notice.id]
+            patience_s = OVERDUE_S if notice.state in (PENDING, UNREAD) else SETTLED_S
+            if waited_s < patience_s:
+                continue
+            with Step(f"notice {notice.id}"):
+                if why_stuck(notice.state, notice.target) and _is_news(json.loads(notice.fields)):
+                    due.append(notice.id)
+        return due
+
+    def _copy_batch(self, numbers: Collection[int], covered: Collection[str], stuck_ids: Collection[str]) -> int:
+        """Copy those of these notices that are still stuck, in one transaction. Return how many those are."""
+        stuck = []
+        for notice in self._notices.find(numbers).values():  # this also finds out which have been read
+            why = self._why_stuck(notice.state, notice.target, stuck_ids)
+            if why:
+                stuck.append((notice, why))
+
+        def write(database: sqlite3.Connection) -> None:
+            for notice, why in stuck:
+                self._add_copy(database, notice, why, covered)
+
+        if stuck:
+            self._store.change(write)
+        return len(stuck)
+
+    def _add_copy(self, database: sqlite3.Connection, notice: Notice, why: str, covered: Collection[str]) -> None:
+        """Store the person's copy of a notice in the caller's transaction. Neither will be copied again."""
+        name = self._session_name(_reader(notice.target))
+        address = self._notices.address(notice)
+        if notice.why and notice.state != UNREAD:
+            why += f" ({notice.why})"
+        text = f"Copy of a notice for {name or address}, {why}:\n{notice.text}"
+
+        fields = json.loads(notice.fields)
+        fields.pop("own", None)
+        if name:
+            fields["copy_for_name"] = name
+        if self._has_other_alarm(database, notice, covered):
+            fields["notified"] = True
+        fields["copy_for"] = address
+
+        copy_id = self._notices.add(database, self._person.address, text, fields)
+        self._notices.mark_copied(database, notice.id, copy_id)
+
+    def _has_other_alarm(self, database: sqlite3.Connection, notice: Notice, covered: Collection[str]) -> bool:
+        """Check whether the person is notified anyway: of the notice itself, or of its link's or session's stall."""
+        peer = peer_for(self._router, self._notices.address(notice))
+        subject = link_subject(peer) if peer else _reader(notice.target)
+        alert = database.execute("SELECT 1 FROM alerts WHERE key = ?", (notice.message_id,)).fetchone()
+        return alert is not None or subject in covered
+
+    def _why_stuck(self, state: str, target: str, stuck_ids: Collection[str]) -> str:
         """Say why a notice in this state does not reach its target, or return ``""`` if it does."""
-        if state in (UNDELIVERED, GONE, PENDING):
-            return "which could not be delivered" + " yet" * (state == PENDING)
-        if state != UNREAD or not (sessions := self._readers(target)):
+        if state == PENDING:
+            return "which could not be delivered yet"
+        if state in (UNDELIVERED, GONE):
+            return "which could not be delivered"
+        if state != UNREAD:
             return ""
-        live = list(filter(self._instances.is_live, sessions))
+        sessions = self._readers(target)
+        if not sessions:
+            return ""
+        live = [session for session in sessions if self._instances.is_live(session)]
         if not live:
             return "which is not running"
         if _reader(target) in stuck_ids:
             return "which has not read it"
-        return "which is paused" if all(map(self._is_paused, live)) else ""
+        if all(self._is_paused(session) for session in live):
+            return "which is paused"
+        return ""
 
     def _readers(self, target: str) -> list[RegisteredSession]:
         """Return the sessions that a target stands for. A terminal's or program's job reports to its handle."""
@@ -130,8 +185,13 @@ class NoticeCopies:
             return []
         return [session for session in self._instances if session.handle == handle]
 
-    def _name(self, target: str) -> str:
-        return next((session.label or session.handle for session in reversed(self._instances.with_id(target))), "")
+    def _session_name(self, session_id: str) -> str:
+        """Return the label, or else the handle, of the latest session with this ID; ``""`` if there is none."""
+        sessions = self._instances.with_id(session_id)
+        if not sessions:
+            return ""
+        latest = sessions[-1]
+        return latest.label or latest.handle
 
 
 def _is_news(fields: Mapping[str, object]) -> bool:

@@ -62,7 +62,8 @@ class DiskStalls:
         self._is_stalled = False
         self._store = store
         self._jobs = jobs
-        self._folders = os.path.dirname(store.path), comm_folder
+        self._state_folder = os.path.dirname(store.path)
+        self._comm_folder = comm_folder
         self._folder_trouble = folder_trouble
         self._is_suspect = False
         self._failed_at = -math.inf
@@ -70,7 +71,8 @@ class DiskStalls:
 
     def failed(self, _: Outgoing, error: SotbusError) -> None:
         """Note a failed send. Most such failures have other causes, which the next pass rules out."""
-        self._is_suspect |= error.code == FilingFailed.code
+        if error.code == FilingFailed.code:
+            self._is_suspect = True
 
     def suspect(self) -> None:
         """Test the disk in the next pass, because it may be the cause of an error."""
@@ -85,50 +87,81 @@ class DiskStalls:
         return not self._is_stalled
 
     async def find(self, _urgent: Collection[str]) -> list[Stall]:
-        if (
-            self._is_suspect
-            or self._is_stalled
-            or self._store.has_failed
-            or self._jobs.unsaved
-            or self._folder_trouble()
-        ):
+        """Test the disk if there is a sign of trouble, and return its stall, if any."""
+        if self._needs_probe():
             self._is_suspect = False
-            stall = _stall("its disk does not respond", "check the disk, or the file server", HANG_S)
-            with trio.move_on_after(DISK_S):
-                stall = await run_in_thread(self._probe, self._thread)
-            if count := len(self._jobs.unsaved):
-                waits = f"the end of {counted(count, 'job')}"
-                if stall.cause:
-                    stall = replace(stall, why=f"{stall.why}, and {waits} cannot be reported", waits=waits)
-                else:
-                    stall = _stall("", f"free space in {self._folders[0]}", UNSAVED_S)
-                    stall = replace(stall, why=f"cannot write {waits} to its disk", waits=waits)
-            if stall.cause:
-                self._is_stalled, self._failed_at = True, trio.current_time()
+            stall = await self._probe_with_timeout()
+            stall = self._with_unsaved_jobs(stall)
+            if stall is not None:
+                self._is_stalled = True
+                self._failed_at = trio.current_time()
                 return [stall]
             if self._is_stalled:
                 self._is_stalled = False
                 self._on_room()
-        return [Stall(SUBJECT)] if self.is_troubled() else []
+        if self.is_troubled():
+            return [Stall(SUBJECT)]  # this keeps the episode open, so that a relapse is not reported
+        return []
 
-    def _probe(self) -> Stall:
-        """Try to write to each folder, and to the store. Return a stall without a cause if that works. This blocks."""
-        for folder in self._folders:
+    def _needs_probe(self) -> bool:
+        """Check for a sign that the node cannot write: a suspicion, an open stall, or a real write that failed."""
+        if self._is_suspect or self._is_stalled:
+            return True
+        return bool(self._store.has_failed or self._jobs.unsaved or self._folder_trouble())
+
+    def _with_unsaved_jobs(self, stall: Stall | None) -> Stall | None:
+        """Add the jobs whose end is not stored to a probe's result. They make a stall even if the probe worked."""
+        count = len(self._jobs.unsaved)
+        if not count:
+            return stall
+        waits = f"the end of {counted(count, 'job')}"
+        if stall is not None:
+            return replace(stall, why=f"{stall.why}, and {waits} cannot be reported", waits=waits)
+        return Stall(
+            subject=SUBJECT,
+            cause=CANNOT_WRITE,
+            name="the node",
+            why=f"cannot write {waits} to its disk",
+            remedy=f"free space in {self._state_folder}",
+            patience_s=UNSAVED_S,
+            waits=waits,
+            is_filed=False,
+        )
+
+    async def _probe_with_timeout(self) -> Stall | None:
+        """Run :meth:`_probe` in a thread. A probe that takes over ``DISK_S`` is a stall too."""
+        with trio.move_on_after(DISK_S):
+            return await run_in_thread(self._probe, self._thread)
+        return _stall("its disk does not respond", remedy="check the disk, or the file server", patience_s=HANG_S)
+
+    def _probe(self) -> Stall | None:
+        """Try to write to each folder, and to a store that has failed. Return None if that works. This blocks."""
+        for folder in (self._state_folder, self._comm_folder):
             try:
                 with tempfile.TemporaryFile(dir=folder, prefix=".sotbus-probe-") as file:
                     file.write(bytes(PROBE_BYTES))
                     file.flush()
                     os.fsync(file.fileno())
             except OSError as error:
-                return _stall(error.strerror or "an unknown error", f"free space in {folder}, or make it writable")
+                reason = error.strerror or "an unknown error"
+                return _stall(reason, remedy=f"free space in {folder}, or make it writable")
         try:
             if self._store.has_failed:
                 self._store.try_write()
         except StoreError as error:
-            return _stall("its database fails", "run 'sotbus doctor'", detail=str(error))
-        return Stall(SUBJECT)
+            return _stall("its database fails", remedy="run 'sotbus doctor'", detail=str(error))
+        return None
 
 
-def _stall(reason: str, remedy: str, patience_s: float = 0.0, detail: str = "") -> Stall:
-    why = f"cannot write ({reason}), so mail is refused"
-    return Stall(SUBJECT, CANNOT_WRITE, "the node", why, remedy, patience_s, detail, is_filed=False)
+def _stall(reason: str, *, remedy: str, patience_s: float = 0.0, detail: str = "") -> Stall:
+    """Build the stall for a failed probe. Its report is only a notification, since no mail can be filed."""
+    return Stall(
+        subject=SUBJECT,
+        cause=CANNOT_WRITE,
+        name="the node",
+        why=f"cannot write ({reason}), so mail is refused",
+        remedy=remedy,
+        patience_s=patience_s,
+        detail=detail,
+        is_filed=False,
+    )

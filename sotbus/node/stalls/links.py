@@ -55,7 +55,11 @@ def link_subject(peer: str) -> str:
 def peer_for(router: Router, address: str) -> str:
     """Return the peer that mail for an address goes to, or ``""`` if it names no other node. No I/O."""
     with suppress(SotbusError):
-        if (parsed := parse(address)).node and (far := router.nodes.explicit(parsed)) is not None:
+        parsed = parse(address)
+        if not parsed.node:
+            return ""
+        far = router.nodes.explicit(parsed)
+        if far is not None:
             return far.node
     return ""
 
@@ -87,58 +91,77 @@ class LinkStalls:
         self._thread = trio.CapacityLimiter(1)
 
     async def find(self, _urgent: Collection[str]) -> list[Stall]:
+        """Return a stall for each link that is down. It can be reported only if work waits on that link."""
         links = self._router.links
         down = [name for name in links.peers if not links.up.get(name) or name in links.names.problems]
         self._down_since = {name: self._down_since.get(name) or self._clock() for name in down}
-        found = {name: Stall(link_subject(name)) for name in down}
-        if down and (waits := await self._waits()).keys() & found.keys():
+        if not down:
+            return []
+        stalls = {name: Stall(link_subject(name)) for name in down}  # without a cause, these are never reported
+        waits = await self._waits_by_peer()
+        awaited = {name for name in down if name in waits}
+        if awaited:
             is_online = await run_in_thread(self._is_online, self._thread)
-            pool = await run_in_thread(self._list_pool, self._thread) if links.awaits_peers else ()
+            pool: Collection[str] = ()
+            if links.awaits_peers:
+                pool = await run_in_thread(self._list_pool, self._thread)
             for link in link_statuses(links):
-                if link.node in found and link.node in waits and not link.up:
-                    found[link.node] = self._stall(link, waits[link.node], pool, is_online=is_online)
-        return list(found.values())
+                if link.node in awaited and not link.up:
+                    stalls[link.node] = self._stall(link, waits[link.node], pool, is_online=is_online)
+        return list(stalls.values())
 
     def _stall(self, link: LinkStatus, waits: _Waits, pool: Collection[str], *, is_online: bool) -> Stall:
+        """Describe a link that is down while work waits on it.
+
+        Unless the person must act, the stall is not reported while this box is offline, or for a peer that may roam.
+        """
         peer = self._router.links.peers.get(link.node)
+        should_stay_up = peer is not None and (peer.view or peer.host in pool)
         if link.hint:
-            cause, why, patience_s = LINK_LOGIN, "stays down until you log in or act", LOGIN_S
-        elif is_online and peer is not None and (peer.view or peer.host in pool):
-            cause, why, patience_s = LINK_DOWN, "is down", DOWN_S
+            cause = LINK_LOGIN
+            why = "stays down until you log in or act"
+            remedy = link.hint
+            patience_s = LOGIN_S
+        elif is_online and should_stay_up:
+            cause = LINK_DOWN
+            why = "is down"
+            remedy = f"check that {link.node} and its node are running; 'sotbus peers' shows the link"
+            patience_s = DOWN_S
         else:
             return Stall(link_subject(link.node))
         return Stall(
-            link_subject(link.node),
-            cause,
-            f"the link to {link.node}",
-            why,
-            link.hint or f"check that {link.node} and its node are running; 'sotbus peers' shows the link",
-            patience_s,
+            subject=link_subject(link.node),
+            cause=cause,
+            name=f"the link to {link.node}",
+            why=why,
+            remedy=remedy,
+            patience_s=patience_s,
             detail=link.why,
             waits=waits.text(),
             work=frozenset(waits.work),
             since=self._down_since[link.node],
         )
 
-    async def _waits(self) -> dict[str, _Waits]:
+    async def _waits_by_peer(self) -> dict[str, _Waits]:
         """Describe what waits on each peer. Reports and copies do not count, nor does a notice that was copied."""
-        notices = await run_in_thread(self._notices.count_unsent, self._thread)
-        found: defaultdict[str, _Waits] = defaultdict(_Waits)
+        unsent_notices = await run_in_thread(self._notices.count_unsent, self._thread)
+        by_peer: defaultdict[str, _Waits] = defaultdict(_Waits)
         for queue in list(self._held.queues):
-            if count := queue.addresses.total():
+            count = queue.addresses.total()
+            if count:
                 newest = await run_in_thread(partial(self._held.newest_number, queue), self._thread)
-                waits = found[queue.peer]
+                waits = by_peer[queue.peer]
                 waits.counts["held message"] += count
                 waits.work.add(f"held-{newest}")
-        for address, count, newest in notices:
-            waits = found[peer_for(self._router, address)]
-            waits.counts["notice"] += count
-            waits.work.add(f"notice-{newest}")
+        for unsent in unsent_notices:
+            waits = by_peer[peer_for(self._router, unsent.target)]
+            waits.counts["notice"] += unsent.total
+            waits.work.add(f"notice-{unsent.newest_id}")
         for expected in (self._expected.open | self._expected.warned).values():
-            waits = found[peer_for(self._router, expected.address)]
+            waits = by_peer[peer_for(self._router, expected.address)]
             waits.counts[REPLY] += 1
             waits.work.add(f"question-{expected.at}")
         for peer, node in self._held.held_elsewhere():
-            found[peer].holders.append(node)
-            found[peer].work.add(node)
-        return dict(found)
+            by_peer[peer].holders.append(node)
+            by_peer[peer].work.add(node)
+        return dict(by_peer)

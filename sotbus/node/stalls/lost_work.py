@@ -40,6 +40,7 @@ if TYPE_CHECKING:
 
     from sotbus.comm.context import Context
     from sotbus.node.expect.table import ExpectationTable
+    from sotbus.node.jobs.job import TrackedJob
     from sotbus.node.jobs.table import JobTable
     from sotbus.node.messages.receipts import Receipts
     from sotbus.node.notices import Notices
@@ -83,9 +84,12 @@ class Summary(NamedTuple):
     def read(cls, path: str) -> Summary:
         """Read a summary. One that is missing or damaged is empty."""
         with suppress(OSError, ValueError, LookupError, TypeError, RecursionError):
-            found = json.loads(read_file(path))
-            unread = {(kind, str(key)): str(name) for kind, key, name in found["unread"] if kind in (INSTANCE, SERVICE)}
-            return cls(str(found["stored"]), unread)
+            document = json.loads(read_file(path))
+            unread = {}
+            for kind, key, name in document["unread"]:
+                if kind in (INSTANCE, SERVICE):
+                    unread[kind, str(key)] = str(name)
+            return cls(str(document["stored"]), unread)
         return cls("", {})
 
     def to_json(self) -> str:
@@ -93,52 +97,78 @@ class Summary(NamedTuple):
 
     def text(self) -> str:
         """List the work for the person. Return ``""`` if there is none."""
-        mail = f"unread mail for {_some(list(self.unread.values()))}" if self.unread else ""
-        return ", ".join(filter(None, (self.stored, mail)))
+        if not self.unread:
+            return self.stored
+        recipients = _list_names(list(self.unread.values()))
+        return _join_nonempty(self.stored, f"unread mail for {recipients}")
 
 
 def note_loss(summary_path: str, database: str) -> None:
     """Record what is lost, if the database is gone. Call this before one is created. *Errors*: StoreError."""
     if os.path.exists(database) and os.path.getsize(database):
         return
-    state, before = os.path.dirname(database), Summary.read(summary_path)
-    gone = {
-        box: name for box, name in before.unread.items() if not os.path.exists(StateMail(state, box[0]).inbox(box[1]))
-    }
-    remove_quietly(path := f"{state}/{LOSS_FILE}")
-    if (lost := Summary(before.stored, gone)).text():
-        make_folder(state)
-        try:
-            documents.write(path, lost.to_json())
-        except OSError as error:
-            raise StoreError(f"cannot write {path}: {error_reason(error)}") from error
+    state = os.path.dirname(database)
+    summary = Summary.read(summary_path)
+    lost_mail = {}
+    for (kind, key), name in summary.unread.items():
+        inbox_path = StateMail(state, kind).inbox(key)
+        if not os.path.exists(inbox_path):
+            lost_mail[kind, key] = name
+    lost = Summary(stored=summary.stored, unread=lost_mail)
+
+    loss_path = f"{state}/{LOSS_FILE}"
+    remove_quietly(loss_path)
+    if not lost.text():
+        return
+    make_folder(state)
+    try:
+        documents.write(loss_path, lost.to_json())
+    except OSError as error:
+        raise StoreError(f"cannot write {loss_path}: {error_reason(error)}") from error
 
 
 class LossStalls:
     """The source of the stall for what :func:`note_loss` has recorded. It lasts for a day. The constructor blocks."""
 
     def __init__(self, state: str, table: StallTable) -> None:
-        self._path, self._table = f"{state}/{LOSS_FILE}", table
-        self._stalls: list[Stall] = []
-        if lost := Summary.read(self._path).text():
-            why, since = "has lost its state, and with it its open work", os.path.getmtime(self._path)
-            self._stalls = [
-                Stall(
-                    "state", STATE_LOST, "the node", why, REMEDY, 0.0, lost, since=since, work=frozenset([str(since)])
-                )
-            ]
+        self._path = f"{state}/{LOSS_FILE}"
+        self._table = table
+        self._stall = self._read_stall()
+
+    def _read_stall(self) -> Stall | None:
+        """Build the stall from the record of a loss, if there is one. This blocks."""
+        lost_work = Summary.read(self._path).text()
+        if not lost_work:
+            return None
+        noted_at = os.path.getmtime(self._path)
+        return Stall(
+            subject="state",
+            cause=STATE_LOST,
+            name="the node",
+            why="has lost its state, and with it its open work",
+            remedy=REMEDY,
+            patience_s=0.0,
+            detail=lost_work,
+            since=noted_at,
+            work=frozenset([str(noted_at)]),
+        )
 
     @property
     def is_unreported(self) -> bool:
         """Whether the report of a loss has yet to be stored."""
-        return any(stall.key not in self._table.saved for stall in self._stalls)
+        return self._stall is not None and self._stall.key not in self._table.saved
 
     async def find(self, _urgent: Collection[str]) -> list[Stall]:
-        if self._stalls and not self.is_unreported and time.time() > self._stalls[0].since + DAY_S:
-            with suppress(FileNotFoundError):
-                await run_in_thread(partial(os.unlink, self._path), trio.CapacityLimiter(1))
-            self._stalls = []
-        return self._stalls
+        """Return the stall of a loss, if any. Delete its record once it has been reported and is a day old."""
+        if self._stall is None:
+            return []
+        is_recent = time.time() <= self._stall.since + DAY_S
+        if is_recent or self.is_unreported:
+            return [self._stall]
+        with suppress(FileNotFoundError):
+            await run_in_thread(partial(os.unlink, self._path), trio.CapacityLimiter(1))
+        self._stall = None
+        return []
 
 
 class OpenWork:
@@ -181,45 +211,79 @@ class OpenWork:
 
     async def run(self, held: HeldMail) -> None:
         """Keep the summary current until cancelled. An idle node without open work does no I/O for it."""
-        stored, changed_at, update_at = "", trio.current_time(), -math.inf
+        last_stored = ""
+        changed_at = trio.current_time()
+        update_at = -math.inf
         while True:
-            self._due, now = trio.Event(), trio.current_time()
-            before, stored = stored, self._list_stored(held)
-            if stored != before or self._filed:
-                changed_at, update_at = now, now if stored != before else min(update_at, next_tick(TICK_S))
+            self._due = trio.Event()
+            now = trio.current_time()
+            stored = self._list_stored(held)
+            if stored != last_stored:
+                last_stored = stored
+                changed_at = now
+                update_at = now
+            elif self._filed:  # new mail can wait for the next tick
+                changed_at = now
+                update_at = min(update_at, next_tick(TICK_S))
+
             if now >= update_at:
                 is_settled = await self.update(held)
-                update_at = math.inf if is_settled else next_tick(TICK_S if now < changed_at + QUIET_S else QUIET_S)
+                if is_settled:
+                    update_at = math.inf
+                elif now < changed_at + QUIET_S:
+                    update_at = next_tick(TICK_S)
+                else:
+                    update_at = next_tick(QUIET_S)
+
             with trio.move_on_at(next_tick(TICK_S)):
                 await self._due.wait()
                 await trio.sleep_until(now + GAP_S)
 
     async def update(self, held: HeldMail) -> bool:
         """Update the summary. Return False if that failed, or if it names mail that may be read or sent unnoticed."""
-        if not self.loss.is_unreported:  # until then, another loss must find the old summary
-            with Step("summary", SotbusError, OSError):
-                return await run_in_thread(partial(self._write, self._list_stored(held)), self._thread)
+        if self.loss.is_unreported:  # until it is reported, another loss must find the old summary
+            return False
+        with Step("summary", SotbusError, OSError):
+            stored = self._list_stored(held)
+            return await run_in_thread(partial(self._write, stored), self._thread)
         return False
 
     def _list_stored(self, held: HeldMail) -> str:
+        """List the held mail, the expected replies and the unfinished jobs, and who waits for them. No I/O."""
         jobs = self._jobs.outstanding()
-        names = _some([job.name or job.status.name or job.status.id for job in jobs])
-        counts = {"held message": sum(each.addresses.total() for each in held.queues), REPLY: len(self._expected.open)}
-        parts = list_counts(counts), f"{counted(len(jobs), 'unfinished job')} ({names})" if jobs else ""
-        return ", ".join(filter(None, parts)) + self._name_waiters(job.recipient for job in jobs)
+        held_count = sum(queue.addresses.total() for queue in held.queues)
+        text = list_counts({"held message": held_count, REPLY: len(self._expected.open)})
+        if jobs:
+            job_names = _list_names([job.name or job.status.name or job.status.id for job in jobs])
+            text = _join_nonempty(text, f"{counted(len(jobs), 'unfinished job')} ({job_names})")
+        waiters = self._name_waiters(jobs)
+        if waiters:
+            text += f" for {_list_names(waiters)}"
+        return text
 
-    def _name_waiters(self, recipients: Iterable[str]) -> str:
+    def _name_waiters(self, jobs: Iterable[TrackedJob]) -> list[str]:
         """Name the sessions that would wait in vain for these jobs' results, or for an answer."""
-        keys = {*recipients, *(each.asker.partition("/")[0] for each in list(self._expected.open.values()))}
-        names = sorted({self._name(INSTANCE, key) for key in keys if self._instances.knows(key)})
-        return f" for {_some(names)}" if names else ""
+        keys = {job.recipient for job in jobs}
+        for expected in list(self._expected.open.values()):
+            session_id, _, _subagent = expected.asker.partition("/")
+            keys.add(session_id)
+        names = {self._name(INSTANCE, key) for key in keys if self._instances.knows(key)}
+        return sorted(names)
 
     def _write(self, stored: str) -> bool:
-        """Do the blocking part of :meth:`update`. *Errors*: SotbusError, OSError."""
+        """Add unsent notices and unread mail to ``stored``, and save that summary if it has changed. This blocks.
+
+        An empty summary has no file. Return True if there are neither unsent notices nor unread mail.
+
+        *Errors*: SotbusError, OSError.
+        """
         unsent = sum(count.total for count in self._notices.count_unsent())
-        self._check_mailboxes()
-        stored = ", ".join(filter(None, (stored, list_counts({"unsent notice": unsent}))))
-        summary = Summary(stored, {box: self._name(*box) for box in self._unread})
+        self._follow_new_mail()
+        self._drop_read_mailboxes()
+        summary = Summary(
+            stored=_join_nonempty(stored, list_counts({"unsent notice": unsent})),
+            unread={(kind, key): self._name(kind, key) for kind, key in self._unread},
+        )
         if summary != self._saved:
             if summary.text():
                 replace_file(self._path, summary.to_json().encode(), sweeps=False)
@@ -227,25 +291,36 @@ class OpenWork:
                 with suppress(FileNotFoundError):
                     os.unlink(self._path)
             self._saved = summary
-        return not (unsent or self._unread)
+        return not unsent and not self._unread
 
-    def _check_mailboxes(self) -> None:
-        """Find out which of the followed mailboxes have unread mail. One that cannot be read now is assumed to."""
-        for box in list(self._filed):
-            del self._filed[box]
-            self._unread[box] = self._unread.pop(box, None)
-        self._unread = dict(list(self._unread.items())[-MAX_MAILBOXES:])
-        for (kind, key), before in list(self._unread.items()):
+    def _follow_new_mail(self) -> None:
+        """Follow the mailboxes that got mail since the last update, and keep only the latest ``MAX_MAILBOXES``."""
+        for mailbox in list(self._filed):  # the trio thread may add more meanwhile
+            del self._filed[mailbox]
+            version = self._unread.pop(mailbox, None)
+            self._unread[mailbox] = version  # this moves it to the end
+        latest = list(self._unread.items())[-MAX_MAILBOXES:]
+        self._unread = dict(latest)
+
+    def _drop_read_mailboxes(self) -> None:
+        """Stop following the mailboxes that have no unread mail. One that cannot be read now is kept."""
+        for (kind, key), last_version in list(self._unread.items()):
             client = self._receipts.index.clients[kind]
-            files = client.folder.inbox(key), client.folder.cursor(key), shown_replies.marks_path(client.folder, key)
+            paths = (client.folder.inbox(key), client.folder.cursor(key), shown_replies.marks_path(client.folder, key))
             with suppress(SotbusError, OSError):
-                if (version := tuple(map(file_version, files))) == before or _has_unread(client, key):
+                version = tuple(file_version(path) for path in paths)
+                if version == last_version:  # nothing has changed since it had unread mail
+                    continue
+                if _has_unread(client, key):
                     self._unread[kind, key] = version
                 else:
                     del self._unread[kind, key]
 
     def _name(self, kind: str, key: str) -> str:
-        sessions = self._instances.with_id(key) if kind == INSTANCE else ()
+        """Return the name of a mailbox's session, or else the mailbox's key."""
+        if kind != INSTANCE:
+            return key
+        sessions = self._instances.with_id(key)
         return name_of(sessions[-1]) if sessions else key
 
 
@@ -262,6 +337,13 @@ def _is_report(line: bytes) -> bool:
     return False
 
 
-def _some(names: Sequence[str]) -> str:
-    more = f" and {len(names) - MAX_NAMED} more" if len(names) > MAX_NAMED else ""
-    return ", ".join(name[:MAX_NAME] for name in names[:MAX_NAMED]) + more
+def _list_names(names: Sequence[str]) -> str:
+    """List the first ``MAX_NAMED`` names, each cut to ``MAX_NAME`` characters, and count the rest."""
+    text = ", ".join(name[:MAX_NAME] for name in names[:MAX_NAMED])
+    if len(names) > MAX_NAMED:
+        text += f" and {len(names) - MAX_NAMED} more"
+    return text
+
+
+def _join_nonempty(*parts: str) -> str:
+    return ", ".join(part for part in parts if part)

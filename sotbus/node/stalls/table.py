@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, NamedTuple
 
 if TYPE_CHECKING:
     import sqlite3
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Sequence
 
     from sotbus.node.notices import Notices
     from sotbus.node.store.store import Store
 
 Key = tuple[str, str]
 """A stall's subject and family."""
+
+Report = tuple[str, Mapping[str, object]]
+"""The text and the fields of a notice that reports stalls."""
 
 FIRST_LOOK: Key = ("", "first look")
 """A row that the schema's upgrade adds. It stays until the stalls from before that have been dealt with."""
@@ -53,18 +57,17 @@ class StallTable:
             for subject, family, mark, group, at, dismissed in rows
         }
 
-    def save(self, reported: Mapping[Key, Reported], reports: Sequence[tuple[str, Mapping[str, object]]]) -> None:
+    def save(self, reported: Mapping[Key, Reported], reports: Sequence[Report]) -> None:
         """Replace the stored episodes, and store a notice for each text with its fields."""
 
         def write(database: sqlite3.Connection) -> None:
-            gone = self.saved.keys() - reported.keys()
-            new = [
-                (*key, row.mark, row.group, row.at, " ".join(row.dismissed))
-                for key, row in reported.items()
-                if self.saved.get(key) != row
-            ]
-            database.executemany("DELETE FROM stalls WHERE subject = ? AND family = ?", gone)
-            database.executemany("INSERT OR REPLACE INTO stalls VALUES (?, ?, ?, ?, ?, ?)", new)
+            ended_keys = self.saved.keys() - reported.keys()
+            changed_rows = []
+            for key, row in reported.items():
+                if self.saved.get(key) != row:
+                    changed_rows.append((*key, row.mark, row.group, row.at, " ".join(row.dismissed)))
+            database.executemany("DELETE FROM stalls WHERE subject = ? AND family = ?", ended_keys)
+            database.executemany("INSERT OR REPLACE INTO stalls VALUES (?, ?, ?, ?, ?, ?)", changed_rows)
             for text, fields in reports:
                 number = self._notices.add(database, self.inbox, text, fields)
                 # Like a copy, a report is for the person already, and is no work that waits on a link.

@@ -24,13 +24,11 @@ from sotbus.text import counted
 from sotbus.wire.results import TASK_FAILS
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
-
     from sotbus.node.notices import Notices
     from sotbus.node.notify.notifications import Notifications
     from sotbus.node.send.pipeline import Pipeline
     from sotbus.node.stalls.disk import DiskStalls
-    from sotbus.node.stalls.table import StallTable
+    from sotbus.node.stalls.table import Report, StallTable
     from sotbus.node.tasks import TaskFailures
 
 TICK_S = 4.0
@@ -66,8 +64,9 @@ class TaskStalls:
         self._notifications = notifications
         self._node = node
         self._reported = dict(table.saved)
-        self._unsaved: list[tuple[str, Mapping[str, object]]] = []
-        self._failing_at = self._looked_at = trio.current_time()
+        self._unsaved: list[Report] = []
+        self._looked_at = trio.current_time()
+        self._failing_at = self._looked_at
         self._send_at = -math.inf
         self._thread = trio.CapacityLimiter(1)
 
@@ -100,10 +99,13 @@ class TaskStalls:
     async def look(self, pipeline: Pipeline) -> None:
         """Report a new episode, send a report that is still waiting, or end an episode that is over."""
         now = trio.current_time()
-        if any(work.last_at >= self._looked_at and not work.is_bug for work in self.failures.current()):
+        has_new_error = any(work.last_at >= self._looked_at and not work.is_bug for work in self.failures.current())
+        if has_new_error:
             self._disk.suspect()
         self._looked_at = now
-        if stalls := self.current():
+
+        stalls = self.current()
+        if stalls:
             self._failing_at = now
             if not self._reported:
                 self._report(stalls[0])
@@ -112,7 +114,9 @@ class TaskStalls:
                 await self._send(pipeline)
         elif now >= self._failing_at + CALM_S:
             self._reported = {}
-        if self._reported != self._table.saved and not self._thread.borrowed_tokens:
+
+        is_still_saving = self._thread.borrowed_tokens > 0
+        if self._reported != self._table.saved and not is_still_saving:
             with suppress(SotbusError), trio.move_on_after(DISK_S):  # the next look tries again
                 await run_in_thread(self._save, self._thread)
             self._notices.look_now()
