@@ -64,9 +64,10 @@ from sotbus.node.stalls.unread import UnreadReader
 from sotbus.node.stalls.watch import StallWatch
 from sotbus.node.tasks import TaskFailures
 from sotbus.node.upkeep import Upkeep
-from sotbus.node.wake.loop import WakeLoop
+from sotbus.node.wake.loop import WakeLoop, build_wake_loop
 from sotbus.node.wake.mail import Changes, SessionMail
-from sotbus.node.wake.status import Statuses
+from sotbus.node.wake.reach import WakerReach
+from sotbus.node.wake.status import MailFacts, SessionFacts, Statuses, TurnFacts
 from sotbus.node.wake.wakers import COMMAND, CommandWaker, Wakers
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE
 from sotbus.wire.operations import PROBE
@@ -105,7 +106,7 @@ class Waking:
 
     async def retry_failed_turns(self) -> None:
         """Wake agents again after a limit or an outage, until cancelled."""
-        await self.failed_turns.run(self.loop.changed)
+        await self.failed_turns.run(self.loop.schedule.changed)
 
 
 @dataclass(frozen=True)
@@ -192,7 +193,7 @@ def build_parts(
     deliveries = Deliveries(recipients.node, router.links, writers, receipts, state.hand_over)
     held = HeldMail(router, deliveries.remote, receipts, config.max_held, config.max_held_bytes)
     held.restore(state.held_before)
-    disk = DiskStalls(store, jobs.table, folder.target.folder.root, folder_trouble, wakes.wake_again)
+    disk = DiskStalls(store, jobs.table, folder.target.folder.root, folder_trouble, wakes.schedule.wake_again)
     task_stalls = TaskStalls(TaskFailures(log), state.task_stalls, disk, notices, notifications, recipients.node)
     stalls = _build_stall_watch(state, router, waking, held, disk, task_stalls)
     inbox = Mailbox(mail.clients[SERVICE], recipients.person.name.lower()) if recipients.person.name else None
@@ -202,7 +203,7 @@ def build_parts(
     repeats = Repeats(store, folder, receipts.is_taken)
     rates, anonymous = (Rates(most, time.monotonic) for most in (config.sender_per_min, config.anonymous_per_min))
     forwarder = Forwarder(
-        router, successors, state.hand_over, receipts, notices, state.expected, writers[INSTANCE], wakes.filed
+        router, successors, state.hand_over, receipts, notices, state.expected, writers[INSTANCE], wakes.schedule.filed
     )
     alerts = MailAlerts(notifications, router, store, notices, with_text=config.notify_text)
     pipeline = Pipeline(
@@ -214,14 +215,14 @@ def build_parts(
             counters.filed,
             receipts.filed,
             waiters.filed,
-            wakes.filed,  # after the waiters, which set ``is_awaited``
+            wakes.schedule.filed,  # after the waiters, which set ``is_awaited``
             overview.filed,
             forwarder.filed,
             state.open_work.filed,
         ),
         on_failed=(counters.failed, waiters.failed, disk.failed, show_failure),
         held=held,
-        on_late=(wakes.expect_backlog,),
+        on_late=(wakes.schedule.expect_backlog,),
         find_heir=successors.heir,
         announcer=alerts,
     )
@@ -280,16 +281,15 @@ def _build_waking(state: State, router: Router, log: EventLog) -> Waking:
     if config.wake_command is not None:
         others.append((COMMAND, _command_waker(config.wake_command, log)))
     wakers = Wakers(others, instances.processes, uses_hook=config.wake_hook)
+
+    def is_asking(instance: str) -> bool:
+        return bool(waits.asked_by(instance))
+
     statuses = Statuses(
-        instances,
-        state.endings,
-        mail,
-        state.wakes,
-        wakers,
-        state.sessions.harnesses,
-        setup.environ,
-        config.wake_budget,
-        lambda instance: bool(waits.asked_by(instance)),
+        sessions=SessionFacts(instances, state.endings, mail, budget=config.wake_budget, is_asking=is_asking),
+        turns=TurnFacts(state.sessions.harnesses, instances.processes, setup.environ),
+        reach=WakerReach(wakers, instances, mail, state.sessions.harnesses),
+        mail=MailFacts(mail, state.wakes),
         attempts=state.attempts,
     )
     pauses, agents = Pauses(instances, state.reconciler, config.wake_budget), partial(_read_agents, router)
@@ -297,7 +297,7 @@ def _build_waking(state: State, router: Router, log: EventLog) -> Waking:
         state.attempts, state.store, instances, statuses, state.notices, pauses, mail.last_record, agents
     )
     changes = Changes(instances, mail)
-    loop = WakeLoop(instances, mail, changes, state.wakes, wakers, agents, statuses, failed_turns.charge, log)
+    loop = build_wake_loop(instances, mail, changes, state.wakes, wakers, agents, statuses, failed_turns.charge, log)
     notifiers = _build_notifiers(state, plugin_wakers, log)
     notifications = Notifications(notifiers.wakers, state.alerts, state.sessions.recipients.node, log, notifiers.look)
     return Waking(mail, waits, statuses, pauses, failed_turns, loop, notifications, notifiers)

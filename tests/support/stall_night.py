@@ -63,7 +63,9 @@ class Night:
         parts.waking.notifications.stalled = lambda cause, name, why: self.alerts.append(
             (name, cause, why, time.time())
         )
-        parts.waking.statuses._clock, gather = time.time, parts.waking.statuses.facts
+        statuses = parts.waking.statuses
+        statuses._clock = statuses._turns._clock = statuses._mail._clock = time.time
+        gather = statuses.facts
 
         def facts(session, *arguments, **options):
             self.looks += 1

@@ -105,7 +105,8 @@ class SessionService:
         this, since the node would read the file anyway.
         """
         self._router.view.changed()
-        self._wakes.changed(*await in_thread(partial(self._reconciler.sync, request.key), bound_s, self._threads))
+        changed = await in_thread(partial(self._reconciler.sync, request.key), bound_s, self._threads)
+        self._wakes.schedule.changed(*changed)
 
     async def check_process(self, request: ops.ProcessRequest, _: Caller, bound_s: float) -> results.ProcessState:
         """Report whether a process of this host is running, for a caller that cannot see its PID namespace."""
@@ -132,7 +133,7 @@ class SessionService:
         deadline = trio.current_time() + bound_s
         instance = await self._router.own_session(request.address, deadline) if request.address else ""
         sessions = await in_thread(partial(self._pauses.change, request.action, instance), bound_s, self._threads)
-        self._wakes.changed(*sessions)
+        self._wakes.schedule.changed(*sessions)
         return results.Paused(sessions=sorted(map(name_of, sessions)))
 
     async def release(self, request: ops.ReleaseRequest, caller: Caller, bound_s: float) -> None:
@@ -195,7 +196,7 @@ class SessionService:
         """
         session = await in_thread(lambda: self._auth.session(caller), bound_s, self._threads)
         assert caller.process is not None
-        self._wakes.changed(session)  # mail may be waiting for this watcher
+        self._wakes.schedule.changed(session)  # mail may be waiting for this watcher
         return await self._wakes.watchers.wait(session, caller.process.runs)
 
     async def tool(self, request: ops.ToolRequest, caller: Caller, bound_s: float) -> None:

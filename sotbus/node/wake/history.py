@@ -7,14 +7,16 @@ and has yet to press Enter.
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 if TYPE_CHECKING:
+    from sotbus.machine.processes import ProcessId
     from sotbus.node.store.store import Store
 
-PID, START = "/pid", "/start"
+PID = "/pid"
+START = "/start"
 
 NO_WAKER = "no waker can reach it"
 
@@ -39,6 +41,24 @@ class Wake:
     is_repeat: bool = False
     by: str = ""
 
+    def is_for(self, process: ProcessId | None) -> bool:
+        """Check whether this wake went to a process. An entry that ``totals`` lacks matches any process."""
+        return all(self.totals.get(name, value) == value for name, value in process_totals(process).items())
+
+
+class Refusal(NamedTuple):
+    """The time since which a session's mail has caused no wake, in seconds since the epoch, and the latest reason."""
+
+    since: float
+    why: str
+
+
+def process_totals(process: ProcessId | None) -> dict[str, int]:
+    """Return the entries of :attr:`Wake.totals` that identify a session's process."""
+    if process is None:
+        return {PID: 0, START: 0}
+    return {PID: process.pid, START: process.start}
+
 
 class WakeHistory:
     """The stored last wake of each session, keyed by :func:`wake_key`.
@@ -48,16 +68,16 @@ class WakeHistory:
     """
 
     def __init__(self, store: Store) -> None:
-        self.refusals: dict[str, tuple[float, str]] = {}
+        self.refusals: dict[str, Refusal] = {}
         self.has_unsaved = False
         self._store = store
         self._last: dict[str, Wake] = {}
+        self._unreported: set[str] = set()  # the sessions whose refusal has not been logged
 
     def load(self) -> None:
         """Load the wakes from the store. *Errors*: StoreError."""
-        for session, totals, at, is_repeat, by in self._store.read(
-            "SELECT session, totals, at, is_repeat, by FROM wakes"
-        ):
+        rows = self._store.read("SELECT session, totals, at, is_repeat, by FROM wakes")
+        for session, totals, at, is_repeat, by in rows:
             self._last[session] = Wake(json.loads(totals), at, bool(is_repeat), by)
 
     def of(self, session: str) -> Wake | None:
@@ -99,6 +119,25 @@ class WakeHistory:
         """
         if self._last.pop(session, None) is not None:
             self._store.defer("DELETE FROM wakes WHERE session = ?", (session,))
+
+    def note_refusal(self, session: str, why: str, now: float) -> float:
+        """Record why a session was not woken. Return for how many seconds its wakes have been refused."""
+        earlier = self.refusals.get(session, Refusal(since=now, why=""))
+        self.refusals[session] = Refusal(earlier.since, why)
+        if not earlier.why:
+            self._unreported.add(session)
+        return now - earlier.since
+
+    def clear_refusal(self, session: str) -> None:
+        self.refusals.pop(session, None)
+        self._unreported.discard(session)
+
+    def take_unreported(self, began_by: float) -> Iterator[tuple[str, str]]:
+        """Yield the session and the reason of each refusal that had begun by this time, and was not yielded before."""
+        overdue = [session for session in self._unreported if self.refusals[session].since <= began_by]
+        for session in overdue:
+            self._unreported.remove(session)
+            yield session, self.refusals[session].why
 
 
 def _row(session: str, wake: Wake) -> tuple[object, ...]:

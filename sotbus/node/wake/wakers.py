@@ -89,13 +89,14 @@ class Watchers:
         """
         key = watcher_key(session)
         self._end(key, REPLACED)
-        own = self._waiting[key] = _Watcher(session, runs)
+        watcher = _Watcher(session, runs)
+        self._waiting[key] = watcher
         try:
-            await own.over.wait()
+            await watcher.over.wait()
         finally:
-            if self._waiting.get(key) is own:
+            if self._waiting.get(key) is watcher:
                 del self._waiting[key]
-        return Woken(why=own.why)
+        return Woken(why=watcher.why)
 
     def facts(self, _: Mapping[str, str]) -> dict[str, str]:
         return {}
@@ -129,9 +130,12 @@ class Watchers:
 
         The time is in seconds since the epoch, and is kept for ``RETURN_S``.
         """
-        if (watcher := self._waiting.get(key)) is not None:
-            return 0.0 if watcher.runs() else time.time()
-        return self._died_at.get(key, 0.0)
+        watcher = self._waiting.get(key)
+        if watcher is None:
+            return self._died_at.get(key, 0.0)
+        if watcher.runs():
+            return 0.0
+        return time.time()
 
     def end_without(self, is_live: Callable[[RegisteredSession], bool]) -> None:
         """End each pending :meth:`wait` whose ``sotbus hook wait`` process has exited, or whose session is not live."""
@@ -147,12 +151,11 @@ class Watchers:
         for key in tuple(self._waiting):
             self._end(key, ENDED)
 
-    def _end(self, key: str, why: str) -> bool:
+    def _end(self, key: str, why: str) -> None:
         watcher = self._waiting.pop(key, None)
         if watcher is not None:
             watcher.why = why
             watcher.over.set()
-        return watcher is not None
 
 
 class Wakers:
@@ -165,8 +168,8 @@ class Wakers:
     def __init__(self, others: Sequence[tuple[str, Waker]], processes: Processes, *, uses_hook: bool) -> None:
         self.watchers = Watchers()
         self.uses_hook = uses_hook
-        self._own: Sequence[tuple[str, Waker]] = [(HOOK, self.watchers)] if uses_hook else []
-        self._all = [*self._own, *others]
+        self._hook_only: Sequence[tuple[str, Waker]] = [(HOOK, self.watchers)] if uses_hook else []
+        self._all = [*self._hook_only, *others]
         self._processes = processes
 
     def allowed(self, session: RegisteredSession) -> Sequence[tuple[str, Waker]]:
@@ -174,7 +177,7 @@ class Wakers:
 
         The others would run programs on the host, or type into its terminals, as the session's environment directs.
         """
-        return self._own if self._processes.is_contained(session.process) else self._all
+        return self._hook_only if self._processes.is_contained(session.process) else self._all
 
     def environ(self, session: RegisteredSession) -> Mapping[str, str]:
         """Return a session's environment, or nothing if it shares its process or is in a container. This may block."""
@@ -188,11 +191,15 @@ class Wakers:
 
         *Errors*: SotbusError from a waker that applies to the session but cannot wake it.
         """
-        for name, waker in self.allowed(session)[len(self._own) :]:
+        others = self.allowed(session)[len(self._hook_only) :]
+        for name, waker in others:
             facts = waker.facts(environ)
-            recipient = {**describe(session, facts), "transcript": transcript}
-            reaches = await waker.check(recipient) if hasattr(waker, "check") else True
-            if reaches or (reaches is None and facts):
+            if not hasattr(waker, "check"):  # it cannot be asked, so assume that it does
+                return name
+            reaches = await waker.check({**describe(session, facts), "transcript": transcript})
+            if reaches is None:  # it cannot tell, so go by whether it recognizes the environment
+                reaches = bool(facts)
+            if reaches:
                 return name
         return ""
 
@@ -220,9 +227,16 @@ def watcher_key(session: RegisteredSession) -> str:
     The key normally names only the agent's process, because a watcher serves whichever conversation that process has
     open. If the process runs several sessions at once, each has its own watcher, and the key includes the session's ID.
     """
-    found = session.process
-    process = "-".join(filter(None, (str(found.pid), str(found.start), namespace_mark(found.pidns)))) if found else ""
-    return f"{process}-{session.instance}" if session.shared else process
+    key = ""
+    process = session.process
+    if process is not None:
+        key = f"{process.pid}-{process.start}"
+        namespace = namespace_mark(process.pidns)
+        if namespace:
+            key += f"-{namespace}"
+    if session.shared:
+        key += f"-{session.instance}"
+    return key
 
 
 def wake_key(session: RegisteredSession) -> str:
@@ -259,19 +273,22 @@ class CommandWaker:
             self._rates.take("")
         except RateLimited:
             return WakeOutcome.HELD
-        if why := await self._run({**recipient, "unread": str(unread)}, b""):
-            self._report(why)
-        return WakeOutcome.REFUSED if why else WakeOutcome.WOKEN
+        failure = await self._run({**recipient, "unread": str(unread)}, b"")
+        if failure:
+            self._report(failure)
+            return WakeOutcome.REFUSED
+        return WakeOutcome.WOKEN
 
     async def notify(self, notification: Notification) -> None:
         """Run the command with a notification's body on standard input. *Errors*: SotbusError if it fails.
 
         The variables that name a session are empty, so that a command which types into one cannot answer its dialog.
         """
-        values = dict.fromkeys(SESSION_VARIABLES, "") | {"unread": "0"}
-        values |= {"event": " ".join(notification.kinds), "title": notification.title}
-        if why := await self._run(values, f"{notification.body}\n".encode()):
-            raise SotbusError(why, hint="check [wake] command, then run 'sotbus notify'")
+        values = dict.fromkeys(SESSION_VARIABLES, "")
+        values.update(unread="0", event=" ".join(notification.kinds), title=notification.title)
+        failure = await self._run(values, f"{notification.body}\n".encode())
+        if failure:
+            raise SotbusError(failure, hint="check [wake] command, then run 'sotbus notify'")
 
     async def check_notify(self) -> list[SotbusError]:
         await trio.lowlevel.checkpoint()
@@ -279,7 +296,8 @@ class CommandWaker:
 
     async def _run(self, values: Mapping[str, str], text: bytes) -> str:
         """Run the command with these ``SOTBUS_WAKE_`` variables and this input. Return why it failed, or ``""``."""
-        environ = {**os.environ, **{f"SOTBUS_WAKE_{name.upper()}": value for name, value in values.items()}}
+        variables = {f"SOTBUS_WAKE_{name.upper()}": value for name, value in values.items()}
+        environ = {**os.environ, **variables}
         try:
             process = await trio.lowlevel.open_process(
                 [self._path],
@@ -290,7 +308,8 @@ class CommandWaker:
                 start_new_session=True,
             )
         except (OSError, ValueError) as error:  # ValueError: a NUL in a variable, such as the conversation's name
-            return f"cannot run {self._path}: {getattr(error, 'strerror', None) or error}"
+            reason = getattr(error, "strerror", None) or error
+            return f"cannot run {self._path}: {reason}"
         output = bytearray()
         try:
             with trio.move_on_after(COMMAND_TIMEOUT_S) as bound:
@@ -309,9 +328,8 @@ class CommandWaker:
                     await process.wait()
         if process.returncode == 0:
             return ""
-        why = (
-            f"timed out after {COMMAND_TIMEOUT_S:g}s"
-            if bound.cancelled_caught
-            else f"exited with status {process.returncode}"
-        )
+        if bound.cancelled_caught:
+            why = f"timed out after {COMMAND_TIMEOUT_S:g}s"
+        else:
+            why = f"exited with status {process.returncode}"
         return f"{self._path} {why}: {output.decode('utf-8', 'replace').strip()}"

@@ -19,8 +19,8 @@ from sotbus.comm.session.outbox import Outbox
 from sotbus.comm.session.session import is_foreign_row
 from sotbus.comm.session.spawn import Spawn
 from sotbus.errors import NotJoined, SlotTaken
+from sotbus.node.wake.decision import LEFT_TO_SOTD
 from sotbus.node.wake.foreign_rows import is_woken_by_sotd
-from sotbus.node.wake.loop import LEFT_TO_SOTD
 
 __all__ = ["desk"]
 

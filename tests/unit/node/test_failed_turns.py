@@ -18,11 +18,12 @@ from sotbus.machine.processes import ProcessId
 from sotbus.node import failed_turns, pauses
 from sotbus.node.failed_turns import FailedTurns
 from sotbus.node.store.store import Store
-from sotbus.node.wake import loop
+from sotbus.node.wake import loop, recording, steps
 from sotbus.node.wake.attempts import STAGGER_S, Attempts
 from sotbus.node.wake.history import WakeHistory
 from sotbus.node.wake.mail import Waiting
-from sotbus.node.wake.status import Statuses
+from sotbus.node.wake.reach import WakerReach
+from sotbus.node.wake.status import MailFacts, SessionFacts, Statuses
 from sotbus.node.wake.wakers import Wakers, wake_key
 from sotbus.plugin.protocols import WakeOutcome
 from sotbus.resolve.directory import RegisteredSession
@@ -72,13 +73,16 @@ class Agent:
         return [int((after - before) / MINUTE) for before, after in pairwise(self.wakes)]
 
 
-class AgentStatuses(Statuses):
-    def _add_own_status(self, facts, session):
-        agent = self._mail.find(session)
+class AgentTurns:
+    def __init__(self, node):
+        self._node = node
+
+    def add_activity(self, facts, session):
+        agent = self._node.find(session)
         facts.is_busy, facts.has_dialog = agent.is_busy, agent.has_dialog
 
-    def _add_failure(self, facts, session):
-        facts.failure = self._mail.find(session).failure
+    def add_failure(self, facts, session):
+        facts.failure = self._node.find(session).failure
 
 
 class Node:
@@ -169,27 +173,23 @@ class Node:
         history, wakers = WakeHistory(store), Wakers([("own", self)], self.processes, uses_hook=False)
         history.load()
         attempts.load(store)
-        self._statuses = statuses = AgentStatuses(
-            self,
-            SimpleNamespace(get=lambda _: None, can_resume=lambda _: True),
-            self,
-            history,
-            wakers,
-            [],
-            {},
-            self.budget,
-            lambda _: False,
+        endings = SimpleNamespace(get=lambda _: None, can_resume=lambda _: True)
+        self._statuses = statuses = Statuses(
+            SessionFacts(self, endings, self, self.budget, is_asking=lambda _: False),
+            AgentTurns(self),
+            WakerReach(wakers, self, self, [], self.clock),
+            MailFacts(self, history, self.clock),
             clock=self.clock,
             attempts=attempts,
         )
         charges = pauses.Pauses(self, self, self.budget)
         turns = FailedTurns(attempts, store, self, statuses, self, charges, self.record, registry, self.clock)
-        wakes = loop.WakeLoop(
+        wakes = loop.build_wake_loop(
             self, self, self, history, wakers, registry, statuses, turns.charge, self, clock=self.clock
         )
         async with trio.open_nursery() as self._nursery:
             self._nursery.start_soon(wakes.run)
-            self._nursery.start_soon(turns.run, wakes.changed)
+            self._nursery.start_soon(turns.run, wakes.schedule.changed)
             yield
             self._nursery.cancel_scope.cancel()
         store.close()
@@ -205,7 +205,7 @@ async def at_once(work, _):
 def node(tmp_path, monkeypatch):
     (tmp_path / "state").mkdir(mode=0o700)
     made = Node(tmp_path / "state")
-    for module in (loop, failed_turns, shared_thread):
+    for module in (steps, recording, failed_turns, shared_thread):
         monkeypatch.setattr(module, "run_in_thread", at_once)
     monkeypatch.setattr(pauses, "time", SimpleNamespace(time=made.clock))
     monkeypatch.setattr(loop, "LOOK_S", 20.0)  # fewer passes in a simulated hour

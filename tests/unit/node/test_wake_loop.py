@@ -25,10 +25,13 @@ from sotbus.machine.process_watch import Processes
 from sotbus.machine.processes import ProcessId
 from sotbus.node.store.store import Store
 from sotbus.node.wake import loop as wake_loop
-from sotbus.node.wake.history import WakeHistory
-from sotbus.node.wake.loop import AGAIN_S, WakeLoop
+from sotbus.node.wake import recording, schedule, steps
+from sotbus.node.wake.decision import AGAIN_S
+from sotbus.node.wake.history import NO_WAKER, Refusal, WakeHistory
+from sotbus.node.wake.loop import WakeLoop, build_wake_loop
 from sotbus.node.wake.mail import Waiting, holds
-from sotbus.node.wake.status import Statuses
+from sotbus.node.wake.reach import WakerReach
+from sotbus.node.wake.status import MailFacts, SessionFacts, Statuses, TurnFacts
 from sotbus.node.wake.wakers import Wakers, wake_key
 from sotbus.plugin.protocols import HarnessSession, WakeOutcome
 from sotbus.resolve.directory import RegisteredSession
@@ -114,15 +117,21 @@ class Session:
     async def watched(self, clock=trio.current_time) -> AsyncIterator[WakeLoop]:
         """A node's life. Trio's clock is the wall clock too."""
         store = self.store = Store(str(self._state / "node.db"))
-        records = WakeHistory(store)
+        records = self.history = WakeHistory(store)
         records.load()
         self._seen = 0
         own = cast("Any", self)
         harness = SimpleNamespace(name="claude", sessions_of=lambda *_: self.shown, has_watcher=True, needs_waker=False)
         wakers = Wakers(list(self._wakers.items()), self.processes, uses_hook=not self._wakers)
         endings = SimpleNamespace(get=lambda _: None, can_resume=lambda _: True, has_lost_name=lambda _: False)
-        statuses = Statuses(own, endings, own, records, wakers, [harness], {}, 0, lambda _: False, clock)
-        loop = WakeLoop(own, own, own, records, wakers, self.agents, statuses, self.charged.append, own, clock=clock)
+        statuses = Statuses(
+            SessionFacts(own, endings, own, budget=0, is_asking=lambda _: False),
+            TurnFacts([harness], self.processes, {}, clock),
+            WakerReach(wakers, own, own, [harness], clock),
+            MailFacts(own, records, clock),
+            clock=clock,
+        )
+        loop = build_wake_loop(own, own, own, records, wakers, self.agents, statuses, self.charged.append, own, clock)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(loop.run)
             yield loop
@@ -142,8 +151,8 @@ async def at_once(work: Callable[[], T], _: trio.CapacityLimiter) -> T:
 
 @pytest.fixture
 def state(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    monkeypatch.setattr(wake_loop, "run_in_thread", at_once)
-    monkeypatch.setattr(shared_thread, "run_in_thread", at_once)
+    for module in (steps, recording, shared_thread):
+        monkeypatch.setattr(module, "run_in_thread", at_once)
     (tmp_path / "state").mkdir(mode=0o700)
     return tmp_path / "state"
 
@@ -191,7 +200,7 @@ async def test_no_other_waker_is_tried_while_one_holds_the_wake(state, autojump_
         session.total = 1
         await trio.sleep(10)
     assert second.asked == []
-    assert loop.woken == {"first": 1}
+    assert loop.recorder.woken == {"first": 1}
 
 
 async def test_a_paused_session_is_woken_only_after_its_pause(state, autojump_clock):
@@ -202,11 +211,11 @@ async def test_a_paused_session_is_woken_only_after_its_pause(state, autojump_cl
     async with session.watched() as loop:
         session.total = 1
         await trio.sleep(10)
-        assert loop.woken == {}
+        assert loop.recorder.woken == {}
         record.paused = ""
-        loop.changed(session.known)
+        loop.schedule.changed(session.known)
         await trio.sleep(10)
-        assert loop.woken == {"only": 1}
+        assert loop.recorder.woken == {"only": 1}
 
 
 async def test_an_old_reason_is_dropped_once_only_mail_that_has_woken_the_session_is_left(state, autojump_clock):
@@ -214,10 +223,10 @@ async def test_an_old_reason_is_dropped_once_only_mail_that_has_woken_the_sessio
     async with session.watched() as loop:
         session.total = 1
         await trio.sleep(10)
-        loop._refusals[wake_key(session.known)] = 0, "paused"
-        loop.changed(session.known)
+        session.history.refusals[wake_key(session.known)] = Refusal(0, "paused")
+        loop.schedule.changed(session.known)
         await trio.sleep(10)
-        assert loop.not_woken() == {}
+        assert loop.schedule.not_woken() == {}
 
 
 async def test_a_store_that_fails_does_not_repeat_a_wake(state, autojump_clock, monkeypatch):
@@ -250,11 +259,11 @@ async def test_a_session_is_left_alone_while_it_works_or_ends_a_turn(
 ) -> None:
     waker = Waker()
     session = Session(state, {"waker": waker})
-    async with session.watched() as loop:
+    async with session.watched():
         session.total = 1
         session.entry = {"state": "blocked"}
         await trio.sleep(100)
-        assert loop._refusals[f"{X} claude"][1] == "waiting for user input"
+        assert session.history.refusals[f"{X} claude"][1] == "waiting for user input"
         assert [event for event, _ in session.events] == ["not woken"]
         session.entry = {"stop_at": message.stamp(trio.current_time())}
         await trio.sleep(50)
@@ -266,7 +275,7 @@ async def test_a_session_is_left_alone_while_it_works_or_ends_a_turn(
         session.shown = []
         await trio.sleep(5)
         assert len(waker.asked) == 1
-        assert loop._refusals == {}
+        assert session.history.refusals == {}
 
 
 async def test_an_unfinished_wake_is_resumed_by_the_same_waker_even_after_a_restart(
@@ -301,11 +310,11 @@ async def test_a_blocked_enter_key_leads_to_one_more_wake_after_ten_minutes(
 
     types = Types()
     session = Session(state, {"types": types})
-    async with session.watched() as loop:
+    async with session.watched():
         session.total = 1
         await trio.sleep(AGAIN_S - 10)
         assert [one["owed"] for one in types.asked].count("") == 1
-        assert loop._refusals[f"{X} claude"][1] == "a draft is in the prompt"
+        assert session.history.refusals[f"{X} claude"][1] == "a draft is in the prompt"
         await trio.sleep(3 * AGAIN_S)
         assert [one["owed"] for one in types.asked].count("") == 2
 
@@ -349,10 +358,10 @@ async def test_a_message_wakes_at_once_and_a_burst_costs_one_more_check(state, a
         for total in range(1, 11):
             await trio.testing.wait_all_tasks_blocked()
             session.total = total
-            loop.filed(None, filed_for("a"))
+            loop.schedule.filed(None, filed_for("a"))
         await trio.testing.wait_all_tasks_blocked()
         assert (len(waker.asked), trio.current_time()) == (1, 0)
-        await trio.sleep(2 * wake_loop.PAUSE_S)
+        await trio.sleep(2 * schedule.PAUSE_S)
         assert len(waker.asked) == 2
 
 
@@ -361,7 +370,7 @@ async def test_mail_for_others_does_not_recheck_a_session_with_unread_mail(state
     session.total, session.entry = 5000, {"state": "working"}
     async with session.watched() as loop:
         for _ in range(100):
-            loop.filed(None, filed_for("other"))
+            loop.schedule.filed(None, filed_for("other"))
             await trio.sleep(wake_loop.LOOK_S / 101)
         assert session.looks == 1
 
@@ -372,11 +381,11 @@ async def test_a_stream_of_mail_to_a_busy_session_costs_few_checks_and_the_last_
     session.entry = {"state": "working"}
     async with session.watched() as loop:
         for session.total in range(1, 91):
-            loop.filed(None, filed_for("a"))
+            loop.schedule.filed(None, filed_for("a"))
             await trio.sleep(0.01)
         assert session.looks == 4
         session.entry = {}
-        await trio.sleep(wake_loop.REFUSED_PAUSE_S)
+        await trio.sleep(schedule.REFUSED_PAUSE_S)
         assert len(waker.asked) == 1
 
 
@@ -386,7 +395,7 @@ async def test_mail_starts_no_pass_while_its_reader_is_being_considered(state, a
     session.since_last = Mock(wraps=session.since_last)
     async with session.watched() as loop:
         for session.total in range(1, 91):
-            loop.filed(None, filed_for("a"))
+            loop.schedule.filed(None, filed_for("a"))
             await trio.sleep(0.01)
     assert session.since_last.call_count == session.looks
 
@@ -398,7 +407,7 @@ async def test_an_awaited_reply_wakes_only_if_its_asker_has_not_shown_it(state, 
     async with session.watched() as loop:
         await trio.testing.wait_all_tasks_blocked()
         session.total = 1
-        loop.filed(SimpleNamespace(is_awaited=True), filed_for("a"))
+        loop.schedule.filed(SimpleNamespace(is_awaited=True), filed_for("a"))
         await trio.testing.wait_all_tasks_blocked()
         session.read = read
         await trio.sleep(wake_loop.LOOK_S + 0.1)
@@ -412,10 +421,14 @@ async def test_nothing_is_kept_of_a_session_that_ends_with_unread_mail(state, au
         await trio.sleep(5)
         session.total, session.entry = 2, {"state": "working"}
         await trio.sleep(5)
-        assert (len(loop._refusals), loop._records.of(wake_key(session.known)).totals["a"]) == (1, 1)
+        assert (len(session.history.refusals), session.history.of(wake_key(session.known)).totals["a"]) == (1, 1)
         session.sessions = {}
         await trio.sleep(5)
-        assert (loop._refusals, loop._retries.waiting, loop._records.of(wake_key(session.known))) == ({}, {}, None)
+        assert (
+            session.history.refusals,
+            loop.schedule._retries.waiting,
+            session.history.of(wake_key(session.known)),
+        ) == ({}, {}, None)
 
 
 async def test_a_busy_session_is_not_looked_at_until_its_status_file_changes(state, autojump_clock):
@@ -438,11 +451,11 @@ async def test_an_unreachable_session_is_tried_seldom_but_at_once_when_its_watch
     async with session.watched() as loop:
         await trio.sleep(601)
         assert len(waker.asked) < 30
-        assert (loop.not_woken(), session.charged) == ({X: wake_loop.NO_WAKER}, [])
+        assert (loop.schedule.not_woken(), session.charged) == ({X: NO_WAKER}, [])
         waker.outcomes.clear()
-        loop.changed(session.known)
+        loop.schedule.changed(session.known)
         await trio.sleep(0.01)
-        assert loop.woken == {"hook": 1}
+        assert loop.recorder.woken == {"hook": 1}
 
 
 def with_twins(session, count):
@@ -465,9 +478,9 @@ async def test_wakes_through_watchers_share_their_thread_hops_and_one_commit(sta
         hops.append(work)
         return await at_once(work, threads)
 
-    monkeypatch.setattr(wake_loop, "run_in_thread", counted)
-    monkeypatch.setattr(shared_thread, "run_in_thread", counted)
-    monkeypatch.setattr(wake_loop, "next_tick", lambda every_s: trio.current_time() + every_s)
+    for module in (steps, recording, shared_thread):
+        monkeypatch.setattr(module, "run_in_thread", counted)
+    monkeypatch.setattr(schedule, "next_tick", lambda every_s: trio.current_time() + every_s)
     session = Session(state, {})
     everyone = with_twins(session, 9)
     async with session.watched() as loop, trio.open_nursery() as watchers:
@@ -476,9 +489,9 @@ async def test_wakes_through_watchers_share_their_thread_hops_and_one_commit(sta
         await trio.testing.wait_all_tasks_blocked()
         hops.clear()
         session.total = 1
-        loop.filed(None, filed_for("a"))
+        loop.schedule.filed(None, filed_for("a"))
         await trio.sleep(wake_loop.LOOK_S / 2)
-        assert (loop.woken, len(session.charged), len(hops)) == ({"hook": 10}, 10, 2)
+        assert (loop.recorder.woken, len(session.charged), len(hops)) == ({"hook": 10}, 10, 2)
         await trio.sleep(wake_loop.LOOK_S)
         assert (stored_wakes(session), session.store.statistics().commits) == (10, 1)
 
@@ -488,7 +501,7 @@ async def test_a_wake_by_any_other_waker_is_stored_at_once(state, autojump_clock
     session.total = 1
     async with session.watched() as loop:
         await trio.testing.wait_all_tasks_blocked()
-        assert (loop.woken, stored_wakes(session)) == ({"types": 1}, 1)
+        assert (loop.recorder.woken, stored_wakes(session)) == ({"types": 1}, 1)
 
 
 async def test_neither_a_hung_mount_nor_a_slow_waker_holds_up_other_sessions(tmp_path):
