@@ -19,11 +19,18 @@ if TYPE_CHECKING:
     from sotbus.machine.processes import ProcessId
     from sotbus.plugin.protocols import JobStatus, Submitter
 
-RUN, PID = "run", "pid"
+RUN = "run"
+PID = "pid"
 """The kinds of job that need no scheduler: a command under a supervisor, and a process that was already running."""
 
-MAX_NAME, MAX_SOURCE, MAX_TEXT = 80, 200, 1000
-"""Maximum length of a job's name or state, its source or reason to be stuck, and its detail or log, after escaping."""
+MAX_NAME = 80
+"""Maximum length of a job's name or state, after escaping."""
+
+MAX_SOURCE = 200
+"""Maximum length of a job's source or its reason to be stuck, after escaping."""
+
+MAX_TEXT = 1000
+"""Maximum length of a job's detail or the path of its log, after escaping."""
 
 
 @dataclass(frozen=True)
@@ -51,11 +58,17 @@ class Search:
 
     def answered(self, kind: str, found: Iterable[JobStatus]) -> Search:
         """Return the search that is left after a scheduler has found these jobs."""
-        ids = {status.id for status in found}
-        claimed = tuple(each for each in self.claimed if each not in ids)
-        is_settled = ids.issuperset(self.claimed or self.submitter.ids)  # a cluster could only find the same IDs
-        unasked = (other for other in self.unasked if other != kind and not (is_settled and source.cluster_of(other)))
-        return replace(self, unasked=tuple(unasked), claimed=claimed, is_suspected=self.is_suspected and not ids)
+        found_ids = {status.id for status in found}
+        sought_ids = self.claimed or self.submitter.ids
+        unasked = [other for other in self.unasked if other != kind]
+        if found_ids.issuperset(sought_ids):  # a cluster could only find the same IDs
+            unasked = [other for other in unasked if not source.cluster_of(other)]
+        return replace(
+            self,
+            unasked=tuple(unasked),
+            claimed=tuple(job_id for job_id in self.claimed if job_id not in found_ids),
+            is_suspected=self.is_suspected and not found_ids,
+        )
 
 
 @dataclass(frozen=True)
@@ -101,11 +114,13 @@ class TrackedJob:
 def describe(job: TrackedJob) -> results.Job:
     """Build a job's entry for ``sotbus jobs``, without the state of its notice."""
     status = job.status
-    stuck = "" if status.outcome else one_line(status.stuck, MAX_SOURCE)
+    name = job.name or status.name
+    if not name and not job.process:
+        name = "batch job"
     described = results.Job(
         id=job.id,
-        name=one_line(job.name or status.name or ("" if job.process else "batch job"), MAX_NAME),
-        source=RUN if job.kind == RUN else one_line(source.join(job.kind, status.id), MAX_SOURCE),
+        name=one_line(name, MAX_NAME),
+        source=_describe_source(job),
         state=one_line(status.state, MAX_NAME),
         outcome=status.outcome.value if status.outcome else "",
         exit_status=status.exit_status,
@@ -119,26 +134,38 @@ def describe(job: TrackedJob) -> results.Job:
         owner=job.owner_name,
         to="" if job.recipient == job.owner else job.recipient,
     )
-    more = {
-        "stuck": stuck,
-        "due": job.due and stamp(job.due),
-        "parent": job.parent,
-        "summary_follows": bool(job.search),
-    }
-    described.update({name: value for name, value in more.items() if value})
+    if status.stuck and not status.outcome:
+        described["stuck"] = one_line(status.stuck, MAX_SOURCE)
+    if job.due:
+        described["due"] = stamp(job.due)
+    if job.parent:
+        described["parent"] = job.parent
+    if job.search:
+        described["summary_follows"] = True
     return described
+
+
+def _describe_source(job: TrackedJob) -> str:
+    """Return ``run`` for a supervised command, and otherwise the job's kind with its ID, such as ``pid:1234``."""
+    if job.kind == RUN:
+        return RUN
+    return one_line(source.join(job.kind, job.status.id), MAX_SOURCE)
 
 
 def _result(job: TrackedJob) -> str:
     """Describe how a job ended, such as ``exit status 3`` or ``TIMEOUT, signal 15 (SIGTERM)``; ``""`` until then."""
     status = job.status
-    parts = [one_line(status.state, MAX_NAME)] if status.state else []
+    if not status.outcome:
+        return ""
+    parts = []
+    if status.state:
+        parts.append(one_line(status.state, MAX_NAME))
     if status.exit_status is not None:
         parts.append(f"exit status {status.exit_status}")
     if status.signal is not None:
         names = {member.value: f" ({member.name})" for member in signal.Signals}
         parts.append(f"signal {status.signal}{names.get(status.signal, '')}")
-    return ", ".join(parts) if status.outcome else ""
+    return ", ".join(parts)
 
 
 def one_line(text: str, most: int) -> str:

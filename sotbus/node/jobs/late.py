@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from sotbus.node import standstill
+from sotbus.node.jobs.local import Progress
 from sotbus.node.tasks import CRASH_RETRY_S, Step
 from sotbus.runtime.threads import run_in_thread
 from sotbus.runtime.ticks import next_tick
@@ -59,32 +60,43 @@ class LateJobs:
                     if job.due <= time.time() and job.id not in self._telling:
                         self._telling.add(job.id)
                         nursery.start_soon(self._tell, job)
-                await (self._wait(expected) if expected else self._changed.wait())
+                if expected:
+                    await self._wait(expected)
+                else:
+                    await self._changed.wait()
 
     async def _wait(self, expected: Sequence[TrackedJob]) -> None:
-        """Wait until a time passes or changes.
+        """Wait until a job is due, or a due time changes.
 
-        All times move when the clock is set. A local job sleeps with the machine, so its time moves then too.
+        All due times move when the clock is set. A local job sleeps with the machine, so its time moves then too.
         """
-        first, asleep_s, offset_s = min(job.due for job in expected), standstill.asleep_s(), standstill.date_offset_s()
+        first_due = min(job.due for job in expected)
+        asleep_before_s = standstill.asleep_s()
+        offset_before_s = standstill.date_offset_s()
         while True:
             await trio.sleep_until(next_tick(LOOK_S))
-            slept_s, set_s = standstill.asleep_s() - asleep_s, standstill.date_offset_s() - offset_s
-            if max(slept_s, abs(set_s)) > LOOK_S:
-                for is_local in (True, False):
-                    jobs = [job for job in expected if job.runs_here == is_local]
-                    await run_in_thread(partial(self._table.postpone, jobs, set_s + slept_s * is_local), self._thread)
+            slept_s = standstill.asleep_s() - asleep_before_s
+            clock_step_s = standstill.date_offset_s() - offset_before_s
+            if slept_s > LOOK_S or abs(clock_step_s) > LOOK_S:
+                local_jobs = [job for job in expected if job.runs_here]
+                batch_jobs = [job for job in expected if not job.runs_here]
+                await run_in_thread(partial(self._table.postpone, local_jobs, clock_step_s + slept_s), self._thread)
+                await run_in_thread(partial(self._table.postpone, batch_jobs, clock_step_s), self._thread)
                 return
-            if self._changed.is_set() or first <= time.time():
+            if self._changed.is_set() or first_due <= time.time():
                 return
 
     async def _tell(self, job: TrackedJob) -> None:
         """Report a job, after finding out what it does now. It may have ended while the machine slept."""
         try:
             with Step(f"job {job.id}") as step:
-                seen = await self._local.look_at(job) if job.runs_here else (await self._query(job), "")
-                if seen is not None:
-                    await run_in_thread(partial(self._table.tell_late, job, *seen), self._thread)
+                if job.runs_here:
+                    progress = await self._local.look_at(job)
+                else:
+                    progress = Progress(notes=await self._query(job))
+                if progress is not None:
+                    add_notice = partial(self._table.tell_late, job, progress.notes, progress.output)
+                    await run_in_thread(add_notice, self._thread)
             if step.has_crashed:
                 await trio.sleep(CRASH_RETRY_S)
             self._on_notice()
@@ -98,5 +110,5 @@ class LateJobs:
             async with trio.open_nursery() as nursery:
                 for kind in kinds:
                     nursery.start_soon(self._scheduled.ask, kind)
-            kinds = list(filter(self._scheduled.trouble, kinds))
+            kinds = [kind for kind in kinds if self._scheduled.trouble(kind)]  # only these are asked again
         return [f"Its state may be out of date: {self._scheduled.trouble(kind)}" for kind in kinds]

@@ -46,8 +46,16 @@ if TYPE_CHECKING:
     from sotbus.node.jobs.submitted import SubmittedJobs
     from sotbus.node.jobs.table import JobTable
 
-CHECK_S, CHECKS_PER_S = 1.0, 100
-"""The shortest time between two checks of all processes, in seconds, and the most processes to check per second."""
+CHECK_S = 1.0
+"""The shortest time between two checks of all processes, in seconds."""
+
+CHECKS_PER_S = 100
+"""Maximum number of processes to check per second."""
+
+STAT_STATE = 0
+STAT_FLAGS = 6
+STAT_START = 19
+"""The positions of a process's state, flags and start time in the result of ``stat_fields``."""
 
 PF_KTHREAD = 0x00200000
 """The flag of a kernel thread (proc_pid_stat(5), field 9)."""
@@ -66,8 +74,11 @@ RESULT_TYPES: Mapping[str, type | tuple[type, ...]] = {
 }
 """The keys that the supervisors of all releases write when their command has ended."""
 
-SNAPSHOT_S, SNAPSHOT_LOOK_S = 3.0, 0.05
-"""Seconds to wait for a supervisor to pass on its command's output, and between two looks. An older one never does."""
+SNAPSHOT_S = 3.0
+"""Seconds to wait for a supervisor to pass on its command's output. An older one never does."""
+
+SNAPSHOT_LOOK_S = 0.05
+"""Seconds between two reads of the status file during that wait."""
 
 
 class Ending(NamedTuple):
@@ -77,6 +88,13 @@ class Ending(NamedTuple):
     status: JobStatus
     output: str
     search: Search
+
+
+class Progress(NamedTuple):
+    """Remarks on an unfinished job and the end of its output, for the notice that it is late."""
+
+    notes: list[str]
+    output: str = ""
 
 
 class LocalJobs:
@@ -111,20 +129,25 @@ class LocalJobs:
         """Identify the running process with the pid ``typed``. This blocks. *Errors*: BadRequest, NotFound."""
         if not (typed.isascii() and typed.isdigit() and len(typed) < 10):
             raise BadRequest(f"{quoted(typed)} is not a process ID", hint="use the form pid:1234")
-        pid, proc = int(typed), self._processes.proc
+        pid = int(typed)
         try:
-            fields, arguments = stat_fields(pid, proc), arguments_of(pid, proc, 4096)
+            fields = stat_fields(pid, self._processes.proc)
+            arguments = arguments_of(pid, self._processes.proc, 4096)
         except (FileNotFoundError, ProcessLookupError):
-            fields, arguments = None, []
+            fields = None
+            arguments = []
         except OSError as error:
             raise NotFound(f"cannot inspect process {pid}: {error.strerror}") from error
-        if not fields or fields[0] in DEAD_STATES:
+        if not fields or fields[STAT_STATE] in DEAD_STATES:
             raise NotFound(f"no process {pid} is running on {self._processes.host}")
-        if pid == 1 or int(fields[6]) & PF_KTHREAD:
+        if pid == 1 or int(fields[STAT_FLAGS]) & PF_KTHREAD:
             hint = "a pid from inside a sandbox or container means another process here; use 'sotbus run' instead"
             raise BadRequest(f"process {pid} belongs to the system, and will not end", hint=hint)
-        name = to_valid_unicode(os.path.basename(arguments[0])) if arguments else "process"
-        return self._processes.named(pid, int(fields[19])), JobStatus(str(pid), name=name)
+        name = "process"
+        if arguments:
+            name = to_valid_unicode(os.path.basename(arguments[0]))
+        process = self._processes.named(pid, int(fields[STAT_START]))
+        return process, JobStatus(str(pid), name=name)
 
     def log_age_s(self, job: TrackedJob) -> int | None:
         """Return how long ago a running command's log last grew, or None for any other job. This blocks."""
@@ -133,36 +156,53 @@ class LocalJobs:
                 return max(0, int(time.time() - os.stat(self.folder.log(job.id)).st_mtime))
         return None
 
-    async def look_at(self, job: TrackedJob) -> tuple[list[str], str] | None:
+    async def look_at(self, job: TrackedJob) -> Progress | None:
         """Return remarks on a running job and the end of its output, or None if it is over or cannot be checked."""
-        assert job.process is not None
-        process, path, asked_at = job.process, self.folder.status(job.id), time.time()
-
-        def ask() -> bool:
-            if self._why_over(process):
-                return False
-            if job.kind == RUN:
-                send_signal(process.pid, str(process.start), SNAPSHOT)
-            return True
-
+        asked_at = time.time()
         try:
-            if not await run_in_thread(ask, self._thread):
+            is_running = await run_in_thread(partial(self._probe, job), self._thread)
+            if not is_running:
                 return None
             if job.kind == PID:
-                return [], ""
-            output, deadline = "", trio.current_time() + SNAPSHOT_S
-            while trio.current_time() < deadline:
-                await trio.sleep(SNAPSHOT_LOOK_S)
-                written = await run_in_thread(partial(_read_status, path), self._thread) or {}
-                if "returncode" in written:
-                    return None
-                if written.get("output_at", 0) >= asked_at:
-                    output = _text(written.get("output", ""))
-                    break
+                return Progress(notes=[])
+            output = await self._wait_for_output(job, asked_at)
         except OSError:
             return None
+        if output is None:  # the command has just ended
+            return None
+        notes = []
         age_s = await run_in_thread(partial(self.log_age_s, job), self._thread)
-        return [] if age_s is None else [f"Its log last grew {duration(age_s)} ago."], output
+        if age_s is not None:
+            notes.append(f"Its log last grew {duration(age_s)} ago.")
+        return Progress(notes, output)
+
+    def _probe(self, job: TrackedJob) -> bool:
+        """Return whether a job still runs. If so, signal its supervisor to write out the latest output.
+
+        *Errors*: OSError.
+        """
+        assert job.process is not None
+        if self._why_over(job.process):
+            return False
+        if job.kind == RUN:
+            send_signal(job.process.pid, str(job.process.start), SNAPSHOT)
+        return True
+
+    async def _wait_for_output(self, job: TrackedJob, asked_at: float) -> str | None:
+        """Poll a command's status file for output that was written since ``asked_at`` (Unix time), and return it.
+
+        Return ``""`` if none comes in time, and None if the command has ended. *Errors*: OSError.
+        """
+        path = self.folder.status(job.id)
+        deadline = trio.current_time() + SNAPSHOT_S
+        while trio.current_time() < deadline:
+            await trio.sleep(SNAPSHOT_LOOK_S)
+            written = await run_in_thread(partial(_read_status, path), self._thread) or {}
+            if "returncode" in written:
+                return None
+            if written.get("output_at", 0) >= asked_at:
+                return _text(written.get("output", ""))
+        return ""
 
     async def run(self) -> None:
         """Record the ends of local jobs until cancelled. *Errors*: FolderError."""
@@ -187,67 +227,85 @@ class LocalJobs:
             raise FolderError(f"cannot create {self.folder.bell}: {error_reason(error)}") from error
 
     async def _listen(self, bell: int, nursery: trio.Nursery) -> None:
+        """Check each command as soon as its supervisor writes to the FIFO ``bell``."""
         while True:
             await trio.lowlevel.wait_readable(bell)
-            rung = os.read(bell, 1 << 16).decode(errors="replace").split()
-            for found in filter(None, map(UNWRITTEN.fullmatch, rung)):
-                await run_in_thread(partial(self._note_unwritten, *map(int, found.groups())), self._thread)
-            jobs = [job for job in self._table.unfinished(RUN) if str(job.id) in rung]
+            rings = os.read(bell, 1 << 16).decode(errors="replace").split()
+            for ring in rings:
+                unwritten = UNWRITTEN.fullmatch(ring)
+                if unwritten:
+                    job_id, code, cancelled = map(int, unwritten.groups())
+                    note = partial(self._note_unwritten, job_id, code, is_cancelled=bool(cancelled))
+                    await run_in_thread(note, self._thread)
+            jobs = [job for job in self._table.unfinished(RUN) if str(job.id) in rings]
             await self._check(jobs, nursery, has_rung=True)
 
-    def _note_unwritten(self, job_id: int, code: int, cancelled: int) -> None:
+    def _note_unwritten(self, job_id: int, code: int, *, is_cancelled: bool) -> None:
+        """Keep in memory the result of a command whose supervisor cannot write its status file."""
         for job in self._table.unfinished(RUN):
             if job.id == job_id:
-                self._table.note_unsaved(job_id, _exited(job.status, code, is_cancelled=bool(cancelled)))
+                self._table.note_unsaved(job_id, _exited(job.status, code, is_cancelled=is_cancelled))
 
     async def _check_periodically(self, nursery: trio.Nursery) -> None:
         while True:
             self._added = trio.Event()
-            if jobs := self._table.unfinished(RUN, PID):
-                await self._check(jobs, nursery, has_rung=False)
-                await trio.sleep_until(next_tick(max(CHECK_S, len(jobs) // CHECKS_PER_S)))
-            else:
+            jobs = self._table.unfinished(RUN, PID)
+            if not jobs:
                 await self._added.wait()
+                continue
+            await self._check(jobs, nursery, has_rung=False)
+            interval_s = max(CHECK_S, len(jobs) // CHECKS_PER_S)
+            await trio.sleep_until(next_tick(interval_s))
 
     async def _check(self, jobs: Collection[TrackedJob], nursery: trio.Nursery, *, has_rung: bool) -> None:
-        held: list[Ending] = []
-        if await run_in_thread(partial(self._record_ends, jobs, has_rung, held), self._thread):
+        """Record the ends among these jobs, and start a search for each end that must wait for a scheduler."""
+        any_ended, held = await run_in_thread(partial(self._record_ends, jobs, has_rung=has_rung), self._thread)
+        if any_ended:
             self._on_end()
         for ending in held:
             nursery.start_soon(self._search, ending)
 
-    def _record_ends(self, jobs: Collection[TrackedJob], has_rung: bool, held: list[Ending]) -> bool:
-        """Record the end of each of these jobs that is over, and return whether any was.
+    def _record_ends(self, jobs: Collection[TrackedJob], *, has_rung: bool) -> tuple[bool, list[Ending]]:
+        """Record the end of each of these jobs that is over.
 
-        :param held: receives the ends that must wait for a scheduler.
+        Return whether any was over, and the ends that are not stored yet because they must wait for a scheduler.
+
+        :param has_rung: whether the jobs' supervisors have announced a result. They may not have exited yet.
         """
-        has_ended = False
+        any_ended = False
+        held = []
         for job in jobs:
             assert job.process is not None
             with Step(f"job {job.id}", OSError, StoreError):  # a failed check is not an end; the next pass repeats it
-                if job.id not in self._held and ((why := self._why_over(job.process)) or has_rung):
-                    has_ended = True
+                if job.id in self._held:
+                    continue
+                why_over = self._why_over(job.process)
+                is_over = bool(why_over) or has_rung
+                if is_over:
+                    any_ended = True
                     if job.kind == PID:
-                        self._end_process(job, why)
-                    elif ending := self._end_command(job, why):
+                        self._end_process(job, why_over)
+                    elif ending := self._end_command(job, why_over):
                         self._held.add(job.id)
                         held.append(ending)
                 self._unwatched.discard(job.id)
-        return has_ended
+        return any_ended, held
 
     async def _search(self, ending: Ending) -> None:
-        found = None
+        """Ask the schedulers for the jobs that a command submitted, then store its end, retrying until that works."""
+        answers = None
         while True:
             with Step(f"end of job {ending.job_id}", StoreError):
-                if found is None:  # the scheduler's answer is kept until there is room
-                    found = await self._submitted.ask(ending.search)
-                await run_in_thread(partial(self._store_end, ending, found), self._thread)
+                if answers is None:  # kept between attempts, while the disk is full
+                    answers = await self._submitted.ask(ending.search)
+                await run_in_thread(partial(self._store_end, ending, answers), self._thread)
                 break
             await trio.sleep(CHECK_S)
         self._on_end()
 
-    def _store_end(self, ending: Ending, found: Mapping[str, Sequence[JobStatus]]) -> None:
-        self._table.end_command(*ending, found)
+    def _store_end(self, ending: Ending, answers: Mapping[str, Sequence[JobStatus]]) -> None:
+        """Store a command's end with the schedulers' answers, and then remove its status file."""
+        self._table.end_command(ending.job_id, ending.status, ending.output, ending.search, answers)
         remove_quietly(self.folder.status(ending.job_id))
         self._held.discard(ending.job_id)
 
@@ -261,13 +319,20 @@ class LocalJobs:
             fields = stat_fields(process.pid, self._processes.proc)
         except PermissionError:  # hidepid: the pid now belongs to another user's process
             return EXITED
-        return "" if fields and fields[19:20] == [str(process.start)] and fields[0] not in DEAD_STATES else EXITED
+        if not fields or fields[STAT_STATE] in DEAD_STATES:
+            return EXITED
+        is_same_process = len(fields) > STAT_START and fields[STAT_START] == str(process.start)
+        if not is_same_process:  # the pid was reused
+            return EXITED
+        return ""
 
     def _end_process(self, job: TrackedJob, why: str) -> None:
         """Record the end of a tracked process. Only its parent learns its exit status."""
         if why == EXITED:
             detail = "the process has exited; a tracked process has no exit status, so check its output"
-            status = replace(job.status, detail=detail, duration_s=None if job.id in self._unwatched else _age_s(job))
+            is_end_time_known = job.id not in self._unwatched
+            duration_s = _age_s(job) if is_end_time_known else None
+            status = replace(job.status, detail=detail, duration_s=duration_s)
         else:
             status = replace(job.status, detail=why)
         self._table.update([(job.id, replace(status, outcome=JobOutcome.UNKNOWN))])
@@ -280,25 +345,37 @@ class LocalJobs:
 
         *Errors*: OSError.
         """
-        path = self.folder.status(job.id)
-        written = _read_status(path)
-        if written is not None and _has_result(written):
-            output = _text(written["output"])
-            search = self._submitted.plan(job, written, output)
-            ending = Ending(job.id, _ended(job.status, written, search), output, search)
-            if ending.search.unasked:
-                return ending
-            self._table.end_command(*ending, {})
-        elif not why:
+        written = _read_status(self.folder.status(job.id))
+        if written is None or not _has_result(written):
+            if why:
+                self._end_without_result(job, why, written)
             return None
-        elif why == EXITED and written is None and not is_there(self.folder.log(job.id)):
-            with suppress(NotFound):  # the command never started, and 'sotbus run' has said so
+        output = _text(written["output"])
+        search = self._submitted.plan(job, written, output)
+        status = _ended(job.status, written, search)
+        ending = Ending(job.id, status, output, search)
+        if search.unasked:
+            return ending
+        self._store_end(ending, answers={})
+        return None
+
+    def _end_without_result(self, job: TrackedJob, why: str, written: dict[str, Any] | None) -> None:
+        """Record an unknown outcome for a command whose supervisor is gone, or forget it if it never started.
+
+        :param why: the reason that the supervisor is gone.
+        :param written: its incomplete status file, or None if there is none.
+        """
+        never_started = why == EXITED and written is None and not is_there(self.folder.log(job.id))
+        if never_started:  # 'sotbus run' has already reported that
+            with suppress(NotFound):
                 self._table.forget(job.id)
         else:
-            detail = self._lost(written or {}) if why == EXITED else why
-            self._table.update([(job.id, replace(job.status, outcome=JobOutcome.UNKNOWN, detail=detail))])
-        remove_quietly(path)
-        return None
+            detail = why
+            if why == EXITED:
+                detail = self._lost(written or {})
+            status = replace(job.status, outcome=JobOutcome.UNKNOWN, detail=detail)
+            self._table.update([(job.id, status)])
+        remove_quietly(self.folder.status(job.id))
 
     def _lost(self, written: dict[str, Any]) -> str:
         """Explain the unknown outcome of a command whose supervisor has left no usable result."""
@@ -348,16 +425,27 @@ def _text(written: str) -> str:
 
 def _ended(before: JobStatus, written: dict[str, Any], search: Search) -> JobStatus:
     """Convert the result in a supervisor's status file."""
-    left = [(pid, _text(name)) for pid, name in written.get("left", ())]
-    running = wording.left_running(left, written.get("left_count", len(left))) if left else ""
-    remarks = [wording.IN_DOUBT * search.is_in_doubt, wording.ENDED_SSH * written.get("ended_ssh", False), running]
-    detail = "; ".join(filter(None, remarks))
-    status = replace(before, duration_s=written["duration_s"], detail=detail)
+    remarks = []
+    if search.is_in_doubt:
+        remarks.append(wording.IN_DOUBT)
+    if written.get("ended_ssh"):
+        remarks.append(wording.ENDED_SSH)
+    left_running = [(pid, _text(name)) for pid, name in written.get("left", ())]
+    if left_running:
+        count = written.get("left_count", len(left_running))
+        remarks.append(wording.left_running(left_running, count))
+    status = replace(before, duration_s=written["duration_s"], detail="; ".join(remarks))
     return _exited(status, written["returncode"], is_cancelled=written["cancelled"])
 
 
 def _exited(before: JobStatus, code: int, *, is_cancelled: bool) -> JobStatus:
     """Add a command's outcome to its status. A negative ``code`` is the number of a signal."""
-    outcome = JobOutcome.CANCELLED if is_cancelled else JobOutcome.FAILED if code else JobOutcome.SUCCEEDED
-    status = replace(before, outcome=outcome)
-    return replace(status, signal=-code) if code < 0 else replace(status, exit_status=code)
+    if is_cancelled:
+        outcome = JobOutcome.CANCELLED
+    elif code == 0:
+        outcome = JobOutcome.SUCCEEDED
+    else:
+        outcome = JobOutcome.FAILED
+    if code < 0:
+        return replace(before, outcome=outcome, signal=-code)
+    return replace(before, outcome=outcome, exit_status=code)

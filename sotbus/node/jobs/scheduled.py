@@ -6,7 +6,7 @@ import time
 from collections import deque
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 import trio
 
@@ -20,12 +20,14 @@ from sotbus.text import bounded, quoted
 from sotbus.wire.message import stamp
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable, Sequence
+    from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
     from sotbus.node.jobs.table import JobTable
     from sotbus.node.log.log import EventLog
     from sotbus.plugin.guards import GuardedScheduler
     from sotbus.plugin.protocols import JobStatus, Submitter
+
+T = TypeVar("T")
 
 LOOKUPS = 4
 """Maximum number of threads that look up single jobs."""
@@ -72,6 +74,19 @@ class Watch:
     def interval_s(self) -> float:
         return max(MIN_INTERVAL_S, self.scheduler.interval_s)
 
+    def has_lookups_left(self) -> bool:
+        """Return whether fewer than ``CLUSTER_LOOKUPS`` single jobs were looked up in the last interval."""
+        if len(self.lookups) < CLUSTER_LOOKUPS:
+            return True
+        return trio.current_time() - self.lookups[0] >= self.interval_s
+
+    def take_questions(self) -> list[Question]:
+        """Remove and return the waiting questions, and reset ``asked``."""
+        questions = self.questions
+        self.questions = []
+        self.asked = trio.Event()
+        return questions
+
 
 class ScheduledJobs:
     """The watcher of the jobs that batch schedulers run. Each cluster counts as a scheduler of its own.
@@ -95,36 +110,41 @@ class ScheduledJobs:
         """Return the scheduler of this kind. *Errors*: BadRequest."""
         if kind in self.schedulers:
             return self.schedulers[kind]
-        if cluster := source.cluster_of(kind):
+        cluster = source.cluster_of(kind)
+        if cluster:
             hint = "if it was added after the node started, run 'sotbus node restart'"
             raise BadRequest(f"this node does not follow the cluster {quoted(cluster)}", hint=hint)
-        forms = ", ".join(source.join(known, "ID") for known in self.schedulers)
-        raise BadRequest(
-            f"this node has no scheduler {quoted(kind)}; it tracks pid:PID{', ' if forms else ' only'}{forms}",
-            hint=ENABLE_HINT,
-        )
+        forms = ", ".join(source.join(loaded, "ID") for loaded in self.schedulers)
+        tracked = f"pid:PID, {forms}" if forms else "pid:PID only"
+        raise BadRequest(f"this node has no scheduler {quoted(kind)}; it tracks {tracked}", hint=ENABLE_HINT)
 
     def trouble(self, kind: str) -> str:
         """Return the reason that the state of this scheduler's jobs may be out of date, or ``""``."""
-        if (watch := self._watches.get(kind)) is None:
+        watch = self._watches.get(kind)
+        if watch is None:
             cluster = source.cluster_of(kind)
-            return (
-                f"the cluster {cluster} is not configured"
-                if cluster
-                else f"the node has not loaded a plugin for {kind}"
-            )
-        return f"queries have failed since {stamp(watch.failing_since)}: {watch.failure}" if watch.failure else ""
+            if cluster:
+                return f"the cluster {cluster} is not configured"
+            return f"the node has not loaded a plugin for {kind}"
+        if watch.failure:
+            return f"queries have failed since {stamp(watch.failing_since)}: {watch.failure}"
+        return ""
 
     def needs_login(self, kind: str) -> bool:
         """Return whether a cluster stays out of reach until the person acts."""
-        failure = self._watches[kind].failure if kind in self._watches else None
+        if kind not in self._watches:
+            return False
+        failure = self._watches[kind].failure
         return isinstance(failure, DialError) and bool(failure.hint)
 
     def remedy(self, kind: str) -> str:
         """Return the remedy for this scheduler's :meth:`trouble`."""
         cluster = source.cluster_of(kind)
-        if (watch := self._watches.get(kind)) is None:
-            return f"run 'sotbus setup --cluster {cluster}'" if cluster else ENABLE_HINT
+        watch = self._watches.get(kind)
+        if watch is None:
+            if cluster:
+                return f"run 'sotbus setup --cluster {cluster}'"
+            return ENABLE_HINT
         if watch.failure and self.needs_login(kind):
             return _hint(watch.failure)
         if cluster:
@@ -132,17 +152,23 @@ class ScheduledJobs:
         return f"check that {kind} is running and that the node can run its commands; the node keeps trying"
 
     async def find(self, kind: str, job_id: str, deadline: float) -> JobStatus:
-        """Ask a scheduler for one job. *Errors*: BadRequest; NotFound; Unavailable if it gives no answer."""
+        """Ask a scheduler for one job. After too many logins to a cluster, assume that the job exists instead.
+
+        *Errors*: BadRequest; NotFound; Unavailable if it gives no answer.
+        """
         scheduler = self.require(kind)
-        if source.cluster_of(kind):
-            assumed, watch = scheduler.assume(job_id), self._watches[kind]
-            if len(watch.lookups) == CLUSTER_LOOKUPS and trio.current_time() - watch.lookups[0] < watch.interval_s:
+        cluster = source.cluster_of(kind)
+        if cluster:
+            assumed = scheduler.assume(job_id)  # first, so that an invalid ID uses up no login
+            watch = self._watches[kind]
+            if not watch.has_lookups_left():
                 return assumed
             watch.lookups.append(trio.current_time())
-        for found in await self._look_up(kind, lambda: list(filter(None, [scheduler.find(job_id)])), deadline):
-            return found
-        hint = "check the ID; a scheduler soon forgets a job that has ended"
-        raise NotFound(f"{source.cluster_of(kind) or kind} has no job {bounded(job_id)}", hint=hint)
+        status = await self._look_up(kind, partial(scheduler.find, job_id), deadline)
+        if status is None:
+            hint = "check the ID; a scheduler soon forgets a job that has ended"
+            raise NotFound(f"{cluster or kind} has no job {bounded(job_id)}", hint=hint)
+        return status
 
     async def confirm(self, kind: str, assumed: JobStatus, deadline: float) -> JobStatus:
         """Ask a scheduler for a job that was just submitted. A cluster is left alone until its next round.
@@ -151,16 +177,22 @@ class ScheduledJobs:
         """
         if source.cluster_of(kind):
             return assumed
-        (found,) = await self._look_up(kind, partial(self.require(kind).query, [assumed]), deadline)
-        if found.outcome and not found.state:
-            raise NotFound(found.detail)
-        return found
+        scheduler = self.require(kind)
+        (status,) = await self._look_up(kind, partial(scheduler.query, [assumed]), deadline)
+        is_unknown_to_scheduler = status.outcome is not None and not status.state
+        if is_unknown_to_scheduler:
+            raise NotFound(status.detail)
+        return status
 
-    async def _look_up(self, kind: str, ask: Callable[[], Sequence[JobStatus]], deadline: float) -> Sequence[JobStatus]:
+    async def _look_up(self, kind: str, ask: Callable[[], T], deadline: float) -> T:
+        """Run a scheduler's blocking call in a thread, and record whether its cluster needs the person to log in.
+
+        *Errors*: BadRequest; Unavailable if the call fails, or has not returned by ``deadline``.
+        """
         name = source.cluster_of(kind) or kind
         with trio.move_on_at(deadline):
             try:
-                found = await run_in_thread(ask, self._lookups)
+                answer = await run_in_thread(ask, self._lookups)
             except BadRequest:
                 raise
             except SotbusError as error:
@@ -169,7 +201,7 @@ class ScheduledJobs:
                 raise Unavailable(f"cannot query {name}: {error}", hint=_hint(error)) from error
             if self.needs_login(kind):
                 self._watches[kind].failure = None
-            return found
+            return answer
         raise Unavailable(f"{name} did not answer in time", hint="try again later")
 
     def _fail(self, kind: str, error: SotbusError) -> None:
@@ -187,7 +219,8 @@ class ScheduledJobs:
         watch = self._watches.get(kind)
         if watch is None or (watch.failure and submitter):
             return None
-        watch.questions.append(question := Question(submitter))
+        question = Question(submitter)
+        watch.questions.append(question)
         watch.asked.set()
         try:
             await question.is_over.wait()
@@ -203,23 +236,33 @@ class ScheduledJobs:
             await trio.sleep_forever()
 
     async def _follow(self, kind: str, watch: Watch) -> None:
-        thread, is_cluster = trio.CapacityLimiter(1), bool(source.cluster_of(kind))
-        free_at = round_at = trio.current_time() + watch.interval_s  # not at once, so that restarts add no queries
+        """Call one scheduler whenever a round is due or a question comes, until cancelled.
+
+        A round covers all tracked jobs. A cluster is called at most once in each interval, because a call is a login.
+        """
+        thread = trio.CapacityLimiter(1)
+        is_cluster = bool(source.cluster_of(kind))
+        next_round_at = trio.current_time() + watch.interval_s  # not at once, so that restarts add no queries
+        next_login_at = next_round_at
         while True:
-            with trio.move_on_at(round_at):
+            with trio.move_on_at(next_round_at):
                 await watch.asked.wait()
             if is_cluster:
-                await trio.sleep_until(free_at)
-            questions, watch.questions, watch.asked = watch.questions, [], trio.Event()
-            is_due = trio.current_time() >= round_at
-            is_round = is_due or (bool(questions) and is_cluster) or any(not each.submitter for each in questions)
-            has_called = True
+                await trio.sleep_until(next_login_at)
+
+            questions = watch.take_questions()
+            is_due = trio.current_time() >= next_round_at
+            logs_in_anyway = is_cluster and bool(questions)
+            is_refresh_requested = any(question.submitter is None for question in questions)
+            is_round = is_due or logs_in_anyway or is_refresh_requested
+
+            has_called = True  # a crash counts as a call
             with Step(kind, every_s=watch.interval_s):
                 has_called = await self._survey(kind, watch, questions, is_round, thread)
             if has_called:
-                free_at = trio.current_time() + watch.interval_s
+                next_login_at = trio.current_time() + watch.interval_s
             if is_round:
-                round_at = trio.current_time() + watch.interval_s
+                next_round_at = trio.current_time() + watch.interval_s
             for question in questions:
                 question.is_over.set()
 
@@ -230,38 +273,61 @@ class ScheduledJobs:
 
         :param is_round: whether to include the tracked jobs, and the searches that earlier calls left unanswered.
         """
-        jobs = self._table.unfinished(kind) if is_round else []
-        searches = self._table.searches(kind) if is_round else {}
-        asking = [question for question in questions if question.submitter]
-        submitters = [*(each.submitter for each in searches.values()), *filter(None, (q.submitter for q in asking))]
-        if not (jobs or submitters):
-            watch.failure = None if is_round else watch.failure
+        jobs = []
+        searches = {}
+        if is_round:
+            jobs = self._table.unfinished(kind)
+            searches = self._table.searches(kind)
+        submitters = [search.submitter for search in searches.values()]
+        submitters += [question.submitter for question in questions if question.submitter]
+        if not jobs and not submitters:
+            if is_round:
+                watch.failure = None
             return False
+
         survey = partial(watch.scheduler.survey, [job.status for job in jobs], submitters)
         try:
-            statuses, found = await run_in_thread(survey, thread)
+            statuses, jobs_per_submitter = await run_in_thread(survey, thread)
         except SotbusError as error:
             self._fail(kind, error)
             return True
         watch.failure = None
         self.answered.add(kind)
-        for question, submitted in zip(asking, found[len(searches) :], strict=True):
-            question.found = submitted
-        # A scheduler that catches up may answer a query before it accepts an older submission, so that is asked twice.
-        early = {command for command, search in searches.items() if search.is_in_doubt} - set(watch.searched)
-        watch.searched = set(searches) if is_round else watch.searched
 
-        def store() -> None:
-            self._update(list(zip((job.id for job in jobs), statuses, strict=True)), watch)
-            for command, submitted in zip(searches, found, strict=False):
-                if command not in early:
-                    with Step(f"job {command}", every_s=watch.interval_s):
-                        self._table.add_submitted(command, kind, submitted)
+        search_answers = jobs_per_submitter[: len(searches)]
+        question_answers = jobs_per_submitter[len(searches) :]
+        asking = [question for question in questions if question.submitter]
+        for question, submitted in zip(asking, question_answers, strict=True):
+            question.found = submitted
+
+        final_answers = {}
+        for command_id, submitted in zip(searches, search_answers, strict=True):
+            # A scheduler that catches up may answer a query before it accepts an older submission, so ask twice.
+            must_ask_again = searches[command_id].is_in_doubt and command_id not in watch.searched
+            if not must_ask_again:
+                final_answers[command_id] = submitted
+        if is_round:
+            watch.searched = set(searches)
 
         if jobs or searches:
-            await run_in_thread(store, thread)
+            updates = [(job.id, status) for job, status in zip(jobs, statuses, strict=True)]
+            await run_in_thread(partial(self._store_round, kind, updates, final_answers), thread)
             self._on_end()
         return True
+
+    def _store_round(
+        self, kind: str, updates: Sequence[tuple[int, JobStatus]], answers: Mapping[int, Sequence[JobStatus]]
+    ) -> None:
+        """Store the results of a round. This blocks. *Errors*: StoreError.
+
+        :param updates: the ID and the new status of each tracked job.
+        :param answers: the batch jobs that each command submitted, by the command's ID.
+        """
+        watch = self._watches[kind]
+        self._update(updates, watch)
+        for command_id, submitted in answers.items():
+            with Step(f"job {command_id}", every_s=watch.interval_s):
+                self._table.add_submitted(command_id, kind, submitted)
 
     def _update(self, statuses: Sequence[tuple[int, JobStatus]], watch: Watch) -> None:
         """Store the statuses in one commit, or each by itself if one of them crashes that. *Errors*: StoreError."""
@@ -278,4 +344,6 @@ class ScheduledJobs:
 def _hint(error: SotbusError) -> str:
     """Return the remedy for a scheduler's error, with the way to end a back-off."""
     is_backing_off = isinstance(error, DialError) and error.hint and error.retry_s
-    return f"{error.hint}{THEN}run 'sotbus node restart'" if is_backing_off else error.hint
+    if is_backing_off:
+        return f"{error.hint}{THEN}run 'sotbus node restart'"
+    return error.hint

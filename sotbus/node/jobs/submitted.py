@@ -7,8 +7,7 @@ The table keeps a search that is unanswered by then, and the scheduler's next ro
 from __future__ import annotations
 
 from contextlib import suppress
-from functools import cache, partial
-from itertools import takewhile
+from functools import cache
 from typing import TYPE_CHECKING
 
 import trio
@@ -49,30 +48,48 @@ class SubmittedJobs:
         :param written: its status file. An older supervisor gives no session, no times and only the end of the output.
         """
         lines = output.rstrip().splitlines()
-        stated = [line for line in (*written.get("submitted", ()), *lines) if "submit" in line.lower()]
+        kept_lines = [*written.get("submitted", ()), *lines]
+        submission_lines = [line for line in kept_lines if "submit" in line.lower()]
         readers = list(self._scheduled.schedulers.values())
-        if not readers and stated:
+        if not readers and submission_lines:
             readers = _bundled_schedulers()
-        read_id = partial(_read_id, readers)
-        claimed = list(filter(None, map(read_id, stated)))
-        bare = list(filter(None, takewhile(bool, map(read_id, reversed(lines)))))[::-1]  # as of sbatch --parsable
-        was_refused = 0 < written["returncode"] < SSH_FAILED and not bare  # its own error says that
-        is_suspected = bool(written.get("may_submit")) and not (claimed or was_refused)
-        if written.get("may_submit") and not was_refused:  # a script may label each ID, or print text between them
-            bare = list(filter(None, (read_id(word) for line in lines for word in line.split()[-1:])))
-        began = written.get("began", job.started)
+
+        claimed_ids = _read_ids(readers, submission_lines)
+        bare_ids = _read_trailing_ids(readers, lines)
+        was_refused = 0 < written["returncode"] < SSH_FAILED and not bare_ids  # the command's own error reports that
+        may_have_submitted = bool(written.get("may_submit")) and not was_refused
+        if may_have_submitted:  # a script may label each ID, or print text between them
+            last_words = [line.split()[-1] for line in lines if line.strip()]
+            bare_ids = _read_ids(readers, last_words)
+        is_suspected = may_have_submitted and not claimed_ids
         is_in_doubt = any(_is_unanswered(reader, line) for reader in readers for line in lines)
-        ended = written.get("ended", began + written["duration_s"]) + (ARRIVAL_S if is_in_doubt else 0)
-        submitter = Submitter(began, ended, written.get("pid", 0), tuple(dict.fromkeys(claimed + bare)))
-        is_for_clusters = claimed or (is_suspected and bare)  # any other number is not worth a login
-        unasked = [
-            kind
-            for kind, scheduler in self._scheduled.schedulers.items()
-            if scheduler.has("survey")
-            and (is_for_clusters if source.cluster_of(kind) else submitter.session or claimed)
-        ]
-        is_ssh = bool(written.get("is_ssh"))
-        return Search(submitter, tuple(unasked), tuple(dict.fromkeys(claimed)), is_in_doubt, is_suspected, is_ssh)
+
+        began = written.get("began", job.started)
+        ended = written.get("ended", began + written["duration_s"])
+        if is_in_doubt:
+            ended += ARRIVAL_S
+        unique_ids = tuple(dict.fromkeys(claimed_ids + bare_ids))
+        submitter = Submitter(began, ended, session=written.get("pid", 0), ids=unique_ids)
+
+        ask_local = bool(claimed_ids or submitter.session)
+        ask_clusters = bool(claimed_ids or (is_suspected and bare_ids))  # any other number is not worth a login
+        return Search(
+            submitter,
+            unasked=self._searchable_kinds(local=ask_local, clusters=ask_clusters),
+            claimed=tuple(dict.fromkeys(claimed_ids)),
+            is_in_doubt=is_in_doubt,
+            is_suspected=is_suspected,
+            is_ssh=bool(written.get("is_ssh")),
+        )
+
+    def _searchable_kinds(self, *, local: bool, clusters: bool) -> tuple[str, ...]:
+        """Return the schedulers that can search for a command's jobs: those on this machine, on clusters, or both."""
+        kinds = []
+        for kind, scheduler in self._scheduled.schedulers.items():
+            is_wanted = clusters if source.cluster_of(kind) else local
+            if scheduler.has("survey") and is_wanted:
+                kinds.append(kind)
+        return tuple(kinds)
 
     async def ask(self, search: Search) -> dict[str, Sequence[JobStatus]]:
         """Return the command's jobs by the kind of each scheduler that has answered in time.
@@ -84,19 +101,26 @@ class SubmittedJobs:
             return answers
         began = trio.current_time()
 
-        async def ask_one(kind: str) -> None:
-            nonlocal search
+        async def ask_one(kind: str, all_asks: trio.CancelScope) -> None:
+            nonlocal search  # each answer narrows it
             with trio.move_on_at(began + self._hold_s(kind, search)):
-                if (found := await self._scheduled.ask(kind, search.submitter)) is not None:
-                    answers[kind], search = found, search.answered(kind, found)
-                    if not search.unasked:
-                        nursery.cancel_scope.cancel()
+                submitted = await self._scheduled.ask(kind, search.submitter)
+                if submitted is None:  # the scheduler failed
+                    return
+                search = search.answered(kind, submitted)
+                answers[kind] = submitted
+                if not search.unasked:
+                    all_asks.cancel()
 
-        for is_cluster in (False, True):
+        async def ask_together(kinds: Sequence[str]) -> None:
             async with trio.open_nursery() as nursery:
-                for kind in search.unasked:
-                    if bool(source.cluster_of(kind)) == is_cluster:
-                        nursery.start_soon(ask_one, kind)
+                for kind in kinds:
+                    nursery.start_soon(ask_one, kind, nursery.cancel_scope)
+
+        local_kinds = [kind for kind in search.unasked if not source.cluster_of(kind)]
+        await ask_together(local_kinds)
+        remaining_clusters = [kind for kind in search.unasked if source.cluster_of(kind)]
+        await ask_together(remaining_clusters)
         return answers
 
     def _hold_s(self, kind: str, search: Search) -> float:
@@ -111,12 +135,31 @@ class SubmittedJobs:
         return HOLD_S + min(max(0.0, ran_s), self._scheduled.schedulers[kind].interval_s)
 
 
+def _read_ids(readers: Sequence[GuardedScheduler], lines: Sequence[str]) -> list[str]:
+    """Return the job ID of each line that has one."""
+    ids = [_read_id(readers, line) for line in lines]
+    return [job_id for job_id in ids if job_id]
+
+
+def _read_trailing_ids(readers: Sequence[GuardedScheduler], lines: Sequence[str]) -> list[str]:
+    """Return the job IDs that end the output, one in each line, as ``sbatch --parsable`` prints them."""
+    ids = []
+    for line in reversed(lines):
+        job_id = _read_id(readers, line)
+        if not job_id:
+            break
+        ids.append(job_id)
+    ids.reverse()
+    return ids
+
+
 def _read_id(readers: Sequence[GuardedScheduler], line: str) -> str:
     """Return the job ID that any scheduler reads in a line of output, or ``""``."""
     for reader in readers:
         with suppress(SotbusError):
-            if found := reader.submitted_id(line):
-                return found
+            job_id = reader.submitted_id(line)
+            if job_id:
+                return job_id
     return ""
 
 

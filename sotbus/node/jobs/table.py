@@ -7,6 +7,7 @@ import threading
 import time
 from contextlib import suppress
 from dataclasses import asdict, replace
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from sotbus.errors import BadRequest, Refused
@@ -35,6 +36,7 @@ _COLUMNS = (
     "id, kind, name, owner, owner_name, recipient, pid, start, pidns, boot, status, started, ended, notice, "
     "hears_more, due, expect_s, parent, search"
 )
+_COLUMN_NAMES = _COLUMNS.split(", ")
 
 UNSAVED = "the node cannot write; the notice follows when it can"
 
@@ -72,7 +74,9 @@ class JobTable:
         """Load the open jobs. *Errors*: StoreError, FolderError."""
         self._open = {job.id: job for job in self._select(_IS_OPEN)}
         stored = self._store.read("SELECT seq FROM sqlite_sequence WHERE name = 'jobs'")
-        self._last_id = max([0, *self._folder.ids(), *(last for (last,) in stored)])  # logs can outlive the store
+        stored_ids = [last_id for (last_id,) in stored]
+        logged_ids = self._folder.ids()  # logs can outlive the store
+        self._last_id = max([0, *stored_ids, *logged_ids])
 
     def unfinished(self, *kinds: str) -> list[TrackedJob]:
         """Return the jobs that have not ended, oldest first; only those of ``kinds`` if any are given. No I/O."""
@@ -89,8 +93,13 @@ class JobTable:
 
     def searches(self, kind: str = "") -> dict[int, Search]:
         """Return the searches that wait for this scheduler, or for any, by the ID of their command. No I/O."""
-        found = {job.id: job.search for job in list(self._open.values()) if job.search and job.search.unasked}
-        return {job_id: search for job_id, search in found.items() if not kind or kind in search.unasked}
+        waiting = {}
+        for job in list(self._open.values()):
+            if job.search is None or not job.search.unasked:
+                continue
+            if not kind or kind in job.search.unasked:
+                waiting[job.id] = job.search
+        return waiting
 
     def left_by(self, command_id: int) -> list[TrackedJob]:
         """Return the unfinished jobs that a command submitted. No I/O."""
@@ -98,7 +107,10 @@ class JobTable:
 
     def awaited_kinds(self, job: TrackedJob) -> set[str]:
         """Return the schedulers whose answers an open job's next notice waits for. No I/O."""
-        return {*job.search.unasked, *(each.kind for each in self.left_by(job.id))} if job.search else {job.kind}
+        if job.search is None:
+            return {job.kind}
+        member_kinds = {member.kind for member in self.left_by(job.id)}
+        return set(job.search.unasked) | member_kinds
 
     def same_as(self, job: TrackedJob) -> TrackedJob | None:
         """Return the unfinished job that is this one for the same recipient, if any. No I/O.
@@ -106,10 +118,13 @@ class JobTable:
         A job that is followed only for its command's summary counts only if this one sets a time.
         """
         target_for = self._notices.target_for
-        for known in reversed(self.unfinished(job.kind)):
-            is_same = (known.process, known.status.id) == (job.process, job.status.id)
-            if is_same and target_for(known.recipient) == target_for(job.recipient) and (job.due or not known.parent):
-                return known
+        for tracked in reversed(self.unfinished(job.kind)):
+            if tracked.process != job.process or tracked.status.id != job.status.id:
+                continue
+            if target_for(tracked.recipient) != target_for(job.recipient):
+                continue
+            if job.due or not tracked.parent:
+                return tracked
         return None
 
     def page(self, skip: int, count: int) -> list[TrackedJob]:
@@ -125,26 +140,37 @@ class JobTable:
         is_read = self._notices.is_read_condition("jobs.notice")
         where = f"ended > ? AND (status LIKE ? OR status LIKE ?) AND NOT {is_read} ORDER BY ended DESC"
         jobs = self._select(where, since_s, *outcomes)
-        summaries = dict(self._store.read("SELECT parent, notice FROM jobs WHERE parent AND notice")) if jobs else {}
-        return [replace(job, notice=summaries.get(job.parent, 0)) if job.parent else job for job in jobs]
+        if not jobs:
+            return []
+        summaries = dict(self._store.read("SELECT parent, notice FROM jobs WHERE parent AND notice"))
+        failed = []
+        for job in jobs:
+            if job.parent:
+                job = replace(job, notice=summaries.get(job.parent, 0))
+            failed.append(job)
+        return failed
 
     def as_known(self, job: TrackedJob) -> TrackedJob:
         """Return a stored job for display, with its end even if that could not be stored. No I/O."""
-        if job.ended or (ended := self.unsaved.get(job.id)) is None:
+        ended = self.unsaved.get(job.id)
+        if job.ended or ended is None:
             return job
-        detail = "; ".join(filter(None, (ended.status.detail, UNSAVED)))
+        detail = _join_details(ended.status.detail, UNSAVED)
         return replace(ended, status=replace(ended.status, detail=detail))
 
     def note_unsaved(self, job_id: int, status: JobStatus) -> None:
         """Remember the end of a command whose supervisor cannot write its result."""
         with self._mutex:
-            if (job := self._open.get(job_id)) is not None and not job.ended:
+            job = self._open.get(job_id)
+            if job is not None and not job.ended:
                 self.unsaved.setdefault(job_id, _with_status(job, status))
 
     def get(self, job_id: int) -> TrackedJob:
         """Return a job. *Errors*: NotFound."""
-        for job in self._select("id = ?", job_id) if 0 < job_id <= self._last_id else ():
-            return job
+        if 0 < job_id <= self._last_id:
+            jobs = self._select("id = ?", job_id)
+            if jobs:
+                return jobs[0]
         raise NotFound(f"unknown job {job_id}", hint="run 'sotbus jobs' to list jobs")
 
     def ids(self) -> set[int]:
@@ -171,8 +197,11 @@ class JobTable:
         *Errors*: Refused if there are too many jobs.
         """
         with self._mutex:
-            if known := self.same_as(job):
-                return self._expect(known, job.expect_s) if job.due else known
+            tracked = self.same_as(job)
+            if tracked is not None:
+                if job.due:
+                    return self._expect(tracked, job.expect_s)
+                return tracked
             self.check_room()
             job = replace(job, id=self._last_id + 1)
             if job.kind == RUN:
@@ -193,8 +222,12 @@ class JobTable:
     def postpone(self, jobs: Iterable[TrackedJob], by_s: float) -> None:
         """Move the time by which these jobs should end, unless it has changed since they were read."""
         with self._mutex:
-            known = ((self._open.get(job.id), job.due) for job in jobs)
-            moved = self._remember([replace(job, due=due + by_s) for job, due in known if job and job.due == due])
+            moved = []
+            for job in jobs:
+                current = self._open.get(job.id)
+                if current is not None and current.due == job.due:
+                    moved.append(replace(current, due=job.due + by_s))
+            self._remember(moved)
             with suppress(StoreError):  # on a full disk, the new times last only while this node runs
                 self._commit(moved)
 
@@ -204,9 +237,16 @@ class JobTable:
         An end that could not be stored earlier wins, since a scheduler may have purged the job meanwhile.
         """
         with self._mutex:
-            ends = {job.id: job.status for job in self.unsaved.values()}
-            known = ((self._open.get(job_id), ends.get(job_id, status)) for job_id, status in statuses)
-            self._commit([_with_status(job, new) for job, new in known if job and not job.ended and new != job.status])
+            changed = []
+            for job_id, status in statuses:
+                job = self._open.get(job_id)
+                if job is None or job.ended:
+                    continue
+                if job_id in self.unsaved:
+                    status = self.unsaved[job_id].status
+                if status != job.status:
+                    changed.append(_with_status(job, status))
+            self._commit(changed)
 
     def end_command(
         self, job_id: int, status: JobStatus, output: str, search: Search, found: Mapping[str, Sequence[JobStatus]]
@@ -217,76 +257,108 @@ class JobTable:
         :param found: its batch jobs, by the kind of each scheduler of ``search`` that has answered.
         """
         with self._mutex:
-            if (job := self._open.get(job_id)) is None or job.ended:
+            command = self._open.get(job_id)
+            if command is None or command.ended:
                 return
+            submitted: list[TrackedJob] = []
             for kind, statuses in found.items():
                 search = search.answered(kind, statuses)
-            is_followed = job.hears_more and len(self._open) <= 2 * MAX_JOBS
-            jobs = [_submitted_by(job, kind, each) for kind, statuses in found.items() for each in statuses]
-            untracked = [each for each in jobs if not self.same_as(each)]
-            left = [each for each in untracked if not each.ended]
-            members = self._numbered(untracked) if left and is_followed else []
-            unfollowed = left[sum(not each.ended for each in members) :]
-            details, notes = wording.submitted(
-                _with_status(job, status), jobs, unfollowed, search, is_followed=is_followed
-            )
-            ended = _with_status(job, replace(status, detail="; ".join(filter(None, [status.detail, *details]))))
-            if members or (search.unasked and is_followed):
-                # What nobody can confirm any more is reported now, and not again.
-                rest = search if search.unasked else replace(search, claimed=(), is_suspected=False)
-                ended = replace(ended, search=rest, due=job.due)
+                submitted += [_submitted_by(command, kind, batch_status) for batch_status in statuses]
+            is_followed = command.hears_more and len(self._open) <= 2 * MAX_JOBS
+            members, unfollowed = self._choose_members(submitted, is_followed=is_followed)
+
+            ended = _with_status(command, status)
+            details, notes = wording.submitted(ended, submitted, unfollowed, search, is_followed=is_followed)
+            detail = _join_details(status.detail, *details)
+            ended = replace(ended, status=replace(status, detail=detail))
+
+            stays_open = bool(members) or (is_followed and bool(search.unasked))
+            if stays_open:
+                if not search.unasked:  # claims that no scheduler can confirm any more are reported now, and not again
+                    search = replace(search, claimed=(), is_suspected=False)
+                ended = replace(ended, search=search, due=command.due)
             self._commit([ended, *members], output, notes)
 
+    def _choose_members(
+        self, submitted: Sequence[TrackedJob], *, is_followed: bool
+    ) -> tuple[list[TrackedJob], list[TrackedJob]]:
+        """Return the batch jobs to store for a command's summary, with new IDs, and the unfinished ones left out.
+
+        Jobs that are already tracked are in neither list. If all others have ended, no summary is needed.
+        """
+        untracked = [job for job in submitted if not self.same_as(job)]
+        unfinished = [job for job in untracked if not job.ended]
+        if not is_followed or not unfinished:
+            return [], unfinished
+        members = self._numbered(untracked)
+        followed = [member for member in members if not member.ended]
+        return members, unfinished[len(followed) :]
+
     def add_submitted(self, command_id: int, kind: str, found: Sequence[JobStatus]) -> None:
-        """Store a scheduler's late answer to the search for a command's jobs."""
+        """Store a scheduler's late answer to the search for a command's jobs.
+
+        A job for which the table has no room counts as unconfirmed.
+        """
         with self._mutex:
-            if (job := self._open.get(command_id)) is None or job.search is None or kind not in job.search.unasked:
+            command = self._open.get(command_id)
+            if command is None or command.search is None or kind not in command.search.unasked:
                 return
-            jobs = [_submitted_by(job, kind, status) for status in found]
-            untracked = [each for each in jobs if not self.same_as(each)]
+            submitted = [_submitted_by(command, kind, status) for status in found]
+            untracked = [job for job in submitted if not self.same_as(job)]
             members = self._numbered(untracked)
-            unfollowed = {each.status.id for each in untracked} - {each.status.id for each in members}
-            search = job.search.answered(kind, (status for status in found if status.id not in unfollowed))
-            self._commit([replace(job, search=search), *members])
+            ids_without_room = {job.status.id for job in untracked} - {member.status.id for member in members}
+            confirmed = [status for status in found if status.id not in ids_without_room]
+            search = command.search.answered(kind, confirmed)
+            self._commit([replace(command, search=search), *members])
 
     def _numbered(self, jobs: Sequence[TrackedJob]) -> list[TrackedJob]:
         """Give new IDs to as many of these jobs as there is room for, beginning with the unfinished ones."""
         room = max(0, MAX_JOBS - len(self.unfinished()))
-        kept = [*[job for job in jobs if not job.ended][:room], *[job for job in jobs if job.ended][:MAX_JOBS]]
-        return [replace(job, id=job_id) for job_id, job in enumerate(kept, self._last_id + 1)]
+        unfinished = [job for job in jobs if not job.ended]
+        ended = [job for job in jobs if job.ended]
+        kept = unfinished[:room] + ended[:MAX_JOBS]
+        return [replace(job, id=job_id) for job_id, job in enumerate(kept, start=self._last_id + 1)]
 
     def tell_late(self, late: TrackedJob, notes: Sequence[str], output: str) -> None:
-        """Add the notice that a job is late, unless it has changed its time or ended since ``late`` was read."""
+        """Add the notice that a job is late, unless it has changed its time or ended since ``late`` was read.
 
-        def write(database: sqlite3.Connection) -> None:
-            assert job is not None
+        Its due time is cleared, so that it is reported only once.
+        """
+
+        def write(job: TrackedJob, database: sqlite3.Connection) -> None:
             members = _members(database, job.id)
-            is_awaited = any(not (each.ended or each.expect_s) for each in members)  # some may have their own time
-            if job.search is None or job.search.has_grounds or is_awaited:
+            # A member that has its own due time gets its own notice.
+            has_late_members = any(not member.ended and not member.expect_s for member in members)
+            if job.search is None or job.search.has_grounds or has_late_members:
                 self._tell(database, job, wording.late(job, members, notes, output))
             _write(database, replace(job, due=0.0))
 
         with self._mutex:
-            if (job := self._open.get(late.id)) is not None and (job.due, job.ended) == (late.due, late.ended):
-                self._store.change(write)
-                self._open[job.id] = replace(job, due=0.0)
+            job = self._open.get(late.id)
+            if job is None or job.due != late.due or job.ended != late.ended:
+                return
+            self._store.change(partial(write, job))
+            self._open[job.id] = replace(job, due=0.0)
 
     def forget(self, job_id: int) -> TrackedJob:
         """Delete a job, the jobs that it submitted, and the notices that are not filed yet. *Errors*: NotFound."""
 
-        def delete(database: sqlite3.Connection) -> list[TrackedJob]:
-            for each in (job, *_members(database, job_id)):
-                database.execute("DELETE FROM jobs WHERE id = ?", (each.id,))
-                self._notices.discard(database, each.notice)
-            parent = self._open.get(job.parent)
-            return [self._sum_up(database, parent, is_newly_stuck=False)] if parent else []
+        def delete(job: TrackedJob, database: sqlite3.Connection) -> list[TrackedJob]:
+            for forgotten in (job, *_members(database, job_id)):
+                database.execute("DELETE FROM jobs WHERE id = ?", (forgotten.id,))
+                self._notices.discard(database, forgotten.notice)
+            command = self._open.get(job.parent)
+            if command is None:
+                return []
+            return [self._sum_up(database, command, is_newly_stuck=False)]  # this may have been its last open job
 
         with self._mutex:
             job = self.get(job_id)
-            self._remember(self._store.change(delete))
-            for each in (job, *self.left_by(job_id)):
-                self._open.pop(each.id, None)
-                self.unsaved.pop(each.id, None)
+            changed = self._store.change(partial(delete, job))
+            self._remember(changed)
+            for forgotten in (job, *self.left_by(job_id)):
+                self._open.pop(forgotten.id, None)
+                self.unsaved.pop(forgotten.id, None)
             self.version += 1
             return job
 
@@ -298,7 +370,8 @@ class JobTable:
         with self._mutex:
             for job_id, search in self.searches().items():
                 if not search.has_grounds and time.time() - search.submitter.ended > SEARCH_S:
-                    self._commit([replace(self._open[job_id], search=replace(search, unasked=()))])
+                    given_up = replace(search, unasked=())
+                    self._commit([replace(self._open[job_id], search=given_up)])
         latest = "SELECT id FROM jobs WHERE ended > 0 AND ended >= ? ORDER BY ended DESC LIMIT ?"
         still_open = f"SELECT id FROM jobs WHERE {_IS_OPEN}"
         sql = f"DELETE FROM jobs WHERE NOT {_IS_OPEN} AND parent NOT IN ({still_open}) AND id NOT IN ({latest})"
@@ -307,59 +380,94 @@ class JobTable:
     def _commit(self, changed: Sequence[TrackedJob], output: str = "", notes: Sequence[str] = ()) -> list[TrackedJob]:
         """Store new or changed jobs with the notices that they cause, and return them. The caller holds the mutex.
 
+        If the store fails, the ends of open jobs are kept in ``unsaved``.
+
         :param output, notes: for the notice of a command's end.
         """
-
-        def write(database: sqlite3.Connection) -> list[TrackedJob]:
-            written: dict[int, TrackedJob] = {}
-            commands: dict[int, bool] = {}  # those to sum up, and whether a job of each has become stuck
-            for job in changed:
-                before = self._open.get(job.id)
-                has_ended = bool(job.ended) and not (before and before.ended)
-                is_stuck = bool(job.status.stuck) and not job.ended and not (before and before.status.stuck)
-                if job.search or (job.parent and (has_ended or is_stuck)):
-                    commands[job.parent or job.id] = is_stuck or commands.get(job.parent or job.id, False)
-                if has_ended and job.recipient and not job.parent:
-                    job = replace(
-                        job, notice=self._notices.add(database, job.recipient, *wording.ended(job, output, notes))
-                    )
-                elif is_stuck and not job.parent:
-                    self._tell(database, job, wording.stuck(job))
-                _write(database, written.setdefault(job.id, job))
-            for job_id, is_stuck in commands.items():
-                written[job_id] = self._sum_up(database, written.get(job_id) or self._open[job_id], is_stuck)
-            return list(written.values())
-
+        if not changed:
+            return []
         try:
-            return self._remember(self._store.change(write)) if changed else []
+            written = self._store.change(lambda database: self._write_changes(database, changed, output, notes))
         except StoreError:
             for job in changed:
-                if job.ended and job.id in self._open and not self._open[job.id].ended:
+                before = self._open.get(job.id)
+                if before is not None and _is_newly_ended(job, before):
                     self.unsaved.setdefault(job.id, job)
             raise
+        self._remember(written)
+        return written
 
-    def _sum_up(self, database: sqlite3.Connection, command: TrackedJob, is_newly_stuck: bool) -> TrackedJob:
-        """Add the notice that a command's submitted jobs call for now, if any. Return the command."""
-        members, search = _members(database, command.id), command.search
+    def _write_changes(
+        self, database: sqlite3.Connection, changed: Sequence[TrackedJob], output: str, notes: Sequence[str]
+    ) -> list[TrackedJob]:
+        """Write jobs and their notices in the caller's transaction, then sum up the commands that this affects.
+
+        Return these jobs and commands as they are stored.
+        """
+        written: dict[int, TrackedJob] = {}
+        commands_to_sum_up = []
+        stuck_commands = set()
+        for job in changed:
+            before = self._open.get(job.id)
+            is_newly_ended = _is_newly_ended(job, before)
+            is_newly_stuck = _is_newly_stuck(job, before)
+            if job.search:
+                commands_to_sum_up.append(job.id)
+            if job.parent:  # a submitted job is reported through its command
+                if is_newly_ended or is_newly_stuck:
+                    commands_to_sum_up.append(job.parent)
+                if is_newly_stuck:
+                    stuck_commands.add(job.parent)
+            elif is_newly_ended and job.recipient:
+                text, fields = wording.ended(job, output, notes)
+                number = self._notices.add(database, job.recipient, text, fields)
+                job = replace(job, notice=number)
+            elif is_newly_stuck:
+                self._tell(database, job, wording.stuck(job))
+            written.setdefault(job.id, job)
+            _write(database, written[job.id])
+
+        for command_id in dict.fromkeys(commands_to_sum_up):  # once each, in order
+            command = written.get(command_id) or self._open[command_id]
+            written[command_id] = self._sum_up(database, command, is_newly_stuck=command_id in stuck_commands)
+        return list(written.values())
+
+    def _sum_up(self, database: sqlite3.Connection, command: TrackedJob, *, is_newly_stuck: bool) -> TrackedJob:
+        """Add the summary of a command's submitted jobs and close the command, if all of them have ended. Return it.
+
+        :param is_newly_stuck: whether one of those jobs has just become stuck, which is reported at once.
+        """
+        members = _members(database, command.id)
         if is_newly_stuck:
             self._tell(database, command, wording.stuck(command, members))
+        search = command.search
         if search is None or not all(job.ended for job in members):
             return command
-        if search.unasked and (search.has_grounds or not members):  # a mere guess must not hold up known results
+        is_worth_waiting = search.has_grounds or not members  # a mere guess must not hold up known results
+        if search.unasked and is_worth_waiting:
             return command
         if members or search.has_grounds:
             number = self._tell(database, command, wording.summary(command, members, search))
-            for last in sorted(members, key=lambda job: job.ended)[-1:]:  # so that 'sotbus jobs' shows if it is stuck
-                _write(database, replace(last, notice=number))
-        _write(database, command := replace(command, search=None, due=0.0))
-        return command
+            if members:  # one job carries the notice, so that 'sotbus jobs' shows if its delivery is stuck
+                last_to_end = max(reversed(members), key=lambda job: job.ended)  # in a tie, the last added
+                _write(database, replace(last_to_end, notice=number))
+        closed = replace(command, search=None, due=0.0)
+        _write(database, closed)
+        return closed
 
     def _tell(self, database: sqlite3.Connection, job: TrackedJob, notice: wording.Notice) -> int:
-        """Add a notice that is not of a job's end. It goes to the person if the recipient expects only that one."""
-        recipient = job.recipient if job.hears_more else self._person()
-        return self._notices.add(database, recipient, *notice) if recipient else 0
+        """Add a notice that is not of a job's end. It goes to the person if the recipient expects only that one.
 
-    def _remember(self, jobs: list[TrackedJob]) -> list[TrackedJob]:
+        Return its number, or 0 if there is nobody to tell.
+        """
+        recipient = job.recipient if job.hears_more else self._person()
+        if not recipient:
+            return 0
+        text, fields = notice
+        return self._notices.add(database, recipient, text, fields)
+
+    def _remember(self, jobs: Iterable[TrackedJob]) -> None:
+        """Update the open jobs in memory: keep each of these that is open, and drop the others."""
         for job in jobs:
             self._last_id = max(self._last_id, job.id)
             if job.ended:
@@ -369,7 +477,6 @@ class JobTable:
                 self.version += 1
             else:
                 self._open[job.id] = job
-        return jobs
 
     def _select(self, where: str, *values: object) -> list[TrackedJob]:
         return list(map(_from_row, self._store.read(f"SELECT {_COLUMNS} FROM jobs WHERE {where}", values)))
@@ -383,13 +490,43 @@ def count_unfinished(path: str) -> int:
         return int(database.execute("SELECT count(*) FROM jobs WHERE ended = 0").fetchone()[0])
 
 
+def _is_newly_ended(job: TrackedJob, before: TrackedJob | None) -> bool:
+    had_ended = before is not None and bool(before.ended)
+    return bool(job.ended) and not had_ended
+
+
+def _is_newly_stuck(job: TrackedJob, before: TrackedJob | None) -> bool:
+    was_stuck = before is not None and bool(before.status.stuck)
+    is_stuck = bool(job.status.stuck) and not job.ended
+    return is_stuck and not was_stuck
+
+
+def _join_details(*details: str) -> str:
+    return "; ".join(detail for detail in details if detail)
+
+
 def _with_status(job: TrackedJob, status: JobStatus) -> TrackedJob:
-    return replace(job, status=status, ended=time.time(), due=0.0) if status.outcome else replace(job, status=status)
+    """Return the job with a new status. If that has an outcome, the job ends now and loses its due time."""
+    if status.outcome:
+        return replace(job, status=status, ended=time.time(), due=0.0)
+    return replace(job, status=status)
 
 
 def _submitted_by(command: TrackedJob, kind: str, status: JobStatus) -> TrackedJob:
-    people = (command.owner, command.owner_name, command.recipient)
-    job = TrackedJob(0, kind, "", *people, None, status, time.time(), hears_more=True, parent=command.id)
+    """Build a batch job that a command submitted. It has no ID yet."""
+    job = TrackedJob(
+        id=0,
+        kind=kind,
+        name="",
+        owner=command.owner,
+        owner_name=command.owner_name,
+        recipient=command.recipient,
+        process=None,
+        status=status,
+        started=time.time(),
+        hears_more=True,
+        parent=command.id,
+    )
     return _with_status(job, status)
 
 
@@ -399,27 +536,76 @@ def _members(database: sqlite3.Connection, command_id: int) -> list[TrackedJob]:
 
 
 def _write(database: sqlite3.Connection, job: TrackedJob) -> None:
-    status = asdict(job.status) | {"outcome": job.status.outcome and job.status.outcome.value}
-    names = (job.id, job.kind, job.name, job.owner, job.owner_name, job.recipient)
-    course = (json.dumps(status), job.started, job.ended, job.notice, job.hears_more, job.due, job.expect_s, job.parent)
-    values = (*names, *(job.process or (0, 0, "", "")), *course, json.dumps(asdict(job.search)) if job.search else "")
-    database.execute(f"INSERT OR REPLACE INTO jobs ({_COLUMNS}) VALUES ({', '.join('?' * len(values))})", values)
+    """Insert or replace a job's row. The values are in the order of ``_COLUMNS``."""
+    status = asdict(job.status)
+    if job.status.outcome:
+        status["outcome"] = job.status.outcome.value
+    process = job.process or ProcessId(pid=0, start=0, pidns="", boot="")
+    search = json.dumps(asdict(job.search)) if job.search else ""
+    values = (
+        job.id,
+        job.kind,
+        job.name,
+        job.owner,
+        job.owner_name,
+        job.recipient,
+        *process,
+        json.dumps(status),
+        job.started,
+        job.ended,
+        job.notice,
+        job.hears_more,
+        job.due,
+        job.expect_s,
+        job.parent,
+        search,
+    )
+    placeholders = ", ".join("?" * len(values))
+    database.execute(f"INSERT OR REPLACE INTO jobs ({_COLUMNS}) VALUES ({placeholders})", values)
 
 
-def _from_row(row: tuple[Any, ...]) -> TrackedJob:
-    job_id, kind, name, owner, owner_name, recipient, *process, stored, started, ended, notice = row[:-5]
-    hears_more, due, expect_s, parent, search = row[-5:]
+def _from_row(values: tuple[Any, ...]) -> TrackedJob:
+    """Build a job from the values of ``_COLUMNS``."""
+    row = dict(zip(_COLUMN_NAMES, values, strict=True))
+    process = None
+    if row["pid"]:
+        process = ProcessId(row["pid"], row["start"], row["pidns"], row["boot"])
+    return TrackedJob(
+        id=row["id"],
+        kind=row["kind"],
+        name=row["name"],
+        owner=row["owner"],
+        owner_name=row["owner_name"],
+        recipient=row["recipient"],
+        process=process,
+        status=_read_status(row["status"]),
+        started=row["started"],
+        ended=row["ended"],
+        notice=row["notice"],
+        hears_more=bool(row["hears_more"]),
+        due=row["due"],
+        expect_s=row["expect_s"],
+        parent=row["parent"],
+        search=_read_search(row["search"]),
+    )
+
+
+def _read_status(stored: str) -> JobStatus:
+    """Parse the JSON of the ``status`` column."""
     fields = json.loads(stored)
-    status = JobStatus(**fields | {"outcome": fields["outcome"] and JobOutcome(fields["outcome"])})
-    process_id = ProcessId(*process) if process[0] else None
-    course = (started, ended, notice, bool(hears_more), due, expect_s, parent, _read_search(search))
-    return TrackedJob(job_id, kind, name, owner, owner_name, recipient, process_id, status, *course)
+    if fields["outcome"]:
+        fields["outcome"] = JobOutcome(fields["outcome"])
+    return JobStatus(**fields)
 
 
 def _read_search(stored: str) -> Search | None:
+    """Parse the JSON of the ``search`` column, turning its lists back into tuples."""
     if not stored:
         return None
     fields = json.loads(stored)
-    submitter = Submitter(**fields["submitter"] | {"ids": tuple(fields["submitter"]["ids"])})
-    lists = {name: tuple(fields[name]) for name in ("unasked", "claimed")}
-    return Search(**fields | lists | {"submitter": submitter})
+    submitter = fields["submitter"]
+    submitter["ids"] = tuple(submitter["ids"])
+    fields["submitter"] = Submitter(**submitter)
+    fields["unasked"] = tuple(fields["unasked"])
+    fields["claimed"] = tuple(fields["claimed"])
+    return Search(**fields)
