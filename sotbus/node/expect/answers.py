@@ -29,15 +29,21 @@ Ends = dict[str, tuple[int, int]]
 def note_reading(expected: Expectation, facts: list[Fact], asked_at: float, *, is_offered: bool) -> bool:
     """Record whether a question has been read, given its receipt. Return whether it was certainly unread.
 
+    This sets ``expected.read_at`` or ``expected.unread_at``, or neither if the receipt does not say.
+
     :param asked_at: a time before the receipt was built.
+    :param is_offered: whether a hook has given the question to the model, which counts as reading it.
     """
-    times = [fact.at for fact in facts if fact.state in (SHOWN, ACKED)]
-    if times or is_offered:
-        expected.read_at = min(filter(None, (message.stamp(), expected.read_at, *times)))
-    elif facts and all(fact.state != UNKNOWN for fact in facts):
-        expected.unread_at = message.stamp(asked_at)
-        return True
-    return False
+    read_times = [fact.at for fact in facts if fact.state in (SHOWN, ACKED)]
+    if read_times or is_offered:
+        stamps = [message.stamp(), expected.read_at, *read_times]
+        expected.read_at = min(stamp for stamp in stamps if stamp)
+        return False
+    is_unknown = not facts or any(fact.state == UNKNOWN for fact in facts)
+    if is_unknown:
+        return False
+    expected.unread_at = message.stamp(asked_at)
+    return True
 
 
 def find_ends(paths: Iterable[str]) -> Ends:
@@ -58,8 +64,9 @@ def has_answer(
     *,
     is_unread: bool = False,
 ) -> bool:
-    """Check whether one of these mailboxes has received an answer, and move ``expected.ends`` past what is none.
+    """Check whether one of these mailboxes has received an answer.
 
+    For each mailbox that holds no answer, advance ``expected.ends``, so that the next call reads only newer lines.
     A mailbox that cannot be read is skipped, and tried again by the next call.
 
     :param node: this node's name.
@@ -73,13 +80,16 @@ def has_answer(
             inode, start = expected.ends.get(path, (0, 0))
             earliest = ""
             if inode != info.st_ino or start > end:  # it is new, or a prune has rewritten it
-                start, earliest = 0, max(message.stamp(expected.at), expected.unread_at)
+                start = 0
+                earliest = max(message.stamp(expected.at), expected.unread_at)
             for line in lines_between(file.fileno(), start, end):
                 value = message.parse(line)
-                if value and _fields(value).get("re") == expected.message_id:
+                if not value:
+                    continue
+                if _fields(value).get("re") == expected.message_id:
                     return True
-                is_later = value and not is_unread and str(value.get("ts")) >= earliest
-                if value and is_later and is_answer(expected, value, node, is_question):
+                is_too_early = is_unread or str(value.get("ts")) < earliest
+                if not is_too_early and is_answer(expected, value, node, is_question):
                     return True
             expected.ends[path] = info.st_ino, end
     return False
@@ -92,19 +102,30 @@ def is_answer(expected: Expectation, value: Mapping[str, Any], node: str, is_que
     have been written after the question was read, which for a reply to other mail must be certain. A reply to another
     question never counts, since each question needs its own answer.
     """
-    fields, written = _fields(value), message.written(value) or str(value.get("ts"))
-    re = fields.get("re")
+    fields = _fields(value)
+    written_at = message.written(value) or str(value.get("ts"))
+    replied_to = fields.get("re")
+
     # Unless it was held, its place in the mailbox shows that it came later, whatever its host's clock says.
-    if (message.HELD_FOR in fields and written < expected.unread_at) or (re and written <= expected.read_at):
+    was_held = message.HELD_FOR in fields
+    if was_held and written_at < expected.unread_at:
         return False
-    if fields.get("quiet") or not value.get("to") or fields.get("id") == expected.message_id:
+    if replied_to and written_at <= expected.read_at:
         return False
-    is_from_recipient = _is_from_recipient(expected, value, node)
-    return is_from_recipient and not (isinstance(re, str) and is_question(re))
+
+    wakes_asker = bool(value.get("to")) and not fields.get("quiet")
+    is_question_itself = fields.get("id") == expected.message_id
+    if not wakes_asker or is_question_itself:
+        return False
+    if not _is_from_recipient(expected, value, node):
+        return False
+    answers_other_question = isinstance(replied_to, str) and is_question(replied_to)
+    return not answers_other_question
 
 
 def _fields(value: Mapping[str, Any]) -> Mapping[str, Any]:
-    return fields if isinstance(fields := value.get("sotbus"), dict) else {}
+    fields = value.get("sotbus")
+    return fields if isinstance(fields, dict) else {}
 
 
 def make_awaited_check(table: ExpectationTable, node: str, session: str) -> Callable[[Mapping[str, Any]], bool]:
@@ -116,35 +137,66 @@ def make_awaited_check(table: ExpectationTable, node: str, session: str) -> Call
 
     def is_awaited(value: Mapping[str, Any]) -> bool:
         fields = _fields(value)
-        if fields.get(message.AWAITED) is True or (isinstance(re := fields.get("re"), str) and table.has(re)):
+        if fields.get(message.AWAITED) is True:
             return True
-        ts = str(value.get("ts"))
-        return any(
-            _is_from_recipient(expected, value, node)
-            and message.stamp(expected.at) <= ts
-            and (not ended or ts <= message.stamp(ended))
-            for expected, ended in asked
-        )
+        replied_to = fields.get("re")
+        if isinstance(replied_to, str) and table.has(replied_to):
+            return True
+        filed_at = str(value.get("ts"))
+        for expected, ended_at in asked:
+            if _is_from_recipient(expected, value, node) and _was_open_at(filed_at, expected, ended_at):
+                return True
+        return False
 
     return is_awaited
 
 
+def _was_open_at(stamp: str, expected: Expectation, ended_at: float) -> bool:
+    """Check whether an expectation was open at a time stamp. ``ended_at`` is 0 if it is still open."""
+    if stamp < message.stamp(expected.at):
+        return False
+    return not ended_at or stamp <= message.stamp(ended_at)
+
+
 def _is_from_recipient(expected: Expectation, value: Mapping[str, Any], here: str) -> bool:
-    """Check a message's ``from`` and ``origin`` against the names that a question's recipient is known by."""
-    sender, origin = str(value.get("from")), _fields(value).get("origin")
-    name, _, node = expected.address.rpartition("@")
-    name, node = (name.partition("/")[0], node) if name else (node, "")  # an @handle may be on any box
+    """Check a message's ``from`` and ``origin`` against the names that a question's recipient is known by.
+
+    :param here: this node's name.
+    """
+    name, node = _split_address(expected.address)
     names = {name, *expected.aliases}
-    if not isinstance(origin, dict):
+    sender = str(value.get("from"))
+    fields = _fields(value)
+    origin = fields.get("origin")
+    if not isinstance(origin, dict):  # plain handle mail names its sender only in ``from``
         return sender in names
     if not origin.get("attested"):
         return False
+
     is_handle = expected.kind == HANDLE
     if is_handle and node in ("", here) and sender == name:
         return True
+
     author = str(origin.get("id")).partition("/")[0]
-    is_named = author.lower() in map(str.lower, names)
-    is_recipients_user = is_handle and node != here and is_named_for(str(origin.get("node")), node.rpartition(".")[0])
-    if is_named and parse_instance(author) and (is_recipients_user or message.is_from_own_user(_fields(value))):
-        return True  # on a shared home, it need not run on the node that filed the question
-    return node in ("", origin.get("node")) and (is_named or (is_handle and origin.get("label") == name))
+    author_matches = author.lower() in map(str.lower, names)
+    if author_matches and parse_instance(author):
+        # On a shared home, the session need not run on the node that filed the question.
+        recipient_user = node.rpartition(".")[0]
+        is_from_recipients_user = is_named_for(str(origin.get("node")), recipient_user)
+        if is_handle and node != here and is_from_recipients_user:
+            return True
+        if message.is_from_own_user(fields):
+            return True
+
+    if node and node != origin.get("node"):
+        return False
+    label_matches = is_handle and origin.get("label") == name
+    return author_matches or label_matches
+
+
+def _split_address(address: str) -> tuple[str, str]:
+    """Return an address's name, without any subagent, and its node. An ``@handle`` may be on any box, so has none."""
+    before, _, after = address.rpartition("@")
+    if not before:
+        return after, ""
+    return before.partition("/")[0], after

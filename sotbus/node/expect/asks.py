@@ -19,7 +19,7 @@ from sotbus.text import bounded
 from sotbus.wire.operations import MUTUAL_ASK
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterator
+    from collections.abc import Awaitable, Callable, Collection, Iterator
 
     from sotbus.config.peers import Peer
     from sotbus.node.expect.recipient import RecipientStates
@@ -60,7 +60,8 @@ class Waits:
 
     def asked_by(self, sender: str) -> list[str]:
         """Return the IDs of the messages for whose replies a sender waits."""
-        return [message_id for waiter, message_id in list(self._waits) if waiter == sender.lower()][:MAX_LISTED]
+        message_ids = [message_id for waiter, message_id in list(self._waits) if waiter == sender.lower()]
+        return message_ids[:MAX_LISTED]
 
 
 class OpenAsks:
@@ -78,25 +79,27 @@ class OpenAsks:
 
         *Errors*: SotbusError.
         """
-        if (filed := await in_thread(partial(self._find, message_id), bound_s, self._threads)) is None:
+        filed = await in_thread(partial(self._find, message_id), bound_s, self._threads)
+        if filed is None:
             return None
-        found = await self._states.look_up(filed, bound_s, private=peer.same_user)
-        if asked := self.waits.asked_by(found.id):
-            sent = await in_thread(lambda: list(map(self._receipts.crossings.own, asked)), bound_s, self._threads)
-            found["asking"] = [
-                crossing.link_id
-                for crossing in sent
-                if crossing and crossing.peer in (peer.name, ANY_BOX) and "/" not in crossing.sender
-            ]
-        return found
+        state = await self._states.look_up(filed, bound_s, private=peer.same_user)
+        asked = self.waits.asked_by(state.id)
+        if not asked:
+            return state
+        crossings = await in_thread(lambda: list(map(self._receipts.crossings.own, asked)), bound_s, self._threads)
+        sent_to_peer = [crossing for crossing in crossings if crossing and crossing.peer in (peer.name, ANY_BOX)]
+        state["asking"] = [crossing.link_id for crossing in sent_to_peer if not _is_subagent(crossing.sender)]
+        return state
 
     async def filter_for_peer(self, state: RecipientState, peer: Peer, bound_s: float) -> RecipientState:
         """Reduce a spoke's report on a recipient to what another user's node may see. *Errors*: SotbusError."""
-        found = public.filter_state(state)
-        if asked := state.asking[:MAX_LISTED]:
-            sent = await in_thread(lambda: list(map(self._receipts.crossings.on_link, asked)), bound_s, self._threads)
-            found["asking"] = [crossing.link_id for crossing in sent if crossing and crossing.peer == peer.name]
-        return found
+        visible = public.filter_state(state)
+        asked = state.asking[:MAX_LISTED]
+        if not asked:
+            return visible
+        crossings = await in_thread(lambda: list(map(self._receipts.crossings.on_link, asked)), bound_s, self._threads)
+        visible["asking"] = [crossing.link_id for crossing in crossings if crossing and crossing.peer == peer.name]
+        return visible
 
     async def check_not_mutual(self, message_id: str, asker: Callable[[], Awaitable[Sender]]) -> None:
         """Check that the recipient of a question is not itself waiting for a reply from the question's sender.
@@ -119,27 +122,46 @@ class OpenAsks:
             )
 
     async def _find_counter_question(self, message_id: str, asker: Callable[[], Awaitable[Sender]]) -> str | None:
-        crossing = await in_thread(partial(self._receipts.crossings.own, message_id), CHECK_S, self._threads)
-        if crossing is not None:
-            own: Indexed | None = crossing.indexed()
-            found = (await self._remote.receipt(crossing, trio.current_time() + CHECK_S, with_recipient=True)).recipient
-            asked = list(filter(ULID.fullmatch, found.asking[:MAX_LISTED])) if found is not None else []
-        elif len(self.waits) > 1 and (own := await in_thread(partial(self._find, message_id), CHECK_S, self._threads)):
-            asked = self.waits.asked_by((await self._states.look_up(own, CHECK_S, host="")).id)
+        """Return the ID of an unanswered question to a message's sender on which its recipient waits, or None."""
+        own_question, their_ids = await self._list_recipients_asks(message_id)
+        if own_question is None or not their_ids:
+            return None
+        if _is_subagent(own_question.sender):
+            own_mailboxes: Collection[tuple[str, str]] = {(SUBAGENT, own_question.sender)}
         else:
-            return None
-        if not asked or own is None:
-            return None
-        mailboxes = {(SUBAGENT, own.sender)} if "/" in own.sender else (await asker()).mailboxes
+            own_mailboxes = (await asker()).mailboxes
 
-        def find_received() -> str | None:
-            for question in filter(None, map(self._find, asked)):
-                is_theirs = question.message_id != message_id and "/" not in question.sender
-                if is_theirs and (question.kind, question.mailbox) in mailboxes and not self._has_reply(question):
+        def find_unanswered() -> str | None:
+            for question_id in their_ids:
+                question = self._find(question_id)
+                if question is None:
+                    continue
+                is_theirs = question.message_id != message_id and not _is_subagent(question.sender)
+                is_for_asker = (question.kind, question.mailbox) in own_mailboxes
+                if is_theirs and is_for_asker and not self._has_reply(question):
                     return question.message_id
             return None
 
-        return await in_thread(find_received, CHECK_S, self._threads)
+        return await in_thread(find_unanswered, CHECK_S, self._threads)
+
+    async def _list_recipients_asks(self, message_id: str) -> tuple[Indexed | None, list[str]]:
+        """Return a sent message, or None, and the IDs of the messages for whose replies its recipient is waiting."""
+        crossing = await in_thread(partial(self._receipts.crossings.own, message_id), CHECK_S, self._threads)
+        if crossing is not None:  # the message went to another node
+            sent = crossing.indexed()
+            receipt = await self._remote.receipt(crossing, trio.current_time() + CHECK_S, with_recipient=True)
+            if receipt.recipient is None:
+                return sent, []
+            reported_ids = receipt.recipient.asking[:MAX_LISTED]
+            return sent, list(filter(ULID.fullmatch, reported_ids))
+
+        if len(self.waits) < 2:  # two local sessions that wait for each other have a wait each
+            return None, []
+        filed = await in_thread(partial(self._find, message_id), CHECK_S, self._threads)
+        if filed is None:
+            return None, []
+        recipient = await self._states.look_up(filed, CHECK_S, host="")
+        return filed, self.waits.asked_by(recipient.id)
 
     def _find(self, message_id: str) -> Indexed | None:
         return self._receipts.recent.get(message_id) or self._receipts.index.find(message_id)
@@ -147,3 +169,8 @@ class OpenAsks:
     def _has_reply(self, question: Indexed) -> bool:
         """Check whether a question has been answered. Its sender's long poll may not have ended yet."""
         return any(fact.state == REPLIED for fact in self._receipts.responses(question, fresh=True))
+
+
+def _is_subagent(sender: str) -> bool:
+    """Check whether a sender's ID has the form ``PARENT/CHILD``."""
+    return "/" in sender

@@ -8,11 +8,11 @@ from dataclasses import dataclass
 LINK_S = 120.0
 """Seconds that a link gets to return after a sleep or a restart. A peer that dials does so once a minute."""
 
-DIRECT_S, FORWARDED_S = 10.0, 75.0
-"""Seconds that held mail gets to arrive once the link is back.
+DIRECT_S = 10.0
+"""Seconds that a peer's held mail gets to arrive once the link is back. A peer sends it at once."""
 
-A peer sends it at once. A node behind a hub does not learn of the link, and tries once a minute.
-"""
+FORWARDED_S = 75.0
+"""The same for a node behind a hub, which does not learn of the link, and tries once a minute."""
 
 BACKLOG_S = 600.0
 """Seconds for which other held mail that keeps arriving extends that wait. The answer may be behind it."""
@@ -32,7 +32,8 @@ class Contact:
 
     def resume(self, now: float) -> None:
         """Note that this node runs again after a sleep or a restart."""
-        self.is_lost, self.link_by = True, now + LINK_S
+        self.is_lost = True
+        self.link_by = now + LINK_S
 
     def note(self, now: float, *, is_reached: bool) -> None:
         """Note the result of asking the other node."""
@@ -44,8 +45,11 @@ class Contact:
         """Check whether it is too early to say that no answer has come.
 
         :param held_mail_at: when the last message arrived that another node had held.
+        :param is_direct: whether the other node is a peer, and not behind a hub.
         """
         if self.is_lost:
             return now < self.link_by
-        since = min(max(self.regained_at, held_mail_at), self.regained_at + BACKLOG_S)
-        return now < since + (DIRECT_S if is_direct else FORWARDED_S)
+        last_activity_at = max(self.regained_at, held_mail_at)
+        wait_from = min(last_activity_at, self.regained_at + BACKLOG_S)
+        wait_s = DIRECT_S if is_direct else FORWARDED_S
+        return now < wait_from + wait_s

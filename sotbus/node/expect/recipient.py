@@ -88,120 +88,186 @@ class RecipientStates:
         *Errors*: SotbusError.
         """
         snapshot = await self._router.snapshot(trio.current_time() + bound_s)
-        entry = Entry.find(snapshot.agents, filed.mailbox) if filed.kind == HANDLE else None
-        name = entry.instance if entry is not None else filed.mailbox
+        session_id = _find_session_id(filed, snapshot)
         with trio.move_on_after(min(ASK_S, bound_s / 2)):
-            await self._statuses.ask_wakers(self._instances.with_id(name.partition("/")[0]))
-        found = await in_thread(lambda: self._describe(filed, snapshot), bound_s, self._threads)
-        if host := self.other_host(filed, snapshot) if host is None else host:
-            found = await self._ask_host(host, filed, found, bound_s / 2)
-        if self._is_reported(found.id or spawn_subject(filed.mailbox)):
-            found["reported"] = True
-        return found if private else filter_state(found)
+            await self._statuses.ask_wakers(self._instances.with_id(session_id))
+        state = await in_thread(lambda: self._describe(filed, snapshot), bound_s, self._threads)
+
+        if host is None:
+            host = self.other_host(filed, snapshot)
+        if host:
+            state = await self._ask_host(host, filed, state, bound_s / 2)
+
+        stall_subject = state.id or spawn_subject(filed.mailbox)
+        if self._is_reported(stall_subject):
+            state["reported"] = True
+        return state if private else filter_state(state)
 
     def other_host(self, filed: Indexed, snapshot: RegistrySnapshot, last: str = "") -> str:
         """Return the host of a recipient that is an agent on another host of the comm folder, or ``""``. No I/O.
 
         :param last: the previous result. It stands once the agent has left, since that host may still hold its answer.
         """
-        if filed.kind != HANDLE or (entry := Entry.find(snapshot.agents, filed.mailbox)) is None:
+        if filed.kind != HANDLE:
             return last
-        return entry.host if entry.harness and not entry.is_on(self._router.host) else ""
+        entry = Entry.find(snapshot.agents, filed.mailbox)
+        if entry is None:
+            return last
+        if entry.harness and not entry.is_on(self._router.host):
+            return entry.host
+        return ""
 
     async def _ask_host(self, host: str, filed: Indexed, local: RecipientState, bound_s: float) -> RecipientState:
         """Ask the node of a handle's holder, which alone sees it die. Return ``local`` if there is no such node."""
         request = PeerHolder(host, filed.mailbox, filed.message_id)
         try:
-            return await folder_nodes.call(self._router, host, request, bound_s) or local
+            remote = await folder_nodes.call(self._router, host, request, bound_s)
         except SotbusError as error:
-            return local if error.code in NEVER_ANSWERS else RecipientState(id=local.id)
+            if error.code in NEVER_ANSWERS:
+                return local
+            return RecipientState(id=local.id)  # the state is unknown until that node answers
+        return remote or local
 
     def _describe(self, filed: Indexed, snapshot: RegistrySnapshot) -> RecipientState:
+        """Describe a message's recipient from what this node can see. This blocks."""
         if filed.kind == HANDLE:
             return self._describe_holder(filed, snapshot)
-        if filed.kind == SERVICE and self._recipients.services.is_inbox(filed.mailbox):
-            return RecipientState(id=filed.mailbox, state=PERSON)
         if filed.kind == SERVICE:
-            service = self._recipients.services.get(filed.mailbox)
-            is_up = service is not None and service.up
-            return RecipientState(id=filed.mailbox, state=RUNNING) if is_up else _gone(filed.mailbox, ENDED)
-        name = filed.mailbox.partition("/")[0]
-        if (session := self._instances.find_live(name)) is not None:
+            return self._describe_service(filed.mailbox)
+        return self._describe_instance(filed, snapshot)
+
+    def _describe_service(self, name: str) -> RecipientState:
+        """Describe a service, or the person whose inbox has this name."""
+        if self._recipients.services.is_inbox(name):
+            return RecipientState(id=name, state=PERSON)
+        service = self._recipients.services.get(name)
+        if service is None or not service.up:
+            return _gone(name, ENDED)
+        return RecipientState(id=name, state=RUNNING)
+
+    def _describe_instance(self, filed: Indexed, snapshot: RegistrySnapshot) -> RecipientState:
+        """Describe a session that was addressed by its ID, or its successor if the message was passed on to that."""
+        session_id = filed.mailbox.partition("/")[0]
+        session = self._instances.find_live(session_id)
+        if session is not None:
             return self._describe_session(session, filed, snapshot)
-        successor = self._successors.current(name)
-        if self._successors.moved_to(name):  # its new node reports its stalls
-            return RecipientState(id=name)
-        if self._receipts.passed.last(filed.message_id) and (session := self._instances.find_live(successor)):
-            return self._describe_session(session, filed, snapshot)
-        if self._successors.is_live(successor):
-            return RecipientState(**_gone(name, CLEARED), successor=successor)
-        return self._describe_ended(name, snapshot)
+
+        successor_id = self._successors.current(session_id)
+        if self._successors.moved_to(session_id):  # its new node reports its stalls
+            return RecipientState(id=session_id)
+        if self._receipts.passed.last(filed.message_id):
+            successor = self._instances.find_live(successor_id)
+            if successor is not None:
+                return self._describe_session(successor, filed, snapshot)
+        if self._successors.is_live(successor_id):
+            return RecipientState(**_gone(session_id, CLEARED), successor=successor_id)
+        return self._describe_ended(session_id, snapshot)
 
     def _describe_holder(self, filed: Indexed, snapshot: RegistrySnapshot) -> RecipientState:
         """Describe the session that holds a handle. A new holder gets the handle's unread mail, but no other."""
-        if (entry := Entry.find(snapshot.agents, filed.mailbox)) is None:
-            return RecipientState() if snapshot.trouble else _gone("", ENDED)
-        if status := judge_spawn(self._receipts.index.clients[HANDLE], filed.mailbox, entry):
-            return _describe_spawn(status)
-        find = self._instances.find_live  # after /clear on a full disk, the entry still names the old conversation
-        if (session := find(entry.instance) or find(self._successors.current(entry.instance))) is not None:
+        entry = Entry.find(snapshot.agents, filed.mailbox)
+        if entry is None:
+            if snapshot.trouble:  # the registry could not be read, so the state is unknown
+                return RecipientState()
+            return _gone("", ENDED)
+        spawn_status = judge_spawn(self._receipts.index.clients[HANDLE], filed.mailbox, entry)
+        if spawn_status:
+            return _describe_spawn(spawn_status)
+
+        session = self._instances.find_live(entry.instance)
+        if session is None:  # after /clear on a full disk, the entry still names the old conversation
+            session = self._instances.find_live(self._successors.current(entry.instance))
+        if session is not None:
             if self._began_after_reading(session, filed):
                 return _gone(entry.instance, CLEARED)
             return self._describe_session(session, filed, snapshot)
-        is_here = entry.is_on(self._router.host) and self._instances.knows(entry.instance)
-        if is_here or entry.is_alive(self._instances.processes) is False:
+
+        ran_here = entry.is_on(self._router.host) and self._instances.knows(entry.instance)
+        if ran_here or entry.is_alive(self._instances.processes) is False:
             return self._describe_ended(entry.instance, snapshot)
-        return RecipientState(id=entry.instance, state=RUNNING if self._router.is_live(filed.mailbox, entry) else "")
+        is_live = self._router.is_live(filed.mailbox, entry)
+        return RecipientState(id=entry.instance, state=RUNNING if is_live else "")
 
     def _began_after_reading(self, session: RegisteredSession, filed: Indexed) -> bool:
-        """Check that a conversation began after a message was read. One from another host is older than it seems."""
-        began, is_dated = stamp(session.since), self._past.correct(session.since, time.time()) == session.since
-        is_later = is_dated and filed.ts < began and "" < self._read_at(filed) < began
-        return is_later and not list_other_hosts(self._receipts.index.clients[HANDLE], str(session.instance))
+        """Check that a conversation certainly began after a message was read, and so has not seen it."""
+        began_at = stamp(session.since)
+        clock_was_set_back = self._past.correct(session.since, time.time()) != session.since
+        if clock_was_set_back or began_at <= filed.ts:
+            return False
+        read_at = self._read_at(filed)
+        if not read_at or began_at <= read_at:
+            return False
+        # A conversation that came from another host is older than it seems.
+        other_hosts = list_other_hosts(self._receipts.index.clients[HANDLE], str(session.instance))
+        return not other_hosts
 
     def _describe_session(
         self, session: RegisteredSession, filed: Indexed, snapshot: RegistrySnapshot
     ) -> RecipientState:
+        """Describe a running session: what it is doing, what keeps it from answering, and which jobs it awaits."""
+        session_id = str(session.instance)
         facts = self._statuses.facts(session, snapshot.agents, is_fresh=False)
         record = facts.record
         now = time.time()
         status = judge(facts, now)
-        if status.doing == PARKED and record is not None and not record.ended and self._instances.is_live(session):
-            return RecipientState(id=str(session.instance))  # its process has a new conversation, not yet registered
         if status.doing == PARKED:
-            return self._describe_ended(str(session.instance), snapshot)
+            has_open_record = record is not None and not record.ended
+            if has_open_record and self._instances.is_live(session):
+                return RecipientState(id=session_id)  # its process has a new conversation, not yet registered
+            return self._describe_ended(session_id, snapshot)
+
         handle = session.handle if facts.entry else ""
-        found = RecipientState(id=str(session.instance), handle=handle, state=_notice_state(status))
+        state = RecipientState(id=session_id, handle=handle, state=_notice_state(status))
         if status.obstacle in (BUDGET, PAUSED):
-            # The wake that spends the last of the budget may be the one for this message, which it is about to read.
-            came_later = status.pause == MANUAL or filed.ts > stamp(status.since)
-            if not status.is_in_turn or (came_later and not self._read_at(filed)):
-                found.update(state=PAUSED, obstacle=PAUSED)
-        elif status.obstacle and (status.obstacle != UNREAD or self._can_write()):
-            found["obstacle"] = status.obstacle
+            if self._pause_prevents_answer(status, filed):
+                state.update(state=PAUSED, obstacle=PAUSED)
+        elif self._has_certain_obstacle(status):
+            state["obstacle"] = status.obstacle
             if status.since:
-                found["obstacle_s"] = max(0.0, now - status.since)
-        if found.obstacle:
-            add_status(found, status)
+                state["obstacle_s"] = max(0.0, now - status.since)
+        if state.obstacle:
+            add_status(state, status)
+
         if record is not None and self._is_offered(filed, record.offered.get(filed.mailbox, "")):
-            found["offered"] = True
-        if jobs := self._awaited(session):
-            found["jobs"] = jobs
-        return found
+            state["offered"] = True
+        jobs = self._awaited(session)
+        if jobs:
+            state["jobs"] = jobs
+        return state
+
+    def _pause_prevents_answer(self, status: Status, filed: Indexed) -> bool:
+        """Check whether a paused session cannot answer a message. It may still do so in a turn that is under way."""
+        if not status.is_in_turn:
+            return True
+        # The wake that spends the last of the budget may be the one for this message, which it is about to read.
+        may_be_woken_for_it = status.pause != MANUAL and filed.ts <= stamp(status.since)
+        if may_be_woken_for_it:
+            return False
+        return not self._read_at(filed)
+
+    def _has_certain_obstacle(self, status: Status) -> bool:
+        """Check whether a status has an obstacle. On a box that cannot write, mail may only look unread."""
+        if status.obstacle == UNREAD:
+            return self._can_write()
+        return bool(status.obstacle)
 
     def _describe_ended(self, instance: str, snapshot: RegistrySnapshot) -> RecipientState:
         if self._successors.moved_to(instance):
             return RecipientState(id=instance)
-        found = _gone(instance, ENDED)
-        for session in self._instances.with_id(instance)[-1:]:
-            add_status(found, self._statuses.status(session, snapshot.agents))
-        return found
+        state = _gone(instance, ENDED)
+        sessions = self._instances.with_id(instance)
+        if sessions:
+            newest = sessions[-1]
+            add_status(state, self._statuses.status(newest, snapshot.agents))
+        return state
 
     def _is_offered(self, filed: Indexed, position: str) -> bool:
         """Check whether a message lies before ``position``, up to which a hook has given mail to the model."""
         count = position.partition(" ")[0][:20]
-        indexed = count.isdecimal() and self._receipts.index.find(filed.message_id, [(filed.kind, filed.mailbox)])
-        return bool(indexed and indexed.number <= int(count))
+        if not count.isdecimal():
+            return False
+        indexed = self._receipts.index.find(filed.message_id, [(filed.kind, filed.mailbox)])
+        return indexed is not None and indexed.number <= int(count)
 
     def facts(self, filed: Indexed) -> list[Fact]:
         """List the entries of a message's receipt, or none if it has been pruned. This blocks."""
@@ -213,14 +279,24 @@ class RecipientStates:
         return next((fact.at for fact in self.facts(filed) if fact.state == SHOWN), "")
 
 
+def _find_session_id(filed: Indexed, snapshot: RegistrySnapshot) -> str:
+    """Return the ID of a handle's holder, or of a subagent's parent. For other mail, return the mailbox's name."""
+    name = filed.mailbox
+    if filed.kind == HANDLE:
+        entry = Entry.find(snapshot.agents, filed.mailbox)
+        if entry is not None:
+            name = entry.instance
+    return name.partition("/")[0]
+
+
 def _describe_spawn(status: Status) -> RecipientState:
     if status.doing == ENDED:
         return _gone("", ENDED)
-    found = RecipientState(state=status.doing)
+    state = RecipientState(state=status.doing)
     if status.obstacle:
-        found.update(obstacle=status.obstacle, obstacle_s=time.time() - status.since)
-        add_status(found, status)
-    return found
+        state.update(obstacle=status.obstacle, obstacle_s=time.time() - status.since)
+        add_status(state, status)
+    return state
 
 
 def _notice_state(status: Status) -> str:

@@ -65,8 +65,12 @@ class Expectation:
         by_s = min(offset_s - self.date_offset_s, time.time() - self.at)  # it may have been set while no node ran
         if abs(by_s) < standstill.JUMP_S:
             return False
-        self.at, self.due, self.obstacle_at = self.at + by_s, self.due + by_s, self.obstacle_at + by_s
-        self.date_offset_s, self.unread_at, self.read_at = offset_s, "", ""
+        self.at += by_s
+        self.due += by_s
+        self.obstacle_at += by_s
+        self.date_offset_s = offset_s
+        self.unread_at = ""
+        self.read_at = ""
         return True
 
 
@@ -90,9 +94,14 @@ class ExpectationTable:
     def load(self) -> None:
         """Load the open and the warned expectations."""
         query = f"SELECT {_COLUMNS}, warned FROM expectations WHERE ended = 0 OR warned"
-        for *values, ends, is_warned in self._store.read(query):
-            values.append({path: tuple(end) for path, end in json.loads(ends).items()})
-            (self.warned if is_warned else self.open)[values[0]] = Expectation(*values)
+        for *values, ends_json, is_warned in self._store.read(query):
+            ends = {path: tuple(end) for path, end in json.loads(ends_json).items()}
+            values.append(ends)
+            expected = Expectation(*values)
+            if is_warned:
+                self.warned[expected.message_id] = expected
+            else:
+                self.open[expected.message_id] = expected
 
     def check_room(self) -> None:
         """Check that another expectation can be added. This does not block. *Errors*: Busy."""
@@ -144,7 +153,10 @@ class ExpectationTable:
 
         This does not block. If a crash loses the change, the next run finds the answer in the mailbox again.
         """
-        if self.open.pop(message_id, None) or self.warned.pop(message_id, None):
+        ended = self.open.pop(message_id, None)
+        if ended is None:
+            ended = self.warned.pop(message_id, None)
+        if ended is not None:
             self._store.defer(_END, (time.time(), False, message_id))
             self.has_unsaved = True
 
@@ -170,7 +182,8 @@ class ExpectationTable:
 
         self._store.change(write)
         self.warned.pop(message_id, None)
-        if (ended := self.open.pop(message_id, None)) is not None and is_early:
+        ended = self.open.pop(message_id, None)
+        if ended is not None and is_early:
             self.warned[message_id] = ended
 
     def expire(self, before_s: float) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.comm.registry.handles import is_handle
 from sotbus.comm.session.record import BLOCKED, IDLE, WORKING
@@ -19,13 +19,17 @@ from sotbus.wire.message import shown
 from sotbus.wire.results import HELD, RecipientState
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping
+
     from sotbus.node.expect.table import Expectation
     from sotbus.wire.results import Receipt
 
 TIMEOUT = "timeout"
 """The reason for a notice that is not early."""
 
-EXCERPT_CHARACTERS, DETAIL_CHARACTERS = 80, 200
+EXCERPT_CHARACTERS = 80
+
+DETAIL_CHARACTERS = 200
 
 LISTED_JOBS = 3
 
@@ -36,6 +40,17 @@ STILL_HELD = "Do not send it again: it will be delivered or returned, and a late
 AFTER_JOB = "It will be woken when that ends, and may answer then. Do not send it again; go on, or end your turn."
 
 LATER = "There will be no further notice, but a later reply still reaches you."
+
+
+class Reading(NamedTuple):
+    """The part of a notice that says whether the recipient has read the message.
+
+    :param is_read: None if that is unknown, in which case ``detail`` says why.
+    """
+
+    sentence: str
+    is_read: bool | None
+    detail: str = ""
 
 
 def excerpt(text: str) -> str:
@@ -53,52 +68,49 @@ def describe(
     :param here: this node's name.
     :param needs_person: whether the link to the message's node will not return by itself.
     """
-    found = (receipt.recipient if receipt is not None else None) or RecipientState()
-    state = found.state if found.state in STATES else UNKNOWN
-    facts = {fact.state: fact.by for fact in receipt.facts} if receipt is not None else {UNKNOWN: NO_RECEIPT}
-    is_shown = found.offered and state in (WORKING, BLOCKED)  # the hook after its present call will confirm that
-    is_read = True if is_shown or facts.keys() & {SHOWN, ACKED} else None if UNKNOWN in facts else False
-    detail = _line(facts[UNKNOWN], DETAIL_CHARACTERS) if is_read is None else ""
-    node = expected.address.rpartition("@")[2]
-    name, address = _name(expected, found), expected.address
-    if state == CLEARED and expected.kind != HANDLE and (successor := parse_instance(found.successor)):
-        address = f"{successor}@{node}"
-    waited_s = max(0, round(now_s - expected.at))
-    if is_read is None:
-        reading = f"Whether it has read the message is unknown: {detail}."
-    elif is_read:
-        reading = f"It has read {'and acknowledged ' if ACKED in facts else ''}the message."
+    if receipt is None:
+        recipient = RecipientState()
+        facts = {UNKNOWN: NO_RECEIPT}
     else:
-        reading = f"It has not read the message{', which has expired' if EXPIRED in facts else ''}."
-    question = f'your message {shown(expected.message_id)}: "{expected.excerpt}"'
-    status = read_status(state, found.status)
-    doing = "What it is doing is unknown." if state == UNKNOWN else f"It is {STATES[state]}."
-    advice = _advice(state, is_read, address if state == CLEARED else name)
-    if status.obstacle == DIED:
-        doing = f"It {status.sentence()}, and only its user can resume it."
-    elif status.obstacle and found.obstacle not in SHARED:
-        doing, advice = f"It {status.sentence()}.", _advice_for(status)
-    elif found.jobs and state == IDLE:
-        jobs = ", ".join(_line(job, EXCERPT_CHARACTERS) for job in found.jobs[:LISTED_JOBS])
-        doing, advice = f"It is waiting for its job{'s' * (len(found.jobs) > 1)} {jobs}.", AFTER_JOB
-    lines = [
-        f"No reply from {name} after {duration(waited_s)} to {question}",
-        f"{reading} {doing}",
-        f"{advice} {LATER}",
-    ]
-    if HELD in facts and not is_read:
-        why = f"{NEEDS_PERSON}. Tell your user" if needs_person else f"{shown(node)} has not taken it yet"
-        state, lines[1:] = HELD, [f"It is still held on this node, because {why}.", STILL_HELD]
-    fields = {"kind": "unanswered", "message": expected.message_id, "to": expected.address, "reason": reason}
-    names_are_own = node == here or (bool(expected.name) and (state != CLEARED or expected.kind == HANDLE))
-    is_own = names_are_own and detail in ("", NO_RECEIPT) and advice != AFTER_JOB  # no text of a peer or a job
-    text = OwnWords("\n".join(lines)) if is_own else "\n".join(lines)
-    return text, {**fields, "read": is_read, "state": state, "waited_s": waited_s, "detail": detail}
+        recipient = receipt.recipient or RecipientState()
+        facts = {fact.state: fact.by for fact in receipt.facts}
+    state = recipient.state if recipient.state in STATES else UNKNOWN
+    node = _node(expected)
+    waited_s = max(0, round(now_s - expected.at))
+    reading = _describe_reading(facts, recipient)
+    doing, advice = _describe_recipient(expected, recipient, state, is_read=reading.is_read)
+
+    headline = f"No reply from {_name(expected, recipient)} after {duration(waited_s)} to {_quote(expected)}"
+    if HELD in facts and not reading.is_read:
+        state = HELD
+        text = f"{headline}\n{_explain_hold(node, needs_person=needs_person)}\n{STILL_HELD}"
+    else:
+        text = f"{headline}\n{reading.sentence} {doing}\n{advice} {LATER}"
+
+    # Only a text that has nothing from a peer or a job may come with a wake.
+    may_name_successor = state == CLEARED and expected.kind != HANDLE
+    has_name_from_peer = node != here and (not expected.name or may_name_successor)
+    has_foreign_detail = reading.detail not in ("", NO_RECEIPT)
+    has_job_names = advice == AFTER_JOB
+    if not (has_name_from_peer or has_foreign_detail or has_job_names):
+        text = OwnWords(text)
+
+    return text, {
+        "kind": "unanswered",
+        "message": expected.message_id,
+        "to": expected.address,
+        "reason": reason,
+        "read": reading.is_read,
+        "state": state,
+        "waited_s": waited_s,
+        "detail": reading.detail,
+    }
 
 
-def report(expected: Expectation, found: RecipientState, asker: str) -> tuple[str, dict[str, object]]:
+def report(expected: Expectation, recipient: RecipientState, asker: str) -> tuple[str, dict[str, object]]:
     """Return the text and the fields of the notice that tells the person of an agent's unanswered question."""
-    name, status = _name(expected, found), read_status(found.state, found.status)
+    name = _name(expected, recipient)
+    status = read_status(recipient.state, recipient.status)
     doing = f"{name} {status.sentence()}. " if status.obstacle else ""
     text = (
         f"{asker} has had no answer from {name} by its deadline. It asked at {time_of_day(expected.at)}: "
@@ -110,13 +122,84 @@ def report(expected: Expectation, found: RecipientState, asker: str) -> tuple[st
 
 def kept_reply(expected: Expectation, author: str, reply: str) -> str:
     """Return the text of the notice that carries a reply for an asker which had ended."""
-    question = f'your message {shown(expected.message_id)}: "{expected.excerpt}"'
-    return f"While you were not running, {author} replied to {question}\nThe reply:\n{reply}"
+    return f"While you were not running, {author} replied to {_quote(expected)}\nThe reply:\n{reply}"
 
 
-def _name(expected: Expectation, found: RecipientState) -> str:
-    node = expected.address.rpartition("@")[2]
-    return shown(expected.name) or (f"{found.handle}@{node}" if is_handle(found.handle) else expected.address)
+def _describe_reading(facts: Mapping[str, str], recipient: RecipientState) -> Reading:
+    """Say whether the recipient has read the message.
+
+    :param facts: the ``by`` field of each entry of the message's receipt, by the entry's state.
+    """
+    if ACKED in facts:
+        return Reading("It has read and acknowledged the message.", is_read=True)
+    # The hook after the recipient's current tool call will confirm that it has seen an offered message.
+    is_offered_in_turn = recipient.offered and recipient.state in (WORKING, BLOCKED)
+    if SHOWN in facts or is_offered_in_turn:
+        return Reading("It has read the message.", is_read=True)
+    if UNKNOWN in facts:
+        detail = _line(facts[UNKNOWN], DETAIL_CHARACTERS)
+        return Reading(f"Whether it has read the message is unknown: {detail}.", is_read=None, detail=detail)
+    if EXPIRED in facts:
+        return Reading("It has not read the message, which has expired.", is_read=False)
+    return Reading("It has not read the message.", is_read=False)
+
+
+def _describe_recipient(
+    expected: Expectation, recipient: RecipientState, state: str, *, is_read: bool | None
+) -> tuple[str, str]:
+    """Return a sentence on what the recipient is doing, and the advice for the asker.
+
+    :param state: the recipient's state if it is one of ``STATES``, or else ``UNKNOWN``.
+    """
+    status = read_status(state, recipient.status)
+    usual_advice = _advice(state, is_read, _resend_address(expected, recipient))
+    if status.obstacle == DIED:
+        return f"It {status.sentence()}, and only its user can resume it.", usual_advice
+    if status.obstacle and recipient.obstacle not in SHARED:  # the state alone does not show this obstacle
+        return f"It {status.sentence()}.", _advice_for(status)
+    if recipient.jobs and state == IDLE:
+        noun = "jobs" if len(recipient.jobs) > 1 else "job"
+        jobs = ", ".join(excerpt(job) for job in recipient.jobs[:LISTED_JOBS])
+        return f"It is waiting for its {noun} {jobs}.", AFTER_JOB
+    if state == UNKNOWN:
+        return "What it is doing is unknown.", usual_advice
+    return f"It is {STATES[state]}.", usual_advice
+
+
+def _explain_hold(node: str, *, needs_person: bool) -> str:
+    """Say why a message for another node has not left this one."""
+    if needs_person:
+        return f"It is still held on this node, because {NEEDS_PERSON}. Tell your user."
+    return f"It is still held on this node, because {shown(node)} has not taken it yet."
+
+
+def _quote(expected: Expectation) -> str:
+    """Identify a question to its sender, by its ID and the start of its text."""
+    return f'your message {shown(expected.message_id)}: "{expected.excerpt}"'
+
+
+def _node(expected: Expectation) -> str:
+    """Return the part of the recipient's address after the ``@``."""
+    return expected.address.rpartition("@")[2]
+
+
+def _name(expected: Expectation, recipient: RecipientState) -> str:
+    """Name the recipient as the sender wrote it, or else by its handle, or else by its address."""
+    as_written = shown(expected.name)
+    if as_written:
+        return as_written
+    if is_handle(recipient.handle):
+        return f"{recipient.handle}@{_node(expected)}"
+    return expected.address
+
+
+def _resend_address(expected: Expectation, recipient: RecipientState) -> str:
+    """Return the address at which to ask again. A cleared session's successor keeps its handle, but has a new ID."""
+    if recipient.state == CLEARED and expected.kind != HANDLE:
+        successor = parse_instance(recipient.successor)
+        if successor:
+            return f"{successor}@{_node(expected)}"
+    return expected.address
 
 
 def _advice(state: str, is_read: bool | None, address: str) -> str:
@@ -144,5 +227,10 @@ def _advice_for(status: Status) -> str:
 
 
 def _line(text: str, most: int) -> str:
-    line = shown(" ".join(text[: most * 4].split()))
-    return line if len(line) <= most and len(text) <= most * 4 else f"{line[: most - 3]}..."
+    """Turn a text into one printable line of at most ``most`` characters, which ends in ``...`` if it was cut."""
+    start = text[: most * 4]  # bounds the work, and leaves room for white space that collapses
+    line = shown(" ".join(start.split()))
+    is_whole = len(start) == len(text) and len(line) <= most
+    if is_whole:
+        return line
+    return f"{line[: most - 3]}..."
