@@ -64,34 +64,61 @@ class Attempts:
         self.runs = {key: Run(*values) for key, *values in rows}
 
     def find(self, key: str, failure: Failure) -> Run:
+        """Return the stored run to which a session's failure belongs, or else a new run, which is not stored."""
         run = self.runs.get(key)
-        return run if run is not None and run.since == failure.since else Run(failure.since)
+        if run is not None and run.since == failure.since:
+            return run
+        return Run(since=failure.since)
 
     def due_at(self, key: str, facts: Facts, now: float) -> float:
         """Return the time from which the next attempt may begin, or 0 if there will be none. No I/O."""
-        if (failure := facts.failure) is None or not self._may_retry(failure, facts):
+        failure = facts.failure
+        if failure is None or not self._may_retry(failure, facts):
             return 0.0
         run = self.find(key, failure)
-        last_at, due_at = max(failure.at, run.attempted_at), failure.resets_at + AFTER_RESET_S
-        if not failure.resets_at or due_at <= last_at:
-            due_at = last_at + DELAYS_S[min(run.attempts, len(DELAYS_S) - 1)]
-        return due_at if max(due_at, now) < failure.since + GIVE_UP_S else 0.0
+        last_tried_at = max(failure.at, run.attempted_at)
+        after_reset_at = failure.resets_at + AFTER_RESET_S
+        if not failure.resets_at or after_reset_at <= last_tried_at:  # there is no reset to wait for
+            delay_s = DELAYS_S[min(run.attempts, len(DELAYS_S) - 1)]
+            due_at = last_tried_at + delay_s
+        else:
+            due_at = after_reset_at
+        give_up_at = failure.since + GIVE_UP_S
+        if max(due_at, now) < give_up_at:
+            return due_at
+        return 0.0
 
     def retry_at(self, key: str, facts: Facts, now: float) -> float:
         """Return ``Facts.retry_at``: when the current attempt began, or else when the next will, or 0. No I/O.
 
         The time is in the past only once the node has begun the attempt, so that nothing else can.
         """
-        if (failure := facts.failure) is None or not self._may_retry(failure, facts):
+        failure = facts.failure
+        if failure is None or not self._may_retry(failure, facts):
             return 0.0
-        due_at, attempted_at = self.due_at(key, facts, now), self.find(key, failure).attempted_at
-        if attempted_at > failure.at and (due_at or now < attempted_at + DELAYS_S[-1]):  # the last one has no due_at
+        due_at = self.due_at(key, facts, now)
+        attempted_at = self.find(key, failure).attempted_at
+        has_begun = attempted_at > failure.at
+        # The last attempt has no successor, and stays current for the longest delay.
+        is_current = bool(due_at) or now < attempted_at + DELAYS_S[-1]
+        if has_begun and is_current:
             return attempted_at
-        return due_at and max(due_at, now + STAGGER_S)
+        if not due_at:
+            return 0.0
+        return max(due_at, now + STAGGER_S)
 
     def _may_retry(self, failure: Failure, facts: Facts) -> bool:
-        record = facts.record
-        if not self.is_on or failure.kind not in CAUSES or record is None or not record.interactive:
+        """Check whether the config, the kind of failure and the session's state allow further attempts."""
+        if not self.is_on or failure.kind not in CAUSES:
             return False
-        has_dialog = record.activity == BLOCKED if facts.has_dialog is None else facts.has_dialog
-        return not (failure.continues or failure.is_cancelled or has_dialog or pause_reason(record, facts.budget))
+        record = facts.record
+        if record is None or not record.interactive:
+            return False
+        if failure.continues or failure.is_cancelled:
+            return False
+        has_dialog = facts.has_dialog
+        if has_dialog is None:  # the agent program's own files do not say
+            has_dialog = record.activity == BLOCKED
+        if has_dialog:
+            return False
+        return not pause_reason(record, facts.budget)

@@ -67,7 +67,8 @@ class Backlog(NamedTuple):
 
     def asks(self, now: str, after: int = 0) -> bool:
         """Check whether any unread message after line ``after`` still warrants a wake at the time stamp ``now``."""
-        after = after if after <= self.total else 0  # the mailbox was pruned
+        if after > self.total:  # the mailbox was pruned
+            after = 0
         return any(number > after and until > now for number, until in self.asking)
 
 
@@ -82,15 +83,20 @@ def read_backlog(box: Mailbox, before: Backlog | None, pause: str = "") -> Backl
     """
     with UnlockedMailbox(box.client.folder, box.key) as mailbox:
         read_to = mailbox.read_to
-        if before is not None and before.read_to == read_to and (last := before.last) is not None:
-            seen = mailbox.after(last)
-            is_continued = (seen.inode, seen.start, seen.cut_back) == (last.inode, last.end, False)
-            if is_continued and _count_shown(seen, before.total) == before.shown:
-                return _extended(before, seen, box.key, pause)
-        seen = mailbox.unread()
-    found = _extended(Backlog(read_to, seen.offset), seen, box.key, pause)
-    is_exact = not read_to.stamp and seen.offset == (read_to.count or 0)  # else later lines can move the position
-    return found if is_exact else found._replace(last=None)
+        if before is not None and before.last is not None and before.read_to == read_to:
+            appended = mailbox.after(before.last)
+            is_same_file = appended.inode == before.last.inode and not appended.cut_back
+            is_continued = is_same_file and appended.start == before.last.end
+            if is_continued and _count_shown(appended, before.total) == before.shown:
+                return _extend_backlog(before, appended, box.key, pause)
+        unread = mailbox.unread()
+
+    empty = Backlog(read_to=read_to, total=unread.offset)
+    backlog = _extend_backlog(empty, unread, box.key, pause)
+    is_cursor_exact = not read_to.stamp and unread.offset == (read_to.count or 0)
+    if is_cursor_exact:
+        return backlog
+    return backlog._replace(last=None)  # later lines can move the reader's position, so the next call starts afresh
 
 
 def _count_shown(seen: Snapshot, last: int) -> int:
@@ -98,29 +104,78 @@ def _count_shown(seen: Snapshot, last: int) -> int:
     return sum(min(span.last, last) - span.before for span in seen.marks if span.before < last)
 
 
-def _extended(before: Backlog, seen: Snapshot, key: str, pause: str) -> Backlog:
-    unread, asking, oldest, asked_at = before.unread, before.asking, before.oldest, before.asked_at
-    for total, block in seen.numbered_blocks():
-        if count := plain_lines.count_unread(block, key):
-            new, latest, lines = [], "", block[:-1].split(b"\n")
-            if not unread:
-                oldest = _first_stamp(line for line in lines if message.counts(line, key))
-            unread += count
-            for back, line in enumerate(reversed(lines)):
-                if (until := attention_deadline(line, key, pause)) > latest:
-                    new.append((total - back, latest := until))
-                    if until == FOREVER:
-                        break
-            if new and all(until != FOREVER for _, until in asking):
-                lasting = (line for line in lines if attention_deadline(line, key, pause) == FOREVER)
-                asked_at = _first_stamp(lasting if latest == FOREVER else [lines[new[0][0] - total - 1]])
-            asking = (*(earlier for earlier in asking if earlier[1] > latest), *reversed(new))
-    last = seen.hint if seen.has_lines else before.last
-    return Backlog(before.read_to, seen.total, unread, asking, last, oldest, _count_shown(seen, seen.total), asked_at)
+def _extend_backlog(before: Backlog, seen: Snapshot, key: str, pause: str) -> Backlog:
+    """Return a summary of the lines that ``before`` covers together with the later lines in ``seen``.
+
+    :param key: the mailbox's key, which decides whether a line is mail for its reader.
+    :param pause: the reason for which the reader is paused, or ``""``.
+    """
+    unread = before.unread
+    asking = before.asking
+    oldest = before.oldest
+    asked_at = before.asked_at
+    for last_number, block in seen.numbered_blocks():
+        count = plain_lines.count_unread(block, key)
+        if not count:
+            continue
+        lines = block[:-1].split(b"\n")
+        first_number = last_number - len(lines) + 1
+        if not unread:
+            oldest = _first_stamp(line for line in lines if message.counts(line, key))
+        unread += count
+
+        new_asking = _list_asking(lines, last_number, key, pause)
+        if not new_asking:
+            continue
+        _, latest_expiry = new_asking[0]
+        newest_number, _ = new_asking[-1]
+        had_lasting_message = any(until == FOREVER for _, until in asking)
+        if not had_lasting_message:  # otherwise ``asked_at`` is already the time of the first that never expires
+            if latest_expiry == FOREVER:
+                asked_at = _first_stamp(line for line in lines if attention_deadline(line, key, pause) == FOREVER)
+            else:
+                asked_at = _first_stamp([lines[newest_number - first_number]])
+        outlasting = [(number, until) for number, until in asking if until > latest_expiry]
+        asking = (*outlasting, *new_asking)
+
+    return Backlog(
+        read_to=before.read_to,
+        last=seen.hint if seen.has_lines else before.last,
+        total=seen.total,
+        unread=unread,
+        asking=asking,
+        oldest=oldest,
+        shown=_count_shown(seen, seen.total),
+        asked_at=asked_at,
+    )
+
+
+def _list_asking(lines: list[bytes], last_number: int, key: str, pause: str) -> list[tuple[int, str]]:
+    """Return the line number and expiry time of each message that warrants a wake and outlasts all newer ones.
+
+    The first in the result is the oldest, and so expires last.
+
+    :param last_number: the number of the last of ``lines`` in its mailbox.
+    """
+    asking = []
+    latest_expiry = ""
+    for from_end, line in enumerate(reversed(lines)):
+        until = attention_deadline(line, key, pause)
+        if until <= latest_expiry:
+            continue
+        asking.append((last_number - from_end, until))
+        latest_expiry = until
+        if until == FOREVER:  # no older message can outlast it
+            break
+    asking.reverse()
+    return asking
 
 
 def _first_stamp(lines: Iterable[bytes]) -> str:
-    return str((message.parse(next(iter(lines), b"")) or {}).get("ts", ""))
+    """Return the time stamp of the first of these lines, or ``""``."""
+    first_line = next(iter(lines), b"")
+    value = message.parse(first_line) or {}
+    return str(value.get("ts", ""))
 
 
 @dataclass(frozen=True)
@@ -237,19 +292,26 @@ class SessionMail:
         *Errors*: SotbusError if a mailbox cannot be read.
         """
         boxes = [box for box in self.mailboxes(session, agents) if box.owner != ignored]
-        found = {box.name: self._backlog(box, pause) for box in boxes}
+        backlogs = {box.name: self._backlog(box, pause) for box in boxes}
         now = message.stamp(self.clients[INSTANCE].clock())
-        if not any(candidate.asks(now) for candidate in found.values()):
+        asking = {name: backlog for name, backlog in backlogs.items() if backlog.asks(now)}
+        if not asking:
             return None
-        totals = {name: backlog.total for name, backlog in found.items()}
-        if reads := self.unfinished_reads(session):
-            totals[READS] = reads
-        is_new = reads > woken.get(READS, 0) or any(
-            candidate.asks(now, woken.get(name, 0)) for name, candidate in found.items()
+
+        totals = {name: backlog.total for name, backlog in backlogs.items()}
+        unfinished_reads = self.unfinished_reads(session)
+        if unfinished_reads:
+            totals[READS] = unfinished_reads
+        has_new_unfinished_read = unfinished_reads > woken.get(READS, 0)
+        has_new_mail = any(backlog.asks(now, after=woken.get(name, 0)) for name, backlog in asking.items())
+        unread_boxes = [box for box in boxes if backlogs[box.name].unread]
+        return Waiting(
+            count=sum(backlog.unread for backlog in backlogs.values()),
+            totals=totals,
+            is_new=has_new_unfinished_read or has_new_mail,
+            cursors=tuple(box.client.folder.cursor(box.key) for box in unread_boxes),
+            since=min(backlog.asked_at for backlog in asking.values()),
         )
-        cursors = tuple(box.client.folder.cursor(box.key) for box in boxes if found[box.name].unread)
-        since = min(backlog.asked_at for backlog in found.values() if backlog.asks(now))
-        return Waiting(sum(candidate.unread for candidate in found.values()), totals, is_new, cursors, since)
 
     def unfinished_reads(self, session: RegisteredSession) -> int:
         """Return how many of a session's mail reads stopped at their size limit and left mail unread. No I/O."""
@@ -257,25 +319,34 @@ class SessionMail:
         return record.unfinished_reads if record else 0
 
     def _backlog(self, box: Mailbox, pause: str) -> Backlog:
+        """Update and return a mailbox's summary. If it had no unread mail and is unchanged, it is not opened."""
         folder = box.client.folder
-        files = box.path, folder.cursor(box.key), shown_replies.marks_path(folder, box.key)
-        versions, read_out = [*map(file_version, files)], self._read_out.get(box.path)
-        if read_out is not None and read_out[0] == versions:
-            return read_out[1]
-        known = self._backlogs.setdefault(box.path, {})
+        mailbox_version = file_version(box.path)
+        cursor_version = file_version(folder.cursor(box.key))
+        marks_version = file_version(shown_replies.marks_path(folder, box.key))
+        versions = [mailbox_version, cursor_version, marks_version]
+        read_out = self._read_out.get(box.path)
+        if read_out is not None:
+            cached_versions, cached_backlog = read_out
+            if cached_versions == versions:
+                return cached_backlog
+
+        backlogs_by_pause = self._backlogs.setdefault(box.path, {})
         try:
-            found = known[pause] = read_backlog(box, known.get(pause), pause)
+            backlog = read_backlog(box, backlogs_by_pause.get(pause), pause)
         except OSError as error:
             raise SotbusError(f"cannot read the mailbox ({error.strerror}): {box.path}") from error
-        if versions[0] is not None and not found.unread:
-            self._read_out[box.path] = versions, found
-        return found
+        backlogs_by_pause[pause] = backlog
+        if mailbox_version is not None and not backlog.unread:
+            self._read_out[box.path] = versions, backlog
+        return backlog
 
 
 def _describe(session: RegisteredSession) -> Record:
     """Build a :class:`Record` (a session's ID, handles and process) from the node's data, without reading a file."""
     record = Record()
-    record.instance, record.harness = str(session.instance), session.harness
+    record.instance = str(session.instance)
+    record.harness = session.harness
     record.handles = record.left = {session.cwd: session.handle}  # the handle counts only if the registry agrees
     if session.process:
         record.pid, record.start, record.pidns = session.process[:3]
@@ -296,10 +367,23 @@ def request_announcement(record: Record, waiting: Waiting) -> None:
     has passed. So this function sets that time to the past. Errors are ignored.
     """
     is_gate = os.path.basename(record.gate).startswith("hook-")  # a container can write to any record
-    if is_gate and any(name != READS and total > record.told.get(name, 0) for name, total in waiting.totals.items()):
+    if not is_gate:
+        return
+    has_unannounced_mail = any(
+        total > record.told.get(name, 0) for name, total in waiting.totals.items() if name != READS
+    )
+    if has_unannounced_mail:
         past_s = time.time() - 60
         with suppress(OSError, ValueError):
             os.utime(record.gate, (past_s, past_s), follow_symlinks=False)
+
+
+class ReaderState(NamedTuple):
+    """The facts about a session whose change makes :class:`Changes` report it, even without new mail."""
+
+    session: RegisteredSession
+    paths: tuple[str, ...]
+    unfinished_reads: int
 
 
 class Changes:
@@ -318,7 +402,7 @@ class Changes:
         }
         self._version: object = None
         self._paths: dict[str, tuple[str, ...]] = {}
-        self._states: dict[str, tuple[RegisteredSession, tuple[str, ...], int]] = {}
+        self._states: dict[str, ReaderState] = {}
         self._readers: dict[str, list[str]] = {}
         self._sizes: dict[str, int] = {}
         self._links: set[str] = set()  # a write through a symbolic link makes no event in the link's folder
@@ -355,7 +439,9 @@ class Changes:
         :param is_full: also check the mailboxes whose changes inotify does not report.
         """
         changed = self._reindex()
-        paths = {*filed, *(path for key in changed for path in self._paths[key])}
+        paths = set(filed)
+        for key in changed:
+            paths.update(self._paths[key])
         paths.update(self._written())
         polled = self._unwatched() if is_full else set()
         for path in (paths | polled) & self._readers.keys():
@@ -363,7 +449,11 @@ class Changes:
             if size != self._sizes.get(path):
                 self._sizes[path] = size
                 changed.update(self._readers[path])
-        return {key for key in changed if any(map(self._sizes.get, self._paths[key]))}
+        return {key for key in changed if self._has_any_mail(key)}
+
+    def _has_any_mail(self, key: str) -> bool:
+        """Check whether any of a session's mailboxes had lines, read or not, when it was last measured."""
+        return any(map(self._sizes.get, self._paths[key]))
 
     def _current_version(self) -> object:
         return self._instances.version, self._mail.version()
@@ -379,44 +469,66 @@ class Changes:
             return set()
         sessions = {wake_key(session): session for session in self._instances.running()}
         paths = {key: self._mail.paths(session) for key, session in sessions.items()}
-        states = {key: (session, paths[key], self._mail.unfinished_reads(session)) for key, session in sessions.items()}
+        states = {
+            key: ReaderState(session, paths[key], self._mail.unfinished_reads(session))
+            for key, session in sessions.items()
+        }
         changed = {key for key, state in states.items() if state != self._states.get(key)}
         self._states = states
+
         readers: dict[str, list[str]] = {}
-        for key, several in paths.items():
-            for path in several:
+        for key, session_paths in paths.items():
+            for path in session_paths:
                 readers.setdefault(path, []).append(key)
         for path in self._readers.keys() - readers.keys():
             self._sizes.pop(path, None)
             self._links.discard(path)
             self._mail.forget(path)
-        self.sessions, self._paths, self._readers, self._version = sessions, paths, readers, version
+
+        self.sessions = sessions
+        self._paths = paths
+        self._readers = readers
+        self._version = version  # last, since it tells other threads that the map is up to date
         return changed
 
     def _written(self) -> set[str]:
-        found: set[str] = set()
+        """Return the paths for which inotify has reported writes, and note the folders for which it cannot tell."""
+        paths: set[str] = set()
         for folder, watch in self._watches.items():
-            if (written := watch.written()) is None:
+            written = watch.written()
+            if written is None:
                 self._unsure.add(folder)
             else:
-                found |= written
-        return found
+                paths |= written
+        return paths
 
     def _unwatched(self) -> set[str]:
-        folders, self._unsure = tuple(self._unsure), set()
+        """Return the paths of the mailboxes to poll, because inotify may have missed a write to them.
+
+        These are symbolic links, those in the folders noted since the last call, and all of them every ``SWEEP_S``.
+        """
+        folders = tuple(self._unsure)
+        self._unsure = set()
         if time.monotonic() >= self._sweep_at:
-            folders, self._sweep_at = tuple(self._watches), time.monotonic() + SWEEP_S
-        return self._links.union(path for path in (self._readers if folders else ()) if path.startswith(folders))
+            folders = tuple(self._watches)
+            self._sweep_at = time.monotonic() + SWEEP_S
+        paths = set(self._links)
+        if folders:
+            paths.update(path for path in self._readers if path.startswith(folders))
+        return paths
 
     def _size(self, path: str, *, is_polled: bool) -> int:
+        """Return a mailbox's size in bytes, or 0 after an error, and note whether it is a symbolic link."""
         self._links.discard(path)
-        if is_polled and (fresh := fresh_stat(path)):  # stat(2) lags by up to 60 s on NFS, and 20 s on sshfs
-            return fresh.st_size
+        if is_polled:
+            fresh = fresh_stat(path)  # stat(2) lags by up to 60 s on NFS, and 20 s on sshfs
+            if fresh:
+                return fresh.st_size
         try:
-            found = os.lstat(path)
-            if stat.S_ISLNK(found.st_mode):
+            info = os.lstat(path)
+            if stat.S_ISLNK(info.st_mode):
                 self._links.add(path)
-                found = os.stat(path)
+                info = os.stat(path)
         except OSError:
             return 0
-        return found.st_size
+        return info.st_size

@@ -21,8 +21,11 @@ CHECKS_PER_PASS = 100
 POLLS_PER_PASS = 5
 """Maximum number of sessions that one pass polls. Those that are most overdue for their interval go first."""
 
-SOON_S, SELDOM_S = 1.0, 300.0
-"""The intervals of polls: in every pass, or only in case a change was missed."""
+SOON_S = 1.0
+"""The interval of a session that is polled in every pass."""
+
+SELDOM_S = 300.0
+"""The interval of a session that is polled only in case a change was missed."""
 
 ENTRY_FIELDS = ("instance", "pid", "start", "state", "status_at", "stop_at")
 """The fields of a registry entry on which a wake may depend. ``last_seen``, which changes every minute, is not one."""
@@ -58,10 +61,11 @@ class Retries:
         :param agents: the registry's entries.
         """
         waiting = self.waiting.copy()
-        found = self._changed({key: retry for key, retry in waiting.items() if retry.files or retry.handle}, agents)
-        found |= {key for key, retry in waiting.items() if retry.until <= now}
-        overdue = ((abs(now - retry.since) / retry.poll_s, key) for key, retry in waiting.items() if key not in found)
-        return found | {key for ratio, key in heapq.nlargest(POLLS_PER_PASS, overdue) if ratio >= 1}
+        watched = {key: retry for key, retry in waiting.items() if retry.files or retry.handle}
+        changed = self._changed(watched, agents)
+        expired = {key for key, retry in waiting.items() if retry.until <= now}
+        due = changed | expired
+        return due | _choose_polls(waiting, now, skipped=due)
 
     def _changed(self, watched: Mapping[str, Retry], agents: Mapping[str, object]) -> set[str]:
         """Check the next sessions, and return those whose files or registry entry have changed.
@@ -69,15 +73,33 @@ class Retries:
         A new session counts as changed, since its files may have changed while they were read.
         """
         self._seen = {key: seen for key, seen in self._seen.items() if key in watched}
-        found = set()
-        for key in (*islice(self._seen, CHECKS_PER_PASS), *watched.keys() - self._seen.keys()):
-            before = self._seen.pop(key, None)
+        next_keys = list(islice(self._seen, CHECKS_PER_PASS))
+        new_keys = watched.keys() - self._seen.keys()
+        changed = set()
+        for key in (*next_keys, *new_keys):
+            before = self._seen.pop(key, None)  # so that it moves to the back of the queue
             self._seen[key] = _fingerprint(watched[key], agents)
             if self._seen[key] != before:
-                found.add(key)
-        return found
+                changed.add(key)
+        return changed
+
+
+def _choose_polls(waiting: Mapping[str, Retry], now: float, *, skipped: set[str]) -> set[str]:
+    """Return up to ``POLLS_PER_PASS`` sessions whose poll is due: those that have waited for the most intervals."""
+    overdue = []
+    for key, retry in waiting.items():
+        if key in skipped:
+            continue
+        intervals = abs(now - retry.since) / retry.poll_s  # the clock may have been set back
+        if intervals >= 1:
+            overdue.append((intervals, key))
+    return {key for _, key in heapq.nlargest(POLLS_PER_PASS, overdue)}
 
 
 def _fingerprint(retry: Retry, agents: Mapping[str, object]) -> object:
+    """Return a value that changes when a session's watched files or its registry entry change."""
     entry = agents.get(retry.handle)
-    return [*map(file_version, retry.files), *(map(entry.get, ENTRY_FIELDS) if isinstance(entry, dict) else ())]
+    fingerprint: list[object] = [file_version(path) for path in retry.files]
+    if isinstance(entry, dict):
+        fingerprint.extend(map(entry.get, ENTRY_FIELDS))
+    return fingerprint
