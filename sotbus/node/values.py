@@ -274,14 +274,22 @@ FIRST_HOP = Hop()
 
 
 class Dispatch(NamedTuple):
-    """A message's resolved destination, which is stored so that a retried send goes to the same place.
+    """The result of a send: the message's resolved destination, and what its delivery has found out.
 
-    Most fields come from a ``ResolvedTarget``.
+    The destination is the fields up to ``node``, most of which come from a ``ResolvedTarget``. It is stored, so that a
+    retried send goes to the same place. The later fields describe one attempt, and are not stored.
 
     :param message_id: the message's ID, or ``""`` for mail to a handle that carries no ID.
     :param name: the message's ``from`` field. A retry keeps it, even if the sender has changed its handle.
     :param header: for a message to a subagent that goes to the parent session instead, a line that tells the parent
         which subagent was addressed. Otherwise ``""``.
+    :param unreachable: the user's other nodes that did not answer while the recipient was looked up.
+    :param recipient: the recipient's state, if another node has reported it.
+    :param taken_by: the peer that has taken this message for an ``@handle``.
+    :param no_reply: the next node's reason why no reply can return; see :mod:`sotbus.node.send.reply_path`.
+    :param is_awaited: a request was waiting for this reply when it was filed.
+    :param is_announced: the node that filed this message notifies the person of it.
+    :param reply_line: a reply's line, if this attempt has written and synced it in a session's or service's mailbox.
     """
 
     message_id: str
@@ -292,6 +300,14 @@ class Dispatch(NamedTuple):
     name: str
     header: str = ""
     node: str = HERE
+
+    unreachable: tuple[str, ...] = ()
+    recipient: RecipientNote | None = None
+    taken_by: str = ""
+    no_reply: str = ""
+    is_awaited: bool = False
+    is_announced: bool = False
+    reply_line: bytes = b""
 
     @classmethod
     def to(cls, found: ResolvedTarget, message_id: str, name: str) -> Dispatch:
@@ -327,6 +343,9 @@ class Dispatch(NamedTuple):
 class Outgoing:
     """A message that the node is about to deliver, after identifying its sender.
 
+    The pipeline reports its results in a :class:`Dispatch`. It changes nothing here, except that it brings ``deadline``
+    forward after a suspend.
+
     :param to: the recipient as the sender wrote it, or ``re:ID`` for a reply.
     :param fields: the metadata to store under the message's ``sotbus`` key, except for the ID (docs/protocol.md).
     :param deadline: when the send times out, on trio's clock.
@@ -334,18 +353,12 @@ class Outgoing:
     :param key: a string chosen by the sender, by which the node recognises a retry (the idempotency key).
     :param assigned_id: the message ID, if another node chose it and will never retry the send. Unlike ``id``, it is not
         recorded for recognising retries.
-    :param unreachable: the user's other nodes that did not answer while the recipient was looked up.
     :param has_failed: the node itself is retrying this message, and has already reported a failure.
-    :param describe: the sender wants to know the recipient's state. If another node reports it, it is in ``recipient``.
-    :param taken_by: the peer that has taken this message for an ``@handle``.
-    :param no_reply: the next node's reason why no reply can return; see :mod:`sotbus.node.send.reply_path`.
-    :param is_awaited: a request was waiting for this reply when it was filed.
-    :param is_announced: the node that filed this message notifies the person of it.
+    :param describe: the sender wants to know the recipient's state.
     :param may_hold: the message may wait on this node if its destination is unreachable.
     :param is_first: no earlier attempt can have filed this message, although it has an ID for later ones.
     :param written_at: when a message that has waited on this node was written, in seconds since the epoch; else 0.
     :param peer_charge: see :class:`Caller`.
-    :param line: the line that this send has written and synced in a session's or service's mailbox, or ``b""``.
     """
 
     sender: Sender
@@ -359,22 +372,12 @@ class Outgoing:
     broadcast: bool = False
     hop: Hop = FIRST_HOP
     assigned_id: str | None = None
-    unreachable: tuple[str, ...] = ()
     has_failed: bool = False
     describe: bool = False
-    recipient: RecipientNote | None = None
     may_hold: bool = False
     is_first: bool = False
     written_at: float = 0.0
-    taken_by: str = ""
-    no_reply: str = ""
-    is_awaited: bool = False
-    is_announced: bool = False
     peer_charge: RateCharge | None = None
-    line: bytes = b""
-
-    def note_written(self, line: bytes) -> None:
-        self.line = line.removesuffix(b"\n")
 
     @property
     def is_repeatable(self) -> bool:

@@ -211,25 +211,25 @@ def build_parts(
         router,
         Admission(state.mutes, rates, anonymous),
         deliveries,
-        on_filed=(
-            counters.filed,
-            receipts.filed,
-            waiters.filed,
-            wakes.schedule.filed,  # after the waiters, which set ``is_awaited``
-            overview.filed,
-            forwarder.filed,
-            state.open_work.filed,
-        ),
-        on_failed=(counters.failed, waiters.failed, disk.failed, show_failure),
         held=held,
-        on_late=(wakes.schedule.expect_backlog,),
         find_heir=successors.heir,
+        is_awaited=waiters.is_awaited,
         announcer=alerts,
     )
+    pipeline.subscribe(filed=counters.filed, failed=counters.failed)
+    pipeline.subscribe(filed=receipts.filed)
+    pipeline.subscribe(filed=waiters.filed, failed=waiters.failed)
+    pipeline.subscribe(filed=wakes.schedule.filed, late=wakes.schedule.expect_backlog)
+    pipeline.subscribe(failed=disk.failed)
+    pipeline.subscribe(filed=overview.filed, failed=show_failure)
+    pipeline.subscribe(filed=forwarder.filed)
+    pipeline.subscribe(filed=state.open_work.filed)
     returns = Returns(store, receipts.held, notices, recipients.person, log, waiters.returned)
     courier = Courier(held, pipeline, receipts, store, returns)
     states = RecipientStates(router, receipts, statuses, successors, awaited_jobs, stalls.is_reported, disk.can_write)
-    expectations = Expectations(state.expected, pipeline, receipts, states, mail, successors, notices.look_now)
+    expectations = Expectations(
+        state.expected, router, deliveries.remote, receipts, states, mail, successors, notices.look_now
+    )
 
     callers = Callers(sessions.instances.processes, sessions.instances, sessions.services, sessions.children)
     auth, messages = Authenticator(callers, router, mail, successors), MessageQueries(receipts)

@@ -97,14 +97,14 @@ class AddressNode:
     def build_pipeline(self, links: Links, mailboxes: dict[str, FolderWriter]) -> Pipeline:
         """Build a send pipeline. The caller must run the writers of the ``mailboxes``."""
         no_folder = SimpleNamespace(target=SimpleNamespace(folder=SimpleNamespace(root="")))
-        return Pipeline(
+        pipeline = Pipeline(
             Repeats(self.store, no_folder, self.receipts.is_taken),
             Router(self.view, links, self.recipients, lambda _handle: False),
             Admission(self.mutes, Rates(600, time.monotonic), Rates(60, time.monotonic)),
             Deliveries("u.vm", links, {**mailboxes, "handle": no_folder}, self.receipts, self.hand_over),
-            [self.receipts.filed],
-            [],
         )
+        pipeline.subscribe(filed=self.receipts.filed)
+        return pipeline
 
     def run(self, work: Callable[[Pipeline], Awaitable[T]]) -> T:
         """Do some work while this node delivers. *Errors*: SotbusError of the work."""

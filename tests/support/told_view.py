@@ -72,14 +72,9 @@ def pipeline_of(view, links, writer, sees_alive=lambda _handle: False, warn=lamb
     links.offer_s = view.client.settings.inbox_lock_wait_s + 1
     router = Router(view, links, RECIPIENTS, sees_alive)
     deliveries = Deliveries("u.vm", links, {"handle": writer}, SimpleNamespace(crossings=None), None)
-    return Pipeline(
-        Repeats(None, writer, None),
-        router,
-        SimpleNamespace(mutes=MuteLists(None, None)),
-        deliveries,
-        (),
-        [Counters(warn).failed],
-    )
+    pipeline = Pipeline(Repeats(None, writer, None), router, SimpleNamespace(mutes=MuteLists(None, None)), deliveries)
+    pipeline.subscribe(failed=Counters(warn).failed)
+    return pipeline
 
 
 def fake_pipeline(send=None, view=None):

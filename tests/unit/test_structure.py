@@ -137,3 +137,28 @@ def test_a_platform_difference_is_recognised(code):
 def test_only_the_machine_package_knows_how_operating_systems_differ():
     outside = {module: path for module, path in SOURCES.items() if package_of(module) != "machine"}
     assert {(module, use) for module, path in outside.items() for use in platform_uses(path.read_text())} == set()
+
+
+def changed_attributes(function, names):
+    """Yield the attributes of the named variables that a function assigns to or deletes."""
+    for node in ast.walk(function):
+        is_change = isinstance(node, ast.Attribute) and not isinstance(node.ctx, ast.Load)
+        if is_change and ast.unparse(node.value) in names:
+            yield node.attr
+
+
+def test_only_its_builder_changes_an_outgoing_message():
+    changes = set()
+    for module, path in SOURCES.items():
+        source = path.read_text()
+        if "Outgoing" not in source:
+            continue
+        for node in ast.walk(ast.parse(source)):
+            names = set()
+            if isinstance(node, ast.ClassDef) and node.name == "Outgoing":
+                names = {"self"}
+            elif isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
+                names = {arg.arg for arg in node.args.args + node.args.kwonlyargs if "Outgoing" in ast.unparse(arg)}
+            if names:
+                changes |= {(module, name) for name in changed_attributes(node, names)}
+    assert changes == {("sotbus.node.send.pipeline", "deadline")}  # after a suspend; results belong in Dispatch

@@ -9,8 +9,9 @@ from __future__ import annotations
 import math
 import time
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 import trio
 
@@ -30,7 +31,6 @@ from sotbus.node.sessions.directory import parse_instance
 from sotbus.node.status_fields import read_status
 from sotbus.node.tasks import Step
 from sotbus.node.values import ANONYMOUS, FEDERATED_S, in_thread
-from sotbus.resolve.errors import Gone
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
 from sotbus.runtime.threads import run_in_thread
 from sotbus.runtime.ticks import tick
@@ -45,11 +45,13 @@ if TYPE_CHECKING:
     from sotbus.node.expect.table import ExpectationTable
     from sotbus.node.messages.crossings import Crossing
     from sotbus.node.messages.receipts import Receipts
-    from sotbus.node.send.pipeline import Pipeline
+    from sotbus.node.send.remote import Remote
+    from sotbus.node.send.routing import Router
     from sotbus.node.sessions.registry_view import RegistrySnapshot
     from sotbus.node.sessions.successors import Successors
     from sotbus.node.values import Dispatch, Indexed, Outgoing
     from sotbus.node.wake.mail import SessionMail
+    from sotbus.wire.results import Fact
 
 TICK_S, IDLE_TICK_S = 1.0, 2.0
 """Seconds between two searches for the checks that are due, with and without open expectations."""
@@ -66,8 +68,34 @@ SPACING_S = 0.1
 THREADS = 2
 
 
+class Prepared(NamedTuple):
+    """The fields of an :class:`Expectation` that are taken before its message is sent."""
+
+    at: float
+    due: float
+    ends: Ends
+
+
+class _Findings(NamedTuple):
+    """The facts that one check has gathered about a question and its recipient.
+
+    :param ends: the ends of the asker's mailboxes when the check began; empty if the question was known to be read.
+    :param crossing: the question's record, if it went to another node. ``receipt`` is then its receipt from there.
+    :param filed: the question's index entry, if it was filed here.
+    :param host: the recipient's host, if that is another one which shares this comm folder.
+    """
+
+    snapshot: RegistrySnapshot
+    ends: Ends
+    crossing: Crossing | None
+    receipt: Receipt | None
+    filed: Indexed | None
+    host: str
+    recipient: RecipientState
+
+
 class Expectations:
-    """The sender of messages that expect an answer, and the watcher of their outcome.
+    """The watcher of messages that expect an answer. The handlers tell it what they send through the pipeline.
 
     :param on_notice: called in the trio thread after a notice has been stored.
     """
@@ -75,7 +103,8 @@ class Expectations:
     def __init__(
         self,
         table: ExpectationTable,
-        pipeline: Pipeline,
+        router: Router,
+        remote: Remote,
         receipts: Receipts,
         states: RecipientStates,
         mail: SessionMail,
@@ -83,9 +112,10 @@ class Expectations:
         on_notice: Callable[[], None],
     ) -> None:
         self._table = table
-        self._pipeline = pipeline
-        self._instances = pipeline.router.recipients.instances
-        self._person = pipeline.router.recipients.person
+        self._router = router
+        self._remote = remote
+        self._instances = router.recipients.instances
+        self._person = router.recipients.person
         self._receipts = receipts
         self._node = receipts.node
         self._states = states
@@ -94,54 +124,89 @@ class Expectations:
         self._on_notice = on_notice
         self._adding = trio.CapacityLimiter(THREADS)
         self._checking = trio.CapacityLimiter(THREADS)
-        self._ran_at = self._held_mail_at = -math.inf
+        self._ran_at = -math.inf
+        self._held_mail_at = -math.inf
         self._date_offset_s = standstill.date_offset_s()
         self._note_time()
 
-    async def send(self, new: Outgoing, expect_s: int = 0) -> Dispatch:
-        """Send a message through the pipeline. With ``expect_s``, expect an answer within that many seconds.
+    async def prepare(self, new: Outgoing, expect_s: int) -> Prepared:
+        """Prepare to expect an answer within ``expect_s`` seconds. This stores nothing.
 
-        A reply to a message with an open expectation is never quiet, because the asker would then not be woken at all.
+        Call this before the send, because the answer may be filed before the send returns.
 
-        *Durability*: the expectation is synced when this returns.
-        *Errors*: those of :meth:`Pipeline.send`. After an unknown outcome there may be no expectation; a retry with the
-        same key adds it.
+        *Errors*: SotbusError; the message must then not be sent.
         """
-        if expect_s:
-            _check_request(new, expect_s)
-        re = new.replied_to.message_id if new.replied_to is not None else ""
-        if re in self._table.open:
-            new.fields = {key: value for key, value in new.fields.items() if key != "quiet"}
-        try:
-            sent = await (self._send_expecting(new, expect_s) if expect_s else self._pipeline.send(new))
-        except Gone:
-            if (expected := self._table.open.get(re)) is not None:  # a notice waits, and is copied to the person
-                text = wording.kept_reply(expected, new.sender.name, new.text)
-                notice = expected.asker.partition("/")[0], text, {"kind": "kept_reply", "message": re}
-                if _is_session(notice[0]):
-                    await run_in_thread(partial(self._table.end_unanswered, re, *notice), self._adding)
-                    self._on_notice()
-            raise
-        self._table.end_answered(re)
-        if HELD_FOR in new.fields:
-            self._held_mail_at = trio.current_time()
-        return sent
-
-    async def _send_expecting(self, new: Outgoing, expect_s: int) -> Dispatch:
+        _check_request(new, expect_s)
         self._table.check_room()
-        asker, at = str(new.sender.recipient), time.time()
-        snapshot = await self._pipeline.router.snapshot(new.deadline)
+        asker = str(new.sender.recipient)
+        at = time.time()
+        snapshot = await self._router.snapshot(new.deadline)
         bound_s = new.deadline - trio.current_time()
         ends = await in_thread(lambda: find_ends(self._mailbox_paths(asker, snapshot)), bound_s, self._adding)
-        sent = await self._pipeline.send(new)
-        name, excerpt = "" if new.replied_to else new.to, wording.excerpt(new.text)
-        expected = Expectation(sent.message_id, asker, name, sent.kind, sent.address, excerpt, at, at + expect_s, ends)
+        return Prepared(at=at, due=at + expect_s, ends=ends)
+
+    async def add(self, prepared: Prepared, new: Outgoing, sent: Dispatch) -> None:
+        """Store the expectation of a message that has been sent, unless an earlier attempt has stored it.
+
+        *Durability*: synced when this returns.
+        *Errors*: Refused, outcome unknown.
+        """
+        expected = Expectation(
+            message_id=sent.message_id,
+            asker=str(new.sender.recipient),
+            name="" if new.replied_to else new.to,
+            kind=sent.kind,
+            address=sent.address,
+            excerpt=wording.excerpt(new.text),
+            at=prepared.at,
+            due=prepared.due,
+            ends=prepared.ends,
+        )
         try:
             await run_in_thread(partial(self._table.add, expected), self._adding)
         except SotbusError as error:
             why = f"the message was sent, but no notice will come if it stays unanswered: {error}"
             raise Refused(why, error.code, hint=error.hint, outcome_unknown=True) from error
-        return sent
+
+    def unquiet_answer(self, new: Outgoing) -> Outgoing:
+        """Return a message without its field ``quiet`` if it replies to an open expectation, and otherwise unchanged.
+
+        Such a reply prevents the notice, so if it were quiet, the asker would not be woken at all.
+        """
+        if "quiet" not in new.fields or self._answered_by(new) is None:
+            return new
+        fields = {key: value for key, value in new.fields.items() if key != "quiet"}
+        return replace(new, fields=fields)
+
+    def note_sent(self, new: Outgoing) -> None:
+        """End the expectation that a sent message replies to, if any, and note when held mail last arrived."""
+        if new.replied_to is not None:
+            self._table.end_answered(new.replied_to.message_id)
+        if HELD_FOR in new.fields:
+            self._held_mail_at = trio.current_time()
+
+    async def note_recipient_gone(self, new: Outgoing) -> None:
+        """Turn an expected reply into a notice, after its send has failed because the asking session is gone.
+
+        Unlike the reply, the notice waits for the session, and is copied to the person.
+        """
+        expected = self._answered_by(new)
+        if expected is None:
+            return
+        session = expected.asker.partition("/")[0]
+        if not _is_session(session):
+            return
+        text = wording.kept_reply(expected, new.sender.name, new.text)
+        fields = {"kind": "kept_reply", "message": expected.message_id}
+        end = partial(self._table.end_unanswered, expected.message_id, session, text, fields)
+        await run_in_thread(end, self._adding)
+        self._on_notice()
+
+    def _answered_by(self, new: Outgoing) -> Expectation | None:
+        """Return the open expectation that a message replies to, or None."""
+        if new.replied_to is None:
+            return None
+        return self._table.open.get(new.replied_to.message_id)
 
     async def run(self) -> None:
         """Check the open expectations until cancelled. Each node has its own task, so a slow one delays no other."""
@@ -156,10 +221,7 @@ class Expectations:
             while True:
                 await tick(TICK_S if self._table.open else IDLE_TICK_S)
                 self._note_time()
-                now, due = time.time(), dict[str, list[Expectation]]()
-                for expected in self._table.pending():
-                    if expected.check_at <= now:
-                        due.setdefault(expected.address.rpartition("@")[2].lower(), []).append(expected)
+                due = self._due_by_node()
                 for node in due.keys() - busy:
                     busy.add(node)
                     nursery.start_soon(check_all, node, due[node])
@@ -167,172 +229,299 @@ class Expectations:
                     with suppress(SotbusError):  # they stay queued for the store's next commit
                         await run_in_thread(self._table.save, self._checking)
 
+    def _due_by_node(self) -> dict[str, list[Expectation]]:
+        """Return the expectations whose check is due, grouped by their recipient's node."""
+        now = time.time()
+        due: dict[str, list[Expectation]] = {}
+        for expected in self._table.pending():
+            if expected.check_at <= now:
+                node = expected.address.rpartition("@")[2].lower()
+                due.setdefault(node, []).append(expected)
+        return due
+
     def _note_time(self) -> None:
         """Have all expectations checked again if the node has just started or slept, or the clock was set."""
-        ran_at, offset_s = standstill.elapsed_s(), standstill.date_offset_s()
+        ran_at = standstill.elapsed_s()
+        offset_s = standstill.date_offset_s()
         has_slept = ran_at - self._ran_at > IDLE_TICK_S + standstill.JUMP_S
-        if has_slept or abs(offset_s - self._date_offset_s) > standstill.JUMP_S:
+        was_clock_set = abs(offset_s - self._date_offset_s) > standstill.JUMP_S
+        if has_slept or was_clock_set:
             for expected in self._table.pending():
                 expected.check_at = 0.0
                 if has_slept:
                     expected.contact.resume(trio.current_time())
-        self._ran_at, self._date_offset_s = ran_at, offset_s
+        self._ran_at = ran_at
+        self._date_offset_s = offset_s
 
     async def check(self, expected: Expectation) -> None:
         """End an expectation if it is answered or its notice is due, and otherwise schedule its next check."""
-        has_moved, now = expected.follow_date(), time.time()
-        wait_s = max(
-            min((now - expected.at) / 4, SLOWEST_S), (len(self._table.open) + len(self._table.warned)) * SPACING_S
-        )
-        expected.check_at = min(now + wait_s, expected.due if now < expected.due else now + SETTLE_S)
+        was_clock_set = expected.follow_date()
+        now = time.time()
+        wait_s = self._check_interval_s(expected, now)
+        if now >= expected.due:
+            expected.check_at = now + min(wait_s, SETTLE_S)
+        elif expected.message_id in self._table.warned:
+            expected.check_at = min(now + max(wait_s, WARNED_S), expected.due)
+        else:
+            expected.check_at = min(now + wait_s, expected.due)
         with Step(f"question {expected.message_id}", SotbusError, every_s=wait_s):  # the next check tries again
-            if expected.message_id in self._table.warned and now < expected.due:
-                expected.check_at = min(now + max(wait_s, WARNED_S), expected.due)
             if expected.message_id in self._table.open or expected.message_id in self._table.warned:
                 await self._check(expected, now)
-            if has_moved:
+            if was_clock_set:
                 await run_in_thread(partial(self._table.save_times, expected), self._checking)
 
+    def _check_interval_s(self, expected: Expectation, now: float) -> float:
+        """Return the seconds between routine checks. They grow with an expectation's age, and with their number."""
+        for_age_s = min((now - expected.at) / 4, SLOWEST_S)
+        pending_count = len(self._table.open) + len(self._table.warned)
+        return max(for_age_s, pending_count * SPACING_S)
+
     async def _check(self, expected: Expectation, now: float) -> None:
-        snapshot = await self._pipeline.router.snapshot(trio.current_time() + FEDERATED_S)
+        """Gather the facts, decide whether a notice is due, and end the expectation if so or if it is answered.
 
-        def begin() -> tuple[Ends, Crossing | None, Indexed | None]:
-            ends = {} if expected.read_at else find_ends(self._mailbox_paths(expected.asker, snapshot))
-            return ends, *self._look_here(expected, snapshot)
-
-        ends, crossing, filed = await run_in_thread(begin, self._checking)
-        found, receipt, host = RecipientState(), None, ""
-        if filed is not None:
-            host = expected.contact.host = self._states.other_host(filed, snapshot, expected.contact.host)
-            found = await self._states.look_up(filed, FEDERATED_S, host=host)
-        if crossing is not None:
-            remote = self._pipeline.deliveries.remote
-            receipt = await remote.receipt(crossing, trio.current_time() + FEDERATED_S, with_recipient=True)
-            found = receipt.recipient or found
+        The asker of a warned expectation has had an early notice. Only the report to the person is left, which is due
+        at the deadline.
+        """
+        findings = await self._gather(expected)
+        recipient = findings.recipient
         is_warned = expected.message_id in self._table.warned
-        expected.aliases |= {found.id, found.handle, found.successor if is_warned else ""} - {""}
-        if is_warned and (found.reported or not self._person.address):
+        names = {recipient.id, recipient.handle}
+        if is_warned:
+            names.add(recipient.successor)
+        expected.aliases |= names - {""}
+
+        if not is_warned:
+            reason = notice_reason(expected, recipient, now)
+        elif recipient.reported or not self._person.address:  # the person already knows, or cannot be told
             self._table.end_answered(expected.message_id)
             return
-        reason = notice_reason(expected, RecipientState() if is_warned else found, now)
-        if (crossing is not None or host) and self._may_be_on_its_way(expected, crossing, receipt, found):
+        else:
+            reason = notice_reason(expected, RecipientState(), now)  # obstacles no longer count
+        is_elsewhere = findings.crossing is not None or bool(findings.host)
+        if is_elsewhere and self._may_be_on_its_way(expected, findings):
             reason = ""
+        needs_person = False
+        if reason and findings.crossing is not None:
+            needs_person = bool(link_remedy(self._router.links, findings.crossing.peer))
 
-        needs_person = bool(reason and crossing and link_remedy(self._pipeline.router.links, crossing.peer))
-
-        def conclude() -> bool:
-            paths = self._mailbox_paths(expected.asker, snapshot)
-            last = receipt or (self._build_receipt(filed, found) if reason and filed is not None else None)
-            has_ended = last is not None and last.state in (REPLIED, RETURNED)  # a return has its own notice
-            facts = [] if expected.read_at else last.facts if last else self._states.facts(filed) if filed else []
-            is_unread = note_reading(expected, facts, now, is_offered=found.offered)
-            if has_ended or self._find_answer(expected, paths, ends if is_unread else None, found):
-                self._table.end_answered(expected.message_id)
-                return False
-            if reason and is_warned:
-                self._tell_person(expected, last)
-            elif reason:
-                self._tell_asker(expected, last, reason, needs_person=needs_person)
-            return bool(reason)
-
-        if await run_in_thread(conclude, self._checking):
+        has_notice = await run_in_thread(
+            lambda: self._conclude(expected, findings, reason, now, is_warned=is_warned, needs_person=needs_person),
+            self._checking,
+        )
+        if has_notice:
             self._on_notice()
 
-    def _find_answer(
-        self, expected: Expectation, paths: list[str], unread_to: Ends | None, found: RecipientState
+    async def _gather(self, expected: Expectation) -> _Findings:
+        """Find a question and its recipient's state, here or on another node. This updates ``expected.contact``."""
+        snapshot = await self._router.snapshot(trio.current_time() + FEDERATED_S)
+        findings = await run_in_thread(partial(self._look_here, expected, snapshot), self._checking)
+        if findings.filed is not None:
+            host = self._states.other_host(findings.filed, snapshot, expected.contact.host)
+            expected.contact.host = host
+            recipient = await self._states.look_up(findings.filed, FEDERATED_S, host=host)
+            return findings._replace(host=host, recipient=recipient)
+        if findings.crossing is not None:
+            deadline = trio.current_time() + FEDERATED_S
+            receipt = await self._remote.receipt(findings.crossing, deadline, with_recipient=True)
+            return findings._replace(receipt=receipt, recipient=receipt.recipient or RecipientState())
+        return findings
+
+    def _look_here(self, expected: Expectation, snapshot: RegistrySnapshot) -> _Findings:
+        """Find the ends of the asker's mailboxes, and the question's crossing or else its index entry. This blocks."""
+        ends: Ends = {}
+        if not expected.read_at:
+            ends = find_ends(self._mailbox_paths(expected.asker, snapshot))
+        crossing = None
+        if not self._is_here(expected.address, snapshot):
+            crossing = self._receipts.crossings.own(expected.message_id)
+        filed = None
+        if crossing is None:
+            filed = self._receipts.recent.get(expected.message_id) or self._receipts.index.find(expected.message_id)
+        return _Findings(
+            snapshot=snapshot,
+            ends=ends,
+            crossing=crossing,
+            receipt=None,
+            filed=filed,
+            host="",
+            recipient=RecipientState(),
+        )
+
+    def _is_here(self, address: str, snapshot: RegistrySnapshot) -> bool:
+        """Check whether ``NAME@NODE`` is on this node, or ``@HANDLE`` is in its comm folder."""
+        name, _, node_or_handle = address.rpartition("@")
+        if name:
+            return node_or_handle == self._node
+        return node_or_handle in snapshot.agents
+
+    def _conclude(
+        self,
+        expected: Expectation,
+        findings: _Findings,
+        reason: str,
+        now: float,
+        *,
+        is_warned: bool,
+        needs_person: bool,
     ) -> bool:
-        """Search the asker's mailboxes for an answer. This blocks.
+        """End an expectation if it is answered, or else with a notice if there is a ``reason``. This blocks.
+
+        Return whether it ended with a notice.
+
+        :param is_warned: the asker has had an early notice, so this one goes to the person.
+        :param needs_person: the link to the recipient's node stays down until the person acts.
+        """
+        paths = self._mailbox_paths(expected.asker, findings.snapshot)
+        receipt = findings.receipt
+        if reason and findings.filed is not None:
+            receipt = self._build_receipt(findings.filed, findings.recipient)
+        has_ended = receipt is not None and receipt.state in (REPLIED, RETURNED)  # a return has its own notice
+        facts = self._reading_facts(expected, receipt, findings.filed)
+        is_unread = note_reading(expected, facts, now, is_offered=findings.recipient.offered)
+        unread_to = findings.ends if is_unread else None
+        if has_ended or self._find_answer(expected, paths, unread_to, findings.recipient):
+            self._table.end_answered(expected.message_id)
+            return False
+        if not reason:
+            return False
+        if is_warned:
+            self._tell_person(expected, receipt)
+        else:
+            self._tell_asker(expected, receipt, reason, needs_person=needs_person)
+        return True
+
+    def _reading_facts(self, expected: Expectation, receipt: Receipt | None, filed: Indexed | None) -> list[Fact]:
+        """Return the facts that show whether a question has been read, unless it is known to have been. This blocks."""
+        if expected.read_at:
+            return []
+        if receipt is not None:
+            return receipt.facts
+        if filed is not None:
+            return self._states.facts(filed)
+        return []
+
+    def _find_answer(
+        self, expected: Expectation, paths: list[str], unread_to: Ends | None, recipient: RecipientState
+    ) -> bool:
+        """Search the asker's mailboxes for an answer, and record in ``expected`` how far they have none. This blocks.
 
         :param unread_to: for a question that is unread, the ends that they had before that was found out.
         """
-        if is_warned := expected.message_id in self._table.warned:  # the asker may have asked again, or a successor
-            expected.read_at = expected.read_at and stamp(expected.at - 1)
-            unread_to = None if found.state in (CLEARED, ENDED) else unread_to
-        before, is_question = dict(expected.ends), (lambda _: False) if is_warned else self._table.has
+        is_warned = expected.message_id in self._table.warned
+        if is_warned:  # more counts as an answer, since the asker may have asked again, or asked a successor
+            if expected.read_at:
+                expected.read_at = stamp(expected.at - 1)
+            if recipient.state in (CLEARED, ENDED):
+                unread_to = None
+
+        def is_question(message_id: str) -> bool:
+            return not is_warned and self._table.has(message_id)
+
+        ends_before = dict(expected.ends)
         is_answered = has_answer(expected, paths, self._node, is_question, is_unread=unread_to is not None)
         if unread_to is not None:
             # Reading is noticed only at the next check, so a message from just before it may count as the answer.
-            expected.ends = before | unread_to  # later lines may follow the reading
-        if expected.ends != before and not is_answered:
+            expected.ends = ends_before | unread_to  # later lines may follow the reading
+        if expected.ends != ends_before and not is_answered:
             self._table.save_ends(expected)
         return is_answered
 
-    def _may_be_on_its_way(
-        self, expected: Expectation, crossing: Crossing | None, receipt: Receipt | None, found: RecipientState
-    ) -> bool:
-        """Check whether another node may still be about to deliver an answer that it had to hold.
+    def _may_be_on_its_way(self, expected: Expectation, findings: _Findings) -> bool:
+        """Note whether another node was reached, and check whether it may yet deliver an answer that it had to hold.
 
         A question that was filed in a shared comm folder has no crossing and no receipt, but its reply crosses a link.
         """
-        now, is_direct = trio.current_time(), crossing is not None and crossing.peer == crossing.node
-        is_reached = all(fact.state not in (UNKNOWN, HELD) for fact in receipt.facts) if receipt else bool(found.state)
+        now = trio.current_time()
+        crossing = findings.crossing
+        is_direct = crossing is not None and crossing.peer == crossing.node
+        if findings.receipt is not None:
+            is_reached = all(fact.state not in (UNKNOWN, HELD) for fact in findings.receipt.facts)
+        else:
+            is_reached = bool(findings.recipient.state)
         expected.contact.note(now, is_reached=is_reached)
         self._note_time()  # the machine may have slept while that node was asked
         return expected.contact.must_wait(now, self._held_mail_at, is_direct=is_direct)
 
     def _tell_asker(self, expected: Expectation, receipt: Receipt | None, reason: str, *, needs_person: bool) -> None:
+        """End an expectation with a notice to its asker. After an early one, the person may be told at the deadline."""
         now = time.time()
-        to = expected.asker if _is_session(expected.asker) else f"{expected.asker}@{self._node}"
-        is_agent = any(session.harness for session in self._instances.with_id(expected.asker.partition("/")[0]))
+        to = expected.asker
+        if not _is_session(to):
+            to = f"{to}@{self._node}"
+        sessions = self._instances.with_id(expected.asker.partition("/")[0])
+        is_agent = any(session.harness for session in sessions)
         is_early = is_agent and now < expected.due and bool(self._person.address)
-        notice = wording.describe(expected, receipt, reason, now, self._node, needs_person=needs_person)
-        self._table.end_unanswered(expected.message_id, to, *notice, is_early=is_early)
+        text, fields = wording.describe(expected, receipt, reason, now, self._node, needs_person=needs_person)
+        self._table.end_unanswered(expected.message_id, to, text, fields, is_early=is_early)
 
     def _tell_person(self, expected: Expectation, receipt: Receipt | None) -> None:
         """Report a question that has had neither an answer nor a report by its deadline."""
-        found = (receipt.recipient if receipt is not None else None) or RecipientState()
+        recipient = RecipientState()
+        if receipt is not None and receipt.recipient:
+            recipient = receipt.recipient
         sessions = self._instances.with_id(expected.asker.partition("/")[0])
-        notice = wording.report(expected, found, name_of(sessions[-1]) if sessions else expected.asker)
-        self._table.end_unanswered(expected.message_id, self._person.address, *notice)
+        asker_name = name_of(sessions[-1]) if sessions else expected.asker
+        text, fields = wording.report(expected, recipient, asker_name)
+        self._table.end_unanswered(expected.message_id, self._person.address, text, fields)
 
-    def _look_here(self, expected: Expectation, snapshot: RegistrySnapshot) -> tuple[Crossing | None, Indexed | None]:
-        """Return the record of a message that went to another node, or else its index entry."""
-        receipts, message_id = self._receipts, expected.message_id
-        name, _, node = expected.address.rpartition("@")
-        is_here = node == self._node if name else node in snapshot.agents
-        if not is_here and (crossing := receipts.crossings.own(message_id)) is not None:
-            return crossing, None
-        return None, receipts.recent.get(message_id) or receipts.index.find(message_id)
-
-    def _build_receipt(self, filed: Indexed, found: RecipientState) -> Receipt | None:
+    def _build_receipt(self, filed: Indexed, recipient: RecipientState) -> Receipt | None:
         indexed = self._receipts.index.find(filed.message_id, [(filed.kind, filed.mailbox)])
         if indexed is None:
             return None
         self._receipts.index.update(INSTANCE, SERVICE, SUBAGENT)  # for the replies, and a subagent's moved mail
         facts = self._receipts.of(indexed)
-        return Receipt(id=filed.message_id, state=message_state(facts), address="", facts=facts, recipient=found)
+        return Receipt(id=filed.message_id, state=message_state(facts), address="", facts=facts, recipient=recipient)
 
     def _mailbox_paths(self, asker: str, snapshot: RegistrySnapshot) -> list[str]:
-        """Return the mailboxes in which an answer may arrive: the asker's, and those of its parent and successor."""
+        """Return the paths of the mailboxes in which an answer may arrive, each once."""
+        keys = dict.fromkeys(self._mailbox_keys(asker, snapshot))
+        return [self._mail.clients[kind].folder.inbox(key) for kind, key in keys]
+
+    def _mailbox_keys(self, asker: str, snapshot: RegistrySnapshot) -> list[tuple[str, str]]:
+        """Return the kind and key of the asker's mailboxes, and of those of its parent and successor."""
         parent, _, child = asker.partition("/")
         if not _is_session(parent):
-            keys = [(SERVICE, asker.lower())]
-        else:
-            keys = [(INSTANCE, parent), *([(SUBAGENT, asker)] if child else [])]
-            if (session := self._instances.find_live(current := self._successors.current(parent))) is not None:
-                keys += self._mail.keys(session, snapshot.agents)
-            elif self._successors.moved_to(current):
-                keys += [(HANDLE, name) for name, entry in Entry.items(snapshot.agents) if entry.instance == current]
-        return [self._mail.clients[kind].folder.inbox(key) for kind, key in dict.fromkeys(keys)]
+            return [(SERVICE, asker.lower())]
+        keys = [(INSTANCE, parent)]
+        if child:
+            keys.append((SUBAGENT, asker))
+        current = self._successors.current(parent)
+        session = self._instances.find_live(current)
+        if session is not None:
+            keys += self._mail.keys(session, snapshot.agents)
+        elif self._successors.moved_to(current):
+            keys += [(HANDLE, name) for name, entry in Entry.items(snapshot.agents) if entry.instance == current]
+        return keys
 
 
-def notice_reason(expected: Expectation, found: RecipientState, now_s: float) -> str:
+def notice_reason(expected: Expectation, recipient: RecipientState, now_s: float) -> str:
     """Record what keeps the recipient from answering. Return the reason for a notice now, or ``""`` if none is due.
 
     If an obstacle has not lasted long enough yet, the next check is brought forward to the time when it will have.
     """
-    obstacle = found.obstacle if found.obstacle in (*OBSTACLES, CLEARED) else ""
-    if obstacle != expected.obstacle or found.obstacle_s:
-        expected.obstacle, expected.obstacle_at = obstacle, now_s - found.obstacle_s
+    obstacle = recipient.obstacle
+    if obstacle not in (*OBSTACLES, CLEARED):  # a later release may report others
+        obstacle = ""
+    if obstacle != expected.obstacle or recipient.obstacle_s:
+        expected.obstacle = obstacle
+        expected.obstacle_at = now_s - recipient.obstacle_s
     if obstacle:
-        if obstacle in SHARED:
-            due = expected.obstacle_at + OBSTACLES.get(obstacle, OBSTACLES[ENDED]).early_s
-        else:  # the wake for this message may yet end it
-            due = max(expected.obstacle_at + read_status(found.state, found.status).early_s, expected.at + PRESENT_S)
-        if now_s >= due:
+        notice_at = _early_notice_at(expected, recipient)
+        if now_s >= notice_at:
             return obstacle
-        expected.check_at = min(expected.check_at, due)
-    return wording.TIMEOUT if now_s >= expected.due else ""
+        expected.check_at = min(expected.check_at, notice_at)
+    if now_s >= expected.due:
+        return wording.TIMEOUT
+    return ""
+
+
+def _early_notice_at(expected: Expectation, recipient: RecipientState) -> float:
+    """Return the time at which the recorded obstacle will have lasted long enough for a notice."""
+    if expected.obstacle in SHARED:
+        return expected.obstacle_at + OBSTACLES.get(expected.obstacle, OBSTACLES[ENDED]).early_s
+    early_s = read_status(recipient.state, recipient.status).early_s
+    woken_by = expected.at + PRESENT_S  # the wake for this message may yet end the obstacle
+    return max(expected.obstacle_at + early_s, woken_by)
 
 
 def _check_request(new: Outgoing, expect_s: int) -> None:

@@ -22,7 +22,7 @@ from sotbus.node.send.pipeline import REPLY
 from sotbus.node.send.reply_path import why_no_reply
 from sotbus.node.store.store import FILED, NOT_FILED
 from sotbus.node.values import ANONYMOUS, GRACE_S, Outgoing, hung, in_thread
-from sotbus.resolve.errors import NotFound, Unavailable
+from sotbus.resolve.errors import Gone, NotFound, Unavailable
 from sotbus.resolve.local import INSTANCE, REMOTE, SERVICE, SUBAGENT, ResolvedTarget, ResolveResult
 from sotbus.wire import results
 from sotbus.wire.listing import Filter
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from sotbus.node.handlers.recipient_note import RecipientNotes
     from sotbus.node.handlers.recipients import Roster
     from sotbus.node.send.pipeline import Pipeline, Waiters
-    from sotbus.node.values import Caller, Indexed, Sender
+    from sotbus.node.values import Caller, Dispatch, Indexed, Sender
     from sotbus.wire import operations as ops
 
 THREADS = 8
@@ -95,14 +95,35 @@ class AgentService:
                     self._overview.events.refused(caller.name, request.to or f"re:{request.re}", error)
                 raise
             new.describe = request.describe
-            sent = await self._expectations.send(new, request.expect_s)
-            result = sent.result(new.unreachable)
+            new = self._expectations.unquiet_answer(new)
+            sent = await self._send(new, request.expect_s)
+            result = sent.result(sent.unreachable)
             if new.sender.kind != ANONYMOUS and (why := why_no_reply(self._router, new, sent)):
                 result["no_reply"] = why
             if new.describe:
                 await self._notes.add_to(result, new, sent)
             return result
         raise hung(bound_s)
+
+    async def _send(self, new: Outgoing, expect_s: int) -> Dispatch:
+        """Send a message. With ``expect_s``, expect an answer within that many seconds.
+
+        *Durability*: the expectation is synced when this returns.
+        *Errors*: those of :meth:`Pipeline.send`. After an unknown outcome there may be no expectation; a retry with the
+        same key adds it.
+        """
+        prepared = None
+        if expect_s:
+            prepared = await self._expectations.prepare(new, expect_s)
+        try:
+            sent = await self._pipeline.send(new)
+        except Gone:
+            await self._expectations.note_recipient_gone(new)
+            raise
+        if prepared is not None:
+            await self._expectations.add(prepared, new, sent)
+        self._expectations.note_sent(new)
+        return sent
 
     async def _outgoing(self, request: ops.SendRequest, caller: Caller, bound_s: float, deadline: float) -> Outgoing:
         if request.sender is not None:

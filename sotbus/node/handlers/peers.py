@@ -25,6 +25,7 @@ from sotbus.node.peers.spoke_relay import SpokeRelay
 from sotbus.node.send import folder_nodes
 from sotbus.node.send.reply_path import why_no_reply
 from sotbus.node.values import GRACE_S, Hop, Indexed, Outgoing, Sender, claimed, hung, in_thread
+from sotbus.resolve.errors import Gone
 from sotbus.resolve.local import HANDLE, REMOTE
 from sotbus.text import bounded
 from sotbus.wire import results
@@ -141,11 +142,17 @@ class PeerService:
             new.is_first = request.first and message_id not in self._receipts.recent
             new.describe = request.describe and peer.may(LIST)
             new.peer_charge = caller.peer_charge
-            sent = await self._expectations.send(new)
+            new = self._expectations.unquiet_answer(new)
+            try:
+                sent = await self._pipeline.send(new)
+            except Gone:
+                await self._expectations.note_recipient_gone(new)
+                raise
+            self._expectations.note_sent(new)
             result = sent.result()
             if peer.same_user and (why := why_no_reply(self._router, new, sent)):
                 result["no_reply"] = why
-            if peer.same_user and new.is_announced:
+            if peer.same_user and sent.is_announced:
                 result["notified"] = True
             if new.describe:
                 await self._notes.add_to(result, new, sent, private=peer.same_user)

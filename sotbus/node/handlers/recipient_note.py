@@ -98,14 +98,14 @@ class RecipientNotes:
                 else:
                     found = await self._local(sent._replace(mailbox=heir[0]), agents)
                     where = " (its new conversation, which gets this message too)"
-        elif new.recipient is not None:
-            found = _from_peer(new.recipient)
+        elif sent.recipient is not None:
+            found = _from_peer(sent.recipient)
             where = f" on {self._router.nodes.selector(sent.address.rpartition('@')[2])}"
         if found is None:
             return
         if not private:
             found = found._replace(status=public.filter_status(found.status))
-        if new.is_awaited:
+        if sent.is_awaited:
             found = found._replace(awaits=True)
         is_quiet = bool(new.fields.get("quiet"))
         name = found.name + where if found.name else UNNAMED

@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import time
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -50,22 +51,25 @@ class MailAlerts:
         self._with_text = with_text
         self._thread = trio.CapacityLimiter(1)
 
-    def mark(self, new: Outgoing, message_id: str) -> None:
+    def mark(self, new: Outgoing, message_id: str) -> Outgoing:
         if not new.sender.is_remote and self._notifications.covers(message_id):
-            new.fields = {**new.fields, NOTIFIED: True}
+            return replace(new, fields={**new.fields, NOTIFIED: True})
+        return new
 
-    async def sent(self, new: Outgoing, sent: Dispatch) -> None:
+    async def sent(self, new: Outgoing, sent: Dispatch) -> Dispatch:
         if not self._notifications.is_on:
-            return
+            return sent
         if self._person.has_received(sent):
-            new.is_announced = self._add(sent.message_id, new.sender, new.fields, new.text)
+            has_alert = self._add(sent.message_id, new.sender, new.fields, new.text)
+            sent = sent._replace(is_announced=has_alert)
         elif sent.is_held and self._is_inbox(sent.address):
             self._add(sent.message_id, new.sender, new.fields, new.text)
-        elif new.is_announced:
+        elif sent.is_announced:
             self._notifications.withdraw(sent.message_id)
         else:
-            return
+            return sent
         await self._table.save()
+        return sent
 
     async def failed(self, new: Outgoing) -> None:
         """Notify the person of all notices that wait for their inbox. Only the first of them is ever tried."""

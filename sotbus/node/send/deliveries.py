@@ -69,27 +69,38 @@ class Deliveries:
         self._root = writers[HANDLE].target.folder.root
         self._plugins = list(_for_folder(links.deliveries.values(), self._root, node))
 
-    def deliver(self, new: Outgoing, sent: Dispatch) -> Awaitable[object]:
-        """Deliver a message. The returned awaitable completes once it is on disk.
+    async def deliver(self, new: Outgoing, sent: Dispatch) -> Dispatch:
+        """Deliver a message. Once it is on disk, return ``sent`` with what the delivery has found out.
 
         *Errors*: SotbusError: not filed, unless ``outcome_unknown``.
         """
         bound_s = max(0.0, new.deadline - trio.current_time())
-        if sent.is_filed_by_hub:
-            return self._by_hub(new, sent)
         if sent.node != HERE:
-            return self.remote.file(new, sent)
+            return await self._to_other_box(new, sent)
         if sent.kind == HANDLE:
-            return self._to_folder(new.filing(sent, self._node), not sent.waits, bound_s)
-        if sent.kind == ANONYMOUS:
-            return self._to_anonymous(new, sent)
-        if sent.kind == SUBAGENT:
-            return self._to_subagent(new.filing(sent), bound_s)
-        return self._writers[sent.kind].write(new.filing(sent), bound_s, on_written=new.note_written)
+            await self._to_folder(new.filing(sent, self._node), not sent.waits, bound_s)
+        elif sent.kind == ANONYMOUS:
+            await self._to_anonymous(new, sent)
+        elif sent.kind == SUBAGENT:
+            await self._to_subagent(new.filing(sent), bound_s)
+        elif "re" in new.fields:
+            return await self._write_reply(new, sent, bound_s)
+        else:
+            await self._writers[sent.kind].write(new.filing(sent), bound_s)
+        return sent
 
-    async def _by_hub(self, new: Outgoing, sent: Dispatch) -> None:
-        if not await file_by_hub(self._links, new, sent):
-            await self.remote.file(new, sent)
+    async def _to_other_box(self, new: Outgoing, sent: Dispatch) -> Dispatch:
+        if sent.is_filed_by_hub and await file_by_hub(self._links, new, sent):
+            return sent
+        return await self.remote.file(new, sent)
+
+    async def _write_reply(self, reply: Outgoing, sent: Dispatch, bound_s: float) -> Dispatch:
+        """File a reply for a session or service. The result has its line, so a waiting asker need not read it back."""
+        written: list[bytes] = []
+        await self._writers[sent.kind].write(reply.filing(sent), bound_s, on_written=written.append)
+        if not written:  # an earlier attempt wrote it
+            return sent
+        return sent._replace(reply_line=written[0].removesuffix(b"\n"))
 
     async def _to_anonymous(self, reply: Outgoing, sent: Dispatch) -> None:
         if not await self.keep(reply, sent.message_id):

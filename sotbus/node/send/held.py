@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import time
 from collections import Counter
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING, TypeVar
@@ -212,7 +212,7 @@ class HeldMail:
         if (queue := self._queue(sent.node, node)) is not None and queue.is_ahead_of(sent.address):
             why = f"it follows {counted(queue.addresses.total(), 'message')} held for {node}"
             return await self._hold(new, sent, attempt, why, began.at)
-        new.is_first = not new.is_repeatable
+        new = replace(new, is_first=not new.is_repeatable)
         try:
             return await self._remote.send(new, sent, once=True)
         except SotbusError as error:

@@ -30,7 +30,7 @@ from sotbus.text import bounded
 from sotbus.wire.message import HELD_FOR, check_text
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Sequence
+    from collections.abc import Awaitable, Callable
 
     from sotbus.node.messages.crossings import Crossing
     from sotbus.node.send.admission import Admission
@@ -103,12 +103,15 @@ class Waiters:
         """
         return self._events.setdefault((kind, name.lower()), trio.Event())
 
+    def is_awaited(self, reply: Outgoing) -> bool:
+        """Check whether a request is waiting for a reply to the message that this one answers."""
+        return (REPLY, str(reply.fields["re"]).lower()) in self._events
+
     def filed(self, new: Outgoing, sent: Dispatch) -> None:
         if not self._events:
             return
         for kind, name in ((sent.kind, sent.mailbox), (REPLY, str(new.fields.get("re", "")))):
             if (event := self._events.pop((kind, name.lower()), None)) is not None:
-                new.is_awaited |= kind == REPLY
                 event.set()
 
     def failed(self, _: Outgoing, error: SotbusError) -> None:
@@ -163,11 +166,11 @@ class Waiters:
 class Announcer(Protocol):
     """The part that notifies the person of their mail. It never raises, and waits for the disk only for such mail."""
 
-    def mark(self, new: Outgoing, message_id: str) -> None:
-        """Add the field ``notified`` to a message that has waited here, if this node has notified the person."""
+    def mark(self, new: Outgoing, message_id: str) -> Outgoing:
+        """Return a message that has waited here, with the field ``notified`` if this node has notified the person."""
 
-    async def sent(self, new: Outgoing, sent: Dispatch) -> None:
-        """Note a message that was filed or held, before its sender learns that."""
+    async def sent(self, new: Outgoing, sent: Dispatch) -> Dispatch:
+        """Note a message that was filed or held, before its sender learns that. Set ``is_announced`` in the result."""
 
     async def failed(self, new: Outgoing) -> None:
         """Note a message that could not be sent."""
@@ -177,24 +180,43 @@ class Announcer(Protocol):
 class Pipeline:
     """The stages that every sent message passes through.
 
-    :param on_filed: the subscribers of the "filed" event, which follows every delivery. They, ``on_failed`` and
-        ``on_late`` run on the trio thread, and must neither block nor raise.
     :param held: holds mail for unreachable nodes. Without it, such mail fails.
-    :param on_late: called before a message that another node had held is filed here.
     :param find_heir: see :meth:`Successors.heir`. The heir gets a reply that cannot be queued for the asker.
+    :param is_awaited: see :meth:`Waiters.is_awaited`.
     """
 
     repeats: Repeats
     router: Router
     admission: Admission
     deliveries: Deliveries
-    on_filed: Sequence[Callable[[Outgoing, Dispatch], object]]
-    on_failed: Sequence[Callable[[Outgoing, SotbusError], object]]
     held: HeldMail | None = None
-    on_late: Sequence[Callable[[Dispatch], object]] = ()
     find_heir: Callable[[str], tuple[str, str] | None] = lambda _: None
+    is_awaited: Callable[[Outgoing], bool] = lambda _: False
     announcer: Announcer | None = None
     questions: Questions = field(default_factory=Questions)
+    on_filed: list[Callable[[Outgoing, Dispatch], object]] = field(default_factory=list, init=False)
+    on_failed: list[Callable[[Outgoing, SotbusError], object]] = field(default_factory=list, init=False)
+    on_late: list[Callable[[Dispatch], object]] = field(default_factory=list, init=False)
+
+    def subscribe(
+        self,
+        *,
+        filed: Callable[[Outgoing, Dispatch], object] | None = None,
+        failed: Callable[[Outgoing, SotbusError], object] | None = None,
+        late: Callable[[Dispatch], object] | None = None,
+    ) -> None:
+        """Add listeners. They run on the trio thread in the order of subscription, and must neither block nor raise.
+
+        :param filed: called after every delivery.
+        :param failed: called after a send has failed or was cancelled.
+        :param late: called before a message that another node had held is filed here.
+        """
+        if filed is not None:
+            self.on_filed.append(filed)
+        if failed is not None:
+            self.on_failed.append(failed)
+        if late is not None:
+            self.on_late.append(late)
 
     async def send(self, new: Outgoing) -> Dispatch:
         """Send a message: file it on this node, pass it to another node, or hold it until that node is reachable.
@@ -206,7 +228,8 @@ class Pipeline:
         *Cancellation*: the message may be filed; ``on_failed`` gets the code ``cancelled``.
         """
         if self.announcer and new.assigned_id:
-            self.announcer.mark(new, new.assigned_id)
+            new = self.announcer.mark(new, new.assigned_id)
+        sent: Dispatch | None = None
         try:
             check_text(new.text, self.router.view.client.settings.max_text_bytes)
             if (once := IdempotencyKey.of(new)) is None:
@@ -225,7 +248,7 @@ class Pipeline:
                 await self.announcer.failed(new)
             raise
         finally:
-            self.questions.close(new)
+            self.questions.close(new, sent)
         return await self._publish(new, sent)
 
     async def send_held(self, new: Outgoing, sent: Dispatch, crossing: Crossing) -> Dispatch:
@@ -234,14 +257,17 @@ class Pipeline:
         *Errors*: those of :meth:`Remote.send`. ``on_failed`` is not called, since the message is still held.
         """
         if self.announcer:
-            self.announcer.mark(new, sent.message_id)
+            new = self.announcer.mark(new, sent.message_id)
         return await self._publish(new, await self.deliveries.remote.send(new, sent, once=True, recorded=crossing))
 
     async def _publish(self, new: Outgoing, sent: Dispatch) -> Dispatch:
-        for subscriber in () if sent.is_held else self.on_filed:
-            subscriber(new, sent)
+        if not sent.is_held:
+            if "re" in new.fields and self.is_awaited(new):  # first, because the event ends the wait
+                sent = sent._replace(is_awaited=True)
+            for listener in self.on_filed:
+                listener(new, sent)
         if self.announcer:
-            await self.announcer.sent(new, sent)
+            sent = await self.announcer.sent(new, sent)
         return sent
 
     async def _send_new(self, new: Outgoing, message_id: str | None, once: IdempotencyKey | None) -> Dispatch:
@@ -263,9 +289,10 @@ class Pipeline:
         found = await self._resolve(new)
         if not found.is_here and (filed := await self.repeats.in_mailbox(new)):
             return filed
-        new.unreachable = found.unreachable
         sent = await self._dispatch(new, message_id, once, slept_s, found.destination())
         nodes.remember(new.to, found)
+        if found.unreachable:
+            sent = sent._replace(unreachable=found.unreachable)
         return sent
 
     def _generate_id(self, new: Outgoing) -> str:
@@ -308,17 +335,17 @@ class Pipeline:
                     await self.repeats.forget(once, sent)
             raise
 
-    async def _deliver(
+    def _deliver(
         self, new: Outgoing, sent: Dispatch, live_only: bool = False, *, is_repeat: bool = False
-    ) -> Dispatch:
+    ) -> Awaitable[Dispatch]:
         if sent.kind == REMOTE and self.held is not None and not live_only:
-            return await self.held.send(new, sent, is_repeat=is_repeat)
+            return self.held.send(new, sent, is_repeat=is_repeat)
         if sent.kind == REMOTE:
-            return await self.deliveries.remote.send(new, sent, live_only=live_only)
-        for listener in self.on_late if HELD_FOR in new.fields else ():
-            listener(sent)
-        await self.deliveries.deliver(new, sent)
-        return sent
+            return self.deliveries.remote.send(new, sent, live_only=live_only)
+        if HELD_FOR in new.fields:
+            for listener in self.on_late:
+                listener(sent)
+        return self.deliveries.deliver(new, sent)
 
     async def _repeat(self, new: Outgoing, sent: Dispatch) -> Dispatch:
         """Deliver a retried message to the destination of its first attempt.

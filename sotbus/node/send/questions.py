@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from sotbus.node.values import Outgoing, Sender
+    from sotbus.node.values import Dispatch, Outgoing, Sender
 
 MAX_OPEN = 1000
 """Number of messages that are followed. A wait usually begins just after its send."""
@@ -50,9 +50,12 @@ class Questions:
             return question
         return Question(sender, is_open=False)
 
-    def close(self, new: Outgoing) -> None:
-        """Close the question that a send has replied to, if any. Even a send that has failed may leave a reply."""
+    def close(self, new: Outgoing, sent: Dispatch | None) -> None:
+        """Close the question that a send has replied to, if any. Even a send that has failed may leave a reply.
+
+        :param sent: the result of the send, or None if it has failed.
+        """
         question = self._open.pop(str(new.fields.get("re", "")), None)
         if question is not None:
             question.is_open = False
-            question.reply = new.line
+            question.reply = b"" if sent is None else sent.reply_line

@@ -254,8 +254,10 @@ class Remote:
         if new.replied_to and node != sent.node:
             request.asker = sent.address
         request.all_boxes = self._links.has_all_boxes(sent.node)
+        reported = sent  # stays so for a repeat that the node has already confirmed, since it is not asked again
 
         async def ask(crossing: Crossing) -> Crossing:
+            nonlocal reported
             try:
                 result = await send_to_peer(self._links, sent.node, request, new.deadline)
             except SotbusError as error:
@@ -269,8 +271,11 @@ class Remote:
             if address is None or not (kind == ANONYMOUS or is_kind(kind, address.recipient)):
                 raise OutcomeUnknownError(f"{sent.node} sent an invalid response; the outcome is unknown")
             waits = "" if result.to.live else result.waits[:MAX_WAITS] or "it will be read later"
-            new.recipient, new.no_reply = result.recipient, _why(result.no_reply)
-            new.is_announced = result.notified and self._is_own(sent.node)
+            reported = sent._replace(
+                recipient=result.recipient,
+                no_reply=_why(result.no_reply),
+                is_announced=result.notified and self._is_own(sent.node),
+            )
             filed_on = node if node == sent.node else address.node
             return crossing._replace(kind=kind, recipient=str(address.recipient), node=filed_on, waits=waits)
 
@@ -278,7 +283,7 @@ class Remote:
             done = await self._recorded(new, sent, link_id, node, ask)
         else:
             self._crossings.confirm(done := await ask(recorded))
-        return sent._replace(kind=done.kind, mailbox="", address=f"{done.recipient}@{done.node}", waits=done.waits)
+        return reported._replace(kind=done.kind, mailbox="", address=f"{done.recipient}@{done.node}", waits=done.waits)
 
     def _reword(self, error: SotbusError, *, via: str, peer: str, node: str) -> None:
         """Prepare the error of a request for its way back, if the request is between two people's boxes.
@@ -297,8 +302,8 @@ class Remote:
     def _is_own(self, peer: str) -> bool:
         return peer in self._links.peers and self._links.peers[peer].same_user
 
-    async def file(self, new: Outgoing, sent: Dispatch) -> None:
-        """Send a message for an ``@handle`` to another box.
+    async def file(self, new: Outgoing, sent: Dispatch) -> Dispatch:
+        """Send a message for an ``@handle`` to another box. The result names the box that has taken it.
 
         If ``sent.node`` is ``ANY_BOX``, ask every linked box to file the message if it has the handle. Otherwise
         forward it to ``sent.node``, which is the central box (the hub).
@@ -308,13 +313,15 @@ class Remote:
         request = FileRequest(
             sent.name, sent.mailbox, new.text, new.broadcast, sent.message_id or None, True, is_offer, new.fields
         )
+        reported = sent
 
         async def deliver() -> str:
+            nonlocal reported
             if is_offer:
                 filed = await offer(links, boxes, request, new.deadline)
             else:
                 filed = await forward(links, sent.node, request, new.deadline)
-            new.taken_by, new.no_reply = filed.node, filed.no_reply
+            reported = sent._replace(taken_by=filed.node, no_reply=filed.no_reply)
             return filed.node
 
         async def ask(crossing: Crossing) -> Crossing:
@@ -325,6 +332,7 @@ class Remote:
             await self._recorded(new, sent._replace(mailbox=f"@{sent.mailbox}"), sent.message_id, sent.node, ask)
         else:  # no reply is possible, so no record is needed
             await deliver()
+        return reported
 
     async def _recorded(
         self, new: Outgoing, sent: Dispatch, link_id: str, node: str, ask: Callable[[Crossing], Awaitable[Crossing]]

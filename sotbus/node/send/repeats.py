@@ -40,7 +40,10 @@ MAX_KEY = 128
 
 STORE_THREADS = 4
 
-_SENT = ", ".join(Dispatch._fields)
+_STORED = ("message_id", "kind", "mailbox", "address", "waits", "name", "header", "node")
+"""The leading fields of a :class:`Dispatch`, which hold its destination. Each is a column of ``sends``."""
+
+_SENT = ", ".join(_STORED)
 
 
 @dataclass(frozen=True)
@@ -166,7 +169,8 @@ class Repeats:
 
         def work(database: sqlite3.Connection) -> None:
             _find(lambda query, values: database.execute(query, values).fetchall(), once)
-            values = (*sent, once.sender, once.target, once.text_hash, self._store.clock())
+            destination = sent[: len(_STORED)]
+            values = (*destination, once.sender, once.target, once.text_hash, self._store.clock())
             marks = ", ".join("?" * len(values))
             database.execute(
                 f"INSERT OR REPLACE INTO sends ({_SENT}, sender, target, text_hash, at) VALUES ({marks})", values

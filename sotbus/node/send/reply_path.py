@@ -34,13 +34,13 @@ def why_no_reply(router: Router, new: Outgoing, sent: Dispatch) -> str:
         if is_here or _takes_replies(router, holder):
             return ""
         return f"@{sent.mailbox} runs on {bounded(holder.host)}, and no link carries replies from there to {here}"
-    if daemon := links.linked_daemons().get(taker := new.taken_by or sent.node):
+    if daemon := links.linked_daemons().get(taker := sent.taken_by or sent.node):
         return f"@{sent.mailbox} is on {bounded(daemon.host or taker)}, which runs sot-comm and drops message IDs"
     if taker != HERE and not links.may(taker, REPLY):
         if taker in links.federated:
             return f"{here} does not grant {taker} the right '{REPLY}'"
         return f"{here} exchanges only mail for handles with {bounded(taker)}"
-    return new.no_reply
+    return sent.no_reply
 
 
 def _takes_replies(router: Router, holder: Entry) -> bool:

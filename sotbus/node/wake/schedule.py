@@ -99,12 +99,12 @@ class WakeSchedule:
         """Make the next pass start without waiting for mail or for its time."""
         self._between_passes.cancel()
 
-    def filed(self, new: Outgoing | None, sent: Dispatch) -> None:
+    def filed(self, _: Outgoing | None, sent: Dispatch) -> None:
         """Schedule a check of the mailbox that a message was just written to, in case its session must be woken."""
         path = self._local_mailbox(sent)
         if path is None or not self._changes.is_read(path):
             return
-        if new is not None and new.is_awaited:  # its asker is about to show it; if not, the next pass finds it
+        if sent.is_awaited:  # its asker is about to show it; if not, the next pass finds it
             self._filed.add(path)
         else:
             self._note_mail(path)

@@ -169,8 +169,8 @@ def test_an_older_node_gets_no_sessions(box, older):
         ),
         (
             "read",
-            "import trio\nfrom sotbus.node.send.deliveries import Deliveries\n"
-            "Deliveries.deliver = lambda *_: trio.lowlevel.checkpoint()",
+            "from sotbus.node.send.deliveries import Deliveries\n"
+            "async def lose(_, new, sent):\n    return sent\nDeliveries.deliver = lose",
         ),
     ],
 )

@@ -533,9 +533,9 @@ async def test_a_waiter_does_not_miss_a_reply_that_is_filed_while_it_looks(autoj
     waiters, results = Waiters(), [["reply"], []]
 
     async def look():
-        reply = SimpleNamespace(fields={"re": "M1"}, is_awaited=False)
+        reply = SimpleNamespace(fields={"re": "M1"})
+        assert waiters.is_awaited(reply)
         waiters.filed(reply, SimpleNamespace(kind="service", mailbox="guard"))
-        assert reply.is_awaited
         return results.pop()
 
     assert await waiters.long_poll((REPLY, "m1"), look, bool, 60, trio.sleep_forever) == ["reply"]

@@ -28,8 +28,7 @@ async def ask(pipeline, **options):
 
 async def reply(node, pipeline, asked, text, **options):
     new = outgoing(V, SendRequest("", text, re=asked, **options), node.receipts.recent[asked])
-    await pipeline.send(new)
-    return new
+    return await pipeline.send(new)
 
 
 def find(pipeline, asked, session=U):
@@ -98,7 +97,7 @@ def test_a_repeated_reply_reports_no_line_since_the_stored_one_is_older(node):
         await reply(node, pipeline, asked, "yes", key="k")
         return await reply(node, pipeline, asked, "yes", key="k")
 
-    assert node.run(work).line == b""
+    assert node.run(work).reply_line == b""
 
 
 def test_a_waiter_must_search_once_its_question_is_no_longer_followed(node, monkeypatch):

@@ -139,8 +139,8 @@ class Session:
         store.close()
 
 
-def filed_for(mailbox):
-    return SimpleNamespace(is_local=True, kind="handle", mailbox=mailbox)
+def filed_for(mailbox, is_awaited=False):
+    return SimpleNamespace(is_local=True, kind="handle", mailbox=mailbox, is_awaited=is_awaited)
 
 
 async def at_once(work: Callable[[], T], _: trio.CapacityLimiter) -> T:
@@ -407,7 +407,7 @@ async def test_an_awaited_reply_wakes_only_if_its_asker_has_not_shown_it(state, 
     async with session.watched() as loop:
         await trio.testing.wait_all_tasks_blocked()
         session.total = 1
-        loop.schedule.filed(SimpleNamespace(is_awaited=True), filed_for("a"))
+        loop.schedule.filed(None, filed_for("a", is_awaited=True))
         await trio.testing.wait_all_tasks_blocked()
         session.read = read
         await trio.sleep(wake_loop.LOOK_S + 0.1)
