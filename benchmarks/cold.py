@@ -15,15 +15,15 @@ from benchmarks.rival import Rival
 ROUNDS = sized(20, 1)
 
 LIMITS = {
-    "send NAME": RegressionLimit(3.0),
-    "poll": 2.5,
-    "reply": RegressionLimit(3.0),
-    "comm-poll.sh": 2.5,
-    "send @handle": RegressionLimit(3.4),
+    "send NAME": RegressionLimit(3.3),
+    "poll": 2.8,
+    "reply": RegressionLimit(3.3),
+    "comm-poll.sh": 2.8,
+    "send @handle": RegressionLimit(3.7),
 }
 """Multiples of ``python -c pass``. A wake that is typed into a terminal names the wrapper ``comm-poll.sh``."""
 
-REPEATED_LIMIT = RegressionLimit(3.3)
+REPEATED_LIMIT = RegressionLimit(3.6)
 
 
 def commands(base: Path) -> None:

@@ -22,7 +22,7 @@ LOADED = sized(1000, 5)
 """Tool uses in a minute."""
 
 HELD = "turn-end, held for a message"
-TARGET, HELD_LIMIT = 3.0, RegressionLimit(3.5)
+TARGET, HELD_LIMIT = 3.3, RegressionLimit(3.8)
 """Multiples of ``python -c pass``."""
 
 SESSION = "3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90"

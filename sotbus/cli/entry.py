@@ -19,10 +19,6 @@ _HANDLED = signal.getsignal(signal.SIGINT) is not signal.SIG_IGN
 if _HANDLED:
     signal.signal(signal.SIGINT, signal.SIG_DFL)  # an interrupted import would print a traceback
 
-from sotbus.cli import fast_import  # noqa: E402
-
-fast_import.install()
-
 try:
     import sotbus.machine  # noqa: F401
 except ImportError as unsupported_system:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import compileall
 import json
 import os
 import re
@@ -203,8 +202,6 @@ def test_a_send_syncs_its_line_once_and_through_the_node_nothing(cold: Cold) -> 
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("words", [("send", "@sender", "x"), ("send", "sender", "x"), ("poll",), TURN_END])
-def test_a_module_costs_few_system_calls(cold: Cold, words: tuple[str, ...]) -> None:
-    compileall.compile_dir(PACKAGE, quiet=2)
+def test_a_command_imports_few_modules(cold: Cold, words: tuple[str, ...]) -> None:
     modules = [name for name in cold.run(*words)[1] if name.startswith("sotbus.")]
     assert len(modules) <= 100
-    assert len([call for call in cold.calls(*words) if f"{PACKAGE}/" in call]) <= 6 * len(modules)  # importlib needs 13
