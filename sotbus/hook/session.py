@@ -66,51 +66,105 @@ def report(event: str, call: HookCall, client: Client) -> None:
     """
     _check_caller(client)
     client.folder.ensure()
-    tick, agent_id = _start_tick(client), call.text("agent_id")
-    if event.startswith("subagent") and agent_id:
+    tick = _start_tick(client)
+    is_subagent = bool(call.text("agent_id"))
+    if is_subagent and event.startswith("subagent"):
         call.restart()
+
     with OwnRecordEditor(client) as record:
         was_current = is_current(client, record)
-        is_late = record.process.matches(client.session.running_in) and tick < record.tick
-        if record.instance and not was_current and (is_late or agent_id):
-            return  # it belongs to a conversation that the session has left
-        was_pending, subagents = record.pending, _copy_subagents(record)
-        try:
-            is_known = was_current and record.handles and record.since and not _has_lost_id(client, record)
-            if event == "start" or was_pending or not is_known:
-                call.restart()
-                is_start = event == "start" and call.text("source") != "compact"
-                establish(client, record, may_rejoin=is_start or not (was_current and record.handles))
-            if not was_current:
-                record.earlier = {}
-                if not call.is_interactive:
-                    from sotbus.hook.one_shot import note_earlier_mail
+        is_late = record.process.matches(client.session.running_in) and tick < record.tick  # a newer hook has reported
+        is_late_or_subagent = is_late or is_subagent
+        if record.instance and not was_current and is_late_or_subagent:
+            return  # the event belongs to a conversation that the session has left
+        was_pending = record.pending
+        subagents_before = _copy_subagents(record)
 
-                    note_earlier_mail(client, record)
-        finally:
+        try:
+            _establish_if_needed(event, call, client, record, was_current=was_current)
+            if not was_current:
+                _reset_earlier_mail(call, client, record)
+        finally:  # record the event even if the session could not join
             if not was_current:
                 record.end_failure(0.0, has_work=False)
-            if not (is_late or agent_id or event == "wait"):  # a watcher starts together with another hook
-                record.tick, record.interactive = tick, call.is_interactive
-                record.gate = gate_path(client.environ, call.key)
-                record.transcript = call.text("transcript_path") or record.transcript
-                record.folder = (was_current and record.folder) or call.folder or client.project.root
-                if event == "prompt":
-                    record.woken = call.is_wake or call.fields.get("by_person") is False
-                _note_turn(event, call, record, float(client.clock()))
-                if event in ACTIVITY and call.text("source") != "compact":
-                    record.activity, record.active_at = ACTIVITY[event], float(client.clock())
-            if not agent_id and isinstance(by_person := call.fields.get("by_person"), bool):
-                record.sees_person = True
-                if by_person and event == "prompt":
-                    budget.resume(record)
+            if not is_late_or_subagent and event != "wait":  # a watcher starts together with another hook
+                _note_main_agent(event, call, client, record, tick=tick, was_current=was_current)
+            if not is_subagent:
+                _note_person(event, call, record)
             _note_subagents(event, call, record)
-        if record.shared and not record.follows and (call.text("replaces") or call.fields.get("replaces") is True):
-            from sotbus.comm.session.register import note_replaced
+        _note_replaced_conversation(call, client, record)
 
-            note_replaced(client, record, call.text("replaces"))
-    if was_pending or subagents != _copy_subagents(record):
+    if was_pending or subagents_before != _copy_subagents(record):
         _sync(event, call, client)
+
+
+def _establish_if_needed(event: str, call: HookCall, client: Client, record: Record, *, was_current: bool) -> None:
+    """Call :func:`establish` on a ``start`` event, or if the conversation's registration is missing or incomplete.
+
+    :param was_current: whether the record already described this conversation when the hook began.
+    """
+    had_handle = was_current and bool(record.handles)
+    is_registered = had_handle and bool(record.since) and not _has_lost_id(client, record)
+    if is_registered and not record.pending and event != "start":
+        return
+    call.restart()
+    starts_conversation = event == "start" and call.text("source") != "compact"
+    establish(client, record, may_rejoin=starts_conversation or not had_handle)
+
+
+def _reset_earlier_mail(call: HookCall, client: Client, record: Record) -> None:
+    """Reset ``record.earlier`` for a new conversation. Only a one-off run records the mail that was already waiting."""
+    record.earlier = {}
+    if not call.is_interactive:
+        from sotbus.hook.one_shot import note_earlier_mail
+
+        note_earlier_mail(client, record)
+
+
+def _note_main_agent(
+    event: str, call: HookCall, client: Client, record: Record, *, tick: int, was_current: bool
+) -> None:
+    """Store what an event of the main agent shows: the session's files and folder, its turn and its activity.
+
+    :param tick: the start time of this hook's process, in clock ticks.
+    :param was_current: whether the record already described this conversation, which then keeps its first folder.
+    """
+    record.interactive = call.is_interactive
+    record.tick = tick
+    record.gate = gate_path(client.environ, call.key)
+    record.transcript = call.text("transcript_path") or record.transcript
+    if not was_current or not record.folder:
+        record.folder = call.folder or client.project.root
+    if event == "prompt":
+        record.woken = call.is_wake or call.fields.get("by_person") is False
+    _note_turn(event, call, record, float(client.clock()))
+    if event in ACTIVITY and call.text("source") != "compact":
+        record.activity = ACTIVITY[event]
+        record.active_at = float(client.clock())
+
+
+def _note_person(event: str, call: HookCall, record: Record) -> None:
+    """Record whether the hooks can tell the person's prompts from wakes, and resume wakes after such a prompt."""
+    by_person = call.fields.get("by_person")
+    if not isinstance(by_person, bool):
+        return
+    record.sees_person = True
+    if by_person and event == "prompt":
+        budget.resume(record)
+
+
+def _note_replaced_conversation(call: HookCall, client: Client, record: Record) -> None:
+    """Record, once, which conversation of a shared process this one has replaced, if the agent program reports it.
+
+    The input's ``replaces`` field is that conversation's ID, or true for the conversation that was active last.
+    """
+    if not record.shared or record.follows:
+        return
+    replaced_id = call.text("replaces")
+    if replaced_id or call.fields.get("replaces") is True:
+        from sotbus.comm.session.register import note_replaced
+
+        note_replaced(client, record, replaced_id)
 
 
 def _note_turn(event: str, call: HookCall, record: Record, now: float) -> None:
