@@ -489,76 +489,159 @@ def session_here(folder: Folder, box: Box, environ: Mapping[str, str], root: str
     *Errors*: :class:`FolderError` if this machine's host name (or ``$SOT_SELF_HOST``) cannot be part of a file name.
     """
     problem = host_problem(box.declared_host)
-    pin, row = environ.get("SOT_COMM_SELF_FILE", ""), environ.get("SOT_WORKSPACE_ID", "")
     if problem:
         raise FolderError(
             f"FAILED: {problem}, so it cannot be used in the self file's name; nothing was written",
             hint="set SOT_SELF_HOST to a plain host name",
         )
-    ancestors = ancestry(os.getpid(), box.proc)
-    layers = ancestors.layers()
-    harness = layers[0] if layers else None
-    process = shared = session_leader = (0, "")
-    conversation = key = ""
-    is_apart = bool(ancestors.job) or (harness is None and _has_inherited_conversation(environ))
-    if harness is None and is_apart and (ancestors.job or not ancestors.complete):
-        process = _outermost(ancestors)
-        process = process if process[0] else (os.getpid(), start_ticks(os.getpid(), box.proc) or "")
-        key = f"job-{pid_namespace(os.getpid(), box.proc) or 0}-{process[0]}-{process[1]}"  # tasks may all be PID 1
-    elif harness is None:
-        session_leader = leader(ancestors, box.proc)
-        process = session_leader if is_alive(*session_leader, box.proc) else _outermost(ancestors)
-    elif harnesses.is_shared(harness.harness) or environ.get(SHARED_PID) == str(harness.pid):
-        between = [ancestor.pid for ancestor in ancestors.chain[: ancestors.chain.index(harness)]]
-        shared = (harness.pid, harness.start)
-        conversation = parent or _conversation(harness.harness, environ, between[::-1], box.proc)
+    caller = _identify_caller(box, environ, parent)
+    pin, row = _own_pin_and_row(caller, environ)
+    prefix = f"{folder.selves}/{box.declared_host}__"
+    if pin:
+        pin = os.path.abspath(pin)
+        return caller.make_session(pin, row=find_row_id(pin, box.declared_host))
+    if row:
+        return caller.make_session(f"{prefix}{row_leaf(row)}.txt", row=row)
+
+    from zlib import crc32
+
+    root_checksum = crc32(os.fsencode(root))
+    machine_wide_path = prefix + NOPANE.removeprefix("__")
+
+    def self_file_path(name: str) -> str:
+        return f"{prefix}sotbus-{name}-{root_checksum:08x}.txt"
+
+    shared_pid, shared_start = caller.shared
+    if shared_pid:
+        own_path = ""  # an unknown conversation has no self file
+        if caller.conversation:
+            own_path = self_file_path(f"{caller.harness}-thread-{caller.conversation}")
+        retired = self_file_path(f"{caller.harness}-{shared_pid}-{shared_start}")
+        return caller.make_session(own_path, shared_path=machine_wide_path, retired=retired)
+    if caller.job_key:
+        return caller.make_session(self_file_path(caller.job_key), shared_path=machine_wide_path)
+
+    # The session is an agent's process, a tmux pane or a terminal.
+    mark = namespace_mark(pid_namespace(os.getpid(), box.proc) or "")
+    key = _session_key(environ, caller.ancestors, caller.session_leader, box.proc)
+    if mark and _has_unmarked_files(folder, box, key, self_file_path(key)):
+        mark = ""
+    if not key:
+        own_path = machine_wide_path
+    elif mark:
+        own_path = self_file_path(f"{key}-{mark}")
     else:
-        process = (harness.pid, harness.start)
-    if harness and (pin or row) and (daemon := harness if conversation else ancestors.launcher_of(harness)):
-        from sotbus.comm.session.conversation import environ_of_daemon
+        own_path = self_file_path(key)
+    return caller.make_session(own_path, shared_path=machine_wide_path, mark=mark)
 
-        inherited = environ_of_daemon(harness.harness, daemon.pid, box.proc)
-        pin = "" if pin == inherited.get("SOT_COMM_SELF_FILE") else pin
-        row = "" if row == inherited.get("SOT_WORKSPACE_ID") else row
-    name = harness.harness if harness else ""
-    base = f"{folder.selves}/{box.declared_host}__"
 
-    def make_session(own: str, nopane: str | None, row: str, retired: str = "", mark: str = "") -> Session:
+class _Caller:
+    """The part of a session's identity that comes from the process tree. :func:`_identify_caller` fills it in.
+
+    The attributes without a description are the parameters of :class:`Session`.
+    """
+
+    def __init__(self, box: Box, ancestors: Ancestry) -> None:
+        self.box = box
+        self.ancestors = ancestors
+        self.harness = ""
+        self.process = (0, "")
+        self.shared = (0, "")
+        self.conversation = ""
+        self.is_apart = bool(ancestors.job)
+        self.agent: Process | None = None
+        """The nearest ancestor that is an agent program."""
+        self.session_leader = (0, "")
+        """The result of :func:`leader`, if the caller belongs to neither an agent nor a job."""
+        self.job_key = ""
+        """The session's name in its self file's path, if the caller is a job or a batch task without an agent."""
+
+    def make_session(
+        self, own_path: str, *, shared_path: str | None = None, row: str = "", retired: str = "", mark: str = ""
+    ) -> Session:
+        """Build the caller's session with these self files; see :class:`Session` for the parameters."""
         return Session(
-            own,
-            nopane,
-            row,
-            process,
-            name,
-            ancestors,
-            box,
-            conversation=conversation,
-            shared=shared,
+            own_path=own_path,
+            shared_path=shared_path,
+            row=row,
+            process=self.process,
+            harness=self.harness,
+            ancestors=self.ancestors,
+            box=self.box,
+            conversation=self.conversation,
+            shared=self.shared,
             retired=retired,
-            is_apart=is_apart,
+            is_apart=self.is_apart,
             mark=mark,
         )
 
-    if pin:
-        pin = os.path.abspath(pin)
-        return make_session(pin, None, find_row_id(pin, box.declared_host))
-    if row:
-        return make_session(f"{base}{row_leaf(row)}.txt", None, row)
-    from zlib import crc32
 
-    ending = f"-{crc32(os.fsencode(root)):08x}.txt"
-    nopane = base + NOPANE[2:]
-    if shared[0]:
-        retired = f"{base}sotbus-{name}-{shared[0]}-{shared[1]}{ending}"
-        return make_session(
-            f"{base}sotbus-{name}-thread-{conversation}{ending}" if conversation else "", nopane, "", retired
-        )
-    mark = "" if key else namespace_mark(pid_namespace(os.getpid(), box.proc) or "")
-    key = key or _session_key(environ, ancestors, session_leader, box.proc)
-    if mark and _has_unmarked_files(folder, box, key, f"{base}sotbus-{key}{ending}"):
-        mark = ""
-    leaf = f"{key}-{mark}" if mark else key
-    return make_session(f"{base}sotbus-{leaf}{ending}" if key else nopane, nopane, "", mark=mark)
+def _identify_caller(box: Box, environ: Mapping[str, str], parent: str) -> _Caller:
+    """Find the agent, or else the job or terminal, that this process belongs to.
+
+    :param parent: see :func:`session_here`.
+    """
+    ancestors = ancestry(os.getpid(), box.proc)
+    caller = _Caller(box, ancestors)
+    agents = ancestors.layers()
+    if agents:
+        agent = agents[0]
+        caller.agent = agent
+        caller.harness = agent.harness
+        runs_several_conversations = harnesses.is_shared(agent.harness) or environ.get(SHARED_PID) == str(agent.pid)
+        if runs_several_conversations:
+            below_agent = ancestors.chain[: ancestors.chain.index(agent)]
+            pids_downward = [ancestor.pid for ancestor in reversed(below_agent)]
+            caller.shared = (agent.pid, agent.start)
+            caller.conversation = parent or _conversation(agent.harness, environ, pids_downward, box.proc)
+        else:
+            caller.process = (agent.pid, agent.start)
+        return caller
+
+    is_job = bool(ancestors.job)
+    if not is_job and _has_inherited_conversation(environ):
+        caller.is_apart = True
+        is_job = not ancestors.complete  # such as a batch task in its own PID namespace
+    if is_job:
+        pid, start = _outermost(ancestors)
+        if not pid:
+            pid = os.getpid()
+            start = start_ticks(pid, box.proc) or ""
+        namespace = pid_namespace(os.getpid(), box.proc) or 0
+        caller.process = (pid, start)
+        caller.job_key = f"job-{namespace}-{pid}-{start}"  # with the namespace, because tasks may all be PID 1
+        return caller
+
+    caller.session_leader = leader(ancestors, box.proc)
+    if is_alive(*caller.session_leader, box.proc):
+        caller.process = caller.session_leader
+    else:
+        caller.process = _outermost(ancestors)
+    return caller
+
+
+def _own_pin_and_row(caller: _Caller, environ: Mapping[str, str]) -> tuple[str, str]:
+    """Return ``$SOT_COMM_SELF_FILE`` and ``$SOT_WORKSPACE_ID``, with ``""`` for one that is not meant for the caller.
+
+    An agent program's daemon passes the variables of the terminal that started it on to all its conversations. So a
+    value that the daemon has too is ignored.
+    """
+    pin = environ.get("SOT_COMM_SELF_FILE", "")
+    row = environ.get("SOT_WORKSPACE_ID", "")
+    agent = caller.agent
+    if agent is None or not (pin or row):
+        return pin, row
+    daemon = agent if caller.conversation else caller.ancestors.launcher_of(agent)
+    if daemon is None:
+        return pin, row
+    from sotbus.comm.session.conversation import environ_of_daemon
+
+    inherited = environ_of_daemon(agent.harness, daemon.pid, caller.box.proc)
+    if pin == inherited.get("SOT_COMM_SELF_FILE"):
+        pin = ""
+    if row == inherited.get("SOT_WORKSPACE_ID"):
+        row = ""
+    return pin, row
 
 
 def _has_unmarked_files(folder: Folder, box: Box, key: str, own_path: str) -> bool:
