@@ -76,54 +76,84 @@ def choose_handle(
     *Errors*: SlotTaken if ``wanted`` is unavailable. With ``repin``, it is taken even from a live session.
     GateRefused if the caller is a job and ``wanted`` is its agent's handle.
     """
-    session, project = client.session, client.project
-
-    def held(handle: str) -> bool:
-        entry = Entry.find(agents, handle)
-        return session.is_barred_from(handle, entry) or (
-            session.taken_by_another(entry) and not superseded(agents, handle)
-        )
-
-    def free(handle: str) -> bool:
-        root = Entry.find_or_empty(agents, handle).root
-        if rows.get(handle) or other_spelling(agents, handle) or held(handle):
-            return False
-        return handle not in agents or root == project.root
-
+    session = client.session
+    root = client.project.root
     if wanted is not None:
-        check_spelling(agents, wanted)
-        if wanted not in agents and wanted.lower() == (client.settings.human_inbox or "").partition("@")[0].lower():
+        _check_wanted(client, agents, wanted, repin=repin)
+        return wanted, ""
+
+    def is_taken(handle: str) -> bool:
+        return bool(rows.get(handle) or other_spelling(agents, handle) or _is_held(client, agents, handle))
+
+    def is_free_for_project(handle: str) -> bool:
+        if is_taken(handle):
+            return False
+        return handle not in agents or Entry.find_or_empty(agents, handle).root == root
+
+    if handles.is_handle(previous) and not is_taken(previous) and _may_resume(client, Entry.find(agents, previous)):
+        return previous, ""
+
+    saved = self_file.read(session.own_path)
+    if saved is not None and saved.root == root and is_free_for_project(saved.handle):
+        return saved.handle, ""
+
+    if session.shared_path is not None and not session.conversation:
+        last_joined = self_file.read(session.shared_path)
+        if last_joined is not None and last_joined.root == root and is_free_for_project(last_joined.handle):
+            entry = Entry.find(agents, last_joined.handle)
+            if entry is not None and session.may_adopt(entry):
+                both_are_agents = bool(session.harness and entry.harness)
+                if not both_are_agents:
+                    return last_joined.handle, ""
+
+    derived = handles.derive(root, client.box.raw_host, agents)
+    handle = handles.beside(derived, is_free_for_project)
+    if handle == derived:
+        return handle, ""
+    return handle, derived
+
+
+def _check_wanted(client: Client, agents: dict[str, Any], wanted: str, *, repin: bool) -> None:
+    """Check that the session may take a handle that it asked for by name. *Errors*: see :func:`choose_handle`."""
+    check_spelling(agents, wanted)
+    if wanted not in agents:
+        human_inbox = client.settings.human_inbox or ""
+        human_name = human_inbox.partition("@")[0]
+        if wanted.lower() == human_name.lower():
             raise SlotTaken(
                 f"{wanted} is the name of the person's inbox; nothing was written",
                 hint="choose another name, or run 'sotbus human' to use that inbox",
             )
-        session.check_not_barred(wanted, Entry.find(agents, wanted))
-        if held(wanted) and not repin:
-            entry = Entry.find_or_empty(agents, wanted)
+    client.session.check_not_barred(wanted, Entry.find(agents, wanted))
+    if _is_held(client, agents, wanted) and not repin:
+        entry = Entry.find_or_empty(agents, wanted)
+        if entry.may_be_alive(client.session):
             holder = f"another live session on this box ({entry.describe_process()}, in {shown(entry.root)})"
-            raise SlotTaken(
-                f"@{wanted} is held by {holder if entry.may_be_alive(session) else describe_row(entry)}; nothing was "
-                "written",
-                hint="choose another name, or take this one with --repin",
-            )
-        return wanted, ""
-    if handles.is_handle(previous) and not (rows.get(previous) or held(previous) or other_spelling(agents, previous)):
-        last = Entry.find(agents, previous)
-        is_same = last is not None and (last.root == project.root or last.instance == harness_instance(client))
-        if last is None or (is_same and last.has_slot and last.is_on(session.host)):
-            return previous, ""
-    own = self_file.read(session.own_path)
-    if own is not None and own.root == project.root and free(own.handle):
-        return own.handle, ""
-    if session.shared_path is not None and not session.conversation:
-        shared = self_file.read(session.shared_path)
-        if shared is not None and shared.root == project.root and free(shared.handle):
-            listed = Entry.find(agents, shared.handle)
-            if listed is not None and session.may_adopt(listed) and not (session.harness and listed.harness):
-                return shared.handle, ""
-    derived = handles.derive(project.root, client.box.raw_host, agents)
-    handle = handles.beside(derived, free)
-    return handle, derived if handle != derived else ""
+        else:
+            holder = describe_row(entry)
+        raise SlotTaken(
+            f"@{wanted} is held by {holder}; nothing was written",
+            hint="choose another name, or take this one with --repin",
+        )
+
+
+def _is_held(client: Client, agents: dict[str, Any], handle: str) -> bool:
+    """Check whether another session may still be using a handle, or the caller is a job that is barred from it."""
+    entry = Entry.find(agents, handle)
+    if client.session.is_barred_from(handle, entry):
+        return True
+    return client.session.taken_by_another(entry) and not superseded(agents, handle)
+
+
+def _may_resume(client: Client, entry: Entry | None) -> bool:
+    """Check whether a resumed conversation may have its handle back, given that handle's registry entry.
+
+    If there is an entry, sotbus must have written it on this machine, for the same project or the same conversation.
+    """
+    if entry is None:
+        return True
+    is_same_owner = entry.root == client.project.root or entry.instance == harness_instance(client)
+    return is_same_owner and entry.has_slot and entry.is_on(client.session.host)
 
 
 def other_spelling(agents: Mapping[str, Any], handle: str) -> str:
@@ -325,99 +355,194 @@ def join(
     *Errors*: :class:`SlotTaken` and :class:`BadHandle`, before anything is written; registry errors;
     :class:`FolderError` if the entry was written, but the self file or the inbox could not be.
     """
-    session, project = client.session, client.project
-    wanted = name if name is not None else client.environ.get("SOT_COMM_NAME") or None
+    session = client.session
+    project = client.project
+    wanted = name
+    if wanted is None:
+        wanted = client.environ.get("SOT_COMM_NAME") or None
+
+    # Check the request before anything is written.
     if wanted is not None:
         handles.check(wanted)
     project.check()
     session.check_named()
     session.check_names()
     _check_slot(client, repin)
-    own, entry = self_file.read(session.own_path), None
-    if own is not None:
+    saved = self_file.read(session.own_path)
+    saved_entry = None
+    if saved is not None:
         with suppress(RegistryUnreadable):
-            entry = client.registry.find(own.handle)
-    session.check_gate(entry, repin=repin)
+            saved_entry = client.registry.find(saved.handle)
+    session.check_gate(saved_entry, repin=repin)
     if pid is not None:
         session.process = _process(client, pid)
+
+    # Prepare the comm folder, and have the node watch the session.
     client.ensure()
-    if session.row or (wanted is not None and repin):
+    takes_by_force = wanted is not None and repin
+    if session.row or takes_by_force:  # a workspace ID that `watch` gives below does not count
         ask = None
     if watch is not None and not session.row and session.process.pid:
         session.row = watch((session.process.pid, str(session.process.start)))
     warning = client.folder.tighten()
     if warning:
         client.notify(warning)
-    previous = "" if session.guarded and own is not None else previous_handle(client)
-    taken: dict[str, Any] = {}
-    asked: dict[str, bool] = {}  # each handle that the daemon was asked about, and whether a row holds it
 
-    def choose(agents: dict[str, Any]) -> tuple[str, str]:
-        """Choose a handle with :func:`choose_handle`, and return that function's result.
-
-        If the daemon has yet to confirm that the handle is free, set ``taken["ask"]`` to the handle. :func:`join` then
-        asks the daemon and chooses again.
-        """
-        legacy.release_shared_entry(session, agents)
-        handle, beside = choose_handle(client, agents, wanted, repin, asked, previous)
-        if ask is not None and handle not in asked and not session.recorded_by(Entry.find(agents, handle)):
-            taken["ask"] = handle
-        return handle, beside
-
-    def put(document: dict[str, Any]) -> bool:
-        agents: dict[str, Any] = document["agents"]
-        handle, beside = choose(agents)
-        if "ask" in taken:
-            return False
-        if wanted is not None:
-            warn_of_live_owner(client, agents, wanted)
-        taken["qualified"] = "" if wanted else live_bare_name(client, agents, handle)
-        taken["before"] = owner_before(client, agents, handle)
-        now = stamp(client.clock())
-        remove_expired_spawns(client, agents)
-        agents[handle] = _entry(client, agents, now, expertise)
-        taken["left"] = leave_others(client, agents, handle)
-        taken.update(handle=handle, beside=beside, others=sorted(other for other in agents if other != handle))
-        taken["version"] = document.get("protocol_version")
-        return True
-
-    if ask is not None:
-        with suppress(RegistryUnreadable):  # the write reports it
-            choose(client.registry.agents())  # ask before locking, so that most joins take the lock only once
-    while not taken or "ask" in taken:
-        if ask is not None and "ask" in taken:
-            handle = taken.pop("ask")
-            held = ask(handle)
-            if held and wanted is not None:
-                raise SlotTaken(
-                    f"@{wanted} cannot be taken: {shown(held)}; nothing was written",
-                    hint="choose another name, or take this one with --repin",
-                )
-            asked[handle] = bool(held)
-        _update(client, put, NO_HANDLE if wanted is None else "", QUEUE_S)
+    # Take a handle in the registry.
+    has_pinned_handle = session.guarded and saved is not None
+    previous = "" if has_pinned_handle else previous_handle(client)
+    claim = _Claim(client, wanted=wanted, previous=previous, repin=repin, expertise=expertise, ask=ask)
+    claim.take_handle()
     if repin:  # only then can the previous holder be alive
-        Records(client.folder, client.box).note_takeover(taken["handle"], session.key, client.settings.lock_wait_s)
-    if taken["qualified"]:
+        Records(client.folder, client.box).note_takeover(claim.handle, session.key, client.settings.lock_wait_s)
+    if claim.shorter_name:
         client.notify(
-            f"WARNING: @{taken['qualified']} is live in another project, so this session is @{taken['handle']}; mail "
+            f"WARNING: @{claim.shorter_name} is live in another project, so this session is @{claim.handle}; mail "
             "to the shorter name goes to the other project"
         )
-    version = taken["version"]
-    if version != PROTOCOL_VERSION or isinstance(version, bool):
-        named = "without a protocol version" if version is None else f"protocol v{quoted(version)}"
-        client.notify(
-            f"WARNING: registry {named} != client v{PROTOCOL_VERSION}: "
-            "another release wrote this registry; update sotbus or that release before you rely on delivery"
-        )
-    identity = SelfFile(taken["handle"], project.repo, project.root)
-    _write_identity(client, identity)
+    _warn_of_other_protocol(client, claim.protocol_version)
+
+    # Write the session's files.
+    _write_identity(client, SelfFile(claim.handle, project.repo, project.root))
     with suppress(FilingFailed):  # the join is valid; a send reports why this box may not append
         client.writer_gate.manager()
     legacy.remove_shared_self_file(session, client.notify)
-    left = {handle: reader.count_unread_mail(client, handle) for handle in taken["left"]}
-    before = taken["before"]
-    waiting = reader.waiting(client, identity.handle, pass_over=fresh) if fresh or before is not None else []
-    return Joined(identity.handle, taken["others"], taken["beside"], left, before or "", waiting)
+
+    # Report the unread mail under the released handles and the new one.
+    unread_counts = {handle: reader.count_unread_mail(client, handle) for handle in claim.released}
+    waiting: Sequence[str] = []
+    if fresh or claim.former_root is not None:
+        waiting = reader.waiting(client, claim.handle, pass_over=fresh)
+    return Joined(
+        handle=claim.handle,
+        others=claim.others,
+        beside=claim.beside,
+        left=unread_counts,
+        before=claim.former_root or "",
+        waiting=waiting,
+    )
+
+
+class _Claim:
+    """The registry's part of a join: choosing a handle, confirming it with the daemon, and writing its entry.
+
+    See :func:`join` and :func:`choose_handle` for the parameters. The public attributes hold the outcome once
+    :meth:`take_handle` has returned; :class:`Joined` describes ``handle``, ``beside`` and ``others``.
+    """
+
+    def __init__(
+        self,
+        client: Client,
+        *,
+        wanted: str | None,
+        previous: str,
+        repin: bool,
+        expertise: Sequence[str],
+        ask: Callable[[str], str] | None,
+    ) -> None:
+        self._client = client
+        self._wanted = wanted
+        self._previous = previous
+        self._repin = repin
+        self._expertise = expertise
+        self._ask = ask
+        self._answers: dict[str, bool] = {}
+        """Each handle that the daemon was asked about, and whether another session holds it."""
+        self._must_ask = False
+        """True if the daemon has yet to confirm that the latest choice is free."""
+
+        self.handle = ""
+        self.beside = ""
+        self.others: list[str] = []
+        self.released: list[str] = []
+        """The session's earlier handles, whose entries were deleted."""
+        self.shorter_name = ""
+        """The result of :func:`live_bare_name`, unless the handle was requested by name."""
+        self.former_root: str | None = None
+        """The result of :func:`owner_before`."""
+        self.protocol_version: object = None
+        """The registry's ``protocol_version`` field, which may be any JSON value."""
+
+    def take_handle(self) -> None:
+        """Choose a handle, and write the session's registry entry under it.
+
+        The daemon is never asked while the registry lock is held. If the choice made under the lock still needs its
+        answer, the lock is released without a write, and the attempt is repeated after asking.
+
+        *Errors*: SlotTaken; GateRefused; registry errors.
+        """
+        if self._ask is not None:  # choose and ask before locking, so that most joins take the lock only once
+            with suppress(RegistryUnreadable):  # the write reports it
+                self._choose(self._client.registry.agents())
+        unreadable = NO_HANDLE if self._wanted is None else ""
+        while True:
+            self._ask_daemon_if_needed()
+            _update(self._client, self._put_entry, unreadable, QUEUE_S)
+            if not self._must_ask:
+                return
+
+    def _choose(self, agents: dict[str, Any]) -> None:
+        """Set ``handle`` and ``beside`` to the best available choice, and note whether the daemon must confirm it."""
+        session = self._client.session
+        legacy.release_shared_entry(session, agents)
+        self.handle, self.beside = choose_handle(
+            self._client, agents, wanted=self._wanted, repin=self._repin, rows=self._answers, previous=self._previous
+        )
+        if self._ask is None or self.handle in self._answers:
+            self._must_ask = False
+        else:
+            is_already_own = session.recorded_by(Entry.find(agents, self.handle))
+            self._must_ask = not is_already_own
+
+    def _ask_daemon_if_needed(self) -> None:
+        """Ask the daemon whether another session holds the chosen handle, and keep the answer for the next choice.
+
+        *Errors*: SlotTaken if it is held and was requested by name.
+        """
+        if self._ask is None or not self._must_ask:
+            return
+        why_held = self._ask(self.handle)
+        if why_held and self._wanted is not None:
+            raise SlotTaken(
+                f"@{self._wanted} cannot be taken: {shown(why_held)}; nothing was written",
+                hint="choose another name, or take this one with --repin",
+            )
+        self._answers[self.handle] = bool(why_held)
+
+    def _put_entry(self, document: dict[str, Any]) -> bool:
+        """Choose a handle and put its entry into the registry's document. Call with the registry lock held.
+
+        Return False, so that nothing is written, if the daemon must be asked first.
+        """
+        client = self._client
+        agents: dict[str, Any] = document["agents"]
+        self._choose(agents)
+        if self._must_ask:
+            return False
+        if self._wanted is None:
+            self.shorter_name = live_bare_name(client, agents, self.handle)
+        else:
+            warn_of_live_owner(client, agents, self._wanted)
+        self.former_root = owner_before(client, agents, self.handle)
+
+        now = stamp(client.clock())
+        remove_expired_spawns(client, agents)
+        agents[self.handle] = _entry(client, agents, now, self._expertise)
+        self.released = leave_others(client, agents, self.handle)
+        self.others = sorted(other for other in agents if other != self.handle)
+        self.protocol_version = document.get("protocol_version")
+        return True
+
+
+def _warn_of_other_protocol(client: Client, version: object) -> None:
+    """Warn if the registry's ``protocol_version`` field is missing, or is not the version that sotbus implements."""
+    if version == PROTOCOL_VERSION and not isinstance(version, bool):  # True equals 1
+        return
+    description = "without a protocol version" if version is None else f"protocol v{quoted(version)}"
+    client.notify(
+        f"WARNING: registry {description} != client v{PROTOCOL_VERSION}: "
+        "another release wrote this registry; update sotbus or that release before you rely on delivery"
+    )
 
 
 def _update(client: Client, change: Callable[[dict[str, Any]], bool], unreadable: str, queue_s: float = 0) -> None:
