@@ -210,11 +210,11 @@ class Node:
             on_state = await mount_limiter(os.path.dirname(setup.store))
             workers = partial(self._workers, on_state)
             self.parts = build_parts(state, router, folder, workers, self.heartbeat.trouble, self.log)
-            for writer in self.parts.writers.values():
+            for writer in self.parts.bus.writers.values():
                 await background.start(writer.run)
             standstill = Standstill(noticed=self._stood_still)
             self.service = NodeService(
-                self.parts.pipeline, self.parts.handlers, self.rows, self.log, self.status, state.open_work.look_now
+                self.parts.bus.pipeline, self.parts.handlers, self.rows, self.log, self.status, state.open_work.look_now
             )
             self.inbound = NodeInbound(
                 self.service,
@@ -245,8 +245,6 @@ class Node:
                     router.nodes.spokes.keep_current,
                     PoolFollower(setup, self.log, self.reloading.request, self._retire).run,
                     *self.parts.tasks(),
-                    self.parts.watch_tasks,
-                    self.parts.waking.follow_notifiers,
                     self._logins.run,
                     release_free_pages,
                 ):
@@ -262,15 +260,15 @@ class Node:
                 finally:
                     self.log.info("draining", count=len(self.wire.connections))
                     self.service.draining = True
-                    self.parts.waking.loop.watchers.close()
-                    self.parts.waiters.close()
+                    self.parts.bus.waking.loop.watchers.close()
+                    self.parts.bus.waiters.close()
                     sockets.stop()
                     with trio.move_on_after(DRAIN_S, shield=True):
                         await self.notifier.tell(self.notifier.stopping, "draining")
                         while self.service.under_way:
                             await trio.sleep(0.02)
                     with trio.move_on_after(SUM_UP_S, shield=True):
-                        await state.open_work.update(self.parts.held)
+                        await state.open_work.update(self.parts.bus.held)
                     await self.heartbeat.withdraw()
                     front.cancel_scope.cancel()
             background.cancel_scope.cancel()
@@ -280,7 +278,7 @@ class Node:
         """Collect the status that ``sotbus node`` shows, without I/O. It contains no message text and no key."""
         now = trio.current_time()
         total, each = WriterStatistics(), {}
-        for writer in self.parts.writers.values():
+        for writer in self.parts.bus.writers.values():
             all_mailboxes, by_key = writer.mailboxes()
             total.add(all_mailboxes)
             each.update(by_key)
@@ -298,17 +296,17 @@ class Node:
             "requests": dict(self.wire.requests),
             "malformed": self.wire.malformed,
             "notices": self.service.alerts,
-            "watchers": len(self.parts.waking.loop.watchers),
-            "woken": dict(self.parts.waking.loop.recorder.woken),
-            "not_woken": self.parts.waking.loop.schedule.not_woken(),
-            "stalls": self.parts.stalls.open_stalls(),
+            "watchers": len(self.parts.bus.waking.loop.watchers),
+            "woken": dict(self.parts.bus.waking.loop.recorder.woken),
+            "not_woken": self.parts.bus.waking.loop.schedule.not_woken(),
+            "stalls": self.parts.supervision.stalls.open_stalls(),
             "rows": sorted(self.heartbeat.held),
-            "filings": dict(self.parts.counters.outcomes),
-            "filings_per_s": round(self.parts.counters.rate.per_s(), 3),
+            "filings": dict(self.parts.bus.counters.outcomes),
+            "filings_per_s": round(self.parts.bus.counters.rate.per_s(), 3),
             "mailboxes": asdict(total),
             "mailbox": {handle: asdict(counts) for handle, counts in each.items() if counts.depth},
             "store": asdict(self.store.statistics()),
-            "links": [self.parts.held.add_to(link) for link in link_statuses(self.links)],
+            "links": [self.parts.bus.held.add_to(link) for link in link_statuses(self.links)],
             "inbound": dict(self.inbound.counts),
             "deliveries": {name: link_statistics(delivery) for name, delivery in self.links.deliveries.items()},
             "restarts": dict(self.restarts),
@@ -361,7 +359,7 @@ class Node:
     async def _keep_task_running(self, task: Callable[[], Awaitable[None]]) -> None:
         name = task.__qualname__
         await keep_running(
-            partial(self.parts.task_stalls.failures.supervise, name, task), partial(self._task_ended, name)
+            partial(self.parts.supervision.task_stalls.failures.supervise, name, task), partial(self._task_ended, name)
         )
 
     async def _keep_serving(self, name: str, delivery: Delivery) -> None:
@@ -377,7 +375,7 @@ class Node:
 
         def ended(error: Exception | None, wait_s: float) -> None:
             if isinstance(error, PluginError):  # other errors, such as a port in use, are the stalls of its links
-                self.parts.task_stalls.failures.failed(f"plugin {name}", "", error)
+                self.parts.supervision.task_stalls.failures.failed(f"plugin {name}", "", error)
             if error is not None:  # its guard has logged the location
                 self.log.error("delivery ended", plugin=name, error=str(error), retry_s=wait_s)
             else:
@@ -446,7 +444,7 @@ class Node:
                     raise
 
     async def _sum_up_open_work(self) -> None:
-        await self.parts.state.open_work.run(self.parts.held)
+        await self.parts.state.open_work.run(self.parts.bus.held)
 
     async def _sign_of_life(self) -> None:
         watchdog_s = self.notifier.watchdog_s

@@ -1,4 +1,4 @@
-"""Construction of the parts that serve addresses: the send pipeline, the wake loop, the watches and the handlers."""
+"""Construction of a serving node: first the bus, then supervision on top of it, and last the handlers of requests."""
 
 from __future__ import annotations
 
@@ -89,20 +89,15 @@ LOOK_AT_FOLDER_S = 5.0
 
 @dataclass(frozen=True)
 class Waking:
-    """The parts that judge sessions, wake them, and notify the person."""
+    """The parts that judge sessions and wake them."""
 
     mail: SessionMail
     waits: Waits
+    plugin_wakers: Sequence[tuple[str, GuardedWaker]]
     statuses: Statuses
     pauses: Pauses
     failed_turns: FailedTurns
     loop: WakeLoop
-    notifications: Notifications
-    notifiers: NotifierSwitch
-
-    async def follow_notifiers(self) -> None:
-        """Apply ``sotbus notify --add`` and ``--remove`` from other hosts, until cancelled."""
-        await self.notifiers.run(self.notifications)
 
     async def retry_failed_turns(self) -> None:
         """Wake agents again after a limit or an outage, until cancelled."""
@@ -110,24 +105,48 @@ class Waking:
 
 
 @dataclass(frozen=True)
-class Parts:
-    """The parts of a serving node. The caller must run the ``writers``, the :meth:`tasks` and :meth:`watch_tasks`."""
+class Bus:
+    """The parts that deliver mail and wake its recipients."""
 
-    state: State
-    waking: Waking
+    router: Router
     writers: Mapping[str, FolderWriter]
+    pipeline: Pipeline
     counters: Counters
     waiters: Waiters
+    waking: Waking
     held: HeldMail
-    pipeline: Pipeline
+    returns: Returns
     courier: Courier
     forwarder: Forwarder
-    expectations: Expectations
-    stalls: StallWatch
+
+
+@dataclass(frozen=True)
+class Supervision:
+    """The parts that find stuck or unanswered work, and report it. Those that follow jobs are in ``State.jobs``."""
+
+    notifiers: NotifierSwitch
+    notifications: Notifications
     task_stalls: TaskStalls
+    stalls: StallWatch
+    recipient_states: RecipientStates
+    expectations: Expectations
+    asks: OpenAsks
+
+    async def follow_notifiers(self) -> None:
+        """Apply ``sotbus notify --add`` and ``--remove`` from other hosts, until cancelled."""
+        await self.notifiers.run(self.notifications)
+
+
+@dataclass(frozen=True)
+class Parts:
+    """The parts of a serving node. The caller must run the bus's ``writers``, and then the :meth:`tasks`."""
+
+    state: State
+    bus: Bus
+    supervision: Supervision
+    handlers: Handlers
     notes: RecipientNotes
     upkeep: Upkeep
-    handlers: Handlers
 
     def tasks(self) -> Sequence[Callable[[], Awaitable[None]]]:
         """Return the background tasks. Each runs until it is cancelled."""
@@ -135,31 +154,33 @@ class Parts:
             self.upkeep.run,
             self.upkeep.reconcile,
             self.upkeep.take_up_messages,
-            self.waking.loop.run,
-            self.waking.retry_failed_turns,
+            self.bus.waking.loop.run,
+            self.bus.waking.retry_failed_turns,
             self.send_notices,
-            self.courier.run,
-            self.forwarder.run,
-            self.expectations.run,
-            self.stalls.run,
+            self.bus.courier.run,
+            self.bus.forwarder.run,
+            self.supervision.expectations.run,
+            self.supervision.stalls.run,
             self.notes.run,
-            self.waking.notifications.run,
+            self.supervision.notifications.run,
             self.state.jobs.local.run,
             self.state.jobs.scheduled.run,
             self.state.jobs.late.run,
+            self.watch_tasks,
+            self.supervision.follow_notifiers,
         )
 
     async def watch_tasks(self) -> None:
         """Report the background tasks that keep failing, until cancelled."""
-        await self.task_stalls.run(self.pipeline)
+        await self.supervision.task_stalls.run(self.bus.pipeline)
 
     async def send_notices(self) -> None:
         """Send the node's notices until cancelled. *Errors*: SotbusError."""
-        await self.state.notices.run(self.pipeline)
+        await self.state.notices.run(self.bus.pipeline)
 
     def retry_mail(self) -> None:
         """Try held mail and unsent notices again, because a link has come up or the peers have changed."""
-        self.courier.try_now()
+        self.bus.courier.try_now()
         self.state.notices.retry_now()
 
 
@@ -171,136 +192,227 @@ def build_parts(
     folder_trouble: Callable[[], str],
     log: EventLog,
 ) -> Parts:
-    """Build the parts of a serving node. This does not block.
+    """Build the parts of a serving node, from the bottom up. This does not block.
 
     :param folder: the writer of the handles' mailboxes, which are in the comm folder (``~/.sot-comm``).
     :param folder_trouble: returns why the node cannot use that folder, or ``""``.
     """
-    config, store, receipts, notices, jobs = state.setup.config, state.store, state.receipts, state.notices, state.jobs
-    sessions, recipients, successors = state.sessions, state.sessions.recipients, state.sessions.successors
-    writers = {**{kind: FolderWriter(target, make_workers()) for kind, target in state.targets.items()}, HANDLE: folder}
-    counters, waiters, waking = Counters(log.warning), Waiters(), _build_waking(state, router, log)
-    mail, statuses, wakes, notifications = waking.mail, waking.statuses, waking.loop, waking.notifications
-    listed = LocalSessions(recipients, mail, statuses, jobs.table, successors, state.endings, state.expected)
-
-    def show_failure(new: Outgoing, error: SotbusError) -> None:
-        if new.sender.label != PROBE:  # doctor reports it
-            overview.events.failed(new, error)
-
-    def awaited_jobs(session: RegisteredSession) -> list[str]:
-        return JobsBySession(jobs.table.outstanding(), successors.current).awaited_by(session, recipients.node)
-
-    deliveries = Deliveries(recipients.node, router.links, writers, receipts, state.hand_over)
-    held = HeldMail(router, deliveries.remote, receipts, config.max_held, config.max_held_bytes)
-    held.restore(state.held_before)
-    disk = DiskStalls(store, jobs.table, folder.target.folder.root, folder_trouble, wakes.schedule.wake_again)
-    task_stalls = TaskStalls(TaskFailures(log), state.task_stalls, disk, notices, notifications, recipients.node)
-    stalls = _build_stall_watch(state, router, waking, held, disk, task_stalls)
-    inbox = Mailbox(mail.clients[SERVICE], recipients.person.name.lower()) if recipients.person.name else None
-    work = OwnWork(router, stalls, jobs.table, notices, listed, inbox)
-    boxes = BoxService(router, work)
-    overview = OverviewService(router, listed, receipts, NeedsService(router, work, boxes))
-    repeats = Repeats(store, folder, receipts.is_taken)
-    rates, anonymous = (Rates(most, time.monotonic) for most in (config.sender_per_min, config.anonymous_per_min))
-    forwarder = Forwarder(
-        router, successors, state.hand_over, receipts, notices, state.expected, writers[INSTANCE], wakes.schedule.filed
+    writers = {kind: FolderWriter(target, make_workers()) for kind, target in state.targets.items()}
+    writers[HANDLE] = folder
+    bus = _build_bus(state, router, writers, log)
+    supervision = _build_supervision(state, bus, folder_trouble, log)
+    notes = RecipientNotes(
+        router=router, client=bus.waking.mail.clients[HANDLE], statuses=bus.waking.statuses, forwarder=bus.forwarder
     )
-    alerts = MailAlerts(notifications, router, store, notices, with_text=config.notify_text)
-    pipeline = Pipeline(
-        repeats,
-        router,
-        Admission(state.mutes, rates, anonymous),
-        deliveries,
-        held=held,
-        find_heir=successors.heir,
-        is_awaited=waiters.is_awaited,
-        announcer=alerts,
-    )
+    handlers = _build_handlers(state, bus, supervision, notes)
+    upkeep = Upkeep(state=state, repeats=bus.pipeline.repeats)
+    return Parts(state=state, bus=bus, supervision=supervision, handlers=handlers, notes=notes, upkeep=upkeep)
+
+
+# The bus
+
+
+def _build_bus(state: State, router: Router, writers: Mapping[str, FolderWriter], log: EventLog) -> Bus:
+    """Build the send pipeline, and the parts that act on the mail that it files or holds."""
+    counters = Counters(warn=log.warning)
+    waiters = Waiters()
+    waking = _build_waking(state, router, log)
+    pipeline, held = _build_pipeline(state, router, writers, waiters)
+    returns = _build_returns(state, waiters, log)
+    courier = Courier(held=held, pipeline=pipeline, receipts=state.receipts, store=state.store, returns=returns)
+    forwarder = _build_forwarder(state, router, writers[INSTANCE], waking)
+
     pipeline.subscribe(filed=counters.filed, failed=counters.failed)
-    pipeline.subscribe(filed=receipts.filed)
+    pipeline.subscribe(filed=state.receipts.filed)
     pipeline.subscribe(filed=waiters.filed, failed=waiters.failed)
-    pipeline.subscribe(filed=wakes.schedule.filed, late=wakes.schedule.expect_backlog)
-    pipeline.subscribe(failed=disk.failed)
-    pipeline.subscribe(filed=overview.filed, failed=show_failure)
+    pipeline.subscribe(filed=waking.loop.schedule.filed, late=waking.loop.schedule.expect_backlog)
     pipeline.subscribe(filed=forwarder.filed)
-    pipeline.subscribe(filed=state.open_work.filed)
-    returns = Returns(store, receipts.held, notices, recipients.person, log, waiters.returned)
-    courier = Courier(held, pipeline, receipts, store, returns)
-    states = RecipientStates(router, receipts, statuses, successors, awaited_jobs, stalls.is_reported, disk.can_write)
-    expectations = Expectations(
-        state.expected, router, deliveries.remote, receipts, states, mail, successors, notices.look_now
+    return Bus(
+        router=router,
+        writers=writers,
+        pipeline=pipeline,
+        counters=counters,
+        waiters=waiters,
+        waking=waking,
+        held=held,
+        returns=returns,
+        courier=courier,
+        forwarder=forwarder,
     )
 
-    callers = Callers(sessions.instances.processes, sessions.instances, sessions.services, sessions.children)
-    auth, messages = Authenticator(callers, router, mail, successors), MessageQueries(receipts)
-    roster = Roster(router, receipts.index.clients, listed)
-    asks = OpenAsks(waking.waits, receipts, states, deliveries.remote)
-    notes = RecipientNotes(router, mail.clients[HANDLE], statuses, forwarder)
-    moved = MovedService(auth, router, state.moves, forwarder)
-    handlers = Handlers(
-        AgentService(auth, pipeline, messages, waiters, expectations, asks, roster, overview, notes, moved),
-        SessionService(
-            auth, router, wakes, notes, state.reconciler, state.hand_over, waking.pauses, state.pruner, state.probes
-        ),
-        PeerService(pipeline, messages, roster, expectations, asks, notes, states),
-        JobService(auth, pipeline, jobs.table, jobs.local, jobs.scheduled, jobs.late, notices, stalls),
-        InboxService(auth, recipients.person, receipts.index.clients[SERVICE]),
-        DismissalService(auth, router, stalls),
-        HeldService(auth, held, receipts, returns, router.nodes),
-        moved,
-        overview,
-        boxes,
-        notifications,
+
+def _build_pipeline(
+    state: State, router: Router, writers: Mapping[str, FolderWriter], waiters: Waiters
+) -> tuple[Pipeline, HeldMail]:
+    """Build the stages of a send. Return the pipeline, and the mail that it holds for unreachable nodes."""
+    config = state.setup.config
+    receipts = state.receipts
+    admission = Admission(
+        mutes=state.mutes,
+        rates=Rates(config.sender_per_min, time.monotonic),
+        anonymous=Rates(config.anonymous_per_min, time.monotonic),
     )
-    upkeep = Upkeep(state, repeats)
-    return Parts(
-        state,
-        waking,
-        writers,
-        counters,
-        waiters,
-        held,
-        pipeline,
-        courier,
-        forwarder,
-        expectations,
-        stalls,
-        task_stalls,
-        notes,
-        upkeep,
-        handlers,
+    deliveries = Deliveries(
+        node=state.sessions.recipients.node,
+        links=router.links,
+        writers=writers,
+        receipts=receipts,
+        hand_over=state.hand_over,
+    )
+    held = HeldMail(
+        router=router,
+        remote=deliveries.remote,
+        receipts=receipts,
+        max_count=config.max_held,
+        max_bytes=config.max_held_bytes,
+    )
+    held.restore(state.held_before)
+    pipeline = Pipeline(
+        repeats=Repeats(store=state.store, folder=writers[HANDLE], is_taken=receipts.is_taken),
+        router=router,
+        admission=admission,
+        deliveries=deliveries,
+        held=held,
+        find_heir=state.sessions.successors.heir,
+        is_awaited=waiters.is_awaited,
+    )
+    return pipeline, held
+
+
+def _build_returns(state: State, waiters: Waiters, log: EventLog) -> Returns:
+    """Build the part that returns undeliverable held mail to its sender."""
+    return Returns(
+        store=state.store,
+        table=state.receipts.held,
+        notices=state.notices,
+        person=state.sessions.recipients.person,
+        log=log,
+        on_returned=waiters.returned,
+    )
+
+
+def _build_forwarder(state: State, router: Router, writer: FolderWriter, waking: Waking) -> Forwarder:
+    """Build the part that passes a conversation's unread mail on to its successor."""
+    return Forwarder(
+        router=router,
+        successors=state.sessions.successors,
+        hand_over=state.hand_over,
+        receipts=state.receipts,
+        notices=state.notices,
+        expected=state.expected,
+        writer=writer,
+        on_filed=waking.loop.schedule.filed,
     )
 
 
 def _build_waking(state: State, router: Router, log: EventLog) -> Waking:
-    """Build the wake loop. It tries the agents' own watchers, then the plugins' wakers, and last the wake command."""
-    setup, config, instances = state.setup, state.setup.config, state.sessions.instances
-    mail, waits = SessionMail(state.receipts.index.clients, state.sessions.services, state.reconciler), Waits()
-    plugin_wakers = setup.plugins.wakers(setup.facts())
+    """Build the wake loop, with the budget and the retries of failed turns, to which it charges each wake."""
+    instances = state.sessions.instances
+    agents = partial(_read_agents, router)
+    mail = SessionMail(
+        clients=state.receipts.index.clients, services=state.sessions.services, reconciler=state.reconciler
+    )
+    waits = Waits()
+    plugin_wakers = state.setup.plugins.wakers(state.setup.facts())
+    wakers = _build_wakers(state, plugin_wakers, log)
+    statuses = _build_statuses(state, mail, wakers, waits)
+    pauses = Pauses(instances=instances, reconciler=state.reconciler, size=state.setup.config.wake_budget)
+    failed_turns = FailedTurns(
+        attempts=state.attempts,
+        store=state.store,
+        instances=instances,
+        statuses=statuses,
+        notices=state.notices,
+        pauses=pauses,
+        find_record=mail.last_record,
+        agents=agents,
+    )
+    loop = build_wake_loop(
+        instances=instances,
+        mail=mail,
+        changes=Changes(instances, mail),
+        history=state.wakes,
+        wakers=wakers,
+        agents=agents,
+        statuses=statuses,
+        charge=failed_turns.charge,
+        log=log,
+    )
+    return Waking(
+        mail=mail,
+        waits=waits,
+        plugin_wakers=plugin_wakers,
+        statuses=statuses,
+        pauses=pauses,
+        failed_turns=failed_turns,
+        loop=loop,
+    )
+
+
+def _build_wakers(state: State, plugin_wakers: Sequence[tuple[str, GuardedWaker]], log: EventLog) -> Wakers:
+    """Put the wakers in order: the agents' own watchers, then the plugins' wakers, and last the wake command."""
+    config = state.setup.config
     others: list[tuple[str, Waker]] = [*plugin_wakers]
     if config.wake_command is not None:
         others.append((COMMAND, _command_waker(config.wake_command, log)))
-    wakers = Wakers(others, instances.processes, uses_hook=config.wake_hook)
+    return Wakers(others=others, processes=state.sessions.instances.processes, uses_hook=config.wake_hook)
+
+
+def _build_statuses(state: State, mail: SessionMail, wakers: Wakers, waits: Waits) -> Statuses:
+    """Build the source of the sessions' statuses, which both the wake loop and supervision read."""
+    instances = state.sessions.instances
+    harnesses = state.sessions.harnesses
+    budget = state.setup.config.wake_budget
 
     def is_asking(instance: str) -> bool:
         return bool(waits.asked_by(instance))
 
-    statuses = Statuses(
-        sessions=SessionFacts(instances, state.endings, mail, budget=config.wake_budget, is_asking=is_asking),
-        turns=TurnFacts(state.sessions.harnesses, instances.processes, setup.environ),
-        reach=WakerReach(wakers, instances, mail, state.sessions.harnesses),
-        mail=MailFacts(mail, state.wakes),
+    return Statuses(
+        sessions=SessionFacts(
+            instances=instances, endings=state.endings, mail=mail, budget=budget, is_asking=is_asking
+        ),
+        turns=TurnFacts(configured=harnesses, processes=instances.processes, environ=state.setup.environ),
+        reach=WakerReach(wakers=wakers, instances=instances, mail=mail, configured=harnesses),
+        mail=MailFacts(mail=mail, history=state.wakes),
         attempts=state.attempts,
     )
-    pauses, agents = Pauses(instances, state.reconciler, config.wake_budget), partial(_read_agents, router)
-    failed_turns = FailedTurns(
-        state.attempts, state.store, instances, statuses, state.notices, pauses, mail.last_record, agents
+
+
+# Supervision
+
+
+def _build_supervision(state: State, bus: Bus, folder_trouble: Callable[[], str], log: EventLog) -> Supervision:
+    """Build the parts that watch the bus, and subscribe them to its events."""
+    notifiers = _build_notifiers(state, bus.waking.plugin_wakers, log)
+    notifications = Notifications(
+        wakers=notifiers.wakers, table=state.alerts, node=state.sessions.recipients.node, log=log, look=notifiers.look
     )
-    changes = Changes(instances, mail)
-    loop = build_wake_loop(instances, mail, changes, state.wakes, wakers, agents, statuses, failed_turns.charge, log)
-    notifiers = _build_notifiers(state, plugin_wakers, log)
-    notifications = Notifications(notifiers.wakers, state.alerts, state.sessions.recipients.node, log, notifiers.look)
-    return Waking(mail, waits, statuses, pauses, failed_turns, loop, notifications, notifiers)
+    disk = _build_disk_stalls(state, bus, folder_trouble)
+    task_stalls = _build_task_stalls(state, disk, notifications, log)
+    stalls = _build_stall_watch(state, bus, disk, task_stalls, notifications)
+    recipient_states = _build_recipient_states(state, bus, stalls, disk)
+    expectations = _build_expectations(state, bus, recipient_states)
+    asks = OpenAsks(
+        waits=bus.waking.waits, receipts=state.receipts, states=recipient_states, remote=bus.pipeline.deliveries.remote
+    )
+
+    bus.pipeline.subscribe(filed=state.open_work.filed, failed=disk.failed)
+    bus.pipeline.announcer = MailAlerts(
+        notifications=notifications,
+        router=bus.router,
+        store=state.store,
+        notices=state.notices,
+        with_text=state.setup.config.notify_text,
+    )
+    return Supervision(
+        notifiers=notifiers,
+        notifications=notifications,
+        task_stalls=task_stalls,
+        stalls=stalls,
+        recipient_states=recipient_states,
+        expectations=expectations,
+        asks=asks,
+    )
 
 
 def _build_notifiers(state: State, plugin_wakers: Sequence[tuple[str, GuardedWaker]], log: EventLog) -> NotifierSwitch:
@@ -308,40 +420,75 @@ def _build_notifiers(state: State, plugin_wakers: Sequence[tuple[str, GuardedWak
 
     A command that was written for an earlier release expects only wakes. Such a config has no inbox and no budget.
     """
-    config, fallback = state.setup.config, []
+    config = state.setup.config
+    notifying = [(name, waker) for name, waker in plugin_wakers if waker.notifies]
+    fallback = []
     if config.wake_command is not None and (config.human_inbox or config.wake_budget):
         fallback.append((COMMAND, _command_waker(config.wake_command, log)))
-    return NotifierSwitch(
-        state.setup, [(name, waker) for name, waker in plugin_wakers if waker.notifies], fallback, log
+    return NotifierSwitch(setup=state.setup, wakers=notifying, fallback=fallback, log=log)
+
+
+def _build_disk_stalls(state: State, bus: Bus, folder_trouble: Callable[[], str]) -> DiskStalls:
+    """Build the source of the stalls of full or failing disks."""
+    return DiskStalls(
+        store=state.store,
+        jobs=state.jobs.table,
+        comm_folder=bus.writers[HANDLE].target.folder.root,
+        folder_trouble=folder_trouble,
+        on_room=bus.waking.loop.schedule.wake_again,
+    )
+
+
+def _build_task_stalls(state: State, disk: DiskStalls, notifications: Notifications, log: EventLog) -> TaskStalls:
+    """Build the watch over the node's own background tasks."""
+    return TaskStalls(
+        failures=TaskFailures(log),
+        table=state.task_stalls,
+        disk=disk,
+        notices=state.notices,
+        notifications=notifications,
+        node=state.sessions.recipients.node,
     )
 
 
 def _build_stall_watch(
-    state: State, router: Router, waking: Waking, held: HeldMail, disk: DiskStalls, tasks: TaskStalls
+    state: State, bus: Bus, disk: DiskStalls, tasks: TaskStalls, notifications: Notifications
 ) -> StallWatch:
     """Build the watch that reports stuck work to the person, with a source for each kind of subject."""
-    budget, agents, jobs = state.setup.config.wake_budget, partial(_read_agents, router), state.jobs
+    budget = state.setup.config.wake_budget
+    list_pool = partial(members, config_folder(state.setup.environ))
 
     def version() -> object:
-        return state.reconciler.version, state.endings.version, jobs.table.version
+        return state.reconciler.version, state.endings.version, state.jobs.table.version
 
     def is_paused(session: RegisteredSession) -> bool:
-        return bool(pause_reason(waking.mail.last_record(session), budget))
+        return bool(pause_reason(bus.waking.mail.last_record(session), budget))
 
     sources = (
         disk,
-        _build_session_stalls(state, router, waking, version),
-        SpawnStalls(waking.mail.clients[HANDLE], agents),
+        _build_session_stalls(state, bus.router, bus.waking, version),
+        SpawnStalls(client=bus.waking.mail.clients[HANDLE], agents=partial(_read_agents, bus.router)),
         LinkStalls(
-            router, held, state.expected, state.notices, partial(members, config_folder(state.setup.environ)), time.time
+            router=bus.router,
+            held=bus.held,
+            expected=state.expected,
+            notices=state.notices,
+            list_pool=list_pool,
+            clock=time.time,
         ),
         state.open_work.loss,
-        SchedulerStalls(jobs.table, jobs.scheduled),
+        SchedulerStalls(jobs=state.jobs.table, scheduled=state.jobs.scheduled),
     )
-    copies = NoticeCopies(state.store, state.notices, router, is_paused)
-    node, on_notice = state.sessions.recipients.node, state.notices.look_now
     return StallWatch(
-        sources, tasks.current, state.stalls, copies, waking.notifications, node, on_notice, version, time.time
+        sources=sources,
+        failing_tasks=tasks.current,
+        table=state.stalls,
+        copies=NoticeCopies(store=state.store, notices=state.notices, router=bus.router, is_paused=is_paused),
+        notifications=notifications,
+        node=state.sessions.recipients.node,
+        on_notice=state.notices.look_now,
+        version=version,
+        clock=time.time,
     )
 
 
@@ -374,6 +521,163 @@ def _build_session_stalls(state: State, router: Router, waking: Waking, version:
         agents=partial(_read_agents, router),
         sessions_version=version,
     )
+
+
+def _build_recipient_states(state: State, bus: Bus, stalls: StallWatch, disk: DiskStalls) -> RecipientStates:
+    """Build the part that finds out what the recipient of an unanswered message is doing."""
+    successors = state.sessions.successors
+
+    def awaited_jobs(session: RegisteredSession) -> list[str]:
+        jobs = JobsBySession(state.jobs.table.outstanding(), successors.current)
+        return jobs.awaited_by(session, state.sessions.recipients.node)
+
+    return RecipientStates(
+        router=bus.router,
+        receipts=state.receipts,
+        statuses=bus.waking.statuses,
+        successors=successors,
+        awaited=awaited_jobs,
+        is_reported=stalls.is_reported,
+        can_write=disk.can_write,
+    )
+
+
+def _build_expectations(state: State, bus: Bus, recipient_states: RecipientStates) -> Expectations:
+    """Build the watch over the messages that were sent with ``--expect``."""
+    return Expectations(
+        table=state.expected,
+        router=bus.router,
+        remote=bus.pipeline.deliveries.remote,
+        receipts=state.receipts,
+        states=recipient_states,
+        mail=bus.waking.mail,
+        successors=state.sessions.successors,
+        on_notice=state.notices.look_now,
+    )
+
+
+# The handlers
+
+
+def _build_handlers(state: State, bus: Bus, supervision: Supervision, notes: RecipientNotes) -> Handlers:
+    """Build the table of the operations that clients and peers can request."""
+    router = bus.router
+    clients = state.receipts.index.clients
+    auth = _build_authenticator(state, bus)
+    messages = MessageQueries(state.receipts)
+    listed = _build_session_list(state, bus)
+    roster = Roster(router=router, clients=clients, sessions=listed)
+    overview, boxes = _build_overview(state, bus, supervision.stalls, listed)
+    moved = MovedService(auth=auth, router=router, moves=state.moves, forwarder=bus.forwarder)
+    return Handlers(
+        agents=AgentService(
+            auth=auth,
+            pipeline=bus.pipeline,
+            messages=messages,
+            waiters=bus.waiters,
+            expectations=supervision.expectations,
+            asks=supervision.asks,
+            roster=roster,
+            overview=overview,
+            notes=notes,
+            moved=moved,
+        ),
+        peers=PeerService(
+            pipeline=bus.pipeline,
+            messages=messages,
+            roster=roster,
+            expectations=supervision.expectations,
+            asks=supervision.asks,
+            notes=notes,
+            states=supervision.recipient_states,
+        ),
+        sessions=_build_session_service(state, bus, auth, notes),
+        jobs=_build_job_service(state, bus, auth, supervision.stalls),
+        inbox=InboxService(auth=auth, person=state.sessions.recipients.person, client=clients[SERVICE]),
+        dismissals=DismissalService(auth=auth, router=router, stalls=supervision.stalls),
+        held=HeldService(auth=auth, held=bus.held, receipts=state.receipts, returns=bus.returns, nodes=router.nodes),
+        moved=moved,
+        overview=overview,
+        boxes=boxes,
+        notifications=supervision.notifications,
+    )
+
+
+def _build_authenticator(state: State, bus: Bus) -> Authenticator:
+    sessions = state.sessions
+    callers = Callers(
+        processes=sessions.instances.processes,
+        instances=sessions.instances,
+        services=sessions.services,
+        children=sessions.children,
+    )
+    return Authenticator(callers=callers, router=bus.router, mail=bus.waking.mail, successors=sessions.successors)
+
+
+def _build_session_list(state: State, bus: Bus) -> LocalSessions:
+    return LocalSessions(
+        recipients=state.sessions.recipients,
+        mail=bus.waking.mail,
+        statuses=bus.waking.statuses,
+        jobs=state.jobs.table,
+        successors=state.sessions.successors,
+        endings=state.endings,
+        expected=state.expected,
+    )
+
+
+def _build_overview(
+    state: State, bus: Bus, stalls: StallWatch, listed: LocalSessions
+) -> tuple[OverviewService, BoxService]:
+    """Build the services behind ``sotbus top``, and subscribe its list of events to the pipeline."""
+    router = bus.router
+    person = state.sessions.recipients.person
+    inbox = None
+    if person.name:
+        inbox = Mailbox(bus.waking.mail.clients[SERVICE], person.name.lower())
+    work = OwnWork(
+        router=router, stalls=stalls, jobs=state.jobs.table, notices=state.notices, sessions=listed, inbox=inbox
+    )
+    boxes = BoxService(router=router, work=work)
+    needs = NeedsService(router=router, own=work, boxes=boxes)
+    overview = OverviewService(router=router, sessions=listed, receipts=state.receipts, needs=needs)
+
+    def show_failure(new: Outgoing, error: SotbusError) -> None:
+        if new.sender.label != PROBE:  # doctor reports it
+            overview.events.failed(new, error)
+
+    bus.pipeline.subscribe(filed=overview.filed, failed=show_failure)
+    return overview, boxes
+
+
+def _build_session_service(state: State, bus: Bus, auth: Authenticator, notes: RecipientNotes) -> SessionService:
+    return SessionService(
+        auth=auth,
+        router=bus.router,
+        wakes=bus.waking.loop,
+        notes=notes,
+        reconciler=state.reconciler,
+        hand_over=state.hand_over,
+        pauses=bus.waking.pauses,
+        pruner=state.pruner,
+        probes=state.probes,
+    )
+
+
+def _build_job_service(state: State, bus: Bus, auth: Authenticator, stalls: StallWatch) -> JobService:
+    return JobService(
+        auth=auth,
+        pipeline=bus.pipeline,
+        table=state.jobs.table,
+        local=state.jobs.local,
+        scheduled=state.jobs.scheduled,
+        late=state.jobs.late,
+        notices=state.notices,
+        stalls=stalls,
+    )
+
+
+# Shared by the layers
 
 
 async def _read_agents(router: Router) -> Mapping[str, Any]:

@@ -59,11 +59,12 @@ class Night:
         router = Router(Folder(), self.links, state.sessions.recipients, lambda _handle: False)
         folder = SimpleNamespace(target=SimpleNamespace(folder=self.client.folder))
         self.parts = parts = build_parts(state, router, folder, lambda: Workers(trio.CapacityLimiter(1)), str, log)
-        parts.writers["instance"].target.clock = time.time
-        parts.waking.notifications.stalled = lambda cause, name, why: self.alerts.append(
+        self.stalls = parts.supervision.stalls
+        parts.bus.writers["instance"].target.clock = time.time
+        parts.supervision.notifications.stalled = lambda cause, name, why: self.alerts.append(
             (name, cause, why, time.time())
         )
-        statuses = parts.waking.statuses
+        statuses = parts.bus.waking.statuses
         statuses._clock = statuses._turns._clock = statuses._mail._clock = time.time
         gather = statuses.facts
 
@@ -73,7 +74,7 @@ class Night:
             vars(found).update(self.agents[session.label].facts)
             return found
 
-        parts.waking.statuses.facts = facts
+        parts.bus.waking.statuses.facts = facts
         await self.wait(STEP_S)
 
     def stop(self):
@@ -93,7 +94,7 @@ class Night:
         for _ in range(int(length_s // step_s)):
             self.clock.jump(step_s)
             self.parts.upkeep.read_sessions()
-            await self.parts.stalls.look()
+            await self.stalls.look()
         return [alert[:2] for alert in self.alerts[before:]]
 
     async def needs(self):
@@ -110,7 +111,7 @@ class Night:
         yield
         async with trio.open_nursery() as nursery:
             for kind in ("instance", "service"):
-                await nursery.start(self.parts.writers[kind].run)
+                await nursery.start(self.parts.bus.writers[kind].run)
             nursery.start_soon(self.parts.send_notices)
             while self.store.read("SELECT 1 FROM notices WHERE state = 'pending' AND why = ''"):
                 await trio.to_thread.run_sync(time.sleep, 0.002)

@@ -75,7 +75,7 @@ class HttpServer:
         self._context = WorkerContext(None)
         self._token_file = config.http_token_file
         self._listen = config.http_listen
-        self._shared = SharedState(service, parts.waiters, Metrics(service.status_now, service.outcomes))
+        self._shared = SharedState(service, parts.bus.waiters, Metrics(service.status_now, service.outcomes))
 
     async def run(
         self, lock: NodeLock, beside: Listening, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED

@@ -35,7 +35,7 @@ async def night(nodes, monkeypatch, mock_clock):
 
 async def dismiss(night, name):
     auth = SimpleNamespace(check_on_host=lambda _caller: None)
-    service = DismissalService(auth, night.parts.pipeline.router, night.parts.stalls)
+    service = DismissalService(auth, night.parts.bus.pipeline.router, night.stalls)
     return await service.dismiss(DismissRequest(name), None, 5)
 
 
@@ -62,12 +62,12 @@ async def test_a_dismissal_outlasts_a_restart_until_new_work_waits(night, mock_c
     answer(api)  # the watch has not seen this one yet
     await dismiss(night, "api")
     await dismiss(night, api.id)
-    assert (await commands(night), night.parts.stalls.open_stalls()) == ([], [])
+    assert (await commands(night), night.stalls.open_stalls()) == ([], [])
     await night.start()
     assert (await night.wait(15 * MINUTE), await commands(night)) == ([], [])
     answer(api)
     assert len(await night.wait(12 * MINUTE)) == 1
-    assert [stall.waits for stall in night.parts.stalls.open_stalls()] == ["3 awaited replies"]
+    assert [stall.waits for stall in night.stalls.open_stalls()] == ["3 awaited replies"]
 
 
 @pytest.mark.quick
@@ -178,7 +178,7 @@ async def test_a_link_that_stays_down_can_be_dismissed_until_new_work_waits_on_i
     await night.start()
     statistics = {"transport": {"peers": [{"name": "bob.gpu", "why": "refused", "hint": "log in"}]}}
     night.links.deliveries = {"fake": SimpleNamespace(statistics=lambda: statistics)}
-    night.parts.held.restore([("bob.gpu", "bob.gpu", "api@bob.gpu", 1, 9, time.time())])
+    night.parts.bus.held.restore([("bob.gpu", "bob.gpu", "api@bob.gpu", 1, 9, time.time())])
     for name in ("first", "as many as before, but new"):
         night.store.commit("DELETE FROM held", ())
         night.store.commit("INSERT INTO held VALUES (NULL, ?, 'bob.gpu', 'bob.gpu', '', '', 9, 0, 0, 0, 0)", [name])

@@ -44,8 +44,10 @@ async def work(night, length_s, error=None):
 
     before = len(night.alerts)
     for _ in range(length_s // 30):
-        await night.parts.task_stalls.failures.supervise("task", make_pass)
-        await night.parts.task_stalls.look(Mock(repeats=Mock(went_away_before=Mock(side_effect=FolderError("")))))
+        await night.parts.supervision.task_stalls.failures.supervise("task", make_pass)
+        await night.parts.supervision.task_stalls.look(
+            Mock(repeats=Mock(went_away_before=Mock(side_effect=FolderError(""))))
+        )
         await night.wait(30)
     return [alert[:2] for alert in night.alerts[before:]]
 
@@ -53,14 +55,14 @@ async def work(night, length_s, error=None):
 @asynccontextmanager
 async def supervised(night, task):
     async with trio.open_nursery() as nursery:
-        await nursery.start(night.parts.writers["instance"].run)
-        nursery.start_soon(night.parts.task_stalls.failures.supervise, "task", task)
+        await nursery.start(night.parts.bus.writers["instance"].run)
+        nursery.start_soon(night.parts.supervision.task_stalls.failures.supervise, "task", task)
         yield
         nursery.cancel_scope.cancel()
 
 
 def failing(night):
-    return [each.name for each in night.parts.task_stalls.failures.current()]
+    return [each.name for each in night.parts.supervision.task_stalls.failures.current()]
 
 
 @pytest.mark.quick
@@ -73,7 +75,7 @@ async def test_work_that_keeps_failing_is_reported_once_for_each_episode(night, 
         await night.start()
         assert await work(night, 3 * MINUTE, error) == []
     await work(night, 30)
-    assert night.parts.stalls.open_stalls() == []
+    assert night.stalls.open_stalls() == []
     assert await work(night, 3 * MINUTE, error) == []
     assert [fields["cause"] for _, fields in night.reports()] == ["task-fails"]
     await work(night, 11 * MINUTE)
@@ -94,7 +96,7 @@ async def test_a_full_disk_that_makes_tasks_fail_gives_only_its_own_alarm(night,
     with monkeypatch.context() as patch:
         patch.setattr(os, "fsync", Mock(side_effect=full))
         assert await work(night, HOUR // 4, full) == [("the node", "cannot-write")]
-        assert len(night.parts.stalls.open_stalls()) == 1
+        assert len(night.stalls.open_stalls()) == 1
     assert await work(night, HOUR // 4) == []
 
 
@@ -102,7 +104,7 @@ async def test_a_session_that_crashes_the_stall_watch_hides_no_other(night, mock
     bad = night.agent("bad")
     bad.facts = None
     night.agent("api").hook(BLOCKED)
-    await night.parts.task_stalls.failures.supervise("task", lambda: night.wait(7 * MINUTE))
+    await night.parts.supervision.task_stalls.failures.supervise("task", lambda: night.wait(7 * MINUTE))
     assert [alert[:2] for alert in night.alerts] == [("api", "blocked")]
     assert failing(night) == [f"task (session {bad.id})"]
 

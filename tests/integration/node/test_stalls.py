@@ -117,10 +117,10 @@ async def test_each_obstacle_is_reported_once_after_its_patience_and_not_after_a
         said, after_s = found.get(agents[row].name, ("nothing", 0))
         assert (said, minutes * MINUTE <= after_s <= (minutes + 2) * MINUTE) == (cause, True), (row, after_s)
     reports = night.reports()
-    assert sum(fields.get("count", 1) for _, fields in reports) == len(night.parts.stalls.open_stalls()) == len(ROWS)
+    assert sum(fields.get("count", 1) for _, fields in reports) == len(night.stalls.open_stalls()) == len(ROWS)
     await night.start()
     assert (await night.wait(65 * MINUTE), night.reports()) == ([], reports)
-    assert len(night.parts.stalls.open_stalls()) == len(ROWS)
+    assert len(night.stalls.open_stalls()) == len(ROWS)
 
 
 @pytest.mark.promise("stalls")
@@ -140,7 +140,7 @@ async def test_a_report_has_the_name_the_cause_the_time_what_waits_and_one_comma
         f"On {node}: run 'sotbus spawn --resume api'.",
     ]
     assert (fields["kind"], fields["subject"], fields["notified"]) == ("stalled", api.id, False)
-    check = summarize(night.parts.stalls.open_stalls())
+    check = summarize(night.stalls.open_stalls())
     assert (check.status, "api has died" in check.text, "spawn --resume api" in check.remedy) == ("ok", True, True)
     assert night.alerts[0][2].startswith("has died; waiting: the turn that it was in, 1 unfinished job")
 
@@ -281,7 +281,7 @@ async def test_a_healthy_night_gives_no_report(night, mock_clock):
         await night.wait(MINUTE)
         agent.read()
     await night.wait(20 * MINUTE)
-    assert (night.alerts, night.reports(), night.parts.stalls.open_stalls()) == ([], [], [])
+    assert (night.alerts, night.reports(), night.stalls.open_stalls()) == ([], [], [])
     cleared.start_job()
     cleared.kill()
     assert await night.wait(2 * MINUTE) == [("cleared", "died")]
@@ -364,7 +364,7 @@ async def test_without_an_inbox_only_a_dialog_notifies_and_all_stalls_are_listed
     night.agent("api").hook(BLOCKED)
     night.agent("web").mail()
     assert await night.wait(15 * MINUTE) == [("api", "blocked")]
-    assert (night.store.read("SELECT 1 FROM notices"), len(night.parts.stalls.open_stalls())) == ([], 2)
+    assert (night.store.read("SELECT 1 FROM notices"), len(night.stalls.open_stalls())) == ([], 2)
 
 
 async def test_idle_and_ended_sessions_are_not_looked_at_again(night, mock_clock):
@@ -411,7 +411,7 @@ async def test_links_and_schedulers_that_are_down_are_reported_after_an_hour_onl
 
     async def start():
         await night.start()
-        night.parts.held.restore([(node, node, f"a@{node}", 2, 9, time.time()) for node in ("u.gpu", "u.laptop")])
+        night.parts.bus.held.restore([(node, node, f"a@{node}", 2, 9, time.time()) for node in ("u.gpu", "u.laptop")])
 
     await start()
     night.agent("api").start_job("slurm")
@@ -431,7 +431,7 @@ async def test_a_host_of_the_pool_is_outside_the_view_but_does_not_roam(night, m
     (cards := night.nodes.config / "sotbus/pool").mkdir()
     (cards / "login1.toml").touch()
     night.links.awaits_peers = True
-    night.parts.held.restore([(peer.name, peer.name, f"a@{peer.name}", 1, 9, time.time()) for peer in night.peers])
+    night.parts.bus.held.restore([(peer.name, peer.name, f"a@{peer.name}", 1, 9, time.time()) for peer in night.peers])
     assert await night.wait(62 * MINUTE, 50) == [("the link to u.login1", "link-down")]
 
 
@@ -445,7 +445,7 @@ async def test_a_death_is_reported_before_the_parent_collects_the_process(night,
 
 @pytest.mark.promise("stalls")
 async def test_a_node_that_cannot_write_notifies_at_once_and_files_its_reports_later(night, mock_clock, monkeypatch):
-    api, failed = night.agent("api"), night.parts.pipeline.on_failed
+    api, failed = night.agent("api"), night.parts.bus.pipeline.on_failed
     new = SimpleNamespace(to="api", has_failed=True, sender=SimpleNamespace(label=""))
     [disk] = [call for call in failed if "Disk" in call.__qualname__]
     disk(new, FilingFailed("the inbox is locked"))
@@ -462,10 +462,10 @@ async def test_a_node_that_cannot_write_notifies_at_once_and_files_its_reports_l
         assert await night.wait(30) == [("the node", "cannot-write")]
         assert night.alerts[-1][2] == "cannot write (No space left on device), so mail is refused"
         assert await night.wait(7 * MINUTE) == [("api", "blocked")]
-    assert (await night.wait(MINUTE), len(night.parts.stalls.open_stalls())) == ([], 2)  # the store still fails
+    assert (await night.wait(MINUTE), len(night.stalls.open_stalls())) == ([], 2)  # the store still fails
     night.store._writer.execute("PRAGMA query_only = 0")
     assert await night.wait(MINUTE) == []
-    assert [stall.cause for stall in night.parts.stalls.open_stalls()] == ["blocked"]
+    assert [stall.cause for stall in night.stalls.open_stalls()] == ["blocked"]
     assert [fields["cause"] for _, fields in night.reports()] == ["blocked"]
 
 
