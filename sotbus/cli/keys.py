@@ -394,8 +394,9 @@ def _build_peer(given: Namespace, here: NodeKeyContext, values: dict[str, Any]) 
             if not by_identity:
                 peer = replace(peer, via=here.plugins().carrier(here.host, peer))
             peer = replace(peer, public_key="")  # drop the old entry's key
-        has_key_or_transport = bool(peer.public_key or is_keyless or peer.via)
-        if not values or not has_key_or_transport:
+        changes_nothing = not values
+        can_be_authenticated = bool(peer.public_key or is_keyless or peer.via)
+        if changes_nothing or not can_be_authenticated:
             raise UsageError(f"sotbus keys trust: {EXPECTED}")
 
     _check_against_own_node(here, given.name, peer, by_identity=by_identity)

@@ -110,11 +110,12 @@ def _prune_read_mail(client: Client, given: Namespace) -> int:
     progress = ProgressLine()
     # A killed prune leaves a temporary file. Search a folder of thousands of inboxes once, and not for each of them.
     keys_with_leftovers = {file.rpartition(".jsonl.prune.")[0] for file in files if ".jsonl.prune." in file}
+    was_listed = bool(files)
     entries = _entries_or_none(client)
     statuses = {0}
     rows: list[dict[str, Any]] = []
     for box in boxes:
-        may_have_leftovers = not files or box.key in keys_with_leftovers
+        may_have_leftovers = not was_listed or box.key in keys_with_leftovers
         try:
             plan = _prune_mailbox(client, box, entries, progress, yes=given.yes, sweep=may_have_leftovers)
         except SotbusError as error:

@@ -101,10 +101,8 @@ def choose_handle(
         last_joined = self_file.read(session.shared_path)
         if last_joined is not None and last_joined.root == root and is_free_for_project(last_joined.handle):
             entry = Entry.find(agents, last_joined.handle)
-            if entry is not None and session.may_adopt(entry):
-                both_are_agents = bool(session.harness and entry.harness)
-                if not both_are_agents:
-                    return last_joined.handle, ""
+            if _may_adopt(client, entry):
+                return last_joined.handle, ""
 
     derived = handles.derive(root, client.box.raw_host, agents)
     handle = handles.beside(derived, is_free_for_project)
@@ -154,6 +152,14 @@ def _may_resume(client: Client, entry: Entry | None) -> bool:
         return True
     is_same_owner = entry.root == client.project.root or entry.instance == harness_instance(client)
     return is_same_owner and entry.has_slot and entry.is_on(client.session.host)
+
+
+def _may_adopt(client: Client, entry: Entry | None) -> bool:
+    """Check whether the session may take the handle last joined on this machine. No agent takes another agent's."""
+    if entry is None or not client.session.may_adopt(entry):
+        return False
+    both_are_agents = bool(client.session.harness and entry.harness)
+    return not both_are_agents
 
 
 def other_spelling(agents: Mapping[str, Any], handle: str) -> str:

@@ -174,24 +174,34 @@ def _is_from_recipient(expected: Expectation, value: Mapping[str, Any], here: st
         return False
 
     is_handle = expected.kind == HANDLE
-    if is_handle and node in ("", here) and sender == name:
+    may_be_local = node in ("", here)  # an @handle names no node
+    if is_handle and may_be_local and sender == name:
         return True
 
     author = str(origin.get("id")).partition("/")[0]
     author_matches = author.lower() in map(str.lower, names)
-    if author_matches and parse_instance(author):
-        # On a shared home, the session need not run on the node that filed the question.
-        recipient_user = node.rpartition(".")[0]
-        is_from_recipients_user = is_named_for(str(origin.get("node")), recipient_user)
-        if is_handle and node != here and is_from_recipients_user:
-            return True
-        if message.is_from_own_user(fields):
-            return True
+    if author_matches and parse_instance(author) and _may_be_on_any_node(expected, fields, here):
+        return True
 
-    if node and node != origin.get("node"):
+    is_from_other_node = bool(node) and node != origin.get("node")
+    if is_from_other_node:
         return False
     label_matches = is_handle and origin.get("label") == name
     return author_matches or label_matches
+
+
+def _may_be_on_any_node(expected: Expectation, fields: Mapping[str, Any], here: str) -> bool:
+    """Check whether the session ID in a message's origin counts, even from another node than the question went to.
+
+    This user's own nodes are trusted for that. So are the nodes of a remote handle's user, because on a shared home the
+    session need not run on the node that filed the question.
+    """
+    _, node = _split_address(expected.address)
+    recipient_user = node.rpartition(".")[0]
+    is_remote_handle = expected.kind == HANDLE and node != here
+    if is_remote_handle and is_named_for(str(fields["origin"].get("node")), recipient_user):
+        return True
+    return message.is_from_own_user(fields)
 
 
 def _split_address(address: str) -> tuple[str, str]:

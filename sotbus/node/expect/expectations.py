@@ -378,8 +378,7 @@ class Expectations:
         has_ended = receipt is not None and receipt.state in (REPLIED, RETURNED)  # a return has its own notice
         facts = self._reading_facts(expected, receipt, findings.filed)
         is_unread = note_reading(expected, facts, now, is_offered=findings.recipient.offered)
-        unread_to = findings.ends if is_unread else None
-        if has_ended or self._find_answer(expected, paths, unread_to, findings.recipient):
+        if has_ended or self._find_answer(expected, paths, findings, is_unread=is_unread):
             self._table.end_answered(expected.message_id)
             return False
         if not reason:
@@ -400,28 +399,27 @@ class Expectations:
             return self._states.facts(filed)
         return []
 
-    def _find_answer(
-        self, expected: Expectation, paths: list[str], unread_to: Ends | None, recipient: RecipientState
-    ) -> bool:
+    def _find_answer(self, expected: Expectation, paths: list[str], findings: _Findings, *, is_unread: bool) -> bool:
         """Search the asker's mailboxes for an answer, and record in ``expected`` how far they have none. This blocks.
 
-        :param unread_to: for a question that is unread, the ends that they had before that was found out.
+        :param is_unread: whether the recipient has yet to see the question, so that only a reply to it counts.
         """
         is_warned = expected.message_id in self._table.warned
         if is_warned:  # more counts as an answer, since the asker may have asked again, or asked a successor
             if expected.read_at:
-                expected.read_at = stamp(expected.at - 1)
-            if recipient.state in (CLEARED, ENDED):
-                unread_to = None
+                expected.read_at = stamp(expected.at - 1)  # so that every reply since the question is late enough
+            if findings.recipient.state in (CLEARED, ENDED):
+                is_unread = False
 
         def is_question(message_id: str) -> bool:
             return not is_warned and self._table.has(message_id)
 
         ends_before = dict(expected.ends)
-        is_answered = has_answer(expected, paths, self._node, is_question, is_unread=unread_to is not None)
-        if unread_to is not None:
+        is_answered = has_answer(expected, paths, self._node, is_question, is_unread=is_unread)
+        if is_unread:
+            # Keep the ends from before the question was found unread, since later lines may follow its reading.
             # Reading is noticed only at the next check, so a message from just before it may count as the answer.
-            expected.ends = ends_before | unread_to  # later lines may follow the reading
+            expected.ends = ends_before | findings.ends
         if expected.ends != ends_before and not is_answered:
             self._table.save_ends(expected)
         return is_answered

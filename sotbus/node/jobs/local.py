@@ -285,9 +285,9 @@ class LocalJobs:
                     any_ended = True
                     if job.kind == PID:
                         self._end_process(job, why_over)
-                    elif ending := self._end_command(job, why_over):
+                    elif deferred := self._end_command(job, why_over):
                         self._held.add(job.id)
-                        held.append(ending)
+                        held.append(deferred)
                 self._unwatched.discard(job.id)
         return any_ended, held
 

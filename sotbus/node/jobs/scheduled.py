@@ -22,6 +22,7 @@ from sotbus.wire.message import stamp
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
+    from sotbus.node.jobs.job import Search
     from sotbus.node.jobs.table import JobTable
     from sotbus.node.log.log import EventLog
     from sotbus.plugin.guards import GuardedScheduler
@@ -279,7 +280,11 @@ class ScheduledJobs:
             jobs = self._table.unfinished(kind)
             searches = self._table.searches(kind)
         submitters = [search.submitter for search in searches.values()]
-        submitters += [question.submitter for question in questions if question.submitter]
+        asking = []
+        for question in questions:
+            if question.submitter:
+                asking.append(question)
+                submitters.append(question.submitter)
         if not jobs and not submitters:
             if is_round:
                 watch.failure = None
@@ -296,16 +301,10 @@ class ScheduledJobs:
 
         search_answers = jobs_per_submitter[: len(searches)]
         question_answers = jobs_per_submitter[len(searches) :]
-        asking = [question for question in questions if question.submitter]
         for question, submitted in zip(asking, question_answers, strict=True):
             question.found = submitted
 
-        final_answers = {}
-        for command_id, submitted in zip(searches, search_answers, strict=True):
-            # A scheduler that catches up may answer a query before it accepts an older submission, so ask twice.
-            must_ask_again = searches[command_id].is_in_doubt and command_id not in watch.searched
-            if not must_ask_again:
-                final_answers[command_id] = submitted
+        final_answers = _final_answers(searches, search_answers, asked_before=watch.searched)
         if is_round:
             watch.searched = set(searches)
 
@@ -339,6 +338,22 @@ class ScheduledJobs:
             for job_id, status in statuses:
                 with Step(f"job {job_id}", every_s=watch.interval_s):
                     self._table.update([(job_id, status)])
+
+
+def _final_answers(
+    searches: Mapping[int, Search], answers: Sequence[Sequence[JobStatus]], asked_before: Collection[int]
+) -> dict[int, Sequence[JobStatus]]:
+    """Pair each search's command ID with its answer, but leave out the searches that must be repeated.
+
+    A scheduler that catches up may answer a query before it accepts an older submission. So it is asked twice about a
+    submission that is in doubt.
+    """
+    final = {}
+    for command_id, submitted in zip(searches, answers, strict=True):
+        must_ask_again = searches[command_id].is_in_doubt and command_id not in asked_before
+        if not must_ask_again:
+            final[command_id] = submitted
+    return final
 
 
 def _hint(error: SotbusError) -> str:

@@ -55,12 +55,14 @@ class SubmittedJobs:
             readers = _bundled_schedulers()
 
         claimed_ids = _read_ids(readers, submission_lines)
-        bare_ids = _read_trailing_ids(readers, lines)
-        was_refused = 0 < written["returncode"] < SSH_FAILED and not bare_ids  # the command's own error reports that
+        trailing_ids = _read_trailing_ids(readers, lines)
+        was_refused = 0 < written["returncode"] < SSH_FAILED and not trailing_ids  # its own error reports that
         may_have_submitted = bool(written.get("may_submit")) and not was_refused
         if may_have_submitted:  # a script may label each ID, or print text between them
             last_words = [line.split()[-1] for line in lines if line.strip()]
             bare_ids = _read_ids(readers, last_words)
+        else:
+            bare_ids = trailing_ids
         is_suspected = may_have_submitted and not claimed_ids
         is_in_doubt = any(_is_unanswered(reader, line) for reader in readers for line in lines)
 
@@ -119,6 +121,7 @@ class SubmittedJobs:
 
         local_kinds = [kind for kind in search.unasked if not source.cluster_of(kind)]
         await ask_together(local_kinds)
+        # The local answers may have narrowed the search.
         remaining_clusters = [kind for kind in search.unasked if source.cluster_of(kind)]
         await ask_together(remaining_clusters)
         return answers

@@ -97,22 +97,38 @@ class SessionInspector:
         elif open_work.total() > 0:
             watched.left_work = True
 
-        stalls: list[Stall] = []
-        if node := self._successors.moved_to(str(session.instance)):
-            stalls += self._moved_stalls(watched, node, agents)
-        elif self._is_replaced(session):
-            watched.unread = None  # passing mail on does not change its mailbox
-            if not facts.is_alive:
-                stalls += rules.replaced_stalls(session, status, self._cached_unread(watched, agents))
-        elif not facts.is_alive and session.harness:
-            unread = self._cached_unread(watched, agents)
-            stalls += rules.ended_stalls(session, facts, now, unread, open_work, left_work=watched.left_work)
-        elif not facts.is_alive or status.obstacle == PAUSED:
-            stalls += rules.unread_reply(session, status, self._cached_unread(watched, agents))
-        elif session.harness:
-            stalls += self._running_stalls(watched, facts, agents, now)
+        stalls = tuple(self._apply_rule(watched, facts, status, agents, open_work, now))
         watched.looked_at = now
-        return Finding(tuple(stalls), is_alive=bool(facts.is_alive), is_active=_is_active_agent(session, facts, status))
+        return Finding(stalls, is_alive=bool(facts.is_alive), is_active=_is_active_agent(session, facts, status))
+
+    def _apply_rule(
+        self,
+        watched: WatchedSession,
+        facts: Facts,
+        status: Status,
+        agents: Mapping[str, Any],
+        open_work: Counter[str],
+        now: float,
+    ) -> Iterable[Stall]:
+        """Return a session's stalls by the rule for its situation: moved, replaced, ended, paused or running."""
+        session = watched.session
+        is_agent = bool(session.harness)
+        has_ended = not facts.is_alive
+        if node := self._successors.moved_to(str(session.instance)):
+            return self._moved_stalls(watched, node, agents)
+        if self._is_replaced(session):
+            watched.unread = None  # passing mail on does not change its mailbox
+            if has_ended:
+                return rules.replaced_stalls(session, status, self._cached_unread(watched, agents))
+            return ()
+        if has_ended and is_agent:
+            unread = self._cached_unread(watched, agents)
+            return rules.ended_stalls(session, facts, now, unread, open_work, left_work=watched.left_work)
+        if has_ended or status.obstacle == PAUSED:
+            return rules.unread_reply(session, status, self._cached_unread(watched, agents))
+        if is_agent:
+            return self._running_stalls(watched, facts, agents, now)
+        return ()
 
     def _moved_stalls(self, watched: WatchedSession, node: str, agents: Mapping[str, Any]) -> list[Stall]:
         """Return the stall of a conversation that has moved to ``node``, for the first mailbox here that has mail."""

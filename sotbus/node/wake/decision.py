@@ -58,6 +58,11 @@ class WakeFacts(NamedTuple):
     is_woken_by_sotd: bool = False
     unseen_by_sotd: Waiting | None = None
 
+    @property
+    def woken_totals(self) -> Mapping[str, int]:
+        """The lengths of the session's mailboxes at its last wake. Mail beyond them is new."""
+        return self.last.totals if self.last is not None else {}
+
 
 @dataclass(frozen=True)
 class NoMail:

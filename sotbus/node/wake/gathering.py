@@ -17,6 +17,8 @@ from sotbus.node.wake.wakers import wake_key
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
 
+    from sotbus.comm.registry.entry import Entry
+    from sotbus.comm.session.status import Status
     from sotbus.node.wake.history import Wake, WakeHistory
     from sotbus.node.wake.mail import SessionMail
     from sotbus.node.wake.status import Statuses
@@ -111,16 +113,25 @@ class Gatherer:
             own_file=status_facts.own_file,
         )
 
-        # The other facts cost a read of /proc and a connection to sotd, so skip them if these rule out a wake.
         preview = decide(facts)
+        if isinstance(preview, WakeNow):
+            return self._add_environment(session, facts, status, status_facts.entry)
         if isinstance(preview, Delay) and preview.is_busy and status_facts.record is not None:
             request_announcement(status_facts.record, preview.mail)
-        if not isinstance(preview, WakeNow):
-            return facts
+        return facts
 
+    def _add_environment(
+        self, session: RegisteredSession, facts: WakeFacts, status: Status, entry: Entry | None
+    ) -> WakeFacts:
+        """Return the facts with the session's environment, and with whether sot-comm's daemon wakes it.
+
+        That costs a read of /proc and a connection to sotd, so it is done only if the other facts call for a wake.
+        """
         environ = self._wakers.environ(session)
         follows_failed_turn = bool(status.again_at)  # such a wake is never left to sotd
-        if follows_failed_turn or not is_woken_by_sotd(session.harness, status_facts.entry, environ):
+        if follows_failed_turn or not is_woken_by_sotd(session.harness, entry, environ):
             return facts._replace(environ=environ)
-        unseen_by_sotd = read_mail(status.pause, ignored=session.handle)
+        unseen_by_sotd = self._mail.waiting(
+            session, facts.woken_totals, facts.agents, status.pause, ignored=session.handle
+        )
         return facts._replace(environ=environ, is_woken_by_sotd=True, unseen_by_sotd=unseen_by_sotd)

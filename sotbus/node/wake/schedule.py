@@ -178,7 +178,7 @@ class WakeSchedule:
     def take_due(self, this_pass: Pass, agents: Mapping[str, Any] | None) -> Iterator[RegisteredSession]:
         """Yield the live sessions to consider now, and forget those that have ended. This blocks on file I/O.
 
-        A session that is still being considered is kept for a later pass.
+        A session that is still being considered is kept for a later pass. So are any that the caller does not take.
 
         :param agents: the registry's entries. Without them, no retry is due.
         """

@@ -17,7 +17,7 @@ from sotbus.runtime.threads import run_in_thread
 if TYPE_CHECKING:
     import trio
 
-    from sotbus.node.wake.decision import Decision, WakeFacts
+    from sotbus.node.wake.decision import WakeFacts
     from sotbus.node.wake.gathering import Gatherer
     from sotbus.node.wake.mail import SessionMail
     from sotbus.node.wake.recording import Recorder, Result
@@ -48,7 +48,10 @@ class WakeSteps:
         """
         facts = await self.gatherer.gather(session, queued)
         decision = decide(facts)
-        result = await self._try_wakers(session, facts, decision)
+        if isinstance(decision, WakeNow):
+            result = await self._try_wakers(session, facts, decision)
+        else:
+            result = decision
         retry = await self.recorder.record(session, facts, result)
         if isinstance(result, PromptTyped):  # Enter is pressed only if fresh facts still call for the wake
             return await self.wake(session)
@@ -63,10 +66,8 @@ class WakeSteps:
                 return self.recorder.record_error(session, error)
         return self.recorder.retry_after_crash(session)  # the Step has logged and suppressed the exception
 
-    async def _try_wakers(self, session: RegisteredSession, facts: WakeFacts, decision: Decision) -> Result:
-        """Ask each waker in turn until one does not refuse. A decision against a wake is itself the result."""
-        if not isinstance(decision, WakeNow):
-            return decision
+    async def _try_wakers(self, session: RegisteredSession, facts: WakeFacts, decision: WakeNow) -> Result:
+        """Ask each waker in turn until one does not refuse."""
         wakers = self._wakers.allowed(session)
         if decision.begun_by:  # only the waker that typed the prompt may press Enter
             wakers = [(name, waker) for name, waker in wakers if name == decision.begun_by]
@@ -93,6 +94,6 @@ class WakeSteps:
 
     async def _has_read_its_mail(self, session: RegisteredSession, facts: WakeFacts) -> bool:
         """Check whether a session's waking mail has gone since the facts were gathered."""
-        woken_totals = facts.last.totals if facts.last is not None else {}
-        unread = await run_in_thread(partial(self._mail.waiting, session, woken_totals, facts.agents), self._threads)
+        read_mail = partial(self._mail.waiting, session, facts.woken_totals, facts.agents)
+        unread = await run_in_thread(read_mail, self._threads)
         return unread is None
