@@ -291,7 +291,7 @@ def remove_expired_spawns(client: Client, agents: dict[str, Any]) -> None:
     """Remove the expired entries of spawned sessions that never joined, unless they still run. Their mail is kept."""
     before = stamp(client.clock() - LIVE_S)
     for handle, entry in list(Entry.items(agents)):
-        if entry.is_spawning and entry.last_seen < before and not entry.may_be_alive(client.session):
+        if entry.is_spawning and entry.last_seen < before and not entry.is_starting(client.session):
             del agents[handle]
 
 
