@@ -137,6 +137,8 @@ class NodePlace:
         comm = comm or self.comm
         pin = str(comm / "self" / f"pin-{name}.txt")
         environ = self.environ | {"SOT_COMM_HOME": str(comm), "SOT_COMM_SELF_FILE": pin}
+        if comm != self.comm:  # the node of another folder is used only if its socket is named
+            environ["SOT_SOCKET"] = self.socket
         box = Box.here(environ)
         made = assemble(box, environ, load(find(environ, box.declared_host, None)), lambda _: None, Client)
         made._project = find_project(str(project))
