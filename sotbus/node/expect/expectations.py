@@ -293,7 +293,7 @@ class Expectations:
         if not is_warned:
             reason = notice_reason(expected, recipient, now)
         elif recipient.reported or not self._person.address:  # the person already knows, or cannot be told
-            self._table.end_answered(expected.message_id)
+            self._table.end_answered(expected.message_id)  # without a notice, as after an answer
             return
         else:
             reason = notice_reason(expected, RecipientState(), now)  # obstacles no longer count
