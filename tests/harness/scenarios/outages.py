@@ -286,7 +286,10 @@ def claude_continues_by_itself(box):
 def limit_menu_is_named(box):
     """Claude Code opens a menu if the reset is days away. The person's mail wakes it once that is closed."""
     agent = box.start(Claude, environ=box.home.subscribe())
-    end_job_during(agent, ApiError(429, time.time() + 3 * 86400, is_plan=True))
+    job = start_job(agent)
+    box.model.failing = ApiError(429, time.time() + 3 * 86400, is_plan=True)
+    job.finish()
+    agent.terminal.expect("Stop and wait for limit to reset")  # Claude Code does not report idle while the menu is open
     wait_until(lambda: box.overview(agent).get("status", {}).get("menu"), "top names the menu")
     box.model.failing = None
     recipient = box.json("human", "send", agent.id, "go on")["recipient"]
