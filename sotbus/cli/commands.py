@@ -878,7 +878,7 @@ def _inbox(parser: Parser) -> None:
     _add_form(parser)
 
 
-@command(MESSAGES, "log", "show past messages")
+@command(MESSAGES, "log", "show the messages that a session has received")
 def _log(parser: Parser) -> None:
     parser.describe(
         "Show the messages in an inbox, newest last, without marking them as read. '*' marks unread mail. '+' marks "

@@ -110,6 +110,10 @@ HINTS = {
     "run|jobs|spawn --host|--on|--node|--box": "to use another box, run 'sotbus on BOX COMMAND'",
     "run -e|--env|--cwd|-C": "a job gets your folder and variables; or run 'sotbus run -- env NAME=VALUE COMMAND'",
     "run --notify": "run 'sotbus run --to NAME -- COMMAND'",
+    "prune --older-than|--before|--age|--days": (
+        "run 'sotbus prune' for read mail, which is always kept for a day, or 'sotbus prune --ended --older 30' for "
+        "sessions that ended 30 days ago"
+    ),
     "setup|link|prune --dry-run": "without --yes, it shows its plan before it changes anything",
 }
 """Maps a guess that is a usage error to its hint. The first row that matches is used.

@@ -22,6 +22,7 @@ from sotbus.errors import SotbusError
         ("--config f status --json", 2, ["top"]),
         ("inbox", 2, ["poll", "human"]),
         ("jobs list", 2, ["jobs"]),
+        ("prune --older-than 7d", 2, ["prune", "prune --ended --older 30"]),
         ("notify 'it is done'", 2, ["send human TEXT"]),
         ("ask --timeout=5 bob hi", 1, ["ask --wait 10m NAME TEXT"]),
         ("send bob", 1, ["send bob TEXT"]),
