@@ -50,10 +50,11 @@ def run(names: list[str], tree: Checkout, release: Callable[[], Checkout], *, ti
     print()
     for name, comparison in missed:
         print(f"{name}, {comparison}")
-    regressed = [name for name, comparison in missed if comparison.release and not comparison.passes()]
+    refused = [(name, comparison) for name, comparison in missed if not comparison.passes()]
+    regressed = [name for name, comparison in refused if comparison.release]
     verdicts = {
         f"more than {TOLERANCE * 100:.0f} % worse than the release": regressed,
-        "missed a limit, and cannot be compared": [name for name, comparison in missed if not comparison.release],
+        "missed a limit, and cannot be compared": [name for name, comparison in refused if not comparison.release],
         "failed": failed,
     }
     for label, found in verdicts.items():

@@ -43,7 +43,9 @@ class Comparison:
 
     def __str__(self) -> str:
         if not self.release:
-            return f"{self.missed} MISSED\n    the release has no such figure, so the limit decides: FAILED"
+            median = f"{statistics.median(self.ours):.2f} {self.missed.unit} (median of {len(self.ours)} runs)"
+            verdict = "within the limit" if self.median_meets_limit else "FAILED"
+            return f"{self.missed} MISSED\n    this tree {median}; the release has no such figure: {verdict}"
         ours, release = (f"{statistics.median(side):.2f} {self.missed.unit}" for side in (self.ours, self.release))
         runs = f"medians of {len(self.ours)} runs" if len(self.ours) > 1 else "one run each"
         change = f"{abs(self.worse) * 100:.0f} % {'worse' if self.worse > 0 else 'better'}"
@@ -54,22 +56,28 @@ class Comparison:
 def compare(missed: Sequence[Figure], ours: Measure, release: Measure) -> list[Comparison]:
     """Measure both sides in turn until each missed figure passes, or the last stage ends.
 
-    Raises BenchmarkError if this tree fails a run. If the release does, the runs so far decide.
+    Raises BenchmarkError if this tree fails a run. A release that fails, or has none of the figures, is not run again.
     """
     comparisons = {figure.name: Comparison(figure, [figure.value]) for figure in missed}
+    is_comparable = True
     for runs in range(1, max(STAGES) + 1):
         if runs > 1:
             for figure in ours():
                 if figure.name in comparisons:
                     comparisons[figure.name].ours.append(figure.value)
-        try:
-            figures = release()
-        except BenchmarkError as error:
-            print(f"  The release cannot run this benchmark: {error}")
-            break
-        for figure in figures:
-            if figure.name in comparisons:
+        if is_comparable:
+            figures = [figure for figure in _measure_release(release) if figure.name in comparisons]
+            for figure in figures:
                 comparisons[figure.name].release.append(figure.value)
-        if runs in STAGES and all(each.passes(STAGES[runs]) or not each.release for each in comparisons.values()):
+            is_comparable = bool(figures)
+        if runs in STAGES and all(each.passes(STAGES[runs]) for each in comparisons.values()):
             break
     return list(comparisons.values())
+
+
+def _measure_release(release: Measure) -> Sequence[Figure]:
+    try:
+        return release()
+    except BenchmarkError as error:
+        print(f"  The release cannot run this benchmark: {error}")
+        return []

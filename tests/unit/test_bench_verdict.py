@@ -40,9 +40,11 @@ class Side:
         pytest.param(RATE, [2.0] * 5, [3.0] * 5, 1, "33 % worse: REGRESSION", id="lower rate"),
         pytest.param(COST, [WRONG], [], 1, "failed: a.b", id="wrong result"),
         pytest.param(COST, [3.0, WRONG], [2.0], 1, "failed: a.b", id="wrong result in a later run"),
-        pytest.param(COST, [2.0], [WRONG], 1, "release cannot run this benchmark: a message", id="release fails"),
-        pytest.param(COST, [2.0], [None], 1, "the limit decides", id="release lacks the figure"),
-        pytest.param(COST, [2.2, 2.2], [2.0, WRONG], 0, "10 % worse", id="release fails later"),
+        pytest.param(COST, [2.0] * 5, [WRONG], 1, "release cannot run this benchmark: a message", id="release fails"),
+        pytest.param(COST, [2.0] * 5, [None], 1, "no such figure: FAILED", id="release lacks the figure"),
+        pytest.param(COST, [2, 1.4, 2, 1.4, 2], [None], 1, "2.00 x (median of 5 runs)", id="no figure, two lucky runs"),
+        pytest.param(COST, [2.0, 1.4, 1.4], [None], 0, "no such figure: within the limit", id="no figure, noise"),
+        pytest.param(COST, [2.2] * 3, [2.0, WRONG], 0, "10 % worse", id="release fails later"),
     ],
 )
 def test_only_a_regression_or_a_wrong_result_fails(capsys, figure, ours, release, status, shown):
