@@ -11,6 +11,8 @@ from typing import Any
 from lab.job import DEFAULT_TIMEOUT_S, Died, Job
 from lab.machine import LabError, Machine, Message
 
+_LIST_THREADS_S = 30
+
 
 class Box:
     """One box of a lab, or the one box of a `PowerBox`."""
@@ -166,13 +168,21 @@ class Box:
             job.wait(timeout_s)
         self._jobs.clear()
 
+    def _list_threads(self) -> str:
+        try:
+            job = self.start("in_box:print_threads")
+            job.wait(_LIST_THREADS_S)  # not `result`: when that is too late, it calls this method
+        except LabError as error:
+            return f"(the box did not answer: {error})"
+        return job.out.decode()
+
     def _begin(self, title: str, order: Message) -> Job:
         machine, number = self._the_machine, next(self._numbers)
 
         def send(body: Message) -> None:
             machine.send({"to": self.name, "body": {"id": number, **body}})
 
-        job = self._jobs[number] = Job(title, send)
+        job = self._jobs[number] = Job(title, send, self._list_threads)
         send(order)
         return job
 

@@ -69,3 +69,16 @@ def identity() -> dict[str, str]:
         "pid_namespace": os.readlink("/proc/self/ns/pid"),
         "network_namespace": os.readlink("/proc/self/ns/net"),
     }
+
+
+def print_threads() -> None:
+    """Print a line for each thread of the box: its id, name and state, and the kernel function in which it sleeps."""
+    for thread in sorted(Path("/proc").glob("[0-9]*/task/*")):
+        try:
+            stat = (thread / "stat").read_text()
+            function = (thread / "wchan").read_text()
+        except (FileNotFoundError, ProcessLookupError):
+            continue  # it has just ended
+        name, _, fields = stat.rpartition(") ")
+        state = fields.split()[0]
+        print(f"{name}) {state} {function}")

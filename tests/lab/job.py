@@ -11,6 +11,7 @@ from typing import Any
 from lab.machine import LabError, Message
 
 DEFAULT_TIMEOUT_S = 60.0
+_OUTPUT_END_CHARS = 4000
 
 
 class RemoteError(Exception):
@@ -30,10 +31,14 @@ class TooLate(LabError):
 
 
 class Job:
-    """A child of a box's driver, a session and process group of its own."""
+    """A child of a box's driver, a session and process group of its own.
 
-    def __init__(self, title: str, send: Callable[[Message], None]) -> None:
+    ``list_threads`` returns what the box's threads are doing. It is called when the job does not end in time.
+    """
+
+    def __init__(self, title: str, send: Callable[[Message], None], list_threads: Callable[[], str]) -> None:
         self.title, self._send = title, send
+        self._list_threads = list_threads
         self.notes: list[Any] = []
         """All that the call has yielded so far."""
         self.out, self.err = b"", b""
@@ -142,7 +147,10 @@ class Job:
     def _end(self, timeout_s: float) -> int:
         try:
             status = self.wait(timeout_s)
-        except TooLate:
+        except TooLate as error:
+            output = self.out.decode(errors="replace")
+            error.add_note(f"The end of its standard output:\n{output[-_OUTPUT_END_CHARS:]}")
+            error.add_note(f"The threads of its box:\n{self._list_threads()}")
             self.kill()
             raise
         if self._error is not None:

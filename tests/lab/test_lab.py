@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import signal
 from pathlib import Path
 
@@ -78,6 +79,20 @@ def test_a_cut_box_hangs_alone_and_goes_on_when_mended(lab: Lab, shared: str) ->
     lab.mend("a")
     assert hung.note(timeout_s=30) == 0
     assert lab.box("b").call("open(path).read()", path=path) == "before\nline 0\n"
+
+
+def test_a_command_that_does_not_end_is_killed_and_reported_with_where_it_waits(lab: Lab, shared: str) -> None:
+    a = lab.box("a")
+    lab.cut("a")
+    job = a.spawn(["sh", "-c", "echo before the mount; exec cat $0", f"{shared}/x"])
+    job.output_after(0)
+    wait_until(lambda: "killable" in a.call("open(path).read()", path=f"/proc/{job.pid}/wchan"), "cat waits for NFS")
+    with pytest.raises(TooLate) as late:
+        job.completed(timeout_s=0)
+    output, threads = late.value.__notes__
+    assert "before the mount" in output
+    assert re.search(rf"^{job.pid} \(cat\) D \w+killable$", threads, re.MULTILINE), threads
+    assert job.wait() == -signal.SIGKILL
 
 
 def test_clients_hang_while_the_server_is_down_and_reclaim_their_locks(lab: Lab, shared: str) -> None:
