@@ -295,7 +295,12 @@ def unloaded_project(box, kind):
     def is_evicted():
         return any("location services evicted" in path.read_text() for path in logs.iterdir())
 
+    def watchers():
+        return set(box.run("pgrep", "-f", "hook wait", status=None).stdout.split())
+
+    first = wait_until(watchers, "the plugin watches for mail")
     wait_until(is_evicted, "the service unloads the project", bound_s=180, interval_s=1)
+    wait_until(lambda: watchers() - first, "the reloaded plugin joins and watches", bound_s=180, interval_s=1)
     expect_no_turn(box)
     agent.check_wake(agent.id)
 
