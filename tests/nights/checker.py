@@ -19,6 +19,8 @@ LATE_S = 180
 CROSSING_S = 12
 """Seconds within which a node cannot tell whether a question was read before or after its recipient's next message."""
 
+CROSSED = "mail sent in the seconds before a question was read counted as its answer"
+
 ALL_WELL = "Nothing needs you"
 
 REPORTS = {
@@ -234,12 +236,15 @@ class Checker(Timeline):
         )
         self._grounds[asker] |= self.between(sent.at, ended_at)
         if since < answered_at and not notices and self._was_crossed(sent, read_at):
-            self.excused["mail sent in the seconds before a question was read counted as its answer"] += 1
+            self.excused[CROSSED] += 1
         elif since < answered_at:
             self._check_work(Work(f"an answer or a notice for {sent.token}", asker, box, since, ended_at, True))
         elif min(answered_at, ended_at) == NEVER and self.dawn in self.connected(box):
             self.undecided.append(sent.token)
-        if first(notices) < deadline - 10 and not answers:
+        needs_report = first(notices) < deadline - 10 and not answers
+        if needs_report and self._was_crossed(sent, read_at):
+            self.excused[CROSSED] += 1
+        elif needs_report:
             period = self.connected(box) & self.online(box) & self.between(deadline)
             told_at = first([*self.find("phone", None, to), *self.find("phone", None, f"{asker} .* deadline")])
             self._require(
