@@ -55,6 +55,7 @@ class Work(NamedTuple):
     :param box: where it is at the time ``since``.
     :param is_awaited: whether the agent or the person has asked for it.
     :param is_thanks: whether it is a reply that nobody awaited.
+    :param via: other boxes that it must pass, wherever the agent runs.
     """
 
     what: str
@@ -64,6 +65,7 @@ class Work(NamedTuple):
     seen_at: float
     is_awaited: bool
     is_thanks: bool = False
+    via: tuple = ()
 
 
 def first(entries):
@@ -161,7 +163,9 @@ class Checker(Timeline):
             since = self._arrival(sent, self._box(question)) if question else sent.at
             box = self._box(question or sent) if since < NEVER else self._box(sent)
             work = Work(sent.token, to, box, since if since < NEVER else sent.at, first(seen), is_awaited)
-            self._check_work(work._replace(is_thanks=bool(question) and not is_awaited))
+            if question:
+                work = work._replace(is_thanks=not is_awaited, via=(self._box(question),))
+            self._check_work(work)
         if sent.expect_s:
             self._check_question(sent, first(seen))
 
@@ -169,8 +173,11 @@ class Checker(Timeline):
         found = [*self.find("saw", sent.who, sent.token), *self.find("inbox", None, sent.token)]
         return [entry for entry in found if "was not delivered" in entry.text]
 
+    def _was_held(self, sent):
+        return any('"held"' in result.output for result in self.find("sent", token=sent.token))
+
     def _arrival(self, sent, box):
-        if not any('"held"' in result.output for result in self.find("sent", token=sent.token)):
+        if not self._was_held(sent):
             return sent.at
         return after_unbroken(self.connected(self._box(sent), box) & self.between(sent.at), SOON_S)
 
@@ -235,6 +242,9 @@ class Checker(Timeline):
             asker, is_certainly_open - self.between(min(self.when(to, *OBSTACLES) | {NEVER})), sent.token
         )
         self._grounds[asker] |= self.between(sent.at, ended_at)
+        if self._may_have_missed(sent, answers):
+            self.excused["a node stopped just after a reply to other mail, which may then not count as an answer"] += 1
+            self._grounds[asker] |= self.between(sent.at, first(notices))
         if since < answered_at and not notices and self._was_crossed(sent, read_at):
             self.excused[CROSSED] += 1
         elif since < answered_at:
@@ -259,6 +269,17 @@ class Checker(Timeline):
             for other in self._sent
         )
 
+    def _may_have_missed(self, question, answers):
+        """Check whether a question's only answers are replies to other mail, which its node had no time to judge.
+
+        The next node cannot tell whether they were written after the question was read.
+        """
+        stops = [event.at for event in self.find("event", self._box(question)) if event.name in (*HALTS, "kill_node")]
+        return bool(answers) and all(
+            answer.re not in ("", question.token) and any(0 <= at - answer.at <= CROSSING_S for at in stops)
+            for answer in answers
+        )
+
     def _check_open_work(self, name, period, what):
         """Require a report if an agent dies while it has a job or a question open."""
         self._grounds[name] |= period
@@ -273,7 +294,7 @@ class Checker(Timeline):
         if work.seen_at == NEVER and any(self._is_of_lost_clear(name, entry) for entry in self.find("inbox")):
             self.excused["reported instead of passed on, since a full disk hid both a resume and a /clear"] += 1
             return
-        path = self.reachable(name, work.box)
+        path = self.reachable(name, work.box, *work.via)
         is_quick = self.between(max(0, work.since - SOON_S), work.since + 5) <= path
         arrived_at = work.since if is_quick else after_unbroken(path & waiting, SOON_S)
         there = self.reachable(name, self.place(name, arrived_at)) & self.between(arrived_at, work.seen_at)
@@ -291,7 +312,9 @@ class Checker(Timeline):
         for episode in self.episodes(name, "deaf"):
             self._check_told(name, episode & stuck - self.when(name, "busy"), 10 * MINUTE, f"did not get {work.what}")
         for episode in self.episodes(name, "paused") if work.is_awaited else ():
-            self._check_told(name, episode & there, 10 * MINUTE, f"was paused, and did not get {work.what}")
+            clears = [entry.at for entry in self.find("clear", name) if int(entry.at) in episode & there]
+            what = f"was paused, and did not get {work.what}"
+            self._check_told(name, episode & there, 10 * MINUTE, what, restarts=clears)  # the mail is filed anew
         if work.seen_at == NEVER:
             self._excuse(work, waiting - path if arrived_at == NEVER else set(), there)
 
@@ -356,15 +379,18 @@ class Checker(Timeline):
                 yield event.at
             has_slept = event.name == "sleep" or (has_slept and event.name != "boot")
 
-    def _check_told(self, name, period, patience_s, what):
-        """Require that the inbox and the phone name an agent, once it has been stuck for long enough."""
+    def _check_told(self, name, period, patience_s, what, restarts=()):
+        """Require that the inbox and the phone name an agent, once it has been stuck for long enough.
+
+        :param restarts: the times at which the patience begins again, besides those at which the node does.
+        """
         if not (period := period & self.reachable(name)):
             return
         box, began, trouble = self.place(name, min(period)), min(period), self.when(name, *OBSTACLES)
         while began - 1 in trouble:
             began -= 1
         due_at = after_total(period, patience_s + LATE_S)
-        for at in self._fresh_starts(box):
+        for at in sorted([*self._fresh_starts(box), *restarts]):
             if at < due_at - LATE_S + MINUTE:
                 due_at = after_total(period & self.between(at), patience_s + LATE_S)
         shared = [
@@ -399,6 +425,9 @@ class Checker(Timeline):
         if "no sign of progress" in notice.text and any(set_at < kill.at < notice.at for kill in kills):
             self.excused["a restarted node took a change of the date for an agent's silence"] += 1
             return
+        if self._was_answer_refused(box, notice, answers):
+            self.excused["a notice overtook a held answer that a full disk had refused"] += 1
+            answers = []
         clears = {int(entry.at) for entry in self.find("clear", sent.to)}
         hindered = (self.when(sent.to, *OBSTACLES) | clears) & self.between(sent.at, notice.at)
         awake_at = after_total(self.connected(box) & self.between(deadline), 0)
@@ -418,6 +447,11 @@ class Checker(Timeline):
         }.items():
             if is_so:
                 self._fail(notice.at, f"a false notice, since {problem}: {notice.text}")
+
+    def _was_answer_refused(self, box, notice, answers):
+        """Check whether the answers were held, and a notice came before their next try after a full disk."""
+        was_full = self.when(box, "full") & self.between(max(0, notice.at - MINUTE), notice.at)
+        return bool(was_full and answers) and all(self._was_held(answer) for answer in answers)
 
     def _check_reports(self, channel):
         counts = Counter()
