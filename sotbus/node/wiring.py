@@ -504,9 +504,7 @@ def _build_session_stalls(state: State, router: Router, waking: Waking, version:
         last_record=waking.mail.last_record,
         clock=time.time,
     )
-    mailboxes = SessionMailboxes(
-        instances=sessions.instances, children=sessions.children, endings=state.endings, mail=waking.mail
-    )
+    mailboxes = _build_session_mailboxes(state, waking)
     reader = UnreadReader(
         successors=sessions.successors, receipts=state.receipts, expected=state.expected, jobs=jobs, clock=time.time
     )
@@ -520,6 +518,14 @@ def _build_session_stalls(state: State, router: Router, waking: Waking, version:
         statuses=waking.statuses,
         agents=partial(_read_agents, router),
         sessions_version=version,
+    )
+
+
+def _build_session_mailboxes(state: State, waking: Waking) -> SessionMailboxes:
+    """Build the lookup of a session's mailboxes that also covers those which have ended."""
+    sessions = state.sessions
+    return SessionMailboxes(
+        instances=sessions.instances, children=sessions.children, endings=state.endings, mail=waking.mail
     )
 
 
@@ -551,6 +557,7 @@ def _build_expectations(state: State, bus: Bus, recipient_states: RecipientState
         receipts=state.receipts,
         states=recipient_states,
         mail=bus.waking.mail,
+        mailboxes_of=_build_session_mailboxes(state, bus.waking).for_session,
         successors=state.sessions.successors,
         on_notice=state.notices.look_now,
     )

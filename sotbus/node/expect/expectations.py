@@ -11,7 +11,7 @@ import time
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import trio
 
@@ -39,8 +39,9 @@ from sotbus.wire.message import HELD_FOR, stamp
 from sotbus.wire.results import HELD, RETURNED, Receipt, RecipientState
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Mapping
 
+    from sotbus.comm.session.mail import Mailbox
     from sotbus.node.expect.recipient import RecipientStates
     from sotbus.node.expect.table import ExpectationTable
     from sotbus.node.messages.crossings import Crossing
@@ -51,6 +52,7 @@ if TYPE_CHECKING:
     from sotbus.node.sessions.successors import Successors
     from sotbus.node.values import Dispatch, Indexed, Outgoing
     from sotbus.node.wake.mail import SessionMail
+    from sotbus.resolve.directory import RegisteredSession
     from sotbus.wire.results import Fact
 
 TICK_S, IDLE_TICK_S = 1.0, 2.0
@@ -97,6 +99,7 @@ class _Findings(NamedTuple):
 class Expectations:
     """The watcher of messages that expect an answer. The handlers tell it what they send through the pipeline.
 
+    :param mailboxes_of: returns a session's mailboxes, even if it has ended, given the registry's entries.
     :param on_notice: called in the trio thread after a notice has been stored.
     """
 
@@ -108,6 +111,7 @@ class Expectations:
         receipts: Receipts,
         states: RecipientStates,
         mail: SessionMail,
+        mailboxes_of: Callable[[RegisteredSession, Mapping[str, Any]], list[Mailbox]],
         successors: Successors,
         on_notice: Callable[[], None],
     ) -> None:
@@ -120,6 +124,7 @@ class Expectations:
         self._node = receipts.node
         self._states = states
         self._mail = mail
+        self._mailboxes_of = mailboxes_of
         self._successors = successors
         self._on_notice = on_notice
         self._adding = trio.CapacityLimiter(THREADS)
@@ -472,24 +477,25 @@ class Expectations:
 
     def _mailbox_paths(self, asker: str, snapshot: RegistrySnapshot) -> list[str]:
         """Return the paths of the mailboxes in which an answer may arrive, each once."""
-        keys = dict.fromkeys(self._mailbox_keys(asker, snapshot))
-        return [self._mail.clients[kind].folder.inbox(key) for kind, key in keys]
-
-    def _mailbox_keys(self, asker: str, snapshot: RegistrySnapshot) -> list[tuple[str, str]]:
-        """Return the kind and key of the asker's mailboxes, and of those of its parent and successor."""
         parent, _, child = asker.partition("/")
         if not _is_session(parent):
-            return [(SERVICE, asker.lower())]
-        keys = [(INSTANCE, parent)]
+            return [self._path(SERVICE, asker.lower())]
+        paths = [self._path(INSTANCE, parent)]
         if child:
-            keys.append((SUBAGENT, asker))
-        current = self._successors.current(parent)
-        session = self._instances.find_live(current)
-        if session is not None:
-            keys += self._mail.keys(session, snapshot.agents)
-        elif self._successors.moved_to(current):
-            keys += [(HANDLE, name) for name, entry in Entry.items(snapshot.agents) if entry.instance == current]
-        return keys
+            paths.append(self._path(SUBAGENT, asker))
+        paths += self._conversation_paths(self._successors.current(parent), snapshot.agents)
+        return list(dict.fromkeys(paths))
+
+    def _conversation_paths(self, instance: str, agents: Mapping[str, Any]) -> list[str]:
+        """Return the paths of a conversation's mailboxes. It may have been answered, and then have ended or moved."""
+        if self._successors.moved_to(instance):
+            return [self._path(HANDLE, name) for name, entry in Entry.items(agents) if entry.instance == instance]
+        running = self._instances.find_live(instance)
+        sessions = [running] if running is not None else self._instances.with_id(instance)
+        return [box.path for session in sessions for box in self._mailboxes_of(session, agents)]
+
+    def _path(self, kind: str, key: str) -> str:
+        return self._mail.clients[kind].folder.inbox(key)
 
 
 def notice_reason(expected: Expectation, recipient: RecipientState, now_s: float) -> str:

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 class SessionMailboxes:
-    """The stall watch's view of each session's mailboxes. In every method, ``agents`` is the registry's entries."""
+    """The supervision's view of each session's mailboxes. In every method, ``agents`` is the registry's entries."""
 
     def __init__(self, instances: Instances, children: Children, endings: Endings, mail: SessionMail) -> None:
         self._instances = instances

@@ -59,6 +59,26 @@ def test_only_the_unanswered_questions_get_a_notice_even_across_a_kill(desk):
     until(lambda: not query(desk.nodes, "SELECT message_id FROM expectations WHERE ended = 0"))
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("ending", ["exit", "kill", "clear and kill"])
+def test_a_plain_answer_counts_although_the_asker_has_ended_before_the_next_check(desk, ending):
+    asker, recipient = (desk.claude(conversation(n), f"project{n}", lost=["wait"]) for n in (1, 2))
+    handle = asker.whoami()["handle"]
+    expect(asker, recipient.conversation, "8s")
+    assert recipient.poll() == ["question"]
+    if ending == "clear and kill":
+        asker.clear(conversation(3))
+    desk.node.end(signal.SIGKILL)
+    assert recipient.run("send", f"@{handle}", "the answer")[0] == 0
+    if ending == "exit":
+        asker.exit()
+    else:
+        kill(asker.agent)
+    desk.serve()
+    until(lambda: not query(desk.nodes, "SELECT message_id FROM expectations WHERE ended = 0"))
+    assert query(desk.nodes, "SELECT text FROM notices") == []
+
+
 def test_the_notice_is_early_if_the_recipient_cannot_answer(desk):
     ending, cleared = (desk.claude(conversation(n), f"project{n}", lost=["wait"]) for n in (1, 2))
     to_handle = expect(desk.sender, f"@{cleared.whoami()['handle']}")
