@@ -493,20 +493,41 @@ class Checker(Timeline):
         if count == 1 and self._is_of_lost_clear(name, entry):
             return
         conditions, least_s = REPORTS[words]
+        if count == 1 and words == "was closed" and self._was_cleared_in_the_past(name, entry):
+            self.excused["after the date was set back, a cleared conversation counted as its agent's last"] += 1
+            return
         before = self.between(0, entry.at)
         episodes = [episode & before for episode in self.episodes(name, *conditions) if episode & self._grounds[name]]
-        episodes = [episode for episode in episodes if len(episode) >= least_s - 10]
+        is_prolonged = conditions[0] in GONE and self._has_ended_unrecorded(name, entry)
+        episodes = [episode for episode in episodes if is_prolonged or len(episode) >= least_s - 10]
         if not episodes:
             self._fail(entry.at, f"a false report on the {entry.kind}: {entry.text}")
         elif count > len(episodes):
             self._check_count(entry, count, len(episodes))
         elif self._has_moved_unrecorded(name, entry):
             self.excused["a full disk hid from an agent's old host that it was resumed"] += 1
+        elif is_prolonged:
+            self.excused["a full disk hid an agent's last run, so the end of the one before was reported"] += 1
         elif (
             entry.kind == "phone"
             and len(self.between(max(map(max, episodes)), entry.at) & self.online(entry.who)) > SOON_S
         ):
             self._fail(entry.at, f"a report of what was long over: {entry.text}")
+
+    def _was_cleared_in_the_past(self, name, report):
+        """Check whether an agent is gone, and its last conversation ran only at dates before those of the previous."""
+        start, gone = self.last_start(name, report.at), self.when(name, *GONE)
+        if start.source != "clear" or int(report.at) not in gone:
+            return False
+        ended_at = min(gone & self.between(start.at))
+        changes = self.find("event", start.box, name="set_date")
+        return any(change.at < start.at and ended_at < change.at - change.details[0] for change in changes)
+
+    def _has_ended_unrecorded(self, name, report):
+        """Check whether an agent is gone, and nothing could be written during its last run, which was a resume."""
+        start, gone = self.last_start(name, report.at), self.when(name, *GONE)
+        run = self.between(start.at, report.at) - gone
+        return start.source == "resume" and int(report.at) in gone and run <= self._full(name)
 
     def _has_moved_unrecorded(self, name, report):
         start = self.last_start(name, report.at)
