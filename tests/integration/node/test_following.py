@@ -40,7 +40,9 @@ def test_a_reply_after_clear_wakes_the_successor_and_stays_queued(desk):
     assert run(agent, "reply", reply["id"], "thanks")["outcome"] == "delivered"
     assert agent.run("message", "--body", reply["id"])[1] == "answer"
     assert "gets this message too" in desk.sender.run("reply", asked, "more")[2]
-    assert "reads no mail" in desk.sender.run("send", conversation(1), "other")[2]
+    bystander = desk.agent("pi", "bystander")  # the replier's mail counts as awaited in the second of its answer
+    bystander.join("bystander")
+    assert "reads no mail" in bystander.run("send", conversation(1), "other")[2]
     assert desk.claude(conversation(1)).poll() == ["answer", "more", "other"]
 
 
