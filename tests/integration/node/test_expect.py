@@ -64,7 +64,7 @@ def test_only_the_unanswered_questions_get_a_notice_even_across_a_kill(desk):
 def test_a_plain_answer_counts_although_the_asker_has_ended_before_the_next_check(desk, ending):
     asker, recipient = (desk.claude(conversation(n), f"project{n}", lost=["wait"]) for n in (1, 2))
     handle = asker.whoami()["handle"]
-    expect(asker, recipient.conversation, "8s")
+    expect(asker, recipient.conversation)
     assert recipient.poll() == ["question"]
     if ending == "clear and kill":
         asker.clear(conversation(3))
