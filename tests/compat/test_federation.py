@@ -19,7 +19,7 @@ pytestmark = pytest.mark.since("3c96f41")
 
 WITHOUT_ADDRESSES = pytest.mark.before("882dd3d")
 
-INDEX_VERSIONS = {"3c96f41": 1, "882dd3d": 3, "ebf5243": 3, "b5dc04f": 3}
+INDEX_VERSIONS = {"3c96f41": 1, "882dd3d": 3, "ebf5243": 3, "b5dc04f": 3, "a83383a": 3}
 
 RIGHTS = ("--allow", "send,reply,list,forward,relayed")
 SPOKES_RIGHTS = ("--allow", "send,reply,list,forward")
