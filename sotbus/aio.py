@@ -22,6 +22,7 @@ from sotbus.bus.mail import SHARED_ITERATOR
 from sotbus.bus.portal import HandlerCall, Handoff, Portal, ServiceHandoff
 from sotbus.bus.program import client_maker
 from sotbus.bus.service import call_handler, check_arguments
+from sotbus.bus.service_exit import is_exit_of_task
 from sotbus.bus.values import Message
 from sotbus.client.node import NodeClient
 from sotbus.comm.session.autostart import make_node_client
@@ -121,11 +122,18 @@ class Bus:
     list = _awaitable(native.Bus.list)
 
     async def ask(
-        self, address: str, text: str, wait_s: float = math.inf, *, expires_s: float | None = None, hold: bool = True
+        self,
+        address: str,
+        text: str,
+        wait_s: float = math.inf,
+        *,
+        key: str | None = None,
+        expires_s: float | None = None,
+        hold: bool = True,
     ) -> Message | None:
         """Send a message and return the first reply, or None after ``wait_s`` seconds. See :meth:`sotbus.Bus.ask`."""
         ask = Ask()
-        fetch = partial(self._bus._fetch_reply, ask, address, text, wait_s, expires_s=expires_s, hold=hold)
+        fetch = partial(self._bus._fetch_reply, ask, address, text, wait_s, key=key, expires_s=expires_s, hold=hold)
         try:
             reply = await self._call(fetch)
         except BaseException:
@@ -208,6 +216,10 @@ class _HandlerTasks:
         finished = self._bus._start(self._service.work, self._service.scope, confirms=False)
         try:
             done = await _wait(finished)
+        except asyncio.CancelledError as cancelled:
+            if is_exit_of_task(cancelled.__context__):
+                self._service.note_death()
+            raise
         finally:
             self._service.stop()
             for task in self._tasks:

@@ -103,10 +103,17 @@ class Bus:
     list = _blocking(native.Bus.list)
 
     def ask(
-        self, address: str, text: str, wait_s: float = math.inf, *, expires_s: float | None = None, hold: bool = True
+        self,
+        address: str,
+        text: str,
+        wait_s: float = math.inf,
+        *,
+        key: str | None = None,
+        expires_s: float | None = None,
+        hold: bool = True,
     ) -> Message | None:
         """Send a message and return the first reply, or None after ``wait_s`` seconds. See :meth:`sotbus.Bus.ask`."""
-        reply = self._call(partial(self._bus.ask, address, text, wait_s, expires_s=expires_s, hold=hold))
+        reply = self._call(partial(self._bus.ask, address, text, wait_s, key=key, expires_s=expires_s, hold=hold))
         return None if reply is None else self._own(reply)
 
     @contextmanager

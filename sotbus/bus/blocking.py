@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import time
 from collections import deque
+from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -18,6 +19,7 @@ from sotbus.comm.mailbox.cursor import Cursor, Hint
 from sotbus.comm.mailbox.reader import Position, Snapshot, take_snapshot
 from sotbus.comm.mailbox.state_folder import find_state_folder
 from sotbus.comm.registry.registry import RegistryFile
+from sotbus.comm.session import service_mark
 from sotbus.comm.session.mail import own_mailboxes, read_claim
 from sotbus.comm.session.outbox import Outbox, touch
 from sotbus.comm.session.relay import Relay
@@ -130,6 +132,39 @@ def keep_live(client: Client, handle: str) -> None:
         return
 
 
+class Presence:
+    """The upkeep of a bus's registry entry: its ``last_seen`` time and, for a named bus, its mark as a service.
+
+    ``serves`` is true once the bus has begun to serve, and ``is_service`` while its handle is known to be marked.
+    """
+
+    def __init__(self, client: Client, handle: str) -> None:
+        self._client = client
+        self._handle = handle
+        self.serves = False
+        self.is_service = False
+
+    def keep_live(self) -> None:
+        """Do as :func:`keep_live`, and restore a missing mark. Errors are ignored."""
+        keep_live(self._client, self._handle)
+        if self.serves and self._client.bus_name:
+            with suppress(SotbusError, OSError):
+                self._mark()
+
+    def _mark(self) -> None:
+        entry = self._client.registry.find(self._handle)
+        if entry is None or not self._client.session.recorded_by(entry):
+            return
+        if entry.service_ended or not entry.is_service:
+            service_mark.mark(self._client, self._handle)
+        self.is_service = True
+
+    def record_end(self) -> None:
+        """Record that the service has ended. *Errors*: SotbusError."""
+        self.serves = False
+        service_mark.record_end(self._client, self._handle)
+
+
 def warn_if_outranked(client: Client, handle: str, boxes: Iterable[Mailbox]) -> None:
     """Warn if mail to a handle's name goes to a registered service that this program does not hold."""
     if any(box.owner is None and box.key == handle.lower() for box in boxes):
@@ -150,10 +185,10 @@ class Part(NamedTuple):
 
 
 class MailboxReader:
-    """A reader of one mailbox's new messages: all at once for a poll, or one at a time for an iterator or a service.
+    """A reader of one mailbox's new messages: all at once for a poll, or one at a time for an iterator.
 
     ``queue`` holds the messages that were read but not yet returned. ``shown`` holds the message that was returned but
-    is not yet marked as read. ``has_more`` is true if :meth:`read_ahead` has stopped before the mailbox's end.
+    is not yet marked as read.
 
     :param owner: if given, each read checks that this is still the session's handle.
     """
@@ -165,9 +200,7 @@ class MailboxReader:
         self._mailbox = mailbox
         self.queue: deque[Part] = deque()
         self.shown: Part | None = None
-        self.has_more = False
         self._has_advanced = False  # only the first move looks for the temp files of killed readers
-        self._last_queued: Hint | None = None
         self._registry = RegistryFile(mailbox.client)
         self._read_whole: Signature | None = None  # the file's signature when a step last read it to the end
 
@@ -218,38 +251,6 @@ class MailboxReader:
         if not self.queue:
             self.advance(seen)  # skip lines that hold no displayable message
         self._note_read(now, seen)
-
-    def read_ahead(self) -> None:
-        """Add the next block of messages to ``queue``, although earlier ones are not yet marked as read.
-
-        *Errors*: as :meth:`read`; the next call begins where this one failed.
-        """
-        self.check_ours()
-        self.has_more = False
-        now = read_signature(self._mailbox.path)
-        if self._is_unchanged(now):
-            return
-        seen = self._mailbox.read(self.client.notify, after=self._last_queued)
-        if seen.cursor is not None and seen.cursor.stamp:
-            self.advance(seen.head([]))  # convert the legacy cursor, with which ``after`` is ignored
-        first_block = next(seen.blocks(), b"")
-        head = seen.head(first_block.split(b"\n")[:-1])
-        if head.has_lines:
-            self.queue.extend(parts(head, self.key, again=True))
-            self._last_queued = head.hint
-        self.has_more = head.end < seen.end
-        self._note_read(now, head)
-
-    def advance_if_ours(self, seen: Snapshot) -> None:
-        """Do as :meth:`advance`, unless the mail now waits for another reader. *Errors*: also NotJoined."""
-        self.check_ours()
-        self.advance(seen)
-
-    def check_ours(self) -> None:
-        """Raise NotJoined if this session has lost the mailbox's handle, ID or service."""
-        self._check_owner()
-        if not self._mailbox.is_ours():
-            raise NotJoined(f"this program no longer holds the name {self.key}", hint="start the program again")
 
     def _is_unchanged(self, now: Signature | None) -> bool:
         """Check whether the mailbox, whose file has this signature, certainly has nothing new."""

@@ -18,15 +18,16 @@ import weakref
 from contextlib import asynccontextmanager, closing, suppress
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 import trio
 
 from sotbus.bus.asks import Ask, Asks
-from sotbus.bus.blocking import HandleSender, MailboxReader, keep_live, mark_shown, warn_if_outranked
+from sotbus.bus.blocking import HandleSender, MailboxReader, Presence, mark_shown, warn_if_outranked
 from sotbus.bus.mail import Mail
 from sotbus.bus.program import client_maker
 from sotbus.bus.service import Service, check_arguments
+from sotbus.bus.service_reader import ServiceReader
 from sotbus.bus.values import (
     Agent,
     JobInfo,
@@ -41,7 +42,7 @@ from sotbus.bus.values import (
 from sotbus.client.kept import KeptConnections, ReplyWaits
 from sotbus.client.waiting import no_reply_note
 from sotbus.comm.session import join as membership
-from sotbus.comm.session import register
+from sotbus.comm.session import register, service_mark
 from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.mail import Mailboxes, mailboxes, merged
 from sotbus.comm.session.outbox import touch
@@ -63,6 +64,8 @@ if TYPE_CHECKING:
 
     Filings = list[tuple[str, SotbusError | None]]
     Agents = list[Agent]
+
+R = TypeVar("R", bound=MailboxReader)
 
 TOUCH_EVERY_S = 5.0
 """Minimum seconds between two updates of the handle's ``last_seen`` time in the registry.
@@ -108,7 +111,8 @@ def open_bus(
     mail waits for the next run; ``sotbus leave --name`` releases it.
 
     *Errors*: ConfigError, PluginError, FolderError, BadHandle; NotJoined without a name; SlotTaken if another live
-    process on this box has the name; RegistryUnreadable, RegistryWriteFailed.
+    process on this box has the name, or another host of the comm folder serves it; RegistryUnreadable,
+    RegistryWriteFailed.
     """
     make = client_maker(name=name, comm_home=comm_home, config=config, project=project, notify=notify)
     return open_bus_over(make, join=name, expertise=expertise)
@@ -142,7 +146,9 @@ async def open_bus_over(
     boxes = await worker.run(partial(mailboxes, reading, handle))
     if boxes.missing and not (boxes and boxes[0].owner == handle):
         raise boxes.missing
+    is_service = join is not None and await worker.run(partial(service_mark.is_marked, sending, handle))
     bus = Bus(handle, limiter, sending, boxes, keeping)
+    bus._presence.is_service = is_service
     scope = trio.CancelScope()
     # Not a nursery: that would wrap every exception of the caller's block into a group.
     trio.lowlevel.spawn_system_task(bus._keep_live, scope, name=f"keeps @{handle} live")
@@ -152,6 +158,7 @@ async def open_bus_over(
     finally:
         scope.cancel()
         bus._close()
+        await bus._record_end()
 
 
 def _check_trio() -> None:
@@ -232,7 +239,7 @@ class Bus(Replier):
         self._sender = HandleSender(sending, handle)
         self._boxes = boxes if isinstance(boxes, Mailboxes) else Mailboxes(boxes)
         self._reading = boxes[0].client
-        self._keep_live_once = partial(keep_live, keeping, handle)
+        self._presence = Presence(keeping, handle)
 
         def worker(wait_s: float) -> Worker:
             return Worker(limiter, wait_s + DISK_S, wait_s + settings.mount_wait_s)
@@ -323,7 +330,14 @@ class Bus(Replier):
         return await self._kept.call(request)
 
     async def ask(
-        self, address: str, text: str, wait_s: float = math.inf, *, expires_s: float | None = None, hold: bool = True
+        self,
+        address: str,
+        text: str,
+        wait_s: float = math.inf,
+        *,
+        key: str | None = None,
+        expires_s: float | None = None,
+        hold: bool = True,
     ) -> Message | None:
         """Send a message and return the first reply; None if there is none within ``wait_s`` seconds.
 
@@ -331,6 +345,7 @@ class Bus(Replier):
         ``unread`` false. The reply no longer wakes the session or counts as unread. If no link can carry a reply, this
         logs a warning and returns None at once.
 
+        :param key: as for :meth:`send`. A repeat sends nothing, and returns the reply to the first call's message.
         :param expires_s: as for :meth:`send`; :meth:`serve` skips an expired request. Without it, the request may still
             be carried out long after ``wait_s``.
         :param hold: as for :meth:`send`. The wait goes on while the message is held.
@@ -340,20 +355,20 @@ class Bus(Replier):
         *Cancellation*: a message that was sent stays sent, and its reply arrives in the mailbox.
         """
         ask = Ask()
-        reply = await self._fetch_reply(ask, address, text, wait_s, expires_s=expires_s, hold=hold)
+        reply = await self._fetch_reply(ask, address, text, wait_s, key=key, expires_s=expires_s, hold=hold)
         if reply is None:
             return None
         await self._accept_reply(ask, reply)
         return replace(reply, bus=self)
 
     async def _fetch_reply(
-        self, ask: Ask, address: str, text: str, wait_s: float, *, expires_s: float | None, hold: bool
+        self, ask: Ask, address: str, text: str, wait_s: float, *, key: str | None, expires_s: float | None, hold: bool
     ) -> Message | None:
         """Send a question and wait for its reply. If there is one, the caller must accept it or end ``ask``."""
         self._check_open()
-        _check_texts(address=address, text=text)
+        _check_texts(address=address, text=text, key="" if key is None else key)
         _check_wait(wait_s)
-        request = SendRequest(address, text, expires_s=_whole_seconds("expires_s", expires_s))
+        request = SendRequest(address, text, key=key, expires_s=_whole_seconds("expires_s", expires_s))
         reply = None
         self._asks.begin(ask)
         try:
@@ -443,7 +458,7 @@ class Bus(Replier):
         self._check_open()
         _check_texts(status=status, name=name)
         listed = await self._read_worker.run(lambda: self._node.recipients("", status, name))
-        return tuple(Recipient(row.kind, row.address, row.live, row.label) for row in listed)
+        return tuple(Recipient(row.kind, row.address, row.live, row.label, row.state) for row in listed)
 
     async def resolve(self, address: str) -> Recipient:
         """Return the recipient that an address or ``@handle`` names, without sending anything.
@@ -506,7 +521,7 @@ class Bus(Replier):
     async def _unread(self) -> tuple[Sequence[Message], Callable[[], Awaitable[None]]]:
         """Return the new messages, and a function that marks them as read."""
         self._used.set()
-        readers, run = self._readers(), self._read_worker.run
+        readers, run = self._readers(MailboxReader), self._read_worker.run
         read = [await run(reader.read) for reader in readers]
         found = list(merged((messages for _, messages in read), lambda message: message.raw))
         if self._boxes.missing:  # the state folder was unavailable; check whether it is back
@@ -537,7 +552,7 @@ class Bus(Replier):
         self._boxes.check(self._reading.notify, has_mail=True)
         worker = self._read_worker
         watch = MailWatch(self._boxes, worker)
-        mail = Mail(self._readers(), worker, watch, self._receive, wait_s)
+        mail = Mail(self._readers(MailboxReader), worker, watch, self._receive, wait_s)
         self._mail.add(mail)
         return mail
 
@@ -549,10 +564,11 @@ class Bus(Replier):
         :param workers: how many requests are handled at once.
 
         Replies, broadcasts, notices and expired requests are skipped. Mail without an ID is handled, but not answered.
-        Problems are logged to ``sotbus.bus``.
+        Problems are logged to ``sotbus.bus``. The name of a named bus is watched as a service from now on.
 
-        *Durability*: a request is marked as read when it and all before it are finished, so each is handled at least
-        once. After a kill, up to 32 for each worker may run again.
+        *Durability*: each request is recorded as begun and as done. One that is done runs again only after a power
+        loss. After a death, those that were running run again one at a time. One that was running alone at three
+        deaths gets an error reply instead.
         *Errors*: NotJoined if this session has lost its handle or service; RuntimeError if the bus is already serving.
         *Cancellation*: cancels the handlers, and leaves their requests for the next run. A reply that is being sent is
         awaited, as in :meth:`send`.
@@ -565,7 +581,7 @@ class Bus(Replier):
         self._service = Service(
             handler,
             workers,
-            readers=self._readers(),
+            readers=self._readers(ServiceReader),
             disk=self._read_worker,
             watch=MailWatch(self._boxes, self._read_worker),
             receive=self._receive,
@@ -574,9 +590,20 @@ class Bus(Replier):
         try:
             with suppress(SotbusError, OSError):  # only advice
                 await self._read_worker.run(partial(warn_if_outranked, self._reading, self.handle, self._boxes))
+            await self._mark_as_service()
             await self._service.run()
         finally:
             self._service = None
+
+    async def _mark_as_service(self) -> None:
+        """Mark a named bus's handle as a service. If that fails, the bus tries again whenever it keeps it live."""
+        self._presence.serves = True
+        with suppress(MountHung):
+            await self._keep_worker.run(self._presence.keep_live)
+
+    def _note_death(self) -> None:
+        if self._service is not None:
+            self._service.note_death()
 
     async def _submit_reply(self, request: SendRequest) -> None:
         """Send a service's reply. A node of 0.4.0 or older rejects the field ``error``, and gets only the text."""
@@ -593,8 +620,8 @@ class Bus(Replier):
         message = await self._asks.settle(stored)
         return replace(message, bus=self)
 
-    def _readers(self) -> list[MailboxReader]:
-        return [MailboxReader(box, self.handle if at == 0 else None) for at, box in enumerate(self._boxes)]
+    def _readers(self, kind: type[R]) -> list[R]:
+        return [kind(box, self.handle if at == 0 else None) for at, box in enumerate(self._boxes)]
 
     async def list(self, *, status: str = "", name: str = "") -> Agents:
         """Return all registry entries, including this handle's: live ones first, otherwise in registry order.
@@ -640,7 +667,13 @@ class Bus(Replier):
         if self._used.is_set():
             self._used = trio.Event()
             with suppress(MountHung):  # best effort
-                await self._keep_worker.run(self._keep_live_once)
+                await self._keep_worker.run(self._presence.keep_live)
+
+    async def _record_end(self) -> None:
+        """Record that a service has ended, even if the bus is closed by a cancellation or an error."""
+        if self._presence.is_service:
+            with suppress(SotbusError), trio.CancelScope(shield=True):  # the node records it once the process is gone
+                await self._keep_worker.run(self._presence.record_end)
 
     async def _keep_live(self, scope: trio.CancelScope) -> None:
         """Keep the handle live: update its ``last_seen`` time after the bus is used, and every ``HEARTBEAT_S``.
@@ -653,7 +686,7 @@ class Bus(Replier):
                     await self._used.wait()
                 self._used = trio.Event()
                 try:
-                    await self._keep_worker.run(self._keep_live_once)
+                    await self._keep_worker.run(self._presence.keep_live)
                 except Exception:
                     log.exception("@%s could not be kept live", self.handle)
                 await trio.sleep(TOUCH_EVERY_S)

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from sotbus.comm.session.mail import Mailbox
 
 T = TypeVar("T")
+R = TypeVar("R", bound="MailboxReader")
 
 IDLE_S = 1.0
 """Seconds between two calls of the ``idle`` callback of :func:`follow`, while no mail arrives."""
@@ -104,7 +105,7 @@ class Mail:
         self._watch.close()
 
 
-def find_oldest(readers: Sequence[MailboxReader]) -> MailboxReader | None:
+def find_oldest(readers: Sequence[R]) -> R | None:
     """Return the reader whose queue begins with the oldest message, or None if all queues are empty."""
     ready = [[reader] for reader in readers if reader.queue]
     return next(merged(ready, lambda reader: reader.queue[0].message.raw), None)

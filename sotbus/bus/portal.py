@@ -13,6 +13,7 @@ import trio
 
 from sotbus.bus.bus import CLOSED, FORKED
 from sotbus.bus.service import log_exit
+from sotbus.bus.service_exit import is_death
 from sotbus.errors import BadRequest
 
 if TYPE_CHECKING:
@@ -197,6 +198,7 @@ class ServiceHandoff:
         self.work = partial(bus.serve, self._handle, workers)
         self.scope = trio.CancelScope()
         self.is_stopped = False
+        self._bus = bus
         self._portal = portal
         self._hand_over = hand_over
         self._fatal: BaseException | None = None
@@ -211,9 +213,15 @@ class ServiceHandoff:
         self.is_stopped = True
         self._portal.soon(self.scope.cancel)
 
+    def note_death(self) -> None:
+        """Note that the program is dying. Call this before :meth:`stop`."""
+        self._portal.soon(self._bus._note_death)
+
     def abort(self, call: HandlerCall, fatal: BaseException) -> None:
         """End the service because a handler has raised SystemExit or the like, which :meth:`check` raises again."""
-        log_exit(call.request)
+        if is_death(fatal):
+            log_exit(call.request)
+            self.note_death()
         self._fatal = fatal
         self.stop()
 

@@ -18,6 +18,7 @@ from sotbus.client.served_folder import is_same_folder
 from sotbus.comm.folder import Folder
 from sotbus.comm.registry import handles
 from sotbus.comm.session.client import Client
+from sotbus.comm.session.service_mark import is_served_elsewhere
 from sotbus.comm.session.session import Session, find_project, session_here
 from sotbus.config import loader as configuration
 from sotbus.errors import FolderError, NotJoined, SotbusError
@@ -53,6 +54,11 @@ class ProgramSession(Session):
 
     def is_process_of(self, entry: Entry) -> bool:
         return self.recorded_by(entry)
+
+    def taken_by_another(self, entry: Entry | None) -> bool:
+        if entry is not None and is_served_elsewhere(entry, self.host):
+            return True
+        return super().taken_by_another(entry)
 
 
 class ProgramClient(Client):

@@ -1,43 +1,51 @@
 """The loop of :meth:`Bus.serve`, for all three variants of the API (docs/services.md).
 
-read -> skip what is no request -> wait for a worker -> run the handler -> reply -> mark as read
+read -> skip what is no request -> wait for a worker -> record as begun -> run the handler -> reply -> record as done
 
-A mailbox has one cursor, so a request is marked as read only when all before it are finished too.
+A mailbox has one cursor, which passes a request only when all before it are done too. The record covers the rest
+(docs/adr/0025-services.md). A request that it shows as running at the next start was running when the service died.
 """
 
 from __future__ import annotations
 
+import atexit
 import inspect
 import logging
-from collections import deque
-from dataclasses import dataclass
+import os
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 import trio
 
 from sotbus.bus.mail import find_oldest
+from sotbus.bus.service_exit import is_death
+from sotbus.bus.service_progress import Progress, Stretch
+from sotbus.bus.service_reader import NO_MESSAGE
 from sotbus.bus.service_reply import Outages, Reply, describe, format_failure
+from sotbus.bus.values import kind_to_skip
+from sotbus.comm.session.mail import merged
 from sotbus.errors import NotJoined, SotbusError
 from sotbus.text import quoted
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
 
-    from sotbus.bus.blocking import MailboxReader, Part
+    from sotbus.bus.blocking import Part
+    from sotbus.bus.service_reader import ServiceReader
     from sotbus.bus.service_reply import Submit
     from sotbus.bus.values import Message
-    from sotbus.comm.mailbox.reader import Snapshot
     from sotbus.runtime.threads import Worker
     from sotbus.runtime.watch import MailWatch
 
     Handler = Callable[[Message], Awaitable[str | None]]
 
 READ_AHEAD = 32
-"""Maximum number of requests that have begun but are not yet marked as read, for each worker.
+"""Maximum number of unfinished requests of one mailbox, for each worker. It limits the replies that are retried."""
 
-It limits how many run again after a kill, and how far the other workers get past a slow request.
-"""
+MAX_DEATHS = 3
+"""Number of deaths at which a request must have been the only one running, before it is given up."""
+
+GIVEN_UP = f"error: the service died {MAX_DEATHS} times while it handled this request"
 
 DISK_RETRY_S = 1.0
 """Seconds between attempts to use a mailbox that is locked, or whose disk is full or does not respond."""
@@ -64,57 +72,16 @@ async def call_handler(handler: Handler, request: Message) -> str | None:
 
 
 def log_exit(request: Message) -> None:
-    """Name the request whose handler ends the service. If the request is the cause, it will end the next run too."""
-    log.warning("exiting during %s, which will run again: %s", describe(request), quoted(request.text))
+    """Name the request whose handler ends the service."""
+    log.warning("exiting during %s: %s", describe(request), quoted(request.text))
 
 
-@dataclass
-class _Begun:
-    """A request that has begun. ``seen`` ends after it, or after the skipped messages that follow it."""
+class _Begun(NamedTuple):
+    """An unfinished request, and its place in its mailbox's progress."""
 
     request: Message
-    seen: Snapshot
-    is_finished: bool = False
-
-
-class ReadAhead:
-    """The requests of one mailbox, from the oldest unfinished one to the newest that has begun.
-
-    ``finished`` is the position up to which everything is finished, or None if the cursor is already there.
-    """
-
-    def __init__(self, limit: int) -> None:
-        self.finished: Snapshot | None = None
-        self._limit = limit
-        self._begun: deque[_Begun] = deque()
-        self._moved = trio.lowlevel.ParkingLot()
-
-    async def wait_for_room(self) -> None:
-        """Wait until another request may begin, and log the request that prevents it."""
-        if len(self._begun) >= self._limit:
-            oldest = describe(self._begun[0].request)
-            log.warning("%s holds up the service: the read-ahead of %d requests is full", oldest, self._limit)
-            await self._moved.park()
-
-    def skip(self, seen: Snapshot) -> None:
-        """Add a message that needs no work. It takes no room."""
-        if self._begun:
-            self._begun[-1].seen = seen
-        else:
-            self.finished = seen
-
-    def begin(self, request: Message, seen: Snapshot) -> _Begun:
-        """Add a request."""
-        begun = _Begun(request, seen)
-        self._begun.append(begun)
-        return begun
-
-    def finish(self, begun: _Begun) -> None:
-        """Note that a request is finished, and move ``finished`` as far as that allows."""
-        begun.is_finished = True
-        while self._begun and self._begun[0].is_finished:
-            self.finished = self._begun.popleft().seen
-            self._moved.unpark_all()
+    stretch: Stretch
+    progress: Progress
 
 
 class Service:
@@ -130,7 +97,7 @@ class Service:
         handler: Handler,
         workers: int,
         *,
-        readers: Sequence[MailboxReader],
+        readers: Sequence[ServiceReader],
         disk: Worker,
         watch: MailWatch,
         receive: Callable[[Message], Awaitable[Message]],
@@ -138,22 +105,29 @@ class Service:
     ) -> None:
         self._handler = handler
         self._free_workers = trio.Semaphore(workers)
-        self._ahead = {reader: ReadAhead(READ_AHEAD * workers) for reader in readers}
+        self._max_unfinished = READ_AHEAD * workers
+        self._progress = {reader: Progress() for reader in readers}
         self._readers = readers
         self._disk = disk
         self._watch = watch
         self._receive = receive
         self._submit = submit
         self._outages = Outages()
-        self._confirming = trio.Lock()
+        self._saving = trio.Lock()
+        self._has_room = trio.lowlevel.ParkingLot()
         self._scope = trio.CancelScope()
+        self._pid = os.getpid()
+        self._has_died = False
+        self._is_stopping = False
 
     async def run(self) -> None:
         """Serve until cancelled or stopped. *Errors*: NotJoined; a handler's SystemExit or KeyboardInterrupt."""
+        atexit.register(self._save_at_exit)
         try:
             with self._scope:
-                async with trio.open_nursery() as tasks:
-                    await self._read_requests(tasks)
+                async with trio.open_nursery() as self._tasks:
+                    await self._resume()
+                    await self._read_requests()
         except BaseExceptionGroup as group:  # callers expect the error itself
             _, errors = group.split(trio.Cancelled)
             if errors is None:
@@ -161,60 +135,128 @@ class Service:
             raise errors.exceptions[0] from None
         finally:
             self._watch.close()
-            await self._confirm_at_end()
+            await self._save_at_end()
+            atexit.unregister(self._save_at_exit)
 
     def stop(self) -> None:
         """Cancel the handlers, and make :meth:`run` return."""
         self._scope.cancel()
 
-    async def _read_requests(self, tasks: trio.Nursery) -> None:
+    def note_death(self) -> None:
+        """Note that the program is dying, so that the running requests stay recorded as running."""
+        self._has_died = True
+
+    async def _resume(self) -> None:
+        """Take up the requests that an earlier run has left. Those that were running at a death run one at a time."""
+        await _keep_trying(self._recover)
+        left = await self._list_left()
+        _count_death([begun.stretch for begun in left if begun.stretch.is_running])
+        suspects = [begun for begun in left if begun.stretch.is_suspect]
+        others = [begun for begun in left if not begun.stretch.is_suspect]
+        for begun in suspects:
+            begun.progress.set_running(begun.stretch, is_running=False)
+            _log_suspect(begun)
+        for begun in suspects:
+            await self._work(begun)
+        for begun in others:
+            await self._free_workers.acquire()
+            self._tasks.start_soon(self._use_worker, begun)
+
+    async def _recover(self) -> None:
+        self._progress = await self._disk.run(lambda: {reader: Progress(reader.recover()) for reader in self._readers})
+
+    async def _list_left(self) -> list[_Begun]:
+        """Return the unfinished requests of all mailboxes, oldest first."""
+        by_mailbox = []
+        for progress in self._progress.values():
+            left = []
+            for stretch in progress.unfinished():
+                assert stretch.request is not None
+                left.append(_Begun(await self._receive(stretch.request), stretch, progress))
+            by_mailbox.append(left)
+        return list(merged(by_mailbox, lambda begun: begun.request.raw))
+
+    async def _read_requests(self) -> None:
         while True:
             if not any(reader.has_more for reader in self._readers):
                 await _keep_trying(self._watch.wait)
             await _keep_trying(partial(self._disk.run, self._read))
             while reader := find_oldest(self._readers):
-                await self._accept(reader.queue.popleft(), self._ahead[reader], tasks)
-            await _keep_trying(self._confirm)
+                await self._accept(reader.queue.popleft(), self._progress[reader])
+            await _keep_trying(self._save)
 
     def _read(self) -> None:
         for reader in self._readers:
             reader.read_ahead()
 
-    async def _accept(self, part: Part, ahead: ReadAhead, tasks: trio.Nursery) -> None:
+    async def _accept(self, part: Part, progress: Progress) -> None:
         """Skip a message, or begin it as soon as a worker is free."""
+        if part.message is NO_MESSAGE:
+            progress.skip(part.seen)
+            return
         message = await self._receive(part.message)
         if message.re and not message.unread:  # ``ask`` has returned it
-            ahead.skip(part.seen)
+            progress.skip(part.seen)
             return
-        if kind := _kind_to_skip(message):
+        if kind := kind_to_skip(message):
             _log_skipped(kind, message)
-            ahead.skip(part.seen)
+            progress.skip(part.seen)
             return
-        await ahead.wait_for_room()
+        await self._wait_for_room(progress)
         await self._free_workers.acquire()
-        tasks.start_soon(self._work, ahead.begin(message, part.seen), ahead)
+        stretch = progress.add(message, part.seen)
+        self._tasks.start_soon(self._use_worker, _Begun(message, stretch, progress))
 
-    async def _work(self, begun: _Begun, ahead: ReadAhead) -> None:
-        """Handle and answer one request, and free its worker."""
-        reply = await self._handle(begun.request)
+    async def _wait_for_room(self, progress: Progress) -> None:
+        """Wait until another request of a mailbox may begin."""
+        if len(progress.unfinished()) >= self._max_unfinished:
+            log.warning("the service waits, because %d of its requests are unanswered", self._max_unfinished)
+        while len(progress.unfinished()) >= self._max_unfinished:
+            await self._has_room.park()
+
+    async def _use_worker(self, begun: _Begun) -> None:
+        await self._work(begun)
+        self._free_workers.release()
+
+    async def _work(self, begun: _Begun) -> None:
+        """Handle and answer one request. A reply that must be retried gets a task, so that others need not wait."""
+        reply = await self._handle(begun)
         with trio.CancelScope(shield=True):  # the work is done, so a shutdown must not make it run again
             is_done = reply is None or await reply.attempt()
         if reply is None or is_done:
-            await self._finish(begun, ahead)
-            self._free_workers.release()
+            self._finish(begun)
         else:
-            self._free_workers.release()  # other askers need not wait for this one
-            await reply.retry()
-            await self._finish(begun, ahead)
+            begun.progress.set_running(begun.stretch, is_running=False)
+            self._tasks.start_soon(self._retry, reply, begun)
+        await _keep_trying(self._save)
 
-    async def _handle(self, request: Message) -> Reply | None:
-        """Run the handler, and return the reply to send, if any."""
+    async def _retry(self, reply: Reply, begun: _Begun) -> None:
+        await reply.retry()
+        self._finish(begun)
+        await _keep_trying(self._save)
+
+    def _finish(self, begun: _Begun) -> None:
+        begun.progress.finish(begun.stretch)
+        self._has_room.unpark_all()
+
+    async def _handle(self, begun: _Begun) -> Reply | None:
+        """Run the handler unless the request is given up or has expired, and return the reply to send, if any."""
+        request = begun.request
         await trio.lowlevel.checkpoint_if_cancelled()
+        if begun.stretch.step.deaths >= MAX_DEATHS:
+            log.error("gave up %s, which has ended the service %d times", describe(request), MAX_DEATHS)
+            return self._build_reply(request, GIVEN_UP, error=True)
         if request.expired:  # checked last, since it may expire while it waits for a worker
             _log_skipped("an expired request", request)
             return None
-        failure = None
-        text = None
+        begun.progress.set_running(begun.stretch, is_running=True)
+        await _keep_trying(self._save)
+        await trio.lowlevel.checkpoint_if_cancelled()
+        reply = await self._call(request)
+        begun.stretch.is_suspect = False
+        return reply
+
+    async def _call(self, request: Message) -> Reply | None:
         try:
             text = await call_handler(self._handler, request)
             if not isinstance(text, str | None):
@@ -222,43 +264,83 @@ class Service:
         except Exception as error:
             log.exception("the handler failed on %s", describe(request))
             await trio.lowlevel.checkpoint_if_cancelled()  # if a shutdown caused the error, the request is unfinished
-            failure = error
-        except SystemExit:
-            log_exit(request)
+            return self._build_reply(request, format_failure(error), error=True)
+        except BaseException as fatal:
+            if is_death(fatal):
+                log_exit(request)
+                self.note_death()
             raise
-        if not request.id:  # its reply would look like a request, so two services could answer each other for ever
-            return None
-        if failure is not None:
-            return Reply(request, format_failure(failure), self._submit, self._outages, error=True)
         if text is None:
             return None
-        return Reply(request, text, self._submit, self._outages)
+        return self._build_reply(request, text)
 
-    async def _finish(self, begun: _Begun, ahead: ReadAhead) -> None:
-        ahead.finish(begun)
-        await _keep_trying(self._confirm)
+    def _build_reply(self, request: Message, text: str, *, error: bool = False) -> Reply | None:
+        if not request.id:  # its reply would look like a request, so two services could answer each other for ever
+            return None
+        return Reply(request, text, self._submit, self._outages, error=error)
 
-    async def _confirm(self) -> None:
-        """Move each mailbox's cursor past what is finished. *Errors*: SotbusError."""
-        for reader, ahead in self._ahead.items():
-            if ahead.finished is not None:
-                await self._advance(reader, ahead)
+    async def _save(self) -> None:
+        """Bring each mailbox's record and cursor up to date. *Errors*: SotbusError, OSError."""
+        for reader, progress in self._progress.items():
+            if _is_unsaved(progress):
+                await self._save_mailbox(reader, progress)
 
-    async def _advance(self, reader: MailboxReader, ahead: ReadAhead) -> None:
-        async with self._confirming:
-            seen = ahead.finished
-            if seen is None:  # another task has moved the cursor meanwhile
+    async def _save_mailbox(self, reader: ServiceReader, progress: Progress) -> None:
+        async with self._saving:
+            if not _is_unsaved(progress):  # another task has saved it meanwhile
                 return
-            await self._disk.run(partial(reader.advance_if_ours, seen))
-            if ahead.finished is seen:
-                ahead.finished = None
+            version = progress.version
+            finished = progress.finished()
+            steps = progress.steps(is_stopping=self._is_stopping) if version != progress.recorded else []
+            await self._disk.run(partial(reader.save, steps, finished))
+            progress.recorded = version
+            if finished is not None:
+                progress.trim(finished)
 
-    async def _confirm_at_end(self) -> None:
+    def _note_stop(self) -> None:
+        """Note that the handlers are being stopped on purpose, unless the program is dying."""
+        self._is_stopping = not self._has_died
+        for progress in self._progress.values():
+            if progress.unfinished():
+                progress.version += 1
+
+    async def _save_at_end(self) -> None:
+        self._note_stop()
         try:
             with trio.CancelScope(shield=True):
-                await self._confirm()
+                await self._save()
         except (SotbusError, OSError) as error:
             log.warning("finished requests will run again: %s", error)
+
+    def _save_at_exit(self) -> None:
+        """Record a stop if the program exits without ending :meth:`run`, which may be in a daemon thread."""
+        if os.getpid() != self._pid:
+            return
+        self._note_stop()
+        try:
+            for reader, progress in self._progress.items():
+                reader.save(progress.steps(is_stopping=self._is_stopping), finished=None)
+        except (SotbusError, OSError) as error:
+            log.warning("this exit will count as a death of the service: %s", error)
+
+
+def _is_unsaved(progress: Progress) -> bool:
+    return progress.version != progress.recorded or progress.finished() is not None
+
+
+def _count_death(running: Sequence[Stretch]) -> None:
+    """Suspect the requests that were running when the service died, and blame one that was running alone."""
+    for stretch in running:
+        stretch.is_suspect = True
+    if len(running) == 1:
+        running[0].step.deaths += 1
+
+
+def _log_suspect(begun: _Begun) -> None:
+    deaths = begun.stretch.step.deaths
+    count = f"death {deaths} of {MAX_DEATHS}" if deaths else "among others"
+    request = begun.request
+    log.warning("the service died during %s (%s): %s", describe(request), count, quoted(request.text))
 
 
 async def _keep_trying(step: Callable[[], Awaitable[None]]) -> None:
@@ -275,17 +357,6 @@ async def _keep_trying(step: Callable[[], Awaitable[None]]) -> None:
                 log.warning("the service is waiting for its mailbox: %s", error)
             is_logged = True
         await trio.sleep(DISK_RETRY_S)
-
-
-def _kind_to_skip(message: Message) -> str:
-    """Name the kind of a message that is not a request; return ``""`` for a request."""
-    if message.notice is not None:
-        return "a notice"
-    if message.re:
-        return "a reply"
-    if not message.to:
-        return "a broadcast"
-    return ""
 
 
 def _log_skipped(kind: str, message: Message) -> None:

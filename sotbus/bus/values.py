@@ -39,12 +39,16 @@ class Recipient:
 
     ``kind`` is ``instance`` (a session), ``service`` or ``handle``. ``live`` is false if the recipient is not running
     now, so that mail for it is queued until it is resumed.
+
+    In a listing, ``state`` is what the recipient is doing. That of a service is ``up`` or ``down``. One that is down
+    accepts requests only while it is ``live``.
     """
 
     kind: str
     address: str
     live: bool
     label: str = ""
+    state: str = ""
 
 
 class Replier(Protocol):
@@ -60,8 +64,8 @@ class Message:
 
     ``sender`` and ``to`` are handles without the ``@``; ``to`` is empty in a copy of a broadcast. ``ts`` is the time of
     sending by the sender's clock, in UTC, to the second. ``unread`` is false for a broadcast, for mail from a handle to
-    the same ``@handle``, and for a reply that ``ask`` has already returned. ``raw`` is the whole stored object,
-    including any extra fields.
+    the same ``@handle``, for a reply that ``ask`` has already returned, and for a request that ``serve`` has finished.
+    ``raw`` is the whole stored object, including any extra fields.
     """
 
     sender: str
@@ -78,6 +82,14 @@ class Message:
         """The ID of a message that was sent to an address; ``""`` for any other."""
         more = self.raw.get("sotbus")
         found = more.get("id") if isinstance(more, dict) and "origin" in more else None
+        return found if isinstance(found, str) else ""
+
+    @property
+    def node(self) -> str:
+        """The sender's node, as ``USER.HOST``, also if that is this one; ``""`` for plain mail from a handle."""
+        more = self.raw.get("sotbus")
+        origin = more.get("origin") if isinstance(more, dict) else None
+        found = origin.get("node") if isinstance(origin, dict) else None
         return found if isinstance(found, str) else ""
 
     @property
@@ -173,6 +185,17 @@ def parse_message(line: bytes, handle: str) -> Message | None:
         return None
     sender, to, repo, ts = (_plain(value.get(key)) for key in ("from", "to", "repo", "ts"))
     return Message(sender, to, repo, _plain(message.message_text(value)), ts, message.counts(line, handle), value)
+
+
+def kind_to_skip(mail: Message) -> str:
+    """Name the kind of a message that is not a request; return ``""`` for a request."""
+    if mail.notice is not None:
+        return "a notice"
+    if mail.re:
+        return "a reply"
+    if not mail.to:
+        return "a broadcast"
+    return ""
 
 
 def as_data(mail: Message, now: str, nickname: Callable[[str], str] = str) -> dict[str, Any]:

@@ -95,6 +95,35 @@ def newlines_between(fd: int, start: int, end: int) -> int:
     return sum(block.count(b"\n") for block in blocks_between(fd, start, end))
 
 
+def count_lines(fd: int, wanted: int, count: int, end: int) -> tuple[int, int]:
+    """Continue counting from line ``count``, which ends at offset ``end``, up to line ``wanted``.
+
+    Return the line number reached and its end offset.
+    """
+    at = end
+    while count < wanted and (block := os.pread(fd, BLOCK_BYTES, at)):
+        newlines = block.count(b"\n")
+        if count + newlines >= wanted:
+            return wanted, at + _end_of_line(block, wanted - count)
+        if newlines:
+            count, end = count + newlines, at + block.rfind(b"\n") + 1
+        at += len(block)
+    return count, end
+
+
+def _end_of_line(block: bytes, number: int) -> int:
+    """Return the offset after a block's newline with this number, by bisection: a pruned line is only one byte."""
+    low, high = 0, len(block)
+    while high - low > 1:
+        middle = (low + high) // 2
+        newlines = block.count(b"\n", low, middle)
+        if newlines >= number:
+            high = middle
+        else:
+            low, number = middle, number - newlines
+    return high
+
+
 def line_before(fd: int, end: int) -> tuple[int, bytes]:
     """Return the start offset and the text, without its newline, of the line that ends at offset ``end``.
 

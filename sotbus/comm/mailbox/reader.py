@@ -11,8 +11,8 @@ import os
 from sotbus.comm.folder import close_quietly, open_regular, refresh_folder, replace_file
 from sotbus.comm.lock.flock import LockTimeoutError
 from sotbus.comm.lock.gate import reads_under_lock
-from sotbus.comm.mailbox import blocks, cursor, shown_replies
-from sotbus.comm.mailbox.blocks import end_of_last_line, line_before, lines_between, whole_lines_between
+from sotbus.comm.mailbox import blocks, cursor, served, shown_replies
+from sotbus.comm.mailbox.blocks import count_lines, end_of_last_line, line_before, lines_between, whole_lines_between
 from sotbus.comm.mailbox.cursor import Hint, cksum
 from sotbus.comm.mailbox.inbox import Inbox
 from sotbus.comm.mailbox.shown_replies import LineSpan, MarksFile
@@ -61,12 +61,12 @@ def locate_cursor(fd: int, cursor: Cursor, hint: Hint | None = None) -> Position
     if wanted == 0:
         return Position(0, 0)
     if hint is not None and cursor.hash and hint.count <= wanted and hint.holds(fd):
-        reached, end = _count(fd, wanted, hint.count, hint.end)
+        reached, end = count_lines(fd, wanted, hint.count, hint.end)
         if reached == wanted:
             _, line = line_before(fd, end)
             if cksum(line) == cursor.hash:
                 return Position(wanted, end, line)
-    reached, end = _count(fd, wanted, 0, 0)
+    reached, end = count_lines(fd, wanted, 0, 0)
     start, line = line_before(fd, end)
     if reached < wanted:
         one_less = reached == wanted - 1 and bool(cursor.hash)
@@ -93,35 +93,6 @@ def _by_stamp(fd: int, stamp: str) -> Position:
     return Position(count, at, last)
 
 
-def _count(fd: int, wanted: int, count: int, end: int) -> tuple[int, int]:
-    """Continue counting from line ``count``, which ends at offset ``end``, up to line ``wanted``.
-
-    Return the line number reached and its end offset.
-    """
-    at = end
-    while count < wanted and (block := os.pread(fd, blocks.BLOCK_BYTES, at)):
-        newlines = block.count(b"\n")
-        if count + newlines >= wanted:
-            return wanted, at + _end_of_line(block, wanted - count)
-        if newlines:
-            count, end = count + newlines, at + block.rfind(b"\n") + 1
-        at += len(block)
-    return count, end
-
-
-def _end_of_line(block: bytes, number: int) -> int:
-    """Return the offset after a block's newline with this number, by bisection: a pruned line is only one byte."""
-    low, high = 0, len(block)
-    while high - low > 1:
-        middle = (low + high) // 2
-        newlines = block.count(b"\n", low, middle)
-        if newlines >= number:
-            high = middle
-        else:
-            low, number = middle, number - newlines
-    return high
-
-
 class _InboxDescriptor:
     """An inbox's file descriptor, which is closed when the last reference is dropped."""
 
@@ -142,7 +113,8 @@ class Snapshot:
     line has since been removed or replaced (see :class:`Position`).
 
     ``total`` counts all lines of the inbox. ``last`` is the last line, which occupies bytes ``last_start`` to ``end``
-    of the file with this ``inode``. ``marks`` locate the replies that ``sotbus ask`` has already printed.
+    of the file with this ``inode``. ``marks`` locate the later lines that count as read: the replies that
+    ``sotbus ask`` has already printed, and the requests that a service has finished.
 
     At most one block of lines is in memory; the others are read from the file on demand. That is safe because lines
     never change.
@@ -320,9 +292,14 @@ class UnlockedMailbox:
         self._folder = folder
         self._key = key
         self._marks = MarksFile(folder, key)
+        self._steps: list[served.Step] = []
 
     def __enter__(self) -> UnlockedMailbox:
         self._marks.__enter__()
+        try:
+            self._steps = served.read(self._folder, self._key)
+        except OSError:
+            pass  # finished requests then look unread
         self.read_to = cursor.of(self._folder, self._key)
         return self
 
@@ -347,10 +324,20 @@ class UnlockedMailbox:
 
     def find_marks(self, fd: int) -> list[LineSpan]:
         """Return the marked lines that follow the cursor in the open mailbox."""
-        if not self._marks:
+        lines_read = self.read_to.count or 0
+        has_done = any(step.state == served.DONE and step.last > lines_read for step in self._steps)
+        if not (self._marks or has_done):
             return []
         place = self.locate(fd)
-        return self._marks.find_spans(fd, place.at, place.count)
+        shown = self._marks.find_spans(fd, place.at, place.count)
+        located = served.locate(self._steps, fd, place.at, place.count)
+        return shown_replies.merge([*shown, *(span for step, span in located if step.state == served.DONE)])
+
+    def find_running(self, fd: int) -> list[LineSpan]:
+        """Return the requests in the open mailbox that its service has last recorded as running."""
+        place = self.locate(fd)
+        located = served.locate(self._steps, fd, place.at, place.count)
+        return [span for step, span in located if step.state == served.RUNNING]
 
 
 def read_marks(folder: Folder, key: str) -> list[LineSpan]:

@@ -138,6 +138,8 @@ class MarksFile:
 
         *Errors*: OSError.
         """
+        if not self:
+            return []
         summed_to, spans = self._load_summary(inbox, read_to)
         spans = [span for span in spans if span.end > read_to]
         if spans and spans[0].start < read_to:
@@ -145,7 +147,7 @@ class MarksFile:
         unread = None
         for marks in self._read_marks(summed_to):
             unread = unread or self._measure(inbox, spans, read_to, lines_read)
-            spans = _merge([*spans, *self._search(inbox, list(gaps(spans, unread)), marks)])
+            spans = merge([*spans, *self._search(inbox, list(gaps(spans, unread)), marks)])
         if self._searched_bytes >= SUMMARY_WORTH_BYTES + SPAN_WORTH_BYTES * len(spans):
             self._save_summary(inbox, read_to, spans)
         return spans
@@ -224,14 +226,14 @@ def _identify(inbox: int, spans: Sequence[LineSpan]) -> tuple[int, int]:
     return os.fstat(inbox).st_ino, zlib.crc32(os.pread(inbox, size, end - size))
 
 
-def _merge(spans: list[LineSpan]) -> list[LineSpan]:
-    """Sort spans, and join those that are adjacent."""
+def merge(spans: list[LineSpan]) -> list[LineSpan]:
+    """Sort spans, and join those that touch or overlap."""
     merged: list[LineSpan] = []
     for span in sorted(spans, key=lambda span: span.start):
-        if merged and merged[-1].end == span.start:
-            merged[-1] = LineSpan(merged[-1].start, span.end, merged[-1].before, span.last)
-        else:
+        if not merged or merged[-1].end < span.start:
             merged.append(span)
+        elif merged[-1].end < span.end:
+            merged[-1] = LineSpan(merged[-1].start, span.end, merged[-1].before, span.last)
     return merged
 
 

@@ -104,6 +104,8 @@ class Entry:
     """
     conversation = _TextField()
     """The agent program's ID for the conversation. It is set only if one process runs several conversations."""
+    service_ended = _TextField()
+    """When the program of a service ended; ``""`` if it runs, or nobody has recorded its end."""
 
     def __init__(self, fields: dict[str, Any]) -> None:
         self.fields = fields
@@ -143,6 +145,11 @@ class Entry:
         sotbus writes this ``slot`` field; other sot-comm programs do not.
         """
         return "slot" in self.fields
+
+    @property
+    def is_service(self) -> bool:
+        """Whether a program has served requests under this handle; see :mod:`sotbus.comm.session.service_mark`."""
+        return self.fields.get("service") is True
 
     @property
     def is_spawning(self) -> bool:

@@ -14,7 +14,7 @@ from sotbus.comm.mailbox import reader
 from sotbus.comm.registry import handles
 from sotbus.comm.registry.entry import LIVE_S, Entry
 from sotbus.comm.registry.json_text import PROTOCOL_VERSION
-from sotbus.comm.session import legacy, self_file
+from sotbus.comm.session import legacy, self_file, service_mark
 from sotbus.comm.session.record import (
     OwnRecordEditor,
     Records,
@@ -125,6 +125,11 @@ def _check_wanted(client: Client, agents: dict[str, Any], wanted: str, *, repin:
     client.session.check_not_barred(wanted, Entry.find(agents, wanted))
     if _is_held(client, agents, wanted) and not repin:
         entry = Entry.find_or_empty(agents, wanted)
+        if client.bus_name and service_mark.is_served_elsewhere(entry, client.session.host):
+            raise SlotTaken(
+                f"@{wanted} is being served on {shown(entry.host)} ({entry.describe_process()}); nothing was written",
+                hint=f"stop it there; if that box is off, try again after {LIVE_S // 60} minutes",
+            )
         if entry.may_be_alive(client.session):
             holder = f"another live session on this box ({entry.describe_process()}, in {shown(entry.root)})"
         else:
@@ -533,7 +538,7 @@ class _Claim:
 
         now = stamp(client.clock())
         remove_expired_spawns(client, agents)
-        agents[self.handle] = _entry(client, agents, now, self._expertise)
+        agents[self.handle] = _entry(client, agents, self.handle, now, self._expertise)
         self.released = leave_others(client, agents, self.handle)
         self.others = sorted(other for other in agents if other != self.handle)
         self.protocol_version = document.get("protocol_version")
@@ -564,7 +569,7 @@ def _update(client: Client, change: Callable[[dict[str, Any]], bool], unreadable
         raise
 
 
-def _entry(client: Client, agents: dict[str, Any], now: str, expertise: Sequence[str]) -> dict[str, Any]:
+def _entry(client: Client, agents: dict[str, Any], handle: str, now: str, expertise: Sequence[str]) -> dict[str, Any]:
     """Build the session's registry entry: the sot-comm fields, followed by those that sotbus adds."""
     session, project = client.session, client.project
     entry: dict[str, Any] = {
@@ -580,6 +585,8 @@ def _entry(client: Client, agents: dict[str, Any], now: str, expertise: Sequence
     if session.harness:
         entry["harness"] = session.harness
     entry["instance"] = choose_id(client, agents)
+    if client.bus_name and Entry.find_or_empty(agents, handle).is_service:
+        entry["service"] = True
     return entry | session.entry_fields()
 
 

@@ -14,16 +14,20 @@ if TYPE_CHECKING:
     Finder = Callable[[Client, Mapping[str, Any], float], dict[str, int]]
 
 
-def find(client: Client, agents: Mapping[str, Any], older_s: float) -> dict[str, int]:
+def find(client: Client, agents: Mapping[str, Any], older_s: float, *, services: bool = False) -> dict[str, int]:
     """Return the handles that have not been seen for ``older_s`` seconds, each with its age in seconds.
 
     Excludes this session's own entry, sessions that still run on this box, and entries without a valid time stamp.
+
+    :param services: include the handles that are marked as services.
     """
     now, session = client.clock(), client.session
     found = {}
     for handle, entry in Entry.items(agents):
         age = age_s(entry.last_seen, now)
         if age is None or age < older_s or entry.is_live(now):
+            continue
+        if entry.is_service and not services:
             continue
         if not session.recorded_by(entry) and not session.taken_by_another(entry):
             found[handle] = age

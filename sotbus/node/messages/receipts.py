@@ -245,8 +245,9 @@ class Receipts:
         :param later: the times of the recipient's acknowledgement and replies, which tighten that bound.
         """
         folder = self._folder(entry)
-        if entry.re and any(span.before < entry.number <= span.last for span in read_marks(folder, entry.mailbox)):
-            return _fact(SHOWN, min([message.stamp(self._clock()), *later]), "as the result of ask")
+        if any(span.before < entry.number <= span.last for span in read_marks(folder, entry.mailbox)):
+            how = "as the result of ask" if entry.re else "ahead of the cursor"
+            return _fact(SHOWN, min([message.stamp(self._clock()), *later]), how)
         path = folder.cursor(entry.mailbox)
         try:
             at = message.stamp(os.stat(path).st_mtime)

@@ -32,11 +32,11 @@ _PROCESS = re.compile(r"-(?=(\d{1,9})-(\d+))")
 _TEMPORARY = re.compile(r"\.(tmp|prune)\.\d+\.\d+(\.old)?$")
 
 
-def old_entries(client: Client, agents: Mapping[str, Any], older_s: float) -> dict[str, int]:
-    """Return the age in seconds of each stale registry entry that sotbus wrote on this box."""
+def old_entries(client: Client, agents: Mapping[str, Any], older_s: float, *, services: bool = False) -> dict[str, int]:
+    """Return the age in seconds of each stale registry entry that sotbus wrote on this box; see ``old_rows.find``."""
     host = client.box.declared_host
     own = {handle: entry.fields for handle, entry in Entry.items(agents) if entry.has_slot and entry.is_on(host)}
-    return old_rows.find(client, own, older_s)
+    return old_rows.find(client, own, older_s, services=services)
 
 
 class Leftovers:

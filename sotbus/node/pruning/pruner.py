@@ -12,6 +12,7 @@ import os
 import time
 from collections import Counter
 from contextlib import ExitStack, suppress
+from functools import partial
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Any
 
@@ -112,8 +113,9 @@ class Pruner:
         self.instances.forget()
         self.drop_orphans()
         client, before_s = self.client, time.time() - older_s
-        if old_entries(client, client.entries(), older_s):
-            old_rows.remove(client, older_s, old_entries)
+        find_expired = partial(old_entries, services=True)
+        if find_expired(client, client.entries(), older_s):
+            old_rows.remove(client, older_s, find_expired)
         leftovers = Leftovers(client, client.entries(), before_s)
         leftovers.records.remove_old(before_s)
         for _, path in leftovers.files():

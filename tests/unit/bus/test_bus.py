@@ -109,8 +109,8 @@ async def test_a_hundred_messages_arrive_once_and_in_order(world: World) -> None
 async def test_the_next_message_of_a_large_mailbox_is_found_without_counting_from_the_start(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    starts, count = [], reader._count
-    monkeypatch.setattr(reader, "_count", lambda *given: starts.append(given[-1]) or count(*given))
+    starts, count = [], reader.count_lines
+    monkeypatch.setattr(reader, "count_lines", lambda *given: starts.append(given[-1]) or count(*given))
     async with two_buses(world) as (a, b):
         mail = b.messages(0)
         for text in ("x" * cursor.HINT_WORTH_BYTES, "second", "third"):
@@ -216,7 +216,7 @@ async def test_a_bus_does_nothing_for_a_handle_that_another_session_has_taken(wo
         with pytest.raises(errors.NotJoined):
             await anext(a.messages())
         edit_registry(world, "a", last_seen="2020-01-01T00:00:00Z")
-        await a._keep_worker.run(a._keep_live_once)
+        await a._keep_worker.run(a._presence.keep_live)
         assert last_seen(world, "a") == "2020-01-01T00:00:00Z"
     assert texts(world, "b") == []
 

@@ -1,0 +1,128 @@
+"""A service's progress through one mailbox, from the oldest unfinished request to the newest that has begun. No I/O."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from sotbus.comm.mailbox.cursor import cksum
+from sotbus.comm.mailbox.served import DONE, LEFT, RUNNING, SUSPECT, Step
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from sotbus.bus.values import Message
+    from sotbus.comm.mailbox.reader import Snapshot
+
+
+@dataclass(eq=False)
+class Stretch:
+    """An unfinished request, or adjacent lines that are finished.
+
+    :param seen: a snapshot that moves the cursor past it.
+    :param request: None once it is finished.
+    :param is_suspect: whether it was running when the service died, and its handler has not returned since.
+    """
+
+    step: Step
+    seen: Snapshot
+    request: Message | None
+    is_running: bool = False
+    is_suspect: bool = False
+
+
+class Progress:
+    """The stretches of one mailbox that its cursor has not passed.
+
+    ``version`` rises with each change that belongs into the record, and ``recorded`` is its value at the last write.
+    """
+
+    def __init__(self, stretches: Iterable[Stretch] = ()) -> None:
+        self.version = 0
+        self.recorded = 0
+        self._stretches = list(stretches)
+
+    def unfinished(self) -> list[Stretch]:
+        return [stretch for stretch in self._stretches if stretch.request is not None]
+
+    def add(self, request: Message, seen: Snapshot) -> Stretch:
+        """Add a request, which is not running yet."""
+        stretch = Stretch(_describe(seen), seen, request)
+        self._stretches.append(stretch)
+        return stretch
+
+    def skip(self, seen: Snapshot) -> None:
+        """Add lines that need no work."""
+        if self.unfinished():  # otherwise the cursor passes them at once
+            self.version += 1
+        self._stretches.append(Stretch(_describe(seen), seen, request=None))
+        self._join_finished()
+
+    def set_running(self, stretch: Stretch, *, is_running: bool) -> None:
+        stretch.is_running = is_running
+        self.version += 1
+
+    def finish(self, stretch: Stretch) -> None:
+        stretch.request = None
+        stretch.step.deaths = 0
+        self.version += 1
+        self._join_finished()
+
+    def _join_finished(self) -> None:
+        joined: list[Stretch] = []
+        for stretch in self._stretches:
+            if joined and _can_join(joined[-1], stretch):
+                joined[-1] = _join(joined[-1], stretch)
+            else:
+                joined.append(stretch)
+        self._stretches = joined
+
+    def finished(self) -> Snapshot | None:
+        """Return the position up to which everything is finished, or None if the cursor is already there."""
+        seen = None
+        for stretch in self._stretches:
+            if stretch.request is not None:
+                break
+            seen = stretch.seen
+        return seen
+
+    def trim(self, seen: Snapshot) -> None:
+        """Forget what the cursor has passed, given a result of :meth:`finished`."""
+        for index, stretch in enumerate(self._stretches):
+            if stretch.seen is seen:
+                self._stretches = self._stretches[index + 1 :]
+                return
+
+    def steps(self, *, is_stopping: bool) -> list[Step]:
+        """Describe the stretches for the record.
+
+        :param is_stopping: record none as running, so that the end of this process is not taken for a death.
+        """
+        steps = []
+        for stretch in self._stretches:
+            step = stretch.step
+            state = _choose_state(stretch, is_stopping=is_stopping)
+            steps.append(Step(state, step.before, step.last, step.size, step.hash, step.deaths))
+        return steps
+
+
+def _describe(seen: Snapshot) -> Step:
+    return Step(LEFT, before=seen.offset, last=seen.total, size=seen.end - seen.start, hash_=cksum(seen.last))
+
+
+def _choose_state(stretch: Stretch, *, is_stopping: bool) -> str:
+    if stretch.request is None:
+        return DONE
+    if stretch.is_running and not is_stopping:
+        return RUNNING
+    return SUSPECT if stretch.is_suspect else LEFT
+
+
+def _can_join(first: Stretch, second: Stretch) -> bool:
+    return first.request is None and second.request is None and first.step.last == second.step.before
+
+
+def _join(first: Stretch, second: Stretch) -> Stretch:
+    size = first.step.size + second.step.size
+    step = Step(DONE, before=first.step.before, last=second.step.last, size=size, hash_=second.step.hash)
+    return Stretch(step, second.seen, request=None)

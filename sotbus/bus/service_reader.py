@@ -1,0 +1,109 @@
+"""The blocking work of a service on one mailbox: reading ahead of the cursor, and recording what is begun and done."""
+
+from __future__ import annotations
+
+import os
+import threading
+from typing import TYPE_CHECKING
+
+from sotbus.bus.blocking import MailboxReader, Part, parts
+from sotbus.bus.service_progress import Stretch
+from sotbus.bus.values import Message
+from sotbus.comm.folder import open_regular, refresh_folder
+from sotbus.comm.mailbox import served
+from sotbus.comm.mailbox.blocks import blocks_between, line_before, read_signature
+from sotbus.comm.mailbox.reader import Position, Snapshot, UnlockedMailbox, locked_for_reading
+from sotbus.errors import NotJoined
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from sotbus.comm.mailbox.cursor import Hint
+    from sotbus.comm.mailbox.shown_replies import LineSpan
+    from sotbus.comm.session.mail import Mailbox
+
+NO_MESSAGE = Message(sender="", to="", repo="", text="", ts="", unread=False, raw={})
+"""The stand-in for lines that hold no message. A service must account for every line, or its record has a gap."""
+
+
+class ServiceReader(MailboxReader):
+    """A reader that goes on before earlier messages are marked as read.
+
+    ``has_more`` is true if :meth:`read_ahead` has stopped before the mailbox's end.
+
+    *Errors* of its methods: NotJoined once this session has lost the mailbox; SotbusError; OSError.
+    """
+
+    def __init__(self, mailbox: Mailbox, owner: str | None = None) -> None:
+        super().__init__(mailbox, owner)
+        self.has_more = False
+        self._last_queued: Hint | None = None
+        self._record = served.RecordWriter(self.client.folder, self.key)
+        self._recording = threading.Lock()  # the last write may come from the thread that ends the program
+
+    def recover(self) -> list[Stretch]:
+        """Return what an earlier run has begun and finished beyond the cursor. Reading continues after that."""
+        self._check_ours()
+        folder = self.client.folder
+        refresh_folder(folder.state)
+        steps = served.read(folder, self.key)
+        if not steps or not os.path.exists(self._mailbox.path):
+            return []
+        with locked_for_reading(self.client, self.key, self.client.notify):
+            refresh_folder(folder.cursors)
+            with UnlockedMailbox(folder, self.key) as mailbox, open(open_regular(self._mailbox.path), "rb") as file:
+                fd = file.fileno()
+                place = mailbox.locate(fd)
+                located = served.locate(steps, fd, place.at, place.count)
+                stretches = [self._restore(step, span, fd) for step, span in located]
+        if stretches:
+            self._last_queued = stretches[-1].seen.hint
+        return stretches
+
+    def _restore(self, step: served.Step, span: LineSpan, fd: int) -> Stretch:
+        """Rebuild a stretch from the open mailbox. Of finished lines, only the last is read."""
+        if step.state == served.DONE:
+            start, line = line_before(fd, span.end)
+            seen = Snapshot(Position(span.last - 1, start), line + b"\n")
+            request = None
+        else:
+            seen = Snapshot(Position(span.before, span.start), b"".join(blocks_between(fd, span.start, span.end)))
+            request = next((part.message for part in parts(seen, self.key)), None)
+        seen.inode = os.fstat(fd).st_ino
+        step.before = span.before
+        step.size = span.end - span.start
+        is_running = step.state == served.RUNNING
+        return Stretch(step, seen, request, is_running=is_running, is_suspect=step.state == served.SUSPECT)
+
+    def read_ahead(self) -> None:
+        """Add the next block of messages to ``queue``. After an error, the next call begins where this one failed."""
+        self._check_ours()
+        self.has_more = False
+        now = read_signature(self._mailbox.path)
+        if self._is_unchanged(now):
+            return
+        seen = self._mailbox.read(self.client.notify, after=self._last_queued)
+        if seen.cursor is not None and seen.cursor.stamp:
+            self.advance(seen.head([]))  # convert the legacy cursor, with which ``after`` is ignored
+        first_block = next(seen.blocks(), b"")
+        head = seen.head(first_block.split(b"\n")[:-1])
+        if head.has_lines:
+            self.queue.extend(list(parts(head, self.key, again=True)) or [Part(NO_MESSAGE, head)])
+            self._last_queued = head.hint
+        self.has_more = head.end < seen.end
+        self._note_read(now, head)
+
+    def save(self, steps: Sequence[served.Step], finished: Snapshot | None) -> None:
+        """Record these steps, if there are any, and then move the cursor past what is ``finished``."""
+        self._check_ours()
+        if steps:
+            with self._recording:
+                self._record.write(steps)
+        if finished is not None:
+            self.advance(finished)
+
+    def _check_ours(self) -> None:
+        """Raise NotJoined if this session has lost the mailbox's handle, ID or service."""
+        self._check_owner()
+        if not self._mailbox.is_ours():
+            raise NotJoined(f"this program no longer holds the name {self.key}", hint="start the program again")

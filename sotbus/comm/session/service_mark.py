@@ -1,0 +1,91 @@
+"""The mark that makes a program's handle a service (docs/adr/0025-services.md).
+
+The mark is part of the handle's registry entry, so all boxes of a comm folder see it. A program's next run under that
+name keeps it. Any other join replaces the entry, and so removes it.
+"""
+
+from __future__ import annotations
+
+from sotbus.comm.registry.entry import Entry
+from sotbus.errors import Conflict
+from sotbus.wire.message import shown, stamp
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from typing import Any
+
+    from sotbus.comm.registry.entry import Observer
+    from sotbus.comm.session.client import Client
+
+
+def is_marked(client: Client, handle: str) -> bool:
+    """Check whether a handle is a service. *Errors*: RegistryUnreadable."""
+    entry = client.registry.find(handle)
+    return entry is not None and entry.is_service
+
+
+def is_up(entry: Entry, observer: Observer, now_s: float | None = None) -> bool:
+    """Check whether a marked handle's program runs. If its process cannot be seen from here, ``last_seen`` decides."""
+    if entry.service_ended:
+        return False
+    is_alive = entry.is_alive(observer)
+    return entry.is_live(now_s) if is_alive is None else is_alive
+
+
+def is_served_elsewhere(entry: Entry, host: str) -> bool:
+    """Check whether a handle is being served on another host of the comm folder."""
+    return entry.is_service and not entry.is_on(host) and not entry.service_ended and entry.is_live()
+
+
+def mark(client: Client, handle: str) -> None:
+    """Mark the caller's handle as a service that is running. *Errors*: RegistryWriteFailed."""
+
+    def change(entry: Entry) -> bool:
+        if not client.session.recorded_by(entry):
+            return False
+        entry.fields["service"] = True
+        entry.remove("service_ended")
+        return True
+
+    client.registry.edit(handle, change, client.settings.lock_wait_s)
+
+
+def record_end(client: Client, handle: str) -> None:
+    """Record that the caller no longer runs its service. *Errors*: RegistryWriteFailed."""
+    now = stamp(client.clock())
+
+    def change(entry: Entry) -> bool:
+        if not (entry.is_service and client.session.recorded_by(entry)):
+            return False
+        entry.last_seen = now
+        entry.service_ended = now
+        return True
+
+    client.registry.edit(handle, change, client.settings.lock_wait_s)
+
+
+def find_dead(agents: Mapping[str, Any], observer: Observer) -> frozenset[str]:
+    """Return the services of the observer's box that have exited without recording their end."""
+    unended = ((handle, entry) for handle, entry in Entry.items(agents) if entry.is_service and not entry.service_ended)
+    return frozenset(handle for handle, entry in unended if entry.is_alive(observer) is False)
+
+
+def release(client: Client, handle: str) -> bool:
+    """Remove a handle's mark, and return whether it had one.
+
+    *Errors*: Conflict if the service is running; RegistryWriteFailed.
+    """
+
+    def change(entry: Entry) -> bool:
+        if not entry.is_service:
+            return False
+        if is_up(entry, client.session, client.clock()):
+            raise Conflict(
+                f"the service {handle} is still running ({entry.describe_process()} on {shown(entry.host)})",
+                hint="stop that process first",
+            )
+        entry.remove("service", "service_ended")
+        return True
+
+    return is_marked(client, handle) and client.registry.edit(handle, change, client.settings.lock_wait_s)
