@@ -340,12 +340,14 @@ def write_synced(path: str, data: bytes) -> None:
         raise
 
 
-def replace_file(path: str, data: bytes, *, sweeps: bool = True) -> None:
+def replace_file(path: str, data: bytes, *, sweeps: bool = True, syncs: bool = True) -> None:
     """Replace a small file atomically, by renaming a temp file over it.
 
     :param sweeps: also remove the temp files of killed writers, which takes a listing of the folder.
+    :param syncs: sync the data before the rename. Without that, a power loss can leave the file empty, as on XFS.
+        Pass False only for a cache or a hint whose readers treat an empty file as a missing one.
 
-    *Durability*: not synced; after a power loss the old file may be back.
+    *Durability*: after a power loss the file has its old or its new content. The folder is not synced.
     *Errors*: OSError; the old file is in place then.
     """
     temp = f"{path}.tmp.{os.getpid()}.{int.from_bytes(os.urandom(4), 'big')}"
@@ -353,6 +355,8 @@ def replace_file(path: str, data: bytes, *, sweeps: bool = True) -> None:
         fd = create_file(temp)
         try:
             write_whole(fd, data)
+            if syncs:
+                system.sync_file(fd, data_only=True)
         finally:
             os.close(fd)
         os.rename(temp, path)

@@ -73,7 +73,7 @@ class DocumentCache:
             if _has_secret(document, is_secret) or message.parse(text) != kept:
                 return
             make_folder(self._folder)
-            replace_file(self._path, text)
+            replace_file(self._path, text, syncs=False)
         except (OSError, TypeError, ValueError, RecursionError):
             return
 

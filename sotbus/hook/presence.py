@@ -59,7 +59,7 @@ It does not wait just to refresh ``last_seen``.
 class Tick:
     """A small file, ``state/NAME.tick``, in which a hook saves a short text for later hook calls.
 
-    No method raises an error, because hooks must work without the file.
+    No method raises an error, because hooks must work without the file. For the same reason it is not synced.
     """
 
     __slots__ = ("_folder", "_path")
@@ -80,7 +80,7 @@ class Tick:
         """Replace the file atomically, and return whether that succeeded."""
         try:
             make_folders(self._folder)
-            replace_file(self._path, f"{text}\n".encode())
+            replace_file(self._path, f"{text}\n".encode(), syncs=False)
         except OSError:
             return False
         return True
@@ -240,7 +240,7 @@ class Presence:
         due_s = self._clock() + (0 if state == BLOCKED else REFRESH_EVERY_S)
         try:
             make_folders(os.path.dirname(self._path))
-            replace_file(self._path, state.encode())
+            replace_file(self._path, state.encode(), syncs=False)
             os.utime(self._path, (due_s, due_s))
         except OSError:
             return

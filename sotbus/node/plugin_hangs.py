@@ -90,7 +90,7 @@ class HangWatch:
             remove_quietly(self._path)
             return
         with suppress(OSError):  # the log has them
-            replace_file(self._path, json.dumps(faults.statuses()).encode())
+            replace_file(self._path, json.dumps(faults.statuses()).encode(), syncs=False)
 
     def _blocker(self) -> Iterator[Fault]:
         fault = self._faults.blame(locations.thread_frames(self._trio_thread), BLOCKS, BLOCKS_HINT)

@@ -1,4 +1,4 @@
-"""Mounts for the fault tests: a file system that fails on request, and two that are soon full."""
+"""Mounts for the fault tests: a file system that fails on request, two that are soon full, and a loop disk."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 from faults.faultfs import MountedFaultFS, is_mounted
+from faults.loop_disk import LoopDisk
 from support.tools import require_module, require_root, require_tool, skip_or_fail
 
 NEEDS = "needs /dev/fuse, fuse3 and mfusepy"
@@ -69,15 +70,30 @@ def small_tmpfs(tmp_path: Path) -> Iterator[Path]:
         yield path
 
 
+def _make_image(image: Path, kind: str, package: str, size_bytes: int) -> None:
+    require_root(f"to mount an {kind} image")
+    require_tool("/dev/loop-control", "the loop module of the kernel")
+    mkfs = require_tool(f"mkfs.{kind}", package)
+    with open(image, "wb") as file:
+        file.truncate(size_bytes)
+    subprocess.run([mkfs, "-q", str(image)], check=True)
+
+
 @pytest.fixture
 def small_ext4(tmp_path: Path) -> Iterator[Path]:
     """An ext4 of 4 MiB, in an image file."""
-    require_root("to mount an ext4 image")
-    require_tool("/dev/loop-control", "the loop module of the kernel")
-    mkfs = require_tool("mkfs.ext4", "e2fsprogs")
     image = tmp_path / "small-ext4.img"
-    with open(image, "wb") as file:
-        file.truncate(4 << 20)
-    subprocess.run([mkfs, "-q", str(image)], check=True)
+    _make_image(image, "ext4", "e2fsprogs", 4 << 20)
     with _mounted(tmp_path / "small-ext4", ["-t", "ext4", "-o", "loop", str(image)]) as path:
         yield path
+
+
+@pytest.fixture(params=[("xfs", "xfsprogs"), ("ext4", "e2fsprogs")], ids=["xfs", "ext4"])
+def loop_disk(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[LoopDisk]:
+    """Each file system in turn, in an image file whose power can be cut."""
+    kind, package = request.param
+    image = tmp_path / "disk.img"
+    _make_image(image, kind, package, 300 << 20)  # the minimum of XFS
+    with _mounted(tmp_path / "disk", ["-t", kind, "-o", "loop", str(image)]) as path:
+        yield LoopDisk(image, path)
+    image.unlink()

@@ -467,6 +467,7 @@ def advance(client: Context, handle: str, seen: Snapshot, *, sweeps: bool = True
 
     :param sweeps: see :func:`replace_file`.
 
+    *Durability*: a power loss may undo the latest moves, but does not reset the cursor.
     *Errors*: :class:`SotbusError` if the cursor cannot be written: the lines are shown again at the next poll.
     """
     if not seen.has_lines and not (seen.cursor is not None and seen.cursor.stamp):

@@ -218,7 +218,8 @@ class Records:
 
     :param host: another box that shares the comm folder, whose records are only to be read.
 
-    *Durability*: not synced. The registry, the node's store and the session's next hook restore a lost record.
+    *Durability*: a power loss may undo the last write. It must not empty a record, which alone tells whether its agent
+    was in a turn. The registry, the node's store and the session's next hook restore the rest of a lost record.
     """
 
     def __init__(self, folder: Folder, box: Box, host: str = "") -> None:

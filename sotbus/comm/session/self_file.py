@@ -87,7 +87,7 @@ def _lines(path: str) -> list[str]:
 def write(path: str, identity: SelfFile) -> None:
     """Save a session's handle and project in its self file, atomically, so that no reader sees a mix of two versions.
 
-    *Durability*: not synced; after a power loss a session joins again.
+    *Durability*: a power loss may undo the write; the session then joins again.
     *Errors*: OSError; the old file is kept then.
     """
     replace_file(path, os.fsencode(f"{identity.handle}\nrepo={identity.repo}\nroot={identity.root}\n"))

@@ -174,7 +174,7 @@ class LossStalls:
 class OpenWork:
     """The writer of the summary at ``path``. The constructor blocks; the methods are for the trio thread.
 
-    *Durability*: the summary is not synced, and a failed write is tried again.
+    *Durability*: a power loss may undo the last update. A failed write is tried again.
     """
 
     def __init__(
