@@ -45,6 +45,7 @@ from sotbus.node.sockets.node_lock import NodeLock
 from sotbus.node.stalls.lost_work import note_loss
 from sotbus.node.standstill import Standstill
 from sotbus.node.state import State, build_sessions, load_state
+from sotbus.node.store.database import make_folder
 from sotbus.node.store.store import Store
 from sotbus.node.tasks import Step
 from sotbus.node.wiring import Parts, build_parts
@@ -157,6 +158,9 @@ class Node:
             await steps.run(hangs.start)
             self.listening = Listening(setup, lock, self.log)
             self.agent_listening = AgentListening(setup, lock, self.log, self.listening)
+            state_folder = os.path.dirname(setup.store)
+            await steps.run(lambda: make_folder(state_folder))
+            await steps.run(lambda: lock.protect(state_folder))
             await steps.run(lambda: note_loss(open_work_path(client.folder, host), setup.store))
             self.store = await steps.run(lambda: Store(setup.store))
             try:
@@ -166,7 +170,7 @@ class Node:
                 await Worker(limiter, START_END_S).run(lambda: self._begin(client))
                 state = await steps.run(lambda: load_state(setup, self.store, sessions, client, self.log))
                 await steps.run(lambda: self.links.daemons.load(self.store, self.log))
-                await steps.run(lambda: self.links.known_spokes.load(os.path.dirname(self.setup.store)))
+                await steps.run(lambda: self.links.known_spokes.load(state_folder))
                 record = setup_record(setup.environ, host)
                 variables = await steps.run(lambda: setup.plugins.node_variables(setup.config))
                 self._logins = LoginVariables(variables, record, self.log)

@@ -18,6 +18,7 @@ import pytest
 import trio
 from support.node.node_sockets import STAMP, UID, Place, base, echo, path, place, running
 
+from sotbus.comm.registry.lock import wait_for_head
 from sotbus.errors import FolderError
 from sotbus.machine import runtime_folder
 from sotbus.machine.runtime_folder import (
@@ -272,6 +273,14 @@ def test_renewing_a_claim_recreates_only_the_removed_lock_files(place: Place, ba
     assert running.socket == str(base / "moved" / "x.sock")
     claim.release()
     assert (place.locks(), os.listdir(base / "moved")) == ([], [])
+
+
+def test_a_socket_in_the_comm_folder_does_not_block_the_queue_of_registry_writers(place: Place) -> None:
+    place.comm.chmod(0o700)
+    lock = place.take(socket=place.comm / "sotbus.sock")
+    with wait_for_head(str(place.comm), deadline=0) as head:
+        assert head.fd >= 0
+    lock.release()
 
 
 def test_a_release_leaves_nothing_and_can_be_repeated(place: Place) -> None:
