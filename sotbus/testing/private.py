@@ -21,6 +21,7 @@ from sotbus.config import loader
 from sotbus.errors import ConfigError, NeedsNode
 from sotbus.machine.box import Box, host_problem
 from sotbus.package import bundled_plugins
+from sotbus.testing.fork_servers import ForkServers
 
 START_S = 60.0
 """Seconds that the node may take to start on a busy machine."""
@@ -73,6 +74,7 @@ def private_bus(*, host: str | None = None, settings: str = "") -> Generator[Pri
     The block changes ``os.environ``, so it applies to all threads; if blocks overlap, the latest one counts. A bus
     keeps the folders that it was opened with: one from before the block is not private, and one that outlives the
     block fails. Code that names its own ``comm_home``, or a config file with ``node.agent_socket``, still gets those.
+    The workers of :mod:`multiprocessing` use the bus that was current when they started, with any start method.
 
     :param host: the host name in addresses, such as ``rig`` for ``stage@rig``; by default this box's.
     :param settings: the text of the config file, in TOML. The person's inbox is ``human`` unless it says otherwise.
@@ -184,20 +186,24 @@ class BusSelection:
         self._lock = threading.Lock()
         self._open: list[PrivateBus] = []
         self._real: dict[str, str] = {}
+        self._fork_servers = ForkServers()
 
     @contextmanager
     def select(self, bus: PrivateBus) -> Generator[None, None, None]:
+        owner = os.getpid()
         with self._lock:
             if not self._open:
                 self._real = _replaced_variables()
             self._open.append(bus)
             _set_variables(_variables(bus))
         try:
+            self._fork_servers.retire()
             yield
         finally:
             with self._lock:
                 self._open.remove(bus)
                 _set_variables(_variables(self._open[-1]) if self._open else self._real)
+            _unless_forked(owner, self._fork_servers.retire)
 
 
 def _replaced_variables() -> dict[str, str]:

@@ -55,6 +55,45 @@ with private_bus() as bus:
     input()
 """
 
+POOLS = """
+import multiprocessing, os, sys
+import psutil
+import sotbus
+from sotbus.sync import open_bus
+from sotbus.testing import private_bus
+
+context = multiprocessing.get_context("forkserver")
+
+def send_from_new_pool(text):
+    with context.Pool(1) as pool:
+        pool.apply(sotbus.send, ("stage", text))
+
+def unread(bus):
+    with bus.poll() as messages:
+        return [message.text for message in messages]
+
+def count_servers():
+    return sum("forkserver" in " ".join(child.cmdline()) for child in psutil.Process().children())
+
+with open_bus("stage") as real:
+    with context.Pool(1) as earlier:
+        with private_bus(), open_bus("stage") as private:
+            send_from_new_pool("inside")
+            assert unread(private) == ["inside"]
+            release = context.Event()
+            survivor = context.Process(target=release.wait)
+            survivor.start()
+        send_from_new_pool("after")
+        earlier.apply(sotbus.send, ("stage", "earlier"))
+    assert unread(real) == ["after", "earlier"]
+
+release.set()
+survivor.join()
+assert survivor.exitcode == 0
+with private_bus():
+    assert count_servers() == 0
+"""
+
 
 @pytest.mark.quick
 def test_unchanged_code_uses_it_and_nothing_is_left():
@@ -126,6 +165,12 @@ def test_overlapping_blocks_and_a_bus_that_outlives_its_own():
         assert sotbus.send("laser", "meant").outcome == "delivered"
     assert not os.path.exists(ended.root)
     assert os.environ == environ
+
+
+@pytest.mark.slow
+def test_new_workers_of_a_fork_server_use_the_current_bus_and_older_ones_go_on():
+    with private_bus():  # the program's real bus
+        subprocess.run([sys.executable, "-W", "error", "-c", POOLS], check=True, timeout=4 * WAIT_S)
 
 
 @pytest.mark.never_rerun
