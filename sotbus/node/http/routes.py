@@ -134,7 +134,8 @@ SEND = replace(
     _SEND, arguments={**_SEND.arguments, "expect": _EXPECT, "from": FROM}, errors=(*_SEND.errors, "bad_sender")
 )
 _REPLY = _without(OPERATIONS["reply"], "as")
-REPLY = replace(_REPLY, arguments={**_REPLY.arguments, "expect": _EXPECT})
+_ERROR = Argument("the request has failed, and the text says why", FLAG)
+REPLY = replace(_REPLY, arguments={**_REPLY.arguments, "expect": _EXPECT, "error": _ERROR})
 ACK = _without(OPERATIONS["ack"], "as")
 RESOLVE = replace(OPERATIONS["resolve"], errors=("bad_handle", "unknown_node", "file_failed"))
 HEALTH = PublishedOperation(

@@ -120,6 +120,21 @@ def test_a_client_that_never_polls_is_answered_behind_unread_mail(federation, la
     assert [line["msg"] for line in client.mail()] == ["unread", "text"]
 
 
+def test_an_http_service_reports_a_failure(federation):
+    site, _ = one_box(federation)
+    site.more_config = "[http]\nsocket = true\n"
+    client, _, _ = backlog(federation, site, site, 0)
+    token = site.command("service", "register", "web", "--token").stdout.split()[-1]
+    http = HttpClient(str(site.socket.with_name("http.sock")), token)
+    with ThreadPoolExecutor() as threads:
+        result = threads.submit(client.json, "ask", "--wait", "1m", "web", "q")
+        [request] = http.get("/v1/inbox?wait=60s").body["messages"]
+        assert http.post(f"/v1/messages/{request['id']}/replies", {"text": "jammed", "error": True}).status == 202
+        assert result.result()["sotbus"]["error"] is True
+    route = http.get("/v1/openapi.json").body["paths"]["/v1/messages/{id}/replies"]["post"]
+    assert "error" in route["requestBody"]["content"]["application/json"]["schema"]["properties"]
+
+
 @pytest.mark.slow
 def test_every_interface_shows_a_failure_and_passes_an_expiry(federation):
     site, _ = one_box(federation)
