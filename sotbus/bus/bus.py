@@ -354,6 +354,7 @@ class Bus(Replier):
         _check_texts(address=address, text=text)
         _check_wait(wait_s)
         request = SendRequest(address, text, expires_s=_whole_seconds("expires_s", expires_s))
+        request.wait_s = float(min(wait_s, MAX_WHOLE_S))
         reply = None
         self._asks.begin(ask)
         try:

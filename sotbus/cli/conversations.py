@@ -16,6 +16,7 @@ from sotbus.errors import EX_TRY_AGAIN, Refused, SotbusError, TooLarge, UsageErr
 from sotbus.lean_json import dumps
 from sotbus.machine.pinned_code import pin_code
 from sotbus.text import bounded
+from sotbus.times import MAX_WHOLE_S
 from sotbus.wire import message
 from sotbus.wire.operations import MUTUAL_ASK, AckRequest, MessageRequest
 from sotbus.wire.results import HELD
@@ -32,7 +33,7 @@ def run_ask(given: Namespace) -> int:
         client = open_client()
         given.child = sending_child(client, given.child)
         text, foreground = read_text(client, given), Foreground(client)
-        sent = send_request(client, given, given.targets[0], text)
+        sent = send_request(client, given, given.targets[0], text, wait_s=min(given.wait or MAX_WHOLE_S, MAX_WHOLE_S))
     except (SotbusError, OSError) as error:
         return Results(given).fail(error)
     if sent.outcome == HELD:

@@ -256,10 +256,13 @@ def _hint_without_node(client: Client, given: Namespace, to: str, start_hint: st
     return f"{start_hint}; {direct}" if is_here or os.path.exists(client.settings.setup_record or "") else direct
 
 
-def send_request(client: Client, given: Namespace, to: str, text: str, sender: str | None = None) -> SendResult:
+def send_request(
+    client: Client, given: Namespace, to: str, text: str, sender: str | None = None, *, wait_s: float = 0
+) -> SendResult:
     """Ask the node to send a message or a reply, and return the node's result.
 
     :param sender: send anonymously under this name, as with ``--from``.
+    :param wait_s: how long the caller will wait for the reply, in seconds.
 
     *Errors*: SotbusError. Nothing was sent, unless the error's ``outcome_unknown`` is set.
     """
@@ -278,6 +281,7 @@ def send_request(client: Client, given: Namespace, to: str, text: str, sender: s
         expect_s=given.expect or 0,
         describe=_takes_notes(given),
         hold=not given.no_hold,
+        wait_s=wait_s,
     )
     try:
         sent = make_node_client(client).send(request.replace(to="", re=to) if given.subcommand == "reply" else request)

@@ -234,16 +234,17 @@ class NodeClient:
         return not connection.version
 
     def send(self, request: SendRequest) -> SendResult:
-        """Send a message. An older node, which cannot describe the recipient, sends it without doing so.
+        """Send a message. An older node sends it without the dispensable options that it lacks.
 
         *Errors*: as :meth:`call`.
         """
         try:
             return self.call(request)
         except SotbusError as error:
-            if not request.describe or error.code != BadRequest.code or "describe" not in str(error):
+            older = request.for_older_node(error)
+            if older is None:
                 raise
-        return self.call(request.replace(describe=False))
+        return self.send(older)
 
     def recipients(self, node: str = "", status: str = "", name: str = "") -> list[Listed]:
         """Return the recipients that match the filters, without the other fields of :meth:`listing`."""

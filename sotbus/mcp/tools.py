@@ -74,8 +74,9 @@ class Call:
             return SendResult(outcome="delivered", id="", to=Addressed(kind="handle", address=to, live=True))
         if self.thread and not self.tool:  # with a tool use's ID, the node finds the subagent itself
             self.given["child"] = self.child
+        request = SendRequest(self.given.pop("to", ""), tool=self.tool, describe=True, wait_s=self.wait_s, **self.given)
         try:
-            return self.node.send(SendRequest(self.given.pop("to", ""), tool=self.tool, describe=True, **self.given))
+            return self.node.send(request)
         except Refused as error:
             explain(self.client, to, error)
             raise

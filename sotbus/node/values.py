@@ -359,6 +359,7 @@ class Outgoing:
     :param is_first: no earlier attempt can have filed this message, although it has an ID for later ones.
     :param written_at: when a message that has waited on this node was written, in seconds since the epoch; else 0.
     :param peer_charge: see :class:`Caller`.
+    :param wait_s: how long the sender will wait for the first reply, in seconds.
     """
 
     sender: Sender
@@ -378,6 +379,7 @@ class Outgoing:
     is_first: bool = False
     written_at: float = 0.0
     peer_charge: RateCharge | None = None
+    wait_s: float = 0.0
 
     @property
     def is_repeatable(self) -> bool:

@@ -15,6 +15,8 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
     from typing import Any, ClassVar, Generic, Self, TypeVar, dataclass_transform
 
+    from sotbus.errors import SotbusError
+
     R = TypeVar("R", bound="Result", covariant=True)
 else:
     R = None
@@ -126,6 +128,10 @@ class Request(Generic[R]):
     def may_cross(self) -> bool:
         """Return whether this request may involve other nodes. If so, it gets a longer deadline."""
         return False
+
+    def for_older_node(self, refusal: SotbusError) -> Self | None:  # noqa: ARG002
+        """Return this request without a dispensable field that an older node has refused, or None."""
+        return None
 
     def replace(self, **changes: object) -> Self:
         """Return a copy with some fields changed."""

@@ -14,6 +14,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
     from typing import Any
 
+    from sotbus.errors import SotbusError
+
 NOTICE = "agent.send"
 """The name of the operation that sends a notification to people. It takes any payload and is never stored as mail."""
 
@@ -324,6 +326,7 @@ class SendRequest(Request[results.SendResult], op="send", is_mail=True):
     :param describe: add the recipient's name and state to the result, which takes the node longer.
     :param hold: let the message wait on this node if its node is unreachable and the peers file allows that.
     :param error: mark a reply as the report of a failure.
+    :param wait_s: the caller will wait this many seconds for the first reply, which a full mailbox then accepts.
     """
 
     to: str
@@ -340,9 +343,19 @@ class SendRequest(Request[results.SendResult], op="send", is_mail=True):
     describe: bool = False
     hold: bool = True
     error: bool = False
+    wait_s: float = 0
 
     def may_cross(self) -> bool:
         return not self.to.startswith("@")
+
+    def for_older_node(self, refusal: "SotbusError") -> "SendRequest | None":
+        if refusal.code != BadRequest.code:
+            return None
+        if self.wait_s and "wait_s" in str(refusal):  # first, because the text also lists the valid fields
+            return self.replace(wait_s=0)
+        if self.describe and "describe" in str(refusal):
+            return self.replace(describe=False)
+        return None
 
 
 class HeldRequest(Request[results.HeldPage], op="held"):

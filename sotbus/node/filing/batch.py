@@ -138,7 +138,8 @@ class WaitingFiling:
     Callers that send the same message ID share one object. ``key`` is the pair of folder and mailbox name. ``deadline``
     is the latest of the callers' deadlines, on the :func:`elapsed_s` clock. ``waits`` has an entry for each waiting
     caller. Once ``done`` is true, ``error`` is the failure, or None if the message is on disk. ``is_written`` then
-    says whether it is there as ``line``: an earlier attempt's line has another time stamp.
+    says whether it is there as ``line``: an earlier attempt's line has another time stamp. With ``is_exempt``, the
+    limit on unread mail does not apply to it.
 
     ``state`` changes only under the queue's lock; ``waits`` and ``done`` change only in the trio thread.
     """
@@ -149,6 +150,7 @@ class WaitingFiling:
         "deadline",
         "done",
         "error",
+        "is_exempt",
         "is_written",
         "key",
         "line",
@@ -168,6 +170,7 @@ class WaitingFiling:
         self.state = QUEUED
         self.error: SotbusError | None = None
         self.done = False
+        self.is_exempt = False
         self.is_written = False
 
     def finish(self) -> None:
@@ -485,7 +488,7 @@ class GroupCommit:
                     self._decide([filing], Conflict.of(before.message_id))
                 continue
             lines, room = lines - 1, room - len(filing.line)
-            if self._target.unread_limit is not None and min(lines, room) < 0:
+            if self._target.unread_limit is not None and min(lines, room) < 0 and not filing.is_exempt:
                 self._decide([filing], self._target.unread_limit.refusal(self._handle))
                 continue
             if filing.message_id is not None:

@@ -1,7 +1,7 @@
 """The limit on a mailbox's unread mail, so that mail for an absent session cannot fill the disk.
 
 It applies to the mailboxes of session IDs and services, which the node keeps in its own folder. Replies that ``ask``
-has returned use no room.
+has returned use no room, and one that it is waiting for needs none.
 """
 
 from __future__ import annotations

@@ -145,7 +145,12 @@ class MailboxWriter:
         return now
 
     async def write(
-        self, filing: Filing, deadline_s: float, on_written: Callable[[bytes], object] | None = None
+        self,
+        filing: Filing,
+        deadline_s: float,
+        on_written: Callable[[bytes], object] | None = None,
+        *,
+        is_exempt: bool = False,
     ) -> Receipt:
         """Append one message to the mailbox, and return its receipt. Messages appear in the order of the calls.
 
@@ -154,6 +159,7 @@ class MailboxWriter:
 
         :param deadline_s: the timeout, in seconds from now.
         :param on_written: gets the line once it is on disk, unless an earlier attempt had written it.
+        :param is_exempt: write it even if the mailbox has reached its limit of unread mail.
 
         *Durability*: the line is on disk when this returns.
 
@@ -166,6 +172,7 @@ class MailboxWriter:
         """
         target, deadlines = self._target, self._workers.deadlines
         waiting = WaitingFiling(filing, self._key, message.stamp(target.clock()), elapsed_s() + deadline_s)
+        waiting.is_exempt = is_exempt
         if waiting.message_id in target.store.flights:
             waiting = self._join(waiting)
         else:
@@ -385,6 +392,7 @@ class FolderWriter:
         manager: Callable[[], LockManager] | None = None,
         *,
         on_written: Callable[[bytes], object] | None = None,
+        is_exempt: bool = False,
     ) -> Awaitable[Receipt]:
         """Append a message to its recipient's mailbox; see :meth:`MailboxWriter.write`.
 
@@ -402,7 +410,7 @@ class FolderWriter:
             writer = MailboxWriter(self.target, filing.to, self._workers, self._now_idle)
             self._drop_idle(IDLE_KEPT - 1)
             self._writers[filing.to] = writer
-        return writer.write(filing, deadline_s, on_written)
+        return writer.write(filing, deadline_s, on_written, is_exempt=is_exempt)
 
     async def was_filed(self, filing: Filing) -> bool:
         """Return whether a message with the same ID and content is already in the recipient's mailbox.

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -18,16 +18,19 @@ from sotbus.node.messages.messages import MessageQueries, decode_line, unknown
 from sotbus.node.messages.service_mailbox import ServiceMailbox
 from sotbus.node.peers.links import FOLLOW_UP_S
 from sotbus.node.pruning.probes import is_probe
-from sotbus.node.send.pipeline import REPLY
+from sotbus.node.send.pipeline import LONGEST_WAIT_S, REPLY
 from sotbus.node.send.reply_path import why_no_reply
 from sotbus.node.store.store import FILED, NOT_FILED
 from sotbus.node.values import ANONYMOUS, GRACE_S, Outgoing, hung, in_thread
 from sotbus.resolve.errors import Gone, NotFound, Unavailable
 from sotbus.resolve.local import INSTANCE, REMOTE, SERVICE, SUBAGENT, ResolvedTarget, ResolveResult
+from sotbus.times import MAX_WHOLE_S
 from sotbus.wire import results
 from sotbus.wire.listing import Filter
 
 if TYPE_CHECKING:
+    from contextlib import AbstractContextManager
+
     from sotbus.node.expect.asks import OpenAsks
     from sotbus.node.expect.expectations import Expectations
     from sotbus.node.handlers.authentication import Authenticator
@@ -95,6 +98,7 @@ class AgentService:
                     self._overview.events.refused(caller.name, request.to or f"re:{request.re}", error)
                 raise
             new.describe = request.describe
+            new.wait_s = min(request.wait_s, MAX_WHOLE_S)
             new = self._expectations.unquiet_answer(new)
             sent = await self._send(new, request.expect_s)
             result = sent.result(sent.unreachable)
@@ -126,6 +130,8 @@ class AgentService:
         return sent
 
     async def _outgoing(self, request: ops.SendRequest, caller: Caller, bound_s: float, deadline: float) -> Outgoing:
+        if not request.wait_s >= 0:
+            raise BadRequest("send: 'wait_s' must not be negative")
         if request.sender is not None:
             if request.re or request.child or request.tool:
                 raise BadRequest("send: 'sender' cannot be combined with 're', 'child' or 'tool'")
@@ -192,7 +198,8 @@ class AgentService:
         message_id = await self._canonical(request.id, bound_s)
         work = partial(self._messages.replies, sender, message_id, request.after, mark=request.mark)
         look = partial(in_thread, work, bound_s, self._searching)
-        with self._asks.waits.waiting(sender, message_id):
+        first_wait_s = 0 if request.after else request.wait_s
+        with self._asks.waits.waiting(sender, message_id), self._polling(sender, message_id, first_wait_s):
             found = await self._waiters.long_poll((REPLY, request.id), look, bool, request.wait_s, caller.disconnected)
         return results.Replies(replies=found)
 
@@ -218,9 +225,15 @@ class AgentService:
             return line
 
         topic, wait_s, disconnected = (REPLY, request.id), request.wait_s, caller.disconnected
-        with self._asks.waits.waiting(sender, message_id):
+        with self._asks.waits.waiting(sender, message_id), self._polling(sender, message_id, wait_s):
             line = await self._waiters.long_poll(topic, look, lambda found: found is not None, wait_s, disconnected)
         return results.FirstReply(line=line or "")
+
+    def _polling(self, sender: Sender, message_id: str, wait_s: float) -> AbstractContextManager[None]:
+        """Record a request for a first reply, if it waits."""
+        if wait_s > 0:
+            return self._pipeline.awaited.polling(sender, message_id, min(wait_s, LONGEST_WAIT_S))
+        return nullcontext()
 
     async def mail(self, request: ops.MailRequest, caller: Caller, bound_s: float) -> results.Messages:
         """Return the calling service's messages that follow the position ``request.after``.

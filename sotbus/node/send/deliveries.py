@@ -69,8 +69,10 @@ class Deliveries:
         self._root = writers[HANDLE].target.folder.root
         self._plugins = list(_for_folder(links.deliveries.values(), self._root, node))
 
-    async def deliver(self, new: Outgoing, sent: Dispatch) -> Dispatch:
+    async def deliver(self, new: Outgoing, sent: Dispatch, *, is_exempt: bool = False) -> Dispatch:
         """Deliver a message. Once it is on disk, return ``sent`` with what the delivery has found out.
+
+        :param is_exempt: file this reply even if the mailbox has reached its limit of unread mail.
 
         *Errors*: SotbusError: not filed, unless ``outcome_unknown``.
         """
@@ -82,9 +84,9 @@ class Deliveries:
         elif sent.kind == ANONYMOUS:
             await self._to_anonymous(new, sent)
         elif sent.kind == SUBAGENT:
-            await self._to_subagent(new.filing(sent), bound_s)
+            await self._to_subagent(new.filing(sent), bound_s, is_exempt)
         elif "re" in new.fields:
-            return await self._write_reply(new, sent, bound_s)
+            return await self._write_reply(new, sent, bound_s, is_exempt)
         else:
             await self._writers[sent.kind].write(new.filing(sent), bound_s)
         return sent
@@ -94,10 +96,10 @@ class Deliveries:
             return sent
         return await self.remote.file(new, sent)
 
-    async def _write_reply(self, reply: Outgoing, sent: Dispatch, bound_s: float) -> Dispatch:
+    async def _write_reply(self, reply: Outgoing, sent: Dispatch, bound_s: float, is_exempt: bool) -> Dispatch:
         """File a reply for a session or service. The result has its line, so a waiting asker need not read it back."""
         written: list[bytes] = []
-        await self._writers[sent.kind].write(reply.filing(sent), bound_s, on_written=written.append)
+        await self._writers[sent.kind].write(reply.filing(sent), bound_s, on_written=written.append, is_exempt=is_exempt)
         if not written:  # an earlier attempt wrote it
             return sent
         return sent._replace(reply_line=written[0].removesuffix(b"\n"))
@@ -108,8 +110,8 @@ class Deliveries:
                 f"the thread has reached its limit of {MAX_KEPT} stored replies; nothing was sent", "mailbox_full"
             )
 
-    async def _to_subagent(self, filing: Filing, bound_s: float) -> None:
-        await self._writers[SUBAGENT].write(filing, bound_s)
+    async def _to_subagent(self, filing: Filing, bound_s: float, is_exempt: bool) -> None:
+        await self._writers[SUBAGENT].write(filing, bound_s, is_exempt=is_exempt)
         if self._hand_over.is_due(filing.to):  # its turn has ended meanwhile
             with suppress(SotbusError):  # the message is filed, and handed over later
                 await run_in_thread(partial(self._hand_over.run, filing.to), self._threads)

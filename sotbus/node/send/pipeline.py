@@ -17,8 +17,10 @@ from weakref import WeakSet, WeakValueDictionary
 import trio
 
 from sotbus.errors import FilingFailed, PluginError, Refused, SotbusError
+from sotbus.node.filing.unread_limit import MailboxFull
 from sotbus.node.log.log import Rate
 from sotbus.node.messages.lines import new_ulid
+from sotbus.node.send.awaited import AwaitedReplies
 from sotbus.node.send.questions import Questions
 from sotbus.node.send.repeats import IdempotencyKey
 from sotbus.node.standstill import asleep_s
@@ -194,6 +196,7 @@ class Pipeline:
     is_awaited: Callable[[Outgoing], bool] = lambda _: False
     announcer: Announcer | None = None
     questions: Questions = field(default_factory=Questions)
+    awaited: AwaitedReplies = field(default_factory=AwaitedReplies)
     on_filed: list[Callable[[Outgoing, Dispatch], object]] = field(default_factory=list, init=False)
     on_failed: list[Callable[[Outgoing, SotbusError], object]] = field(default_factory=list, init=False)
     on_late: list[Callable[[Dispatch], object]] = field(default_factory=list, init=False)
@@ -338,6 +341,15 @@ class Pipeline:
     def _deliver(
         self, new: Outgoing, sent: Dispatch, live_only: bool = False, *, is_repeat: bool = False
     ) -> Awaitable[Dispatch]:
+        deliver = self._deliver_question if new.wait_s else self._hand_on
+        return deliver(new, sent, live_only, is_repeat)
+
+    async def _deliver_question(self, new: Outgoing, sent: Dispatch, live_only: bool, is_repeat: bool) -> Dispatch:
+        with self.awaited.asking(new.sender, sent.message_id, new.wait_s):
+            return await self._hand_on(new, sent, live_only, is_repeat)
+
+    def _hand_on(self, new: Outgoing, sent: Dispatch, live_only: bool, is_repeat: bool) -> Awaitable[Dispatch]:
+        """Pass a message to the part that holds it, sends it over a link or files it."""
         if sent.kind == REMOTE and self.held is not None and not live_only:
             return self.held.send(new, sent, is_repeat=is_repeat)
         if sent.kind == REMOTE:
@@ -345,7 +357,23 @@ class Pipeline:
         if HELD_FOR in new.fields:
             for listener in self.on_late:
                 listener(sent)
+        if new.replied_to is not None:
+            return self._file_reply(new, sent, new.replied_to)
         return self.deliveries.deliver(new, sent)
+
+    async def _file_reply(self, reply: Outgoing, sent: Dispatch, question: Indexed) -> Dispatch:
+        """File a reply. A full mailbox accepts the first one that its owner is waiting for."""
+
+        async def attempt() -> Dispatch:
+            with self.awaited.answering(question) as is_awaited:
+                return await self.deliveries.deliver(reply, sent, is_exempt=is_awaited)
+
+        try:
+            return await attempt()
+        except MailboxFull:
+            if not await self.awaited.wait_for_asker(question, reply.deadline):
+                raise
+        return await attempt()
 
     async def _repeat(self, new: Outgoing, sent: Dispatch) -> Dispatch:
         """Deliver a retried message to the destination of its first attempt.

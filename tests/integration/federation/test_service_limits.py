@@ -120,6 +120,26 @@ def test_a_client_that_never_polls_is_answered_behind_unread_mail(federation, la
     assert [line["msg"] for line in client.mail()] == ["unread", "text"]
 
 
+@pytest.mark.slow_variants
+@pytest.mark.parametrize(
+    ("layout", "interface"), [*((one_box, name) for name in ASK), (peers, "python"), (colleagues_spokes, "command")]
+)
+def test_a_full_mailbox_accepts_only_the_reply_that_ask_waits_for(federation, layout, interface):
+    near, far = layout(federation)
+    near.more_config += "[mail]\nmax_unread = 2\n"
+    client, service, _ = backlog(federation, near, far, 0)
+    client.conversation = ""
+    assert [service.send(client.address).get("error") for _ in range(3)] == [None, None, "mailbox_full"]
+    with ThreadPoolExecutor() as threads:
+        result = threads.submit(ASK[interface], client, service.address)
+        request = json.loads(service.ok("poll", "--json", "--wait", "1m"))["sotbus"]["id"]
+        service.ok("reply", request, "the answer")
+        assert "the answer" in str(result.result())
+    assert service.json("reply", request, "more")["error"] == "mailbox_full"
+    late = client.json("ask", "--wait", "0.1s", service.address, "q")
+    assert service.json("reply", late["id"], "too late")["error"] == "mailbox_full"
+
+
 def test_an_http_service_reports_a_failure(federation):
     site, _ = one_box(federation)
     site.more_config = "[http]\nsocket = true\n"
