@@ -33,6 +33,9 @@ class BaseParser:
     usage_status = EX_USAGE
     """Exit status of a usage error. The sot-comm specification requires 1 for ``send`` and ``leave``."""
 
+    leading_options: tuple[str, ...] = ()
+    """Options that count only before the target. Released versions send these words as text, so they stay text."""
+
     prog: str
     epilog: str | None
     description: str | None
@@ -72,6 +75,11 @@ class BaseParser:
         """Return ``--name`` for the word ``--name`` or ``--name=value``; ``""`` if this command has no such option."""
         name = word.partition("=")[0]
         return name if name in self._option_string_actions else ""
+
+    def trailing_option(self, word: str) -> str:
+        """Return the option's name as :meth:`option` does, but only if that option may follow a message's target."""
+        name = self.option(word)
+        return "" if name in self.leading_options else name
 
     def split_options(self, words: list[str], *, until: str = "") -> tuple[list[str], list[str]]:
         """Split command-line words into the leading options and the remaining words.
@@ -115,13 +123,15 @@ class BaseParser:
         if words[:1] == ["--"]:
             return self.parse([*head, *(LITERAL + word for word in words[1:])])
         options, rest = self.split_options(words[1:])
-        is_delimited = options and not rest and not any(map(is_help, options)) and (words[0] == "-" or " " in words[0])
+        may_follow = all(self.trailing_option(word) and not is_help(word) for word in options)
+        is_delimited = options and not rest and may_follow and (words[0] == "-" or " " in words[0])
         if is_delimited and (given := self.try_parse([*head, LITERAL + words[0], *options])):
             return given
         given = self.parse([*head, *(LITERAL + word for word in words)])
         if words[:1] == ["-"] and any(map(may_be_option, words)):
             self.note("standard input was not read, because the words after '-' are not all valid options")
-        elif name := next(filter(None, map(self.option, words)), ""):
+        elif names := list(filter(None, map(self.option, words))):
+            name = next((name for name in names if name in self.leading_options), names[0])
             self.note(f"{name} is sent as text; to use it as an option, put it directly after '{self.prog}'")
         return given
 

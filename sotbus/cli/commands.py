@@ -285,7 +285,7 @@ def _add_wait(parser: Parser) -> None:
 def _add_message(parser: Parser, target: str, about: str, complete: str = "") -> None:
     parser.usage = f"%(prog)s [OPTION ...] {target} TEXT ..."
     parser.usage_status, parser.read = EX_FAILED, _read_message
-    parser.set_defaults(sender=None, expect=None)
+    parser.set_defaults(sender=None, expect=None, body=False)
     parser.add("--id", "use this message ID; a retry with the same ID is filed only once")
     parser.add("--key", "idempotency key; a retry with the same key and recipient is filed only once")
     parser.add("--as", "send as one of your subagents, given by name or ID", dest="child", metavar="CHILD")
@@ -330,6 +330,19 @@ def _read_message(parser: Parser, words: list[str]) -> Namespace:
     return _with_text(parser, options, rest[:1], rest[1:], strict=True)
 
 
+def _read_ask(parser: Parser, words: list[str]) -> Namespace:
+    given = _read_message(parser, words)
+    if given.body and given.json:
+        raise _not_sent(parser, "give --body or --json, not both")
+    _check_one_sender(parser, given)
+    return given
+
+
+def _check_one_sender(parser: Parser, given: Namespace) -> None:
+    if given.sender is not None and given.child is not None:
+        raise _not_sent(parser, "give --from or --as, not both")
+
+
 def _is_quoted_text(words: list[str]) -> bool:
     return len(words) == 1 and " " in words[0]
 
@@ -366,8 +379,7 @@ def _read_send(parser: Parser, words: list[str], *, script: bool = False) -> Nam
     with_values = {given.id, given.key, given.child, given.expires, given.expect, given.sender}
     if given.broadcast and (given.quiet or with_values != {None}):
         raise _not_sent(parser, "--broadcast can only be combined with --json")
-    if given.sender is not None and given.child is not None:
-        raise _not_sent(parser, "give --from or --as, not both")
+    _check_one_sender(parser, given)
     if not given.broadcast and len(given.targets) == 1:
         _note_further_recipients(parser, to, rest[1:])
     return given
@@ -417,7 +429,7 @@ def _with_text(parser: Parser, options: list[str], to: list[str], text: list[str
     :param strict: if true, a text that begins with an option's name is a usage error. If false, such a text is accepted
         as the message, as in sot-comm.
     """
-    if strict and text and (name := parser.option(text[0])):
+    if strict and text and (name := parser.trailing_option(text[0])):
         parser.parse([*options, "", ""])
         raise _not_sent(
             parser, f"{name} must come before {to[0]}", f"to send a text that begins with {name}, put -- before it"
@@ -659,17 +671,23 @@ def _recipients(parser: Parser) -> None:
     parser.flag("--json", "print one JSON object per recipient")
 
 
-@command(EVERYDAY, "conversations", "send a message and wait for the reply")
+@command(EVERYDAY, "ask", "send a message and wait for the reply")
 def _ask(parser: Parser) -> None:
     parser.describe(
         "Send a message, wait for the first reply, and print it. A reply that arrives after the timeout is delivered "
         "as ordinary mail. In a coding agent's session, it also stops waiting if the recipient is waiting for that "
-        "agent's reply; 'sotbus send --expect' does not wait at all.",
-        "  sotbus ask --wait 10m guard 'may I deploy?'\n\n"
+        "agent's reply; 'sotbus send --expect' does not wait at all. A script can ask without joining, and is then "
+        "anonymous. --body and --from must come before the target.",
+        "  sotbus ask --wait 10m guard 'may I deploy?'\n"
+        "  position=$(sotbus ask --body --wait 10s stage@rig where)\n\n"
         "exit status: 0 reply received, 1 failure, 75 no reply yet, or none can return",
     )
     parser.add("--wait", "give up after this time, such as 10m (default: no limit)", type=seconds, metavar="DURATION")
     _add_message(parser, "TARGET", TARGET_HELP, "handle")
+    parser.flag("--body", "print only the reply's text; if it reports a failure, print it on standard error and exit 1")
+    parser.add("--from", "ask anonymously under this name, without joining", dest="sender", metavar="NAME")
+    parser.leading_options = ("--body", "--from")
+    parser.read = _read_ask
 
 
 @command(EVERYDAY, "send", "reply to a message by its ID")

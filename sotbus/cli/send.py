@@ -57,13 +57,8 @@ def run_send(given: Namespace) -> int:
     """
     with Results(given) as results:
         client = open_client()
-        if given.sender is not None:
-            from sotbus.label import clean_script_name
-
-            given.sender = clean_script_name(given.sender)
-            client.session.check_named()
-        elif given.subcommand == "reply" or not given.broadcast:
-            given.child = sending_child(client, given.child)
+        if given.subcommand == "reply" or not given.broadcast:
+            choose_sender(client, given)
         if len(given.targets) > 1:
             _check_recipients(client, given)
         text = read_text(client, given)
@@ -107,6 +102,17 @@ def run_send(given: Namespace) -> int:
 
 
 run_reply = run_send
+
+
+def choose_sender(client: Client, given: Namespace) -> None:
+    """Check the name from ``--from``, or else set ``given.child`` to the subagent that sends. *Errors*: SotbusError."""
+    if given.sender is None:
+        given.child = sending_child(client, given.child)
+        return
+    from sotbus.label import clean_script_name
+
+    given.sender = clean_script_name(given.sender)
+    client.session.check_named()
 
 
 def _takes_notes(given: Namespace) -> bool:
@@ -502,7 +508,7 @@ class Results:
             if self._given.json:
                 output.json_error(error, target=to, **({"hint": hint} if hint else {}))
                 return status
-            write = output.err if _is_for_handle(self._given, to) else output.answer
+            write = output.err if self._given.body or _is_for_handle(self._given, to) else output.answer
             write(output.shown(f"FAILED -> {to}: {str(error).removeprefix('FAILED: ')}"))
             if hint not in self._hints:
                 self._hints.add(hint)

@@ -13,11 +13,13 @@ from sotbus.wire.results import OUTCOME_UNKNOWN, RETURNED
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
-    from typing import Any
+    from typing import Any, TypeVar
 
     from sotbus.client.node import NodeClient
     from sotbus.wire.fields import R, Request
     from sotbus.wire.results import Receipt, SendResult
+
+    T = TypeVar("T")
 
 STATES = ("shown", "acked", "replied")
 """The message states that can be awaited, in order. Each implies the earlier ones."""
@@ -35,6 +37,9 @@ release 0.1.0.
 FETCH_ATTEMPTS = 5
 """Number of attempts to fetch a reply that is known to exist, if the node is briefly unavailable."""
 
+LATER_IN_FEED = "a later reply will be in the feed of 'sotbus top'"
+"""Advice for an anonymous asker that has stopped waiting."""
+
 
 def is_temporary(error: SotbusError) -> bool:
     """Return whether a query failed only because the node was down, stopped or slow, so that a wait should go on."""
@@ -47,10 +52,13 @@ class AfterSend:
 
     A SotbusError keeps its class and code, but its text says that the message was sent. It also gets
     ``outcome_unknown``, which tells programs not to send again. ``mutual_ask`` and ``returned`` stay as they are.
+
+    :param is_anonymous: the sender has no mailbox.
     """
 
-    def __init__(self, message_id: str) -> None:
+    def __init__(self, message_id: str, *, is_anonymous: bool = False) -> None:
         self._id = message_id
+        self._later = LATER_IN_FEED if is_anonymous else "a reply will arrive as mail"
 
     def __enter__(self) -> None:
         pass
@@ -59,18 +67,21 @@ class AfterSend:
         if isinstance(error, SotbusError) and error.code not in (MUTUAL_ASK, RETURNED):
             why = str(error).partition("; nothing was ")[0]
             error.args = (f"the message {self._id} was sent, but waiting for its reply failed: {why}",)
-            error.hint = "; ".join(filter(None, ("do not send it again: a reply will arrive as mail", error.hint)))
+            error.hint = "; ".join(filter(None, (f"do not send it again: {self._later}", error.hint)))
             error.outcome_unknown = True
 
 
-def no_reply_note(sent: SendResult) -> str:
+def no_reply_note(sent: SendResult, *, is_anonymous: bool = False) -> str:
     """Tell the sender of a question that no reply can return, and what to do. Return ``""`` if one may."""
     if not sent.no_reply:
         return ""
+    problem = f"the message was sent, but no reply can return by 'sotbus reply': {sent.no_reply}"
+    remedy = "The owner of the boxes can allow replies with 'sotbus link'"
+    if is_anonymous:
+        return f"{problem}. {remedy}"
     return (
-        f"the message was sent, but no reply can return by 'sotbus reply': {sent.no_reply}. Mail for your @handle "
-        "may still arrive. Unless you have already done so, tell the recipient to answer with 'sotbus send' to that "
-        "handle. The owner of the boxes can allow replies with 'sotbus link'"
+        f"{problem}. Mail for your @handle may still arrive. Unless you have already done so, tell the recipient to "
+        f"answer with 'sotbus send' to that handle. {remedy}"
     )
 
 
@@ -81,10 +92,12 @@ async def until_state(
     state: str,
     wait_s: float,
     yields: bool = False,
+    sender: str | None = None,
 ) -> Receipt | None:
     """Wait until a message reaches ``state`` and return its receipt, or None after ``wait_s``. Survives node restarts.
 
     :param yields: see :class:`FirstReplyRequest`.
+    :param sender: see :class:`FirstReplyRequest`.
 
     *Errors*: Refused, with the code ``returned`` if the message was held and then returned.
     """
@@ -93,14 +106,16 @@ async def until_state(
     while True:
         began = time.monotonic()
         if state == "replied" and not is_first and (hold_s := min(LONG_POLL_S, end - began)) > 0:
-            poll = FirstReplyRequest(message_id, hold_s, True) if yields else RepliesRequest(message_id, wait_s=hold_s)
+            poll: Request[Any] = RepliesRequest(message_id, wait_s=hold_s)  # older nodes know only this one
+            if yields or sender is not None:
+                poll = FirstReplyRequest(message_id, hold_s, yields, sender)
             try:
                 await call(poll, hold_s + RESPONSE_WAIT_S)
             except SotbusError as error:  # the long poll is only a wait; the receipt below decides
                 if error.code == MUTUAL_ASK:
                     raise
         try:
-            receipt: Receipt = await call(MessageRequest(message_id), RESPONSE_WAIT_S)
+            receipt: Receipt = await call(MessageRequest(message_id, sender), RESPONSE_WAIT_S)
         except SotbusError as error:
             if not is_temporary(error):
                 raise
@@ -118,7 +133,9 @@ async def until_state(
         is_first = False
 
 
-def wait_for(node: NodeClient, message_id: str, state: str, wait_s: float, yields: bool = False) -> Receipt | None:
+def wait_for(
+    node: NodeClient, message_id: str, state: str, wait_s: float, yields: bool = False, sender: str | None = None
+) -> Receipt | None:
     """Run :func:`until_state` with blocking calls, so that a command need not import an event loop."""
 
     async def call(request: Request[R], timeout_s: float) -> R:
@@ -128,29 +145,36 @@ def wait_for(node: NodeClient, message_id: str, state: str, wait_s: float, yield
         time.sleep(length_s)
 
     try:
-        until_state(call, sleep, message_id, state, wait_s, yields).send(None)
+        until_state(call, sleep, message_id, state, wait_s, yields, sender).send(None)
     except StopIteration as done:  # nothing suspends, so the first step runs to the end
         receipt: Receipt | None = done.value
     return receipt
 
 
-def reply_to(node: NodeClient, message_id: str, wait_s: float, yields: bool = False) -> str | None:
+def reply_to(
+    node: NodeClient, message_id: str, wait_s: float, yields: bool = False, sender: str | None = None
+) -> str | None:
     """Wait for the first reply to a message that was just sent. Return its stored line, or None after ``wait_s``.
 
     :param yields: see :class:`FirstReplyRequest`.
+    :param sender: see :class:`FirstReplyRequest`.
 
     *Errors*: NeedsNode, Refused; see :class:`AfterSend`.
     """
     end, hold_s = time.monotonic() + wait_s, min(LONG_POLL_S, wait_s)
     try:
-        if line := node.call(FirstReplyRequest(message_id, hold_s, yields), hold_s + RESPONSE_WAIT_S).line:
+        if line := node.call(FirstReplyRequest(message_id, hold_s, yields, sender), hold_s + RESPONSE_WAIT_S).line:
             return line
     except SotbusError as error:  # an older or restarting node: poll the receipt instead
         if error.code == MUTUAL_ASK:
             raise
-    with AfterSend(message_id):
-        receipt = wait_for(node, message_id, "replied", end - time.monotonic(), yields)
-        return None if receipt is None else first_reply(node, receipt)
+    with AfterSend(message_id, is_anonymous=sender is not None):
+        receipt = wait_for(node, message_id, "replied", end - time.monotonic(), yields, sender)
+        if receipt is None:
+            return None
+        if sender is None:
+            return first_reply(node, receipt)
+        return _fetch(lambda: node.call(FirstReplyRequest(message_id, sender=sender))).line
 
 
 def first_reply(node: NodeClient, receipt: Receipt) -> str:
@@ -159,18 +183,19 @@ def first_reply(node: NodeClient, receipt: Receipt) -> str:
     Return the reply as a stored line of JSON, or ``""`` if it has been pruned. *Errors*: NeedsNode, Refused.
     """
     by = next(fact.by for fact in receipt.facts if fact.state == "replied")
-    for line in _thread(node, receipt.id):
+    for line in _fetch(lambda: node.thread(receipt.id)):
         if (message.parse(line.encode()) or {}).get("sotbus", {}).get("id") == by.partition(", kept here")[0]:
             return line
     return ""
 
 
-def _thread(node: NodeClient, message_id: str) -> list[str]:
+def _fetch(query: Callable[[], T]) -> T:
+    """Run a query, and repeat it while the node is briefly unavailable."""
     for _ in range(FETCH_ATTEMPTS - 1):
         try:
-            return node.thread(message_id)
+            return query()
         except SotbusError as error:
             if not is_temporary(error):
                 raise
         time.sleep(POLL_S)
-    return node.thread(message_id)
+    return query()

@@ -352,7 +352,7 @@ class SendRequest(Request[results.SendResult], op="send", is_mail=True):
         if refusal.code != BadRequest.code:
             return None
         if self.wait_s and "wait_s" in str(refusal):  # first, because the text also lists the valid fields
-            return self.replace(wait_s=0)
+            return self.replace(wait_s=0) if self.sender is None else None  # it would not give a script its reply
         if self.describe and "describe" in str(refusal):
             return self.replace(describe=False)
         return None
@@ -405,9 +405,13 @@ class ResolveRequest(Request[results.Resolved], op="resolve"):
 
 
 class MessageRequest(Request[results.Receipt], op="message"):
-    """A request for the delivery state of a message that the caller sent or received."""
+    """A request for the delivery state of a message that the caller sent or received.
+
+    :param sender: see :class:`FirstReplyRequest`.
+    """
 
     id: str
+    sender: str | None = None
 
 
 class AckRequest(Request[results.Acknowledged], op="ack"):
@@ -435,11 +439,13 @@ class FirstReplyRequest(Request[results.FirstReply], op="first_reply"):
     """A request for the first reply to a message that the caller sent. The node waits up to ``wait_s`` seconds.
 
     :param yields: fail with ``MUTUAL_ASK`` if the recipient is waiting for a reply from the caller.
+    :param sender: the name under which the message was sent anonymously. Only the ID is checked.
     """
 
     id: str
     wait_s: float = 0
     yields: bool = False
+    sender: str | None = None
 
 
 class MailRequest(Request[results.Messages], op="mail"):

@@ -1,6 +1,7 @@
 """A new node reads the data that an old one stored, and the two can be linked."""
 
 import json
+import shlex
 import shutil
 import sqlite3
 from contextlib import closing
@@ -58,6 +59,25 @@ def test_an_old_node_does_not_serve_a_caller_that_names_another_folder(machine):
     own("join")
     own("send", "--id", "once", "@laser-vm", "meant")
     assert [message["msg"] for message in laser.json("poll")] == ["meant"]
+
+
+@pytest.mark.since("ebf5243")
+def test_an_old_node_serves_the_ask_of_a_session_and_refuses_that_of_a_script(machine):
+    machine.serve()
+    api, web, script = (Session(machine, name) for name in ("api", "web", "script"))
+    api("join")
+    web("join")
+    machine.upgrade("old node")
+    for options in ("", "--from ci"):
+        script.begin(f"sotbus ask --body {options} api-vm unanswerable")
+        status, out, errors = script.result()
+        assert (status, out, "sotbus node restart" in errors) == (1, "", True), errors
+    program = "import sotbus.sync\nwith sotbus.sync.open_bus() as bus: print(bus.ask('api-vm', 'port?').text)"
+    for line in ("sotbus ask --body api-vm 'port?'", f"python-with-sotbus {shlex.quote(program)}"):
+        web.begin(line)
+        [question] = api.json("poll", "--wait", "60")
+        api("reply", question["sotbus"]["id"], "8080")
+        assert (question["msg"], *web.result()[:2]) == ("port?", 0, "8080\n")
 
 
 def read_store(path):

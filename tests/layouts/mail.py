@@ -55,6 +55,17 @@ def ask(sender, recipient, target, text):
     assert f"re {text}" in printed, printed
 
 
+def ask_anonymously(sender, recipient, target, text):
+    asking = sender.script.start("ask", "--body", target, text)
+    yield
+    responder = recipient.terminal if recipient.service in target else recipient.agent
+    question = responder.read(text)
+    assert question.sender.startswith("script · anon@"), question
+    responder.run("reply", question.id, f"re {text}")
+    printed = asking(0, sender.timeout_s)
+    assert printed == f"re {text}\n", printed
+
+
 def ask_and_hear_later(sender, recipient, target, text):
     """A service answers, and then writes a new message to the sender that it was shown."""
     yield from ask(sender, recipient, target, text)
@@ -279,6 +290,9 @@ MAIL = (
     Mail("ask-id", ask, "{to.agent.id}@{to.name}"),
     Mail("ask-bare-service", ask, "{to.service}", Layout.sees),
     Mail("ask-service", ask, "{to.service}@{to.name}"),
+    Mail("script-handle", ask_anonymously, "@{to.agent.handle}"),
+    Mail("script-address", ask_anonymously, AGENT),
+    Mail("script-bare-service", ask_anonymously, "{to.service}", Layout.sees),
     Mail("serve", serve, "{to.stage}@{to.name}"),
     Mail("expect-answer", expect_answer, "@{to.terminal.handle}"),
     Mail("expect-notice", expect_notice, TERMINAL),
@@ -298,6 +312,7 @@ BETWEEN_PEOPLE = (
     Mail("send-address", letter, AGENT, applies=People.are_people),
     Mail("ask-address", ask, AGENT, applies=People.are_people),
     Mail("ask-service", ask_and_hear_later, "{to.service}@{to.name}"),
+    Mail("script-service", ask_anonymously, "{to.service}@{to.name}"),
     Mail("serve", serve, "{to.stage}@{to.name}"),
     Mail("receipts", receipts, AGENT, applies=People.are_people),
     Mail("expect-answer", expect_answer, TERMINAL, applies=People.are_people),

@@ -52,6 +52,7 @@ class Box:
         self.hub = self
         self._driver = shell.box.popen(shell.user, "env", "-C", str(TESTS), sys.executable, "-m", "layouts.driver")
         self.terminal = Session(self, f"term-{name.replace('.', '-')}", "bash", {})
+        self.script = Session(self, f"script-{name.replace('.', '-')}", "sh", {})  # it never joins
         self.agent = Agent(self, f"agent-{self.host}")
         self.service = f"service-{self.host}"
         self.stage = f"stage-{self.host}"

@@ -102,7 +102,8 @@ class AgentService:
             new = self._expectations.unquiet_answer(new)
             sent = await self._send(new, request.expect_s)
             result = sent.result(sent.unreachable)
-            if new.sender.kind != ANONYMOUS and (why := why_no_reply(self._router, new, sent)):
+            takes_reply = new.sender.kind != ANONYMOUS or new.wait_s > 0
+            if takes_reply and (why := why_no_reply(self._router, new, sent)):
                 result["no_reply"] = why
             if new.describe:
                 await self._notes.add_to(result, new, sent)
@@ -135,7 +136,11 @@ class AgentService:
         if request.sender is not None:
             if request.re or request.child or request.tool:
                 raise BadRequest("send: 'sender' cannot be combined with 're', 'child' or 'tool'")
-            return Outgoing.of_send(request, self._auth.script(caller, request.sender), deadline)
+            if request.wait_s:
+                script = await self._auth.asking_script(caller, request.sender, bound_s)
+            else:
+                script = self._auth.script(caller, request.sender)
+            return Outgoing.of_send(request, script, deadline)
         sender = await self._auth.sender(caller, bound_s, request.child, request.tool)
         replied_to = None
         if request.re:
@@ -171,7 +176,9 @@ class AgentService:
 
     async def message(self, request: ops.MessageRequest, caller: Caller, bound_s: float) -> results.Receipt:
         """Return a message's receipt: its state (such as filed or acknowledged) and the facts that show that state."""
-        sender = await self._auth.with_mailboxes(await self._auth.sender(caller, bound_s), caller, bound_s)
+        sender = await self._asker(caller, request.sender, bound_s)
+        if request.sender is None:
+            sender = await self._auth.with_mailboxes(sender, caller, bound_s)
         request, deadline = (
             request.replace(id=await self._canonical(request.id, bound_s)),
             trio.current_time() + bound_s,
@@ -210,7 +217,7 @@ class AgentService:
 
         *Errors*: with ``request.yields``, those of :meth:`OpenAsks.check_not_mutual`.
         """
-        sender = await self._auth.sender(caller, bound_s)
+        sender = await self._asker(caller, request.sender, bound_s)
         message_id = await self._canonical(request.id, bound_s)
         question = self._pipeline.questions.find(sender, message_id)
         search = partial(self._messages.first_reply, sender, message_id)
@@ -228,6 +235,12 @@ class AgentService:
         with self._asks.waits.waiting(sender, message_id), self._polling(sender, message_id, wait_s):
             line = await self._waiters.long_poll(topic, look, lambda found: found is not None, wait_s, disconnected)
         return results.FirstReply(line=line or "")
+
+    async def _asker(self, caller: Caller, script_name: str | None, bound_s: float) -> Sender:
+        """Identify the caller of a request about a sent message: its session, or the script that it names."""
+        if script_name is None:
+            return await self._auth.sender(caller, bound_s)
+        return await self._auth.asking_script(caller, script_name, bound_s)
 
     def _polling(self, sender: Sender, message_id: str, wait_s: float) -> AbstractContextManager[None]:
         """Record a request for a first reply, if it waits."""

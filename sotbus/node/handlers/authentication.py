@@ -426,6 +426,21 @@ class Authenticator:
             raise BadRequest("send: 'sender' is not valid over HTTP; use 'from'")
         return anonymous(clean_script_name(name), self._recipients.node)._replace(proof=USER)
 
+    async def asking_script(self, caller: Caller, name: str, bound_s: float) -> Sender:
+        """Return the anonymous sender for a socket client that reads replies by the ID of their question.
+
+        A container can see such IDs in the mailboxes, but not the store that has the replies, so it is refused.
+
+        *Errors*: those of :meth:`script` and :meth:`check_on_host`.
+        """
+        sender = self.script(caller, name)
+        try:
+            await in_thread(partial(self.check_on_host, caller), bound_s, self._threads)
+        except Unattested as refusal:
+            refusal.hint = "only a process on the node's host can ask anonymously; run 'sotbus join', and omit --from"
+            raise
+        return sender
+
     def session(self, caller: Caller) -> RegisteredSession:
         """Return the caller's session, for a request about that session's subagents.
 

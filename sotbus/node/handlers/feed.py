@@ -73,9 +73,14 @@ class LatestMessages:
 def read_feed(receipts: Receipts) -> list[PastMessage]:
     """Return the latest messages in this box's mailboxes and those sent to other nodes, oldest first. This blocks.
 
-    A mailbox that is locked or unreadable is left out. *Errors*: SotbusError if a folder cannot be listed.
+    Replies whose recipient has no mailbox are included. A mailbox that is locked or unreadable is left out.
+
+    *Errors*: SotbusError if a folder cannot be listed.
     """
     latest, clients = LatestMessages(), receipts.index.clients
+    for line in receipts.latest_kept(FEED_LENGTH):
+        if (mail := parse_message(line, "")) is not None:
+            latest.add(filed_at(mail.raw), mail, f"{mail.to}@{receipts.node}")
     for away in receipts.crossings.latest(FEED_LENGTH):
         if (mail := parse_message(receipts.crossings.line_of(away), "")) is not None:
             latest.add(filed_at(mail.raw), mail, away.address)

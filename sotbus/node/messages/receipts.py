@@ -156,6 +156,12 @@ class Receipts:
         sql = f"SELECT line FROM kept_replies WHERE thread = ? AND re IN ({marks}) ORDER BY at"
         return [line for (line,) in self._store.read(sql, [thread, *message_ids])]
 
+    def latest_kept(self, most: int) -> list[bytes]:
+        """Return the last ``most`` replies that are kept in the store, as lines, newest first."""
+        latest = "SELECT message_id FROM kept_replies ORDER BY at DESC LIMIT ?"  # so that no text is sorted
+        sql = f"SELECT line FROM kept_replies WHERE message_id IN ({latest}) ORDER BY at DESC"
+        return [line for (line,) in self._store.read(sql, (most,))]
+
     def kept_reply(self, message_id: str) -> tuple[str, bytes] | None:
         """Look up a reply that is kept in the store because its recipient has no mailbox.
 

@@ -99,7 +99,9 @@ class Deliveries:
     async def _write_reply(self, reply: Outgoing, sent: Dispatch, bound_s: float, is_exempt: bool) -> Dispatch:
         """File a reply for a session or service. The result has its line, so a waiting asker need not read it back."""
         written: list[bytes] = []
-        await self._writers[sent.kind].write(reply.filing(sent), bound_s, on_written=written.append, is_exempt=is_exempt)
+        await self._writers[sent.kind].write(
+            reply.filing(sent), bound_s, on_written=written.append, is_exempt=is_exempt
+        )
         if not written:  # an earlier attempt wrote it
             return sent
         return sent._replace(reply_line=written[0].removesuffix(b"\n"))

@@ -144,7 +144,10 @@ def test_from_names_an_anonymous_sender(bench):
         ("send", "@boss", "no"),
         ("send", "--quiet", "@boss", "no"),
         ("comm", "send", "@boss", "no"),
-        ("ask", "--wait", "1s", "boss", "no"),
+        ("ask", "--from", "human", "--wait", "1s", "boss", "no"),
+        ("ask", "--from", "ci", "--as", "child", "--wait", "1s", "boss", "no"),
+        ("ask", "--as", "child", "--wait", "1s", "boss", "no"),
+        ("ask", "--body", "--json", "--wait", "1s", "boss", "no"),
         ("send", "--from", "ci", "--broadcast", "no"),
         ("send", "--from", "ci", "--as", "child", "boss", "no"),
     )
@@ -152,6 +155,8 @@ def test_from_names_an_anonymous_sender(bench):
         assert nodes.command(*words, env={"CLAUDE_CODE_SESSION_ID": U}).returncode == 1, words
     unknown = bench.agent("codex")
     assert unknown.run("send", "boss", "no")[0] == unknown.run("send", "--from", "ci", "boss", "no")[0] == 1
+    for options in ((), ("--from", "ci")):
+        assert unknown.run("ask", *options, "--wait", "1s", "boss", "no")[0] == 1
     gateway = bench.agent("hermes")
     assert "not in a session" in gateway.run("send", "boss", "no", SOTBUS_SHARED_PID=str(gateway.process.pid))[1]
     assert len(nodes.lines("boss")) == 5

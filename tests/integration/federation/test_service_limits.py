@@ -168,9 +168,11 @@ def test_every_interface_shows_a_failure_and_passes_an_expiry(federation):
         try:
             program.stdout.readline()
             assert service.json("ask", "--expires", "1h", "laser", "fail now")["sotbus"]["error"] is True
+            failed = site.command("ask", "--body", "--expires", "1h", "laser", "fail now")
+            assert (failed.returncode, failed.stdout, failed.stderr) == (1, "", "error: ValueError: now\n")
             assert use(client, ("ask", request))[0]["reply"]["error"] is True
             sent = http.post("/v1/messages", request).body
             assert http.get(f"/v1/messages/{sent['id']}/replies?wait=20s").body["replies"][0]["error"] is True
         finally:
             program.kill()
-    assert ["exp" in line["sotbus"] for line in site.lines("laser")] == [True] * 3
+    assert ["exp" in line["sotbus"] for line in site.lines("laser")] == [True] * 4

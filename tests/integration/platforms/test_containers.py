@@ -276,9 +276,13 @@ def test_the_host_uses_nothing_that_a_container_names(bare):
     assert worker.ask_node("/run/sotbus/agent.sock", "register", **me)["code"] == "op_denied"
     assert "another PID namespace" in worker.ask_node("/run/sotbus/sotbus.sock", "sotbus.row", **me)["error"]
     refused = [("run", "--", sys.executable, "-V"), ("track", "pid:2"), ("jobs",), ("resume", U), ("held",)]
+    refused += [("ask", "--from", "ci", "--wait", "1s", V, "q")]
     for words in (*refused, ("service", "register", "web", "--token")):
         status, out, errors = worker.attempt(*words)
         assert (status, "another pid namespace" in out + errors) == (1, True), words
+    asked = json.loads(bare.sotbus("send", "--json", "--from", "cron", U, "q"))["id"]
+    for op in ("first_reply", "message"):
+        assert worker.ask_node("/run/sotbus/agent.sock", op, id=asked, sender="cron")["code"] == "op_denied"
     for path in (bare.comm / "bin/comm-join.sh", "/run/sotbus/other.sock", "/etc/sotbus.toml"):
         assert "Read-only" in worker.command(sys.executable, "-c", f"open({str(path)!r}, 'a')")[2]
 

@@ -74,6 +74,15 @@ def test_options_after_the_text(start, words, text, quiet, noted, capsys):
 
 
 @pytest.mark.parametrize(
+    "text", ["--body x", "--from ci x", "'two words' --body", "'a b' --wait 1m --from=ci", "- --body"]
+)
+def test_the_newer_options_of_ask_are_text_after_the_target(text, capsys):
+    given = parsed(f"ask boss {text}")
+    assert (given["text"], given["body"], given["sender"]) == (text.replace("'", ""), False, None)
+    assert capsys.readouterr().err.startswith("note:")
+
+
+@pytest.mark.parametrize(
     ("line", "name"), [("send @b --id m y", "--id"), ("status idle a --json b", "--json"), ("ack ID a --as", "--as")]
 )
 def test_an_option_inside_the_text_is_noted(line, name, capsys):

@@ -1,0 +1,181 @@
+"""``sotbus ask``: a question and its first reply, for a session or an anonymous script (docs/conversations.md)."""
+
+from __future__ import annotations
+
+import os
+
+from sotbus.cli import output, poll_page
+from sotbus.cli.context import open_client
+from sotbus.cli.conversations import format_lines, print_body, whole_text
+from sotbus.cli.send import NOTHING_SENT, Results, choose_sender, read_text, send_request
+from sotbus.cli.watchdog import watchdog
+from sotbus.client import waiting
+from sotbus.client.connection import RESTART_HINT
+from sotbus.comm.session.autostart import make_node_client
+from sotbus.comm.session.foreground import Foreground
+from sotbus.errors import EX_FAILED, EX_TRY_AGAIN, BadRequest, Refused, SotbusError, TooLarge
+from sotbus.machine.pinned_code import pin_code
+from sotbus.times import MAX_WHOLE_S
+from sotbus.wire.operations import MUTUAL_ASK
+from sotbus.wire.results import HELD
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from argparse import Namespace
+
+    from sotbus.comm.session.client import Client
+    from sotbus.wire.results import SendResult
+
+
+class Notes:
+    """The notes of one ``ask``. For a script they are printed only if it fails, because cron mails any output."""
+
+    def __init__(self, given: Namespace) -> None:
+        self._is_for_script = given.body or given.sender is not None
+        self._withheld: list[str] = []
+
+    def add(self, text: str) -> None:
+        self._withheld.append(text)
+        if not self._is_for_script:
+            self.flush()
+
+    def flush(self) -> None:
+        while self._withheld:
+            output.err(output.shown(f"note: {self._withheld.pop(0)}"))
+
+
+def run_ask(given: Namespace) -> int:
+    notes = Notes(given)
+    wait_s = min(given.wait or MAX_WHOLE_S, MAX_WHOLE_S)
+    try:
+        client = open_client()
+        choose_sender(client, given)
+        text = read_text(client, given)
+        foreground = Foreground(client)
+        sent = _send(client, given, text, wait_s, notes)
+    except (SotbusError, OSError) as error:
+        return Results(given).fail(error)
+    if sent.outcome == HELD:
+        notes.add(f"held as {sent.id}: {sent.waits}")
+    if sent.recipient is not None:
+        notes.add(sent.recipient.note)
+    try:
+        line = _wait_for_reply(client, given, sent, wait_s)
+    except SotbusError as error:
+        notes.flush()
+        output.report(error)
+        if given.json:
+            output.json_error(error, id=sent.id)
+        return error.exit_status
+    if given.body:
+        status = _print_text(client, given, line)
+        may_be_shortened = False
+    else:
+        status = 0
+        may_be_shortened = _print_message(client, given, line)
+    output.flush()
+    has_mailbox = given.sender is None
+    if has_mailbox and not may_be_shortened and foreground.is_watched():  # otherwise the reply wakes the agent
+        _mark_read(client, given, line, notes)
+    return status
+
+
+def _send(client: Client, given: Namespace, text: str, wait_s: float, notes: Notes) -> SendResult:
+    """Send the question. A caller that is in no session sends anonymously, and ``given.sender`` is then its name."""
+    if given.sender is not None:
+        return _send_anonymously(client, given, text, wait_s)
+    try:
+        return send_request(client, given, given.targets[0], text, wait_s=wait_s)
+    except Refused as error:
+        if not error.no_session or given.child:
+            raise
+    from sotbus.comm.session.anonymous import default_name
+
+    given.sender = default_name(client)
+    sent = _send_anonymously(client, given, text, wait_s)
+    notes.add(
+        f"this command is in no session, so it asks anonymously as '{given.sender}'; --from NAME sets the name. "
+        "To write as yourself, run 'sotbus human send NAME TEXT'"
+    )
+    return sent
+
+
+def _send_anonymously(client: Client, given: Namespace, text: str, wait_s: float) -> SendResult:
+    try:
+        return send_request(client, given, given.targets[0], text, wait_s=wait_s)
+    except Refused as error:
+        if error.code == BadRequest.code and "wait_s" in str(error):
+            why = f"the running node is too old for an ask without a session; {NOTHING_SENT}"
+            raise Refused(why, error.code, hint=RESTART_HINT) from error
+        raise
+
+
+def _wait_for_reply(client: Client, given: Namespace, sent: SendResult, wait_s: float) -> str:
+    """Return the first reply as a stored line, or ``""`` if it was pruned. *Errors*: SotbusError."""
+    is_anonymous = given.sender is not None
+    if note := waiting.no_reply_note(sent, is_anonymous=is_anonymous):
+        raise _try_again(Refused(note, "no_reply"))
+    watchdog.stop()  # the watchdog would treat the wait for a reply as a hung file system
+    pin_code()
+    try:
+        line = waiting.reply_to(make_node_client(client), sent.id, wait_s, _is_agent(client, given), given.sender)
+    except SotbusError as error:
+        if error.code == MUTUAL_ASK:
+            _try_again(error)
+        raise
+    if line is not None:
+        return line
+    if is_anonymous:
+        raise _try_again(Refused(f"no reply yet to {sent.id}; {waiting.LATER_IN_FEED}", "timeout"))
+    raise _try_again(Refused(f"no reply yet; run 'sotbus message {sent.id}' to check its status", "timeout"))
+
+
+def _try_again(error: SotbusError) -> SotbusError:
+    """Give an error the exit status which says that the question is delivered, but has no reply."""
+    error.exit_status = EX_TRY_AGAIN
+    return error
+
+
+def _is_agent(client: Client, given: Namespace) -> bool:
+    """Return whether the question is from an agent's own session."""
+    return given.sender is None and bool(client.session.harness)
+
+
+def _print_message(client: Client, given: Namespace, line: str) -> bool:
+    """Print the reply as ``poll`` does. Return whether an agent program may show only a part of it."""
+    shown = format_lines([line], given, client)
+    may_be_shortened = _is_agent(client, given) and not given.json and not all(map(poll_page.fits, shown))
+    if may_be_shortened:  # first, because an agent program keeps the start of long output
+        output.err("note: this reply is long, so it also stays unread; 'sotbus poll' shows it in parts")
+    for text in shown:
+        output.out(text)
+    return may_be_shortened
+
+
+def _print_text(client: Client, given: Namespace, line: str) -> int:
+    """Print the reply's text, and return the exit status. Only a value goes to standard output.
+
+    *Errors*: SotbusError if the text is not available.
+    """
+    from sotbus.bus.values import parse_message
+
+    reply = parse_message(line.encode(), "")
+    if reply is None:
+        raise Refused("the reply is no longer stored; its mailbox was pruned", "not_found")
+    if reply.raw.get("cut") and given.sender is not None:
+        raise TooLarge("the reply is too long for the node to return", hint="run 'sotbus join', and omit --from")
+    text = whole_text(client, reply)
+    if reply.error:
+        output.err(output.shown(text, newlines=True), wrap=False)
+        return EX_FAILED
+    print_body(text if os.isatty(1) else f"{text}\n")
+    return 0
+
+
+def _mark_read(client: Client, given: Namespace, line: str, notes: Notes) -> None:
+    from sotbus.bus.blocking import pass_over
+
+    try:
+        pass_over(client, line, given.child or "")
+    except (SotbusError, OSError) as error:  # a failure would make a script repeat an answered request
+        notes.add(f"'sotbus poll' may show this reply again. {error}")
