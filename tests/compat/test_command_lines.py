@@ -111,6 +111,7 @@ def test_accepted_lines_keep_their_meaning(release, tmp_path):
 
 def differences(line, old):
     new = json.loads(json.dumps(vars(shortcut.parse(line) or commands.parse(line)), default=str))
+    old.pop("module", None)  # where the command is implemented
     if old.get("command") == "--":  # the releases' value for "no words"
         old["command"] = []
     if "remove" in old and "key" in old:  # its name in 992cb32
