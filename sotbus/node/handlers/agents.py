@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -18,16 +18,19 @@ from sotbus.node.messages.messages import MessageQueries, decode_line, unknown
 from sotbus.node.messages.service_mailbox import ServiceMailbox
 from sotbus.node.peers.links import FOLLOW_UP_S
 from sotbus.node.pruning.probes import is_probe
-from sotbus.node.send.pipeline import REPLY
+from sotbus.node.send.pipeline import LONGEST_WAIT_S, REPLY
 from sotbus.node.send.reply_path import why_no_reply
 from sotbus.node.store.store import FILED, NOT_FILED
 from sotbus.node.values import ANONYMOUS, GRACE_S, Outgoing, hung, in_thread
 from sotbus.resolve.errors import Gone, NotFound, Unavailable
 from sotbus.resolve.local import INSTANCE, REMOTE, SERVICE, SUBAGENT, ResolvedTarget, ResolveResult
+from sotbus.times import MAX_WHOLE_S
 from sotbus.wire import results
 from sotbus.wire.listing import Filter
 
 if TYPE_CHECKING:
+    from contextlib import AbstractContextManager
+
     from sotbus.node.expect.asks import OpenAsks
     from sotbus.node.expect.expectations import Expectations
     from sotbus.node.handlers.authentication import Authenticator
@@ -95,10 +98,12 @@ class AgentService:
                     self._overview.events.refused(caller.name, request.to or f"re:{request.re}", error)
                 raise
             new.describe = request.describe
+            new.wait_s = min(request.wait_s, MAX_WHOLE_S)
             new = self._expectations.unquiet_answer(new)
             sent = await self._send(new, request.expect_s)
             result = sent.result(sent.unreachable)
-            if new.sender.kind != ANONYMOUS and (why := why_no_reply(self._router, new, sent)):
+            takes_reply = new.sender.kind != ANONYMOUS or new.wait_s > 0
+            if takes_reply and (why := why_no_reply(self._router, new, sent)):
                 result["no_reply"] = why
             if new.describe:
                 await self._notes.add_to(result, new, sent)
@@ -126,10 +131,16 @@ class AgentService:
         return sent
 
     async def _outgoing(self, request: ops.SendRequest, caller: Caller, bound_s: float, deadline: float) -> Outgoing:
+        if not request.wait_s >= 0:
+            raise BadRequest("send: 'wait_s' must not be negative")
         if request.sender is not None:
             if request.re or request.child or request.tool:
                 raise BadRequest("send: 'sender' cannot be combined with 're', 'child' or 'tool'")
-            return Outgoing.of_send(request, self._auth.script(caller, request.sender), deadline)
+            if request.wait_s:
+                script = await self._auth.asking_script(caller, request.sender, bound_s)
+            else:
+                script = self._auth.script(caller, request.sender)
+            return Outgoing.of_send(request, script, deadline)
         sender = await self._auth.sender(caller, bound_s, request.child, request.tool)
         replied_to = None
         if request.re:
@@ -165,7 +176,9 @@ class AgentService:
 
     async def message(self, request: ops.MessageRequest, caller: Caller, bound_s: float) -> results.Receipt:
         """Return a message's receipt: its state (such as filed or acknowledged) and the facts that show that state."""
-        sender = await self._auth.with_mailboxes(await self._auth.sender(caller, bound_s), caller, bound_s)
+        sender = await self._asker(caller, request.sender, bound_s)
+        if request.sender is None:
+            sender = await self._auth.with_mailboxes(sender, caller, bound_s)
         request, deadline = (
             request.replace(id=await self._canonical(request.id, bound_s)),
             trio.current_time() + bound_s,
@@ -192,7 +205,8 @@ class AgentService:
         message_id = await self._canonical(request.id, bound_s)
         work = partial(self._messages.replies, sender, message_id, request.after, mark=request.mark)
         look = partial(in_thread, work, bound_s, self._searching)
-        with self._asks.waits.waiting(sender, message_id):
+        first_wait_s = 0 if request.after else request.wait_s
+        with self._asks.waits.waiting(sender, message_id), self._polling(sender, message_id, first_wait_s):
             found = await self._waiters.long_poll((REPLY, request.id), look, bool, request.wait_s, caller.disconnected)
         return results.Replies(replies=found)
 
@@ -203,7 +217,7 @@ class AgentService:
 
         *Errors*: with ``request.yields``, those of :meth:`OpenAsks.check_not_mutual`.
         """
-        sender = await self._auth.sender(caller, bound_s)
+        sender = await self._asker(caller, request.sender, bound_s)
         message_id = await self._canonical(request.id, bound_s)
         question = self._pipeline.questions.find(sender, message_id)
         search = partial(self._messages.first_reply, sender, message_id)
@@ -218,9 +232,21 @@ class AgentService:
             return line
 
         topic, wait_s, disconnected = (REPLY, request.id), request.wait_s, caller.disconnected
-        with self._asks.waits.waiting(sender, message_id):
+        with self._asks.waits.waiting(sender, message_id), self._polling(sender, message_id, wait_s):
             line = await self._waiters.long_poll(topic, look, lambda found: found is not None, wait_s, disconnected)
         return results.FirstReply(line=line or "")
+
+    async def _asker(self, caller: Caller, script_name: str | None, bound_s: float) -> Sender:
+        """Identify the caller of a request about a sent message: its session, or the script that it names."""
+        if script_name is None:
+            return await self._auth.sender(caller, bound_s)
+        return await self._auth.asking_script(caller, script_name, bound_s)
+
+    def _polling(self, sender: Sender, message_id: str, wait_s: float) -> AbstractContextManager[None]:
+        """Record a request for a first reply, if it waits."""
+        if wait_s > 0:
+            return self._pipeline.awaited.polling(sender, message_id, min(wait_s, LONGEST_WAIT_S))
+        return nullcontext()
 
     async def mail(self, request: ops.MailRequest, caller: Caller, bound_s: float) -> results.Messages:
         """Return the calling service's messages that follow the position ``request.after``.

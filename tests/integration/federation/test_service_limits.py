@@ -120,6 +120,41 @@ def test_a_client_that_never_polls_is_answered_behind_unread_mail(federation, la
     assert [line["msg"] for line in client.mail()] == ["unread", "text"]
 
 
+@pytest.mark.slow_variants
+@pytest.mark.parametrize(
+    ("layout", "interface"), [*((one_box, name) for name in ASK), (peers, "python"), (colleagues_spokes, "command")]
+)
+def test_a_full_mailbox_accepts_only_the_reply_that_ask_waits_for(federation, layout, interface):
+    near, far = layout(federation)
+    near.more_config += "[mail]\nmax_unread = 2\n"
+    client, service, _ = backlog(federation, near, far, 0)
+    client.conversation = ""
+    assert [service.send(client.address).get("error") for _ in range(3)] == [None, None, "mailbox_full"]
+    with ThreadPoolExecutor() as threads:
+        result = threads.submit(ASK[interface], client, service.address)
+        request = json.loads(service.ok("poll", "--json", "--wait", "1m"))["sotbus"]["id"]
+        service.ok("reply", request, "the answer")
+        assert "the answer" in str(result.result())
+    assert service.json("reply", request, "more")["error"] == "mailbox_full"
+    late = client.json("ask", "--wait", "0.1s", service.address, "q")
+    assert service.json("reply", late["id"], "too late")["error"] == "mailbox_full"
+
+
+def test_an_http_service_reports_a_failure(federation):
+    site, _ = one_box(federation)
+    site.more_config = "[http]\nsocket = true\n"
+    client, _, _ = backlog(federation, site, site, 0)
+    token = site.command("service", "register", "web", "--token").stdout.split()[-1]
+    http = HttpClient(str(site.socket.with_name("http.sock")), token)
+    with ThreadPoolExecutor() as threads:
+        result = threads.submit(client.json, "ask", "--wait", "1m", "web", "q")
+        [request] = http.get("/v1/inbox?wait=60s").body["messages"]
+        assert http.post(f"/v1/messages/{request['id']}/replies", {"text": "jammed", "error": True}).status == 202
+        assert result.result()["sotbus"]["error"] is True
+    route = http.get("/v1/openapi.json").body["paths"]["/v1/messages/{id}/replies"]["post"]
+    assert "error" in route["requestBody"]["content"]["application/json"]["schema"]["properties"]
+
+
 @pytest.mark.slow
 def test_every_interface_shows_a_failure_and_passes_an_expiry(federation):
     site, _ = one_box(federation)
@@ -133,9 +168,11 @@ def test_every_interface_shows_a_failure_and_passes_an_expiry(federation):
         try:
             program.stdout.readline()
             assert service.json("ask", "--expires", "1h", "laser", "fail now")["sotbus"]["error"] is True
+            failed = site.command("ask", "--body", "--expires", "1h", "laser", "fail now")
+            assert (failed.returncode, failed.stdout, failed.stderr) == (1, "", "error: ValueError: now\n")
             assert use(client, ("ask", request))[0]["reply"]["error"] is True
             sent = http.post("/v1/messages", request).body
             assert http.get(f"/v1/messages/{sent['id']}/replies?wait=20s").body["replies"][0]["error"] is True
         finally:
             program.kill()
-    assert ["exp" in line["sotbus"] for line in site.lines("laser")] == [True] * 3
+    assert ["exp" in line["sotbus"] for line in site.lines("laser")] == [True] * 4
