@@ -17,7 +17,7 @@ from sotbus.errors import EX_FAILED, SotbusError, UsageError
 from sotbus.lean_json import dumps
 from sotbus.machine.processes import start_ticks
 from sotbus.wire import message
-from sotbus.wire.listing import ALL, INBOX, LIVE, recipient_status
+from sotbus.wire.listing import ALL, DOWN, INBOX, LIVE, SERVICE_STATES, UP, recipient_status
 from sotbus.wire.operations import MuteRequest, ReleaseRequest, ResolveRequest, ServiceRequest
 from sotbus.wire.results import Listed
 
@@ -65,7 +65,7 @@ def run_service(given: Namespace) -> int:
         return 0
     if given.action is None:
         for service in node.call(ServiceRequest("list")).services:
-            output.out(f"{service.name:<32}  {'up' if service.up else 'down'}")
+            output.out(f"{service.name:<32}  {UP if service.up else DOWN}")
         return 0
     if given.action == "release":
         node.call(ServiceRequest("release", given.name))
@@ -111,7 +111,7 @@ def _exec(command: list[str], environ: Mapping[str, str]) -> int:
 
 def run_recipients(given: Namespace) -> int:
     client, status = make_node_client(open_client()), given.status or (ALL if given.json else LIVE)
-    listing = client.listing(given.node, status, given.name)
+    listing = client.listing(given.node, status, given.name, down=not given.status)
     if not given.status and 0 < listing.omitted <= layout.FEW:
         listing = client.listing(given.node, ALL, given.name)
     for line in map(dumps, listing.recipients) if given.json else _rows(listing.recipients):
@@ -155,7 +155,7 @@ def _name(item: Listed) -> str:
 
 
 def _state(item: Listed) -> str:
-    return item.state or ("up" if item.kind == "service" else recipient_status(item))
+    return item.state or (UP if item.kind == "service" else recipient_status(item))
 
 
 def _typed(address: str) -> str:
@@ -167,7 +167,7 @@ def _typed(address: str) -> str:
 def _remarks(item: Listed, held: list[Listed]) -> str:
     """Return, in parentheses, what a row's columns leave out: the kind of recipient, other names and unread mail."""
     typed, handles = item.to.partition("@")[0].rpartition("/")[2], [_name(handle) for handle in held]
-    remarks = ["a person"] if item.state == INBOX else [item.kind] if item.kind in ("service", "subagent") else []
+    remarks = [kind] if (kind := _describe_kind(item)) else []
     remarks += [item.label] if item.label not in ("", typed, *handles) else []
     remarks += (f"@{handle}" for handle in handles if handle != typed)
     if item.status is not None and item.status.obstacle not in (item.state, CLOSED, ENDED):  # the state says as much
@@ -175,6 +175,15 @@ def _remarks(item: Listed, held: list[Listed]) -> str:
     if waiting := [box for box in (item, *held) if box.unread]:
         remarks.append(f"{sum(box.unread for box in waiting)} unread since {min(box.unread_since for box in waiting)}")
     return f"({', '.join(remarks)})" if remarks else ""
+
+
+def _describe_kind(item: Listed) -> str:
+    """Name the kind of a recipient, unless it is a session or a plain handle."""
+    if item.state == INBOX:
+        return "a person"
+    if item.state in SERVICE_STATES:
+        return "service"
+    return item.kind if item.kind in ("service", "subagent") else ""
 
 
 def run_resolve(given: Namespace) -> int:

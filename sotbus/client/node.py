@@ -250,24 +250,27 @@ class NodeClient:
         """Return the recipients that match the filters, without the other fields of :meth:`listing`."""
         return self.listing(node, status, name).recipients
 
-    def listing(self, node: str = "", status: str = "", name: str = "") -> Recipients:
+    def listing(self, node: str = "", status: str = "", name: str = "", *, down: bool = False) -> Recipients:
         """List the recipients, joining all pages of :class:`RecipientsRequest`. *Errors*: as :meth:`call`."""
         from sotbus.wire.listing import Filter
         from sotbus.wire.operations import RecipientsRequest
         from sotbus.wire.results import Recipients
 
         wanted = Filter(status, name)
+        request = RecipientsRequest(0, node, wanted.status, name, down)
         try:
-            pages = [self.call(RecipientsRequest(0, node, wanted.status, name))]
+            pages = [self.call(request)]
         except SotbusError as error:
-            if error.code != BadRequest.code or not (wanted.status or name):
+            if error.code != BadRequest.code or not (wanted.status or name or down):
                 raise
+            if down:  # a node of 0.5.0 or older
+                return self.listing(node, status, name)
             from sotbus.client import legacy
 
             return legacy.filter_locally(self.listing(node), wanted)
         while pages[-1].more:
             skip = sum(len(page.recipients) for page in pages)
-            pages.append(self.call(RecipientsRequest(skip, node, wanted.status, name)))
+            pages.append(self.call(request.replace(skip=skip)))
         return Recipients.joined(pages)
 
     def overview(self) -> Overview:

@@ -36,6 +36,7 @@ from sotbus.node.handlers.own_work import OwnWork
 from sotbus.node.handlers.peers import PeerService
 from sotbus.node.handlers.recipient_note import RecipientNotes
 from sotbus.node.handlers.recipients import Roster
+from sotbus.node.handlers.service_names import ServiceNames
 from sotbus.node.handlers.sessions import SessionService
 from sotbus.node.handlers.table import Handlers
 from sotbus.node.held.courier import Courier
@@ -57,6 +58,7 @@ from sotbus.node.stalls.links import LinkStalls
 from sotbus.node.stalls.mailboxes import SessionMailboxes
 from sotbus.node.stalls.pending import PendingWork
 from sotbus.node.stalls.schedulers import SchedulerStalls
+from sotbus.node.stalls.services import ServiceStalls
 from sotbus.node.stalls.sessions import SessionStalls, Watchlist
 from sotbus.node.stalls.spawns import SpawnStalls
 from sotbus.node.stalls.tasks import TaskStalls
@@ -78,6 +80,7 @@ if TYPE_CHECKING:
     from sotbus.node.filing.writer import Workers
     from sotbus.node.log.log import EventLog
     from sotbus.node.send.routing import Router
+    from sotbus.node.sessions.registry_view import RegistrySnapshot
     from sotbus.node.state import State
     from sotbus.node.values import Outgoing
     from sotbus.plugin.guards import GuardedWaker
@@ -464,9 +467,12 @@ def _build_stall_watch(
     def is_paused(session: RegisteredSession) -> bool:
         return bool(pause_reason(bus.waking.mail.last_record(session), budget))
 
+    services = ServiceStalls(state.sessions.recipients, bus.waking.mail.clients, partial(_read_registry, bus.router))
+    bus.pipeline.subscribe(failed=services.failed)
     sources = (
         disk,
         _build_session_stalls(state, bus.router, bus.waking, version),
+        services,
         SpawnStalls(client=bus.waking.mail.clients[HANDLE], agents=partial(_read_agents, bus.router)),
         LinkStalls(
             router=bus.router,
@@ -601,6 +607,7 @@ def _build_handlers(state: State, bus: Bus, supervision: Supervision, notes: Rec
         sessions=_build_session_service(state, bus, auth, notes),
         jobs=_build_job_service(state, bus, auth, supervision.stalls),
         inbox=InboxService(auth=auth, person=state.sessions.recipients.person, client=clients[SERVICE]),
+        names=ServiceNames(auth=auth, router=router, client=state.setup.make_client()),
         dismissals=DismissalService(auth=auth, router=router, stalls=supervision.stalls),
         held=HeldService(auth=auth, held=bus.held, receipts=state.receipts, returns=bus.returns, nodes=router.nodes),
         moved=moved,
@@ -687,8 +694,12 @@ def _build_job_service(state: State, bus: Bus, auth: Authenticator, stalls: Stal
 # Shared by the layers
 
 
+async def _read_registry(router: Router) -> RegistrySnapshot:
+    return await router.snapshot(trio.current_time() + LOOK_AT_FOLDER_S)
+
+
 async def _read_agents(router: Router) -> Mapping[str, Any]:
-    return (await router.snapshot(trio.current_time() + LOOK_AT_FOLDER_S)).agents
+    return (await _read_registry(router)).agents
 
 
 def _command_waker(path: str, log: EventLog) -> CommandWaker:

@@ -59,7 +59,7 @@ class RegisteredSession:
 
 @dataclass(frozen=True)
 class ServiceStatus:
-    """A registered service. ``up`` is true while its process runs, or while it has a token for access over HTTP."""
+    """A service. ``up`` is true while its process runs, or while it has a token for access over HTTP."""
 
     name: str
     up: bool
@@ -74,6 +74,7 @@ class Claim(NamedTuple):
     :param parked: true if the recipient is not running, but its conversation can be resumed.
     :param dead: the ID of the session that held this handle, if its process is known to have exited; otherwise None. It
         is set only for this node's own handles.
+    :param service: ``up`` or ``down`` for a handle that is marked as a service; otherwise ``""``.
     """
 
     kind: str
@@ -84,6 +85,7 @@ class Claim(NamedTuple):
     label: str = ""
     harness: str = ""
     dead: Instance | None = None
+    service: str = ""
 
 
 @dataclass(frozen=True)

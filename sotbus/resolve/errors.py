@@ -26,6 +26,14 @@ class Unavailable(SotbusError):
     nodes: tuple[str, ...] = ()
 
 
+class ServiceDown(Unavailable):
+    """The ``service`` of that name keeps its name, but is not running."""
+
+    def __init__(self, service: str) -> None:
+        super().__init__(f"the service {service} is down", hint=f"start it, or run 'sotbus service release {service}'")
+        self.service = service
+
+
 class Ambiguous(SotbusError):
     """Several recipients match. ``candidates`` holds an address for each, ready to use."""
 

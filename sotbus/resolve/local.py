@@ -27,8 +27,9 @@ from sotbus.resolve.directory import (
     RegisteredSession,
     children_named,
 )
-from sotbus.resolve.errors import Ambiguous, Gone, NotFound, Unavailable
+from sotbus.resolve.errors import Ambiguous, Gone, NotFound, ServiceDown
 from sotbus.text import bounded
+from sotbus.wire.listing import DOWN, UP
 
 LIVE, PARKED, FORKS = "a live session", "a parked conversation", "only forks are live"
 BY_SERVICE, BY_LABEL = "services come first", "a label, since no service or handle matches"
@@ -48,12 +49,21 @@ def rank(wanted: Instance | Name, claims: Iterable[Claim]) -> tuple[str, list[Cl
     by_rule: dict[str, list[Claim]] = {}
     for claim in claims:
         by_rule.setdefault(_rule(wanted, claim), []).append(claim)
+    if len(handles := by_rule.get(LIVE_HANDLE, [])) > 1:
+        by_rule[LIVE_HANDLE] = _without_replaced(handles)
     for rule in _RULES:
         if found := by_rule.get(rule):
             return rule, sorted(found, key=lambda candidate: (candidate.node, candidate.recipient)) if len(
                 found
             ) > 1 else found
     return "", []
+
+
+def _without_replaced(handles: list[Claim]) -> list[Claim]:
+    """Leave out the services that are down, if one of that name is up: it has moved to another box."""
+    if any(claim.service == UP for claim in handles):
+        return [claim for claim in handles if claim.service != DOWN]
+    return handles
 
 
 def _rule(wanted: Instance | Name, claim: Claim) -> str:
@@ -299,7 +309,7 @@ class _Search:
                 self._note("service", "up")
                 return ResolvedTarget(SERVICE, self._at(name))
             self._note("service", "registered, but down")
-            raise Unavailable(f"the service {name} is down", hint=f"start it, or run 'sotbus service release {name}'")
+            raise ServiceDown(str(name))
         self._note("service", "none")
         if self._exact:
             raise Gone(f"the service {bounded(text)} was released and no longer receives mail")
@@ -318,6 +328,9 @@ class _Search:
         if claim.parked:
             self._note("handle", "its conversation is parked")
             return ResolvedTarget(HANDLE, self._at(Name(text)), "its conversation is parked and can be resumed")
+        if claim.service:
+            self._note("handle", "a service that is down")
+            raise ServiceDown(text)
         self._note("handle", "registered, but not live")
         raise NoLiveSession(f"no live session holds @{text}")
 

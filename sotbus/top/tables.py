@@ -13,7 +13,7 @@ from sotbus.cli.layout import cells, padded
 from sotbus.cli.output import for_caller
 from sotbus.text import counted
 from sotbus.wire.boxes import UNCHECKED
-from sotbus.wire.listing import INBOX, PARKED
+from sotbus.wire.listing import INBOX, PARKED, SERVICE_STATES
 from sotbus.wire.message import shown
 
 if TYPE_CHECKING:
@@ -74,7 +74,7 @@ def program_name(session: Session) -> str:
 
 
 def _is_service(session: Session) -> bool:
-    return session.kind == "service" and session.state != INBOX
+    return session.state in SERVICE_STATES
 
 
 def jobs_line(session: Session) -> str:
@@ -139,7 +139,7 @@ def remedy(session: Session) -> str:
 
 def headline(overview: Overview) -> str:
     own = [session for session in overview.sessions if not session.colleague]
-    sessions = [session for session in own if session.kind != "service"]
+    sessions = [session for session in own if session.kind != "service" and not _is_service(session)]
     states, services = Counter(session.state for session in sessions), sum(map(_is_service, own))
     unread = sum(session.unread > 0 for session in overview.sessions)
     is_partial = any(need.kind == UNCHECKED and not need.target for need in overview.needs or ())

@@ -19,12 +19,19 @@ turns.
 INBOX = "inbox"
 """The state of a person's inbox, which is listed as a service."""
 
+UP, DOWN = SERVICE_STATES = ("up", "down")
+"""The states of a service, whether it is registered or a marked handle."""
+
 MAX_SUMMARY = 200
 """Maximum length of a session's summary in a list of recipients, in characters."""
 
 
 def recipient_status(row: Listed) -> str:
-    return (BUSY if row.busy else LIVE) if row.live else PARKED if row.parked else IDLE
+    if row.live:
+        return BUSY if row.busy else LIVE
+    if row.state == DOWN:
+        return DOWN
+    return PARKED if row.parked else IDLE
 
 
 class Filter:
@@ -32,14 +39,17 @@ class Filter:
 
     An empty string matches every recipient.
 
+    :param down: let services that are down pass, whatever ``status`` is.
+
     *Errors*: BadRequest for an unknown status.
     """
 
-    def __init__(self, status: str = "", name: str = "") -> None:
+    def __init__(self, status: str = "", name: str = "", *, down: bool = False) -> None:
         if status and status not in STATUSES:
             raise BadRequest(f"unknown status {quoted(status)}", hint=f"use one of: {', '.join(STATUSES)}")
         self.status = "" if status == ALL else status
         self.name = name
+        self.down = down
 
     def apply(self, rows: list[Listed]) -> tuple[list[Listed], int]:
         """Return the entries that pass the filter, live ones first, and the number of omitted recipients.
@@ -56,9 +66,14 @@ class Filter:
         omitted = 0
         if self.status:
             before = set(map(_owner, rows))
-            rows = [row for row in rows if recipient_status(row) == self.status or (row.live and self.status == LIVE)]
+            rows = [row for row in rows if self._has_status(row)]
             omitted = len(before - set(map(_owner, rows)))
         return live_first(rows), omitted
+
+    def _has_status(self, row: Listed) -> bool:
+        if self.down and row.state == DOWN:
+            return True
+        return recipient_status(row) == self.status or (row.live and self.status == LIVE)
 
 
 EVERYBODY = Filter()

@@ -430,11 +430,17 @@ def attested_sender(value: Mapping[str, Any], nickname: Callable[[str], str] = s
     return labelled(clean(origin.get("label")), shown(f"{origin.get('id')}@{nickname(str(origin.get('node')))}"))
 
 
-def is_expired(value: dict[str, Any], now: str) -> bool:
-    """Return whether the expiry time set by a message's sender has passed at the timestamp ``now``."""
+def expiry(value: Mapping[str, Any]) -> str:
+    """Return the timestamp at which a message expires, or ``""`` if its sender has set none."""
     more = value.get("sotbus")
     expires = more.get("exp") if isinstance(more, dict) else None
-    return isinstance(expires, str) and is_stamp(expires) and expires <= now
+    return expires if isinstance(expires, str) and is_stamp(expires) else ""
+
+
+def is_expired(value: dict[str, Any], now: str) -> bool:
+    """Return whether the expiry time set by a message's sender has passed at the timestamp ``now``."""
+    expires = expiry(value)
+    return bool(expires) and expires <= now
 
 
 def message_text(value: dict[str, Any]) -> Any:

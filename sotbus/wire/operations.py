@@ -382,14 +382,15 @@ class CancelHeldRequest(Request[results.HeldPage], op="cancel_held"):
 class RecipientsRequest(Request[results.Recipients], op="recipients"):
     """A request to list recipients, omitting the first ``skip`` of them.
 
-    If ``node`` is given, only the recipients on the matching nodes are listed. ``status`` and ``name`` filter the list,
-    as described in :class:`sotbus.wire.listing.Filter`.
+    If ``node`` is given, only the recipients on the matching nodes are listed. ``status``, ``name`` and ``down`` filter
+    the list, as described in :class:`sotbus.wire.listing.Filter`.
     """
 
     skip: int = 0
     node: str = ""
     status: str = ""
     name: str = ""
+    down: bool = False
 
     def may_cross(self) -> bool:
         return True

@@ -27,6 +27,7 @@ from sotbus.comm.session.status import (
 from sotbus.errors import SotbusError
 from sotbus.machine import harnesses
 from sotbus.machine.processes import is_stopped
+from sotbus.wire.listing import DOWN
 from sotbus.wire.message import shown
 
 TYPE_CHECKING = False
@@ -54,6 +55,8 @@ def describe(name: str, status: Status, *, by_person: bool = False, is_quiet: bo
     start = f"{name} {_condition(status)}"
     if status.obstacle in (DIED, ENDED):
         return f"{start}, and reads no mail until it is resumed"
+    if status.doing == DOWN:
+        return f"{start}. Your message is stored, and is handled when the service starts again; {ONCE}"
     if status.doing == SUSPENDED:
         return start
     if status.has_menu:
@@ -145,7 +148,11 @@ def judge_holder(client: Client, handle: str, entry: Entry) -> Status:
     budget = client.settings.wake_budget if is_here else 1  # another box has its own config
     facts = Facts(_record(client, entry), entry, budget, is_agent=bool(entry.harness))
     facts.is_alive = entry.is_alive(client.session)
-    if facts.is_alive is False and not entry.harness:
+    if entry.is_service:
+        from sotbus.comm.session.service_mark import read_run
+
+        facts.service = read_run(entry, client.session, client.clock())
+    elif facts.is_alive is False and not entry.harness:
         return Status(NOT_RUNNING)
     if facts.is_alive is False and facts.record is not None:
         from sotbus.comm.session.ending import find_ending

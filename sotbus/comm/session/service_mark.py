@@ -6,13 +6,14 @@ name keeps it. Any other join replaces the entry, and so removes it.
 
 from __future__ import annotations
 
-from sotbus.comm.registry.entry import Entry
+from sotbus.comm.registry.entry import Entry, age_s
+from sotbus.comm.session.status import ServiceRun
 from sotbus.errors import Conflict
 from sotbus.wire.message import shown, stamp
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Container, Mapping
     from typing import Any
 
     from sotbus.comm.registry.entry import Observer
@@ -31,6 +32,15 @@ def is_up(entry: Entry, observer: Observer, now_s: float | None = None) -> bool:
         return False
     is_alive = entry.is_alive(observer)
     return entry.is_live(now_s) if is_alive is None else is_alive
+
+
+def read_run(entry: Entry, observer: Observer, now_s: float) -> ServiceRun | None:
+    """Return what a handle's entry says about its service, or None if it is not marked."""
+    if not entry.is_service:
+        return None
+    runs = is_up(entry, observer, now_s)
+    age = age_s(entry.joined if runs else entry.service_ended or entry.last_seen, now_s)
+    return ServiceRun(is_up=runs, changed_at=0.0 if age is None else now_s // 1 - max(0, age))
 
 
 def is_served_elsewhere(entry: Entry, host: str) -> bool:
@@ -69,6 +79,25 @@ def find_dead(agents: Mapping[str, Any], observer: Observer) -> frozenset[str]:
     """Return the services of the observer's box that have exited without recording their end."""
     unended = ((handle, entry) for handle, entry in Entry.items(agents) if entry.is_service and not entry.service_ended)
     return frozenset(handle for handle, entry in unended if entry.is_alive(observer) is False)
+
+
+def record_deaths(client: Client, observer: Observer, just_seen: Container[str], bound_s: float) -> None:
+    """Record the end of the services that :func:`find_dead` finds. *Errors*: RegistryWriteFailed.
+
+    :param just_seen: the handles that were running a moment ago. The others have ended when they were last seen.
+    """
+    now = stamp(client.clock())
+
+    def change(document: dict[str, Any]) -> bool:
+        dead = find_dead(document["agents"], observer)
+        for handle in dead:
+            entry = Entry.find_or_empty(document["agents"], handle)
+            if handle in just_seen or not entry.last_seen:
+                entry.last_seen = now
+            entry.service_ended = entry.last_seen
+        return bool(dead)
+
+    client.registry.update(change, bound_s)
 
 
 def release(client: Client, handle: str) -> bool:

@@ -10,7 +10,7 @@ import time
 
 from sotbus.comm.session.budget import MANUAL, PAUSE_REASONS, SPENT, how_to_resume, pause_reason
 from sotbus.comm.session.record import BLOCKED, IDLE, WORKING
-from sotbus.wire.listing import INBOX
+from sotbus.wire.listing import DOWN, INBOX, UP
 from sotbus.wire.message import stamp
 
 TYPE_CHECKING = False
@@ -34,8 +34,12 @@ BUDGET, UNWAKEABLE, UNREAD, SILENT = SPENT, "unwakeable", "unread", "silent"
 STARTING, UNJOINED = "starting", "unjoined"
 """The state of a spawned agent that has not joined, and its obstacle once that is overdue."""
 
+DYING, STUCK = "dying", "stuck"
+SERVICE_OBSTACLES = (DOWN, DYING, STUCK)
+"""The obstacles of a service. Its state is ``UP`` or ``DOWN``."""
+
 RUNNING = "running"
-"""The state of a live recipient that does not report what it is doing, such as a terminal or a service."""
+"""The state of a live recipient that does not report what it is doing, such as a terminal."""
 
 CLEARED = "cleared"
 """The state of a recipient that a new conversation has replaced, as by ``/clear``."""
@@ -77,6 +81,15 @@ JOIN_S = 60.0
 SILENT_S = 3600.0
 """Seconds without a hook event after which a turn counts as stuck. A long tool call looks the same."""
 
+DOWN_S = 600.0
+"""Seconds for which requests may wait for a service that is down or keeps dying, before the person is told."""
+
+STUCK_S = 3600.0
+"""Seconds for which requests may wait for a running service that finishes none."""
+
+DYING_RUNS = 3
+"""Number of restarts without a finished request, over nearly ``DOWN_S``, from which a service keeps dying."""
+
 CONTINUE_S = 120.0
 """Seconds after the reset of a limit in which an agent program continues by itself. Claude Code takes up to 104."""
 
@@ -113,6 +126,7 @@ PRESENT_S = 60.0
 """Seconds in which a person who is present has acted."""
 
 _MAIL = "mail that would wake it is unread"
+_REQUEST = "a request waits"
 _NO_SUCCESS = "no turn has succeeded since; after 5 minutes if it will not be tried again"
 _NOT_TYPED = "you have not typed there since"
 _RESUME = "run 'sotbus spawn --resume {name}'"
@@ -167,6 +181,15 @@ OBSTACLES = {
         SILENT_S,
         _MAIL,
         SILENT_S,
+    ),
+    DOWN: Obstacle("is down", "start the service again", DOWN_S, _REQUEST, SETTLE_S),
+    DYING: Obstacle("keeps dying", "read the service's log", DOWN_S, _REQUEST, NEVER),
+    STUCK: Obstacle(
+        "is up, but has finished no request for an hour",
+        "read the service's log; a handler may hang",
+        STUCK_S,
+        _REQUEST,
+        NEVER,
     ),
 }
 """Every obstacle. docs/why-no-answer.md is generated from this table."""
@@ -224,6 +247,23 @@ class Start:
         """The shell command that shows its terminal."""
 
 
+class ServiceRun:
+    """What is known about a service. Times are in seconds since the epoch, and 0 means unknown.
+
+    :param changed_at: when it started if it is up, or else when it ended.
+    """
+
+    def __init__(self, *, is_up: bool, changed_at: float = 0.0) -> None:
+        self.is_up = is_up
+        self.changed_at = changed_at
+        self.waiting_since = 0.0
+        """Since when a request has waited. One that is running does not wait."""
+        self.active_at = 0.0
+        """When it last began or finished a request."""
+        self.restarts: list[float] = []
+        """When it was seen to have restarted, since it last finished a request."""
+
+
 class Facts:
     """A caller's knowledge of a session. Each default means unknown. Times are in seconds since the epoch.
 
@@ -242,6 +282,7 @@ class Facts:
         self.is_alive: bool | None = None
         self.is_stopped = False
         self.start: Start | None = None
+        self.service: ServiceRun | None = None
         self.ending: Ending | None = None
         self.can_resume: bool | None = None
         """Whether ``sotbus spawn --resume`` can bring it back."""
@@ -407,6 +448,8 @@ def judge(facts: Facts, now: float, *, waits_for_wake: bool = True) -> Status:
     """
     if facts.start is not None:
         return _judge_start(facts, facts.start, now)
+    if facts.service is not None and not facts.service.is_up:
+        return _judge_down(facts.service, now)
     if facts.is_alive is False or (facts.record is not None and facts.record.ended):
         return _judge_ended(facts)
     status = Status(SUSPENDED if facts.is_stopped else _doing(facts))
@@ -427,6 +470,40 @@ def judge(facts: Facts, now: float, *, waits_for_wake: bool = True) -> Status:
     holds_back_mail = bool(status.pause) or now < status.defer_until
     status.mail_wakes = False if holds_back_mail else status.person_wakes
     return status
+
+
+def judge_service(service: ServiceRun, now: float) -> Status:
+    """Do as :func:`judge` for a service, if nothing is known about its session."""
+    facts = Facts(None, None, 0, is_agent=False)
+    facts.service = service
+    return judge(facts, now)
+
+
+def _judge_down(service: ServiceRun, now: float) -> Status:
+    status = Status(DOWN, *_service_obstacle(service, now))
+    status.delay = "the service is down"
+    status.mail_wakes = False
+    status.person_wakes = False
+    return status
+
+
+def _service_obstacle(service: ServiceRun, now: float) -> tuple[str, float]:
+    """Return the obstacle of a service, and when it began."""
+    if _keeps_dying(service.restarts, now):
+        return DYING, service.restarts[0]
+    if not service.is_up:
+        return DOWN, service.changed_at
+    quiet_since = max(service.waiting_since, service.active_at, service.changed_at)
+    if service.waiting_since and now - quiet_since >= STUCK_S:
+        return STUCK, quiet_since
+    return "", 0.0
+
+
+def _keeps_dying(restarts: list[float], now: float) -> bool:
+    """Check for restarts that go on. A burst of them may have ended in a run that is busy with a long request."""
+    if len(restarts) < DYING_RUNS:
+        return False
+    return restarts[-1] - restarts[0] >= DOWN_S - PRESENT_S and now - restarts[-1] < DOWN_S
 
 
 def _judge_start(facts: Facts, start: Start, now: float) -> Status:
@@ -499,6 +576,8 @@ def _doing(facts: Facts) -> str:
 
     A ``blocked`` or ``done`` that the agent set with ``sotbus status`` is still shown after its turn has ended.
     """
+    if facts.service is not None:
+        return UP
     declared = declared_state(facts.entry)
     reported = (facts.record.activity if facts.record is not None else "") or declared
     if facts.has_dialog:
@@ -554,6 +633,8 @@ def _obstacle(facts: Facts, status: Status, now: float, *, waits_for_wake: bool)
     activity, active_at = (record.activity, record.active_at) if record is not None else ("", 0.0)
     if facts.is_stopped:
         return SUSPENDED, 0.0
+    if facts.service is not None:
+        return _service_obstacle(facts.service, now)
     if _has_dialog(facts, status.doing):
         if facts.failure is not None:  # the agent program's menu about the failure
             return facts.failure.kind, facts.failure.since

@@ -17,11 +17,13 @@ from sotbus.errors import SotbusError
 from sotbus.node.messages.receipts import SHOWN
 from sotbus.node.peers.public import filter_state
 from sotbus.node.send import folder_nodes
+from sotbus.node.stalls.services import service_subject
 from sotbus.node.standstill import PastTimes
 from sotbus.node.status_fields import add_status
 from sotbus.node.values import in_thread
 from sotbus.resolve.errors import UnknownNode
 from sotbus.resolve.local import HANDLE, SERVICE
+from sotbus.wire.listing import DOWN, UP
 from sotbus.wire.message import stamp
 from sotbus.wire.peer_operations import PeerHolder
 from sotbus.wire.results import Fact, RecipientState
@@ -99,7 +101,7 @@ class RecipientStates:
             state = await self._ask_host(host, filed, state, bound_s / 2)
 
         stall_subject = state.id or spawn_subject(filed.mailbox)
-        if self._is_reported(stall_subject):
+        if self._is_reported(stall_subject) or self._is_reported(service_subject(filed.mailbox)):
             state["reported"] = True
         return state if private else filter_state(state)
 
@@ -210,6 +212,8 @@ class RecipientStates:
         record = facts.record
         now = time.time()
         status = judge(facts, now)
+        if status.doing == DOWN:
+            return _gone(session_id, ENDED)
         if status.doing == PARKED:
             has_open_record = record is not None and not record.ended
             if has_open_record and self._instances.is_live(session):
@@ -300,7 +304,9 @@ def _describe_spawn(status: Status) -> RecipientState:
 
 
 def _notice_state(status: Status) -> str:
-    """Return a running session's state as a notice names it. A notice has no ``done``."""
+    """Return a running session's state as a notice names it. A notice has no ``done`` and no ``up``."""
+    if status.doing == UP:
+        return RUNNING
     if status.doing not in (IDLE, DONE):
         return status.doing
     return IDLE if status.shows_turns else RUNNING

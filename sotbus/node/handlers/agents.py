@@ -171,7 +171,7 @@ class AgentService:
 
     async def recipients(self, request: ops.RecipientsRequest, _: Caller, bound_s: float) -> results.Recipients:
         """Return one page of the recipient list. ``more`` is true if another page follows."""
-        wanted = Filter(request.status, request.name)
+        wanted = Filter(request.status, request.name, down=request.down)
         return await self._roster.for_agent(request.node, request.skip, trio.current_time() + bound_s, wanted)
 
     async def message(self, request: ops.MessageRequest, caller: Caller, bound_s: float) -> results.Receipt:

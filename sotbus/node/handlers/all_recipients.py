@@ -62,7 +62,7 @@ class AllRecipients:
 
     async def _list_boxes(self, request: PeerAllRecipients, colleague: Peer, deadline: float) -> Recipients:
         here = self._links.here
-        wanted = Filter(request.status, request.name)
+        wanted = Filter(request.status, request.name, down=request.down)
         spokes = {}
         if colleague.targets is None:
             spokes = {spoke.name: spoke for spoke in covered_spokes(self._links, self._user)}

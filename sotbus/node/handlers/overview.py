@@ -220,7 +220,8 @@ class OverviewService:
         listed: dict[str, Listing] = {}
 
         async def list_peers() -> None:
-            listed.update(await spokes.with_peers(sorted(links.federated), deadline - GRACE_S, Filter(LIVE)))
+            wanted = Filter(LIVE, down=True)
+            listed.update(await spokes.with_peers(sorted(links.federated), deadline - GRACE_S, wanted))
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(list_peers)

@@ -5,9 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from sotbus.comm.session.record import IDLE, WORKING
-from sotbus.node.handlers.overview_rows import UP
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
-from sotbus.wire.listing import PARKED
+from sotbus.wire.listing import PARKED, UP
 from sotbus.wire.results import Session
 
 if TYPE_CHECKING:

@@ -9,9 +9,10 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import trio
 
-from sotbus.comm.mailbox import shown_replies
+from sotbus.comm.mailbox import served, shown_replies
 from sotbus.comm.registry.entry import Entry, age_s
 from sotbus.comm.registry.handles import is_handle
+from sotbus.comm.session import service_mark
 from sotbus.comm.session.budget import PAUSE_REASONS
 from sotbus.comm.session.mail import Mailbox
 from sotbus.comm.session.record import BLOCKED, WORKING
@@ -27,9 +28,11 @@ from sotbus.comm.session.status import (
     SUSPENDED,
     UNWAKEABLE,
     Facts,
+    ServiceRun,
     Status,
     declared_state,
     judge,
+    judge_service,
 )
 from sotbus.errors import SotbusError
 from sotbus.label import clean
@@ -42,7 +45,7 @@ from sotbus.node.wake.history import NO_WAKER
 from sotbus.node.wake.mail import Backlog, read_backlog
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE
 from sotbus.text import ago
-from sotbus.wire.listing import INBOX, MAX_SUMMARY, PARKED
+from sotbus.wire.listing import INBOX, MAX_SUMMARY, PARKED, SERVICE_STATES, UP
 from sotbus.wire.message import stamp, to_valid_unicode
 from sotbus.wire.results import Session
 
@@ -57,13 +60,11 @@ if TYPE_CHECKING:
     from sotbus.node.sessions.successors import Successors
     from sotbus.node.wake.mail import SessionMail
     from sotbus.node.wake.status import Statuses
-    from sotbus.resolve.directory import Directory, RegisteredSession
+    from sotbus.resolve.directory import Directory, RegisteredSession, ServiceStatus
     from sotbus.wire.results import Listed
 
 
 Version = tuple[int, int, int] | None
-
-UP, DOWN = "up", "down"
 
 MAX_TEXT = 300
 """Maximum length, in characters, of a displayed text that another program supplied, such as a session's summary."""
@@ -92,8 +93,8 @@ class UnreadCounts:
 
     def __init__(self) -> None:
         self.handle_lines = 0
-        self._before: dict[str, tuple[Version, Version, Version, Backlog | None]] = {}
-        self._now: dict[str, tuple[Version, Version, Version, Backlog | None]] = {}
+        self._before: dict[str, tuple[tuple[Version, ...], Backlog | None]] = {}
+        self._now: dict[str, tuple[tuple[Version, ...], Backlog | None]] = {}
 
     def begin(self) -> None:
         """Start a new pass over the mailboxes. Drop from the cache those that the previous pass did not read."""
@@ -108,18 +109,19 @@ class UnreadCounts:
         """
         path = box.path
         known = self._now.get(path) or self._before.get(path)
-        before = known[3] if known else None
+        before = known[1] if known else None
         try:
             inbox = _version(path)
             folder = box.client.folder
             marks = _version(shown_replies.marks_path(folder, box.key)) if inbox and box.owner is None else None
-            versions = inbox, inbox and _version(folder.cursor(box.key)), marks
-            found = before if known and known[:3] == versions else inbox and read_backlog(box, before)
+            record = inbox and _version(served.record_path(folder, box.key))
+            versions = inbox, inbox and _version(folder.cursor(box.key)), marks, record
+            found = before if known and known[0] == versions else inbox and read_backlog(box, before)
         except OSError as error:
             raise SotbusError(f"cannot read the mailbox {path}: {error.strerror}") from error
         if known and found and box.owner is not None:
             self.handle_lines += max(0, found.total - (before.total if before else 0))
-        self._now[path] = *versions, found
+        self._now[path] = versions, found
         return found
 
 
@@ -202,17 +204,12 @@ class LocalSessions:
         found += self._parked_with_work(
             (jobs.names | self._cut_short()) - {one.row.id for one in found}, agents, directory
         )
-        for service in recipients.services.listed():
-            row = self._row(SERVICE, f"{service.name}@{recipients.node}", UP if service.up else DOWN)
-            row.update(label=service.name, why="a service reads its own mail" if service.up else "the service is down")
-            if recipients.services.is_inbox(service.name):
-                row.update(state=INBOX, why="this is your inbox; 'sotbus human' shows its mail")
-            found.append(self._with_mail(row, [Mailbox(self._mail.clients[SERVICE], service.name.lower())]))
+        found += map(self._registered, recipients.services.listed())
         taken = {box.owner for one in found for box in one.boxes}
         for name, entry in Entry.items(agents):
-            if name not in taken and is_live(name, entry) and is_handle(name):
+            if name not in taken and (entry.is_service or is_live(name, entry)) and is_handle(name):
                 handle = directory.handles.get(name)
-                if handle is not None and handle.live:
+                if handle is not None and (handle.live or handle.service):
                     status = self._handle_status(name, entry)
                     if status.doing != ENDED:
                         found.append(self._handle(name, entry, status, host))
@@ -234,7 +231,7 @@ class LocalSessions:
                 row["state"] = INBOX
             if row.kind not in (INSTANCE, HANDLE):
                 continue
-            if not row.live:
+            if not row.live and row.state not in SERVICE_STATES:
                 for ended in self._instances.with_id(row.instance or name)[-1:] if private else ():
                     add_status(row, self._statuses.status(ended, agents, is_fresh=False), name_of(ended))
                 continue
@@ -323,8 +320,20 @@ class LocalSessions:
             row["why"], row["hint"] = _why_unread(facts, status, name_of(session))
         return local
 
+    def _registered(self, service: ServiceStatus) -> Local:
+        status = judge_service(ServiceRun(is_up=service.up), time.time())
+        row = self._row(SERVICE, f"{service.name}@{self._recipients.node}", status.state)
+        add_status(row, status, service.name)
+        row.update(label=service.name, why=_why_request_waits(status))
+        if self._recipients.services.is_inbox(service.name):
+            row.update(state=INBOX, why="this is your inbox; 'sotbus human' shows its mail")
+        return self._with_mail(row, [Mailbox(self._mail.clients[SERVICE], service.name.lower())])
+
     def _handle_status(self, name: str, entry: Entry) -> Status:
-        """Return the status of a handle's holder for which this node has no session."""
+        """Return the status of a handle's holder for which this node has no running session."""
+        now = time.time()
+        if (service := service_mark.read_run(entry, self._instances.processes, now)) is not None:
+            return judge_service(service, now)
         return judge_spawn(self._mail.clients[HANDLE], name, entry) or Status(declared_state(entry))
 
     def _handle(self, name: str, entry: Entry, status: Status, here: str) -> Local:
@@ -337,7 +346,9 @@ class LocalSessions:
             row["why"] = "it is not registered with this node, so it has to poll"
         else:
             row.update(box=host, why="only the node of its own box can wake it")
-        if status.doing == STARTING:
+        if status.doing in SERVICE_STATES:
+            row["why"] = _why_request_waits(status)
+        elif status.doing == STARTING:
             row.update(why=f"it {status.sentence()}", hint=status.remedy(name))
         return self._with_mail(row, [Mailbox(self._mail.clients[HANDLE], name)])
 
@@ -364,10 +375,16 @@ class LocalSessions:
         return Local(row, boxes)
 
 
+def _why_request_waits(status: Status) -> str:
+    return "a service reads its own mail" if status.doing == UP else "the service is down"
+
+
 def _why_unread(facts: Facts, status: Status, name: str) -> tuple[str, str]:
     """Word the reason why a running session has not read mail that would wake it, and a hint, which may be empty."""
     if status.obstacle == SUSPENDED:
         return "its process is suspended", status.remedy(name)
+    if status.doing in SERVICE_STATES:
+        return _why_request_waits(status), status.remedy(name)
     if status.obstacle == UNWAKEABLE:
         return f"not woken: {status.detail}", status.remedy(name)
     if status.obstacle == BLOCKED:

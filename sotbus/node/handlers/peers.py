@@ -95,7 +95,7 @@ class PeerService:
         peer, deadline = self._links.peers[caller.name], trio.current_time() + bound_s
         rights.require(peer, LIST)
         if not request.to:
-            selected = Filter(request.status, request.name)
+            selected = Filter(request.status, request.name, down=request.down)
             if request.node:
                 far = await self._relay.recipients(peer, request.node, deadline, selected, states=request.states)
                 return fitted_page(far.rows, request.skip, far.omitted)

@@ -15,7 +15,6 @@ from sotbus.comm.session.record import WORKING
 from sotbus.comm.session.status import PARKED, UNWAKEABLE, Status, judge
 from sotbus.errors import SotbusError
 from sotbus.label import clean
-from sotbus.node.handlers.overview_rows import UP
 from sotbus.node.pauses import name_of
 from sotbus.node.peers import public
 from sotbus.node.sessions.directory import session_label
@@ -25,7 +24,7 @@ from sotbus.resolve.errors import NotFound
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
 from sotbus.runtime.shared_thread import SharedThread
 from sotbus.text import bounded
-from sotbus.wire.listing import INBOX
+from sotbus.wire.listing import INBOX, UP
 from sotbus.wire.message import PERSON
 from sotbus.wire.results import RecipientNote, WakeCheck
 
@@ -158,7 +157,8 @@ class RecipientNotes:
         if sent.kind == HANDLE:
             entry, name = Entry.find_or_empty(agents, sent.mailbox), sent.mailbox
             session = self._session(entry.instance)
-            if session is None or not entry.is_on(self._router.host):
+            is_dead_service = entry.is_service and session is not None and not self._instances.is_live(session)
+            if session is None or is_dead_service or not entry.is_on(self._router.host):
                 status = await in_thread(partial(judge_holder, self._client, name, entry), LOOK_S, self._threads)
                 return _Recipient(name, status)
         elif sent.kind == INSTANCE and (session := self._session(sent.mailbox)) is not None:

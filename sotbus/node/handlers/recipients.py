@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from sotbus.node.handlers.overview_rows import LocalSessions
     from sotbus.node.send.routing import Router
     from sotbus.node.sessions.registry_view import RegistrySnapshot
+    from sotbus.resolve.directory import Claim
 
 THREADS = 4
 
@@ -139,16 +140,8 @@ class Roster:
         """
         snapshot = await self._router.snapshot(deadline)
         claims = claims_on(wanted, self._recipients.directory(snapshot.agents, self._router.is_live))
-        rows = [
-            Listed(
-                kind=claim.kind,
-                address=str(Address(claim.recipient, claim.node)),
-                label=claim.label,
-                live=claim.live,
-                parked=claim.parked,
-            )
-            for claim in rank(wanted, (claim for claim in claims if named or _is_own(claim.kind, snapshot)))[1]
-        ]
+        _, best = rank(wanted, (claim for claim in claims if named or _is_own(claim.kind, snapshot)))
+        rows = list(map(_describe_claim, best))
         return Recipients(recipients=self._visible(peer, rows, snapshot))
 
     def _expand(self, name: str) -> str:
@@ -174,6 +167,14 @@ class Roster:
                 if count := reader.unread(seen, key):
                     first = parse(next((line for line in seen.new_lines() if counts(line, key)), b"")) or {}
                     row.update(unread=count, unread_since=str(first.get("ts", "")))
+
+
+def _describe_claim(claim: Claim) -> Listed:
+    address = str(Address(claim.recipient, claim.node))
+    row = Listed(kind=claim.kind, address=address, label=claim.label, live=claim.live, parked=claim.parked)
+    if claim.service:
+        row["state"] = claim.service
+    return row
 
 
 def _is_own(kind: str, snapshot: RegistrySnapshot) -> bool:

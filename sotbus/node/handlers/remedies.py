@@ -18,6 +18,7 @@ from sotbus.comm.session.status import (
     OBSTACLES,
     OUTAGE,
     PAUSED,
+    SERVICE_OBSTACLES,
     SILENT,
     SUSPENDED,
     UNJOINED,
@@ -81,6 +82,6 @@ def remedy(need: Need, inbox: str | None, *, is_local: bool) -> tuple[str, str]:
         return need.advice, ""
     if need.cause in (UNJOINED, BUDGET) or (need.cause in FAILURES and not need.target):
         return "it needs you at its terminal; its own box says more", command_on(box, "top --once")
-    if need.cause in IN_TERMINAL or need.cause in BY_MAIL:
+    if need.cause in (*IN_TERMINAL, *BY_MAIL, *SERVICE_OBSTACLES):
         return OBSTACLES[need.cause].remedy, ""
     return "", command_on(box, "doctor")

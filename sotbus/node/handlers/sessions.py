@@ -1,4 +1,4 @@
-"""The operations that register, wake, pause and remove sessions, subagents and services."""
+"""The operations that register, wake, pause and remove sessions and subagents."""
 
 from __future__ import annotations
 
@@ -212,29 +212,6 @@ class SessionService:
                 raise BadRequest("tool: 'action' must be begin or end")
 
         await in_thread(work, bound_s, self._threads)
-
-    async def service(self, request: ops.ServiceRequest, caller: Caller, bound_s: float) -> results.Services:
-        """Register or release a service's name, or list the services."""
-        services, node = self._recipients.services, self._recipients.node
-
-        def work() -> results.Services:
-            if request.action == "register" and request.token:
-                self._auth.check_on_host(caller)
-                registered, token = services.register_token(request.name)
-                return results.Services(address=f"{registered.name}@{node}", token=token)
-            if request.action == "register":
-                self._auth.check_container(caller)
-                process, _ = self._auth.subject(self._auth.family(caller), request.pid, request.start)
-                return results.Services(address=f"{services.register(request.name, process).name}@{node}")
-            if request.action == "release":
-                services.release(request.name, self._auth.family(caller).ids)
-                return results.Services()
-            if request.action == "list":
-                listed = (service for service in services.listed() if not services.is_inbox(service.name))
-                return results.Services(services=[results.Service(name=s.name, up=s.up) for s in listed])
-            raise BadRequest("service: 'action' must be register, release or list")
-
-        return await in_thread(work, bound_s, self._threads)
 
     async def prune(self, request: ops.PruneRequest, _: Caller, __: float) -> results.Pruned:
         """Remove the data of ended sessions, one page of mailboxes per request; see :meth:`Pruner.run`.

@@ -59,6 +59,7 @@ if TYPE_CHECKING:
     from sotbus.node.handlers.inbox import InboxService
     from sotbus.node.handlers.moved import MovedService
     from sotbus.node.handlers.overview import OverviewService
+    from sotbus.node.handlers.service_names import ServiceNames
     from sotbus.node.log.log import EventLog
     from sotbus.node.notify.notifications import Notifications
     from sotbus.node.send.pipeline import Pipeline
@@ -94,6 +95,7 @@ class Handlers:
     jobs: JobService
     inbox: InboxService
     dismissals: DismissalService
+    names: ServiceNames
     held: HeldService
     moved: MovedService
     overview: OverviewService
@@ -381,7 +383,7 @@ OPERATIONS: dict[str, Operation[NodeService, Any]] = {
         _of_sessions(ops.ProcessRequest, SessionService.check_process),
         _of_sessions(ops.ReleaseRequest, SessionService.release),
         _of_sessions(ops.EndProbeRequest, SessionService.end_probe),
-        _of_sessions(ops.ServiceRequest, SessionService.service),
+        _own(ops.ServiceRequest, AGENTS, lambda service, *arguments: service.handlers.names.answer(*arguments)),
         _of_sessions(ops.BindRequest, SessionService.bind),
         _of_sessions(ops.TurnRequest, SessionService.turn),
         _of_sessions(ops.ToolRequest, SessionService.tool),

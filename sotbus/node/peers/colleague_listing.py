@@ -44,7 +44,7 @@ async def list_colleagues(
     deadline = min(deadline, trio.current_time() + LIST_S)
 
     async def ask(hub: str) -> None:
-        request = PeerAllRecipients(hub, node, wanted.status, wanted.name)
+        request = PeerAllRecipients(hub, node, wanted.status, wanted.name, down=wanted.down)
         try:
             listings = _split_by_node(await _fetch_pages(links, request, deadline))
         except SotbusError as error:

@@ -19,7 +19,7 @@ from sotbus.node.status_fields import add_status, read_status
 from sotbus.resolve.directory import Claim
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
 from sotbus.text import seconds
-from sotbus.wire.listing import EVERYBODY, MAX_SUMMARY, Filter
+from sotbus.wire.listing import EVERYBODY, MAX_SUMMARY, SERVICE_STATES, Filter
 from sotbus.wire.message import to_valid_unicode
 from sotbus.wire.peer_operations import PeerRecipients
 from sotbus.wire.results import Listed, NodeAnswer
@@ -55,11 +55,13 @@ class Listing(NamedTuple):
 
     def claims(self) -> list[Claim]:
         named = ((listed, parse(listed.address).recipient) for listed in self.rows)
-        return [
-            Claim(listed.kind, recipient, self.answer.node, listed.live, listed.parked, listed.label)
-            for listed, recipient in named
-            if not isinstance(recipient, Subagent)
-        ]
+        return [self._claim(listed, recipient) for listed, recipient in named if not isinstance(recipient, Subagent)]
+
+    def _claim(self, listed: Listed, recipient: Instance | Name) -> Claim:
+        service = listed.state if listed.state in SERVICE_STATES else ""
+        return Claim(
+            listed.kind, recipient, self.answer.node, listed.live, listed.parked, listed.label, service=service
+        )
 
 
 async def list_nodes(
@@ -109,7 +111,9 @@ async def list_node(
     most, taken = MAX_MATCHES if to else MAX_ROWS, 0
     try:
         while True:
-            request = PeerRecipients(taken, to, wanted.status, wanted.name, states, node if via else "", named)
+            request = PeerRecipients(
+                taken, to, wanted.status, wanted.name, states, node if via else "", named, wanted.down
+            )
             page = await links.call(via or node, request, deadline - trio.current_time())
             taken += len(page.recipients)
             if taken > most or (page.more and (to or not page.recipients)):
@@ -154,6 +158,8 @@ def checked_row(listed: Listed, node: str, states: bool) -> Listed | None:
     )
     if listed.kind == HANDLE and 0 < len(listed.instance) <= MAX_DETAIL:
         row["instance"] = listed.instance
+    if listed.state in SERVICE_STATES:
+        row["state"] = listed.state
     if (row.parked or states) and (project := clean(listed.project)):
         row["project"] = project
     if states:

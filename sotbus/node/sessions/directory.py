@@ -8,21 +8,23 @@ from typing import TYPE_CHECKING, Any
 
 from sotbus.address import Address, Instance, Name, Subagent, parse
 from sotbus.comm.registry.entry import Entry
+from sotbus.comm.session import service_mark
 from sotbus.errors import BadRequest
 from sotbus.label import clean
 from sotbus.machine import harnesses
 from sotbus.node.sessions.person import PersonInbox
 from sotbus.node.sessions.shortest import by_label, is_typable
-from sotbus.resolve.directory import Claim, Directory
+from sotbus.resolve.directory import Claim, Directory, ServiceStatus
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT, ResolvedTarget, resolve
 from sotbus.resolve.nodes import KnownNode
-from sotbus.wire.listing import PARKED, Filter
+from sotbus.wire.listing import DOWN, PARKED, UP, Filter
 from sotbus.wire.results import Listed
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from sotbus.address import Recipient
+    from sotbus.comm.registry.entry import Observer
     from sotbus.node.sessions.instances import Instances
     from sotbus.node.sessions.services import ServiceTable
     from sotbus.node.sessions.subagents import Children
@@ -52,6 +54,7 @@ class Handles(Mapping[str, Claim]):
     :param is_live: whether the session of an entry is live.
     :param is_known: whether this node knows an instance ID, so that its conversation can be resumed here.
     :param dead: returns an entry's instance ID if its agent has exited, otherwise None.
+    :param observer: sees the processes of services.
     """
 
     def __init__(
@@ -61,7 +64,9 @@ class Handles(Mapping[str, Claim]):
         is_live: Callable[[str, Entry], bool],
         is_known: Callable[[str], bool],
         dead: Callable[[Entry], Instance | None],
+        observer: Observer,
     ) -> None:
+        self._observer = observer
         self._node = node
         self._dead = dead
         self._agents = agents
@@ -78,6 +83,9 @@ class Handles(Mapping[str, Claim]):
         entry = Entry.find(self._agents, name)
         if entry is None or not entry.host:
             raise KeyError(name)
+        if entry.is_service:
+            state = UP if service_mark.is_up(entry, self._observer) else DOWN
+            return Claim(HANDLE, Name(name), self._node, live=self._is_live(name, entry), service=state)
         if (dead := self._dead(entry)) is not None:
             return Claim(HANDLE, Name(name), self._node, live=False, dead=dead)
         if self._is_live(name, entry):
@@ -148,7 +156,7 @@ class LocalRecipients:
             instances.sessions,
             instances.labels,
             self.services,
-            Handles(self.node, agents, is_live, instances.knows, self._ended_agent),
+            Handles(self.node, agents, is_live, instances.knows, self._ended_agent, instances.processes),
             self.children,
             self._parkable,
         )
@@ -187,7 +195,7 @@ class LocalRecipients:
     def listed(
         self, agents: Mapping[str, Any], is_live: Callable[[str, Entry], bool], *, parked: bool = True
     ) -> list[Listed]:
-        """List each reachable recipient once: services, then handles, then sessions. This blocks.
+        """List each service and each reachable recipient once: services, then handles, then sessions. This blocks.
 
         Each running session is followed by its subagents.
 
@@ -198,21 +206,15 @@ class LocalRecipients:
         directory = self.directory(agents, is_live)
         busy: dict[tuple[object, str], bool | None]
         busy = {(recipient.pid, recipient.conversation.lower()): recipient.busy for recipient in self.shown()}
-        found = []
-        for key in self.services:
-            registered, outcome = self.services.registered(key), try_resolve(Name(key), directory)
-            if registered is not None and outcome is not None:
-                found.append(_listed(SERVICE, outcome.address, "", False, registered.since))
-        names = (name for name in agents if parked or is_live(name, Entry.find_or_empty(agents, name)))
-        for name in filter(_is_name, names):
-            outcome = try_resolve(Name(name), directory)
-            if outcome is not None and outcome.kind != SERVICE and name in directory.handles:
-                entry, waits = Entry.find_or_empty(agents, name), bool(outcome.waits)
+        found = self._list_registered()
+        for name, entry in Entry.items(agents):
+            is_wanted = parked or entry.is_service or is_live(name, entry)
+            if is_wanted and (row := self._list_handle(name, directory)) is not None:
                 process = None if entry.is_conversation else entry.process
-                works = busy.get((process and process.pid, entry.instance.partition("~")[0]))
-                found.append(_listed(HANDLE, f"{name}@{self.node}", "", waits, 0.0, works))
-                if holder := entry.instance:
-                    found[-1]["instance"] = holder
+                row["busy"] = busy.get((process and process.pid, entry.instance.partition("~")[0]))
+                if entry.instance:
+                    row["instance"] = entry.instance
+                found.append(row)
         sessions: dict[Instance, RegisteredSession] = {}
         for recipient in self.instances if parked else self.instances.running():  # one ID may be known in two harnesses
             before = sessions.get(recipient.instance)
@@ -232,6 +234,40 @@ class LocalRecipients:
                     found[-1]["project"] = project
                 found += map(self._listed_child, self.children.get(recipient.instance, ()) if not waits else ())
         return [recipient for recipient in found if parked or not recipient.parked]
+
+    def list_services(self, agents: Mapping[str, Any]) -> list[ServiceStatus]:
+        """List the registered services, and the marked handles that none of those hides. This blocks."""
+        found = [service for service in self.services.listed() if not self.services.is_inbox(service.name)]
+        for name, entry in Entry.items(agents):
+            if entry.is_service and _is_name(name) and name.lower() not in self.services:
+                found.append(ServiceStatus(name, service_mark.is_up(entry, self.instances.processes)))
+        return found
+
+    def _list_registered(self) -> list[Listed]:
+        """List the registered services and the person's inbox."""
+        rows = []
+        for service in self.services.listed():
+            registered = self.services.registered(service.name)
+            if registered is not None:
+                row = _listed(SERVICE, f"{service.name}@{self.node}", "", waits=False, since=registered.since)
+                row["live"] = service.up
+                if not self.services.is_inbox(service.name):
+                    row["state"] = UP if service.up else DOWN
+                rows.append(row)
+        return rows
+
+    def _list_handle(self, name: str, directory: Directory) -> Listed | None:
+        """List a handle, unless a registered service hides it, or it is neither reachable nor a service."""
+        claim = directory.handles.get(name) if _is_name(name) else None
+        if claim is None or name.lower() in self.services:
+            return None
+        address = f"{name}@{self.node}"
+        if claim.service:
+            row = _listed(HANDLE, address, "", waits=False)
+            row.update(live=claim.live, state=claim.service)
+            return row
+        outcome = try_resolve(Name(name), directory)
+        return None if outcome is None else _listed(HANDLE, address, "", bool(outcome.waits))
 
     def confirm_labels(
         self, rows: Iterable[Listed], agents: Mapping[str, Any], is_live: Callable[[str, Entry], bool]

@@ -26,7 +26,7 @@ import trio
 from sotbus.comm.registry import handles
 from sotbus.comm.registry.entry import Entry
 from sotbus.comm.registry.registry import RegistryFile
-from sotbus.comm.session import node_presence
+from sotbus.comm.session import node_presence, service_mark
 from sotbus.comm.session.join import has_moved, moved_rows, superseded
 from sotbus.comm.session.session import ROW_DIGITS, ROW_PREFIX, describe_row, is_closed_to
 from sotbus.errors import BadHandle, FolderError, Refused, SotbusError
@@ -89,7 +89,7 @@ class Rows:
 
     def __init__(self, box: Box, store: Store, processes: Processes | None = None) -> None:
         self._box = box
-        self._processes = processes or Processes(box)
+        self.processes = processes or Processes(box)
         self._store = store
         self._changing = threading.Lock()
         self._rows: dict[str, WatchedRow] = {}  # replaced whole, never changed
@@ -108,7 +108,7 @@ class Rows:
         """
         with self._changing:
             self._kept = self._store.rows()
-            here = self._kept if self._processes.boot else ()  # without a boot ID, a reboot cannot be ruled out
+            here = self._kept if self.processes.boot else ()  # without a boot ID, a reboot cannot be ruled out
             self._rows = {row.workspace_id: row for row in here if self._runs(row)}
 
     def give(self, pid: int, start: int, caller: int = 0) -> str:
@@ -120,11 +120,11 @@ class Rows:
 
         *Errors*: :class:`Refused` if the process is not running on this box, or if saving fails (``persist_failed``).
         """
-        if caller and pid_namespace(caller, self._box.proc) not in (None, self._processes.pidns):
+        if caller and pid_namespace(caller, self._box.proc) not in (None, self.processes.pidns):
             raise Refused("a caller in another PID namespace cannot name a process by its pid", "bad_request")
         if not is_alive(pid, start, self._box.proc):
             raise Refused(f"no process with pid {pid} and start time {start} is running on this box", "bad_request")
-        process = self._processes.named(pid, start)
+        process = self.processes.named(pid, start)
         with self._changing:
             rows = [row for row in self._rows.values() if self._runs(row)]
             for row in rows:
@@ -183,7 +183,7 @@ class Rows:
             if row.handle == handle and self._runs(row) and self._has_handle(row, agents):
                 return row.workspace_id
         entry = Entry.find_or_empty(agents, handle)
-        if not entry.workspace_id or not entry.is_alive(self._processes) or superseded(agents, handle):
+        if not entry.workspace_id or not entry.is_alive(self.processes) or superseded(agents, handle):
             return ""
         return entry.workspace_id
 
@@ -207,8 +207,8 @@ class Rows:
         Return None if no registry entry has both that ID and a running process.
         """
         for _, entry in Entry.items(agents):
-            if entry.workspace_id == workspace_id and (process := entry.process) and entry.is_alive(self._processes):
-                return WatchedRow(workspace_id, self._processes.named(process.pid, process.start, process.pidns))
+            if entry.workspace_id == workspace_id and (process := entry.process) and entry.is_alive(self.processes):
+                return WatchedRow(workspace_id, self.processes.named(process.pid, process.start, process.pidns))
         return None
 
     def _keep(self, rows: Iterable[WatchedRow]) -> None:
@@ -235,7 +235,7 @@ class Rows:
 
         While this value and the registry stay the same, an earlier result of :meth:`held` is still valid.
         """
-        return self._processes.version(), self._rows
+        return self.processes.version(), self._rows
 
     def held(self, agents: Mapping[str, Any]) -> frozenset[str]:
         """Return the handles of this box's sessions whose process is running.
@@ -248,13 +248,15 @@ class Rows:
         }
         moved = moved_rows(agents)
         for handle, entry in Entry.items(agents):
-            if handle not in found and entry.is_alive(self._processes) and not has_moved(entry, moved):
+            if handle in found or entry.service_ended:
+                continue
+            if entry.is_alive(self.processes) and not has_moved(entry, moved):
                 found.add(handle)
-        found.update(handle for handle, entry in Entry.items(agents) if entry.is_starting(self._processes))
+        found.update(handle for handle, entry in Entry.items(agents) if entry.is_starting(self.processes))
         return frozenset(found)
 
     def _runs(self, row: WatchedRow) -> bool:
-        return self._processes.runs(row.process)
+        return self.processes.runs(row.process)
 
 
 class Heartbeat:
@@ -280,6 +282,7 @@ class Heartbeat:
         self._looks_since = math.inf
         self._trouble = ""
         self._look_took_s = 0.0
+        self._has_dead_service = False
         self.passes = 0
 
     @property
@@ -344,6 +347,8 @@ class Heartbeat:
         """
         self._alive, held = frozenset(), await run_in_thread(self._held, self._limiter)
         self._alive = held
+        if self._has_dead_service:
+            await run_in_thread(self._record_deaths, self._limiter)
         clock_s = self._client.clock()
         due = began >= self._stamped_at + STAMP_S or abs(clock_s - self._stamped_clock_s) >= STAMP_S
         if not due and (held is self._stamped or held == self._stamped):
@@ -386,8 +391,13 @@ class Heartbeat:
                 self._agents, self._found = agents, None
         version = self._rows.version()
         if self._found is None or self._found[0] != version:
+            self._has_dead_service = bool(service_mark.find_dead(self._agents, self._rows.processes))
             self._found = version, self._rows.held(self._agents)
         return self._found[1]
+
+    def _record_deaths(self) -> None:
+        """Record the end of each service that has died, which the other hosts of the comm folder cannot see."""
+        service_mark.record_deaths(self._client, self._rows.processes, self._stamped, LOCK_S)
 
     def _stamp(self, held: frozenset[str]) -> None:
         now = message.stamp(self._client.clock())

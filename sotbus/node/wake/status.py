@@ -6,6 +6,7 @@ import time
 from typing import TYPE_CHECKING, Any
 
 from sotbus.comm.registry.entry import Entry, age_s
+from sotbus.comm.session import service_mark
 from sotbus.comm.session.failure import find_failure
 from sotbus.comm.session.status import IN_TURN, Facts, Status, judge
 from sotbus.errors import SotbusError
@@ -128,6 +129,8 @@ class SessionFacts:
         if facts.is_alive:
             facts.is_stopped = self._is_suspended(session)
             facts.is_asking = self._is_asking(instance)
+            if entry is not None:
+                facts.service = service_mark.read_run(entry, self._processes, time.time())
         else:
             facts.ending = self._endings.get(session)
             facts.can_resume = self._endings.can_resume(session)

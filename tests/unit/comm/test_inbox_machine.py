@@ -138,9 +138,12 @@ class InboxMachine(RuleBasedStateMachine):
         line = self.next_line("mail", size)
         self.failed.add(line.data)
 
+        real_sync = os.fdatasync
+
         def fdatasync(fd: int) -> None:
             if reader_is_quick:
-                self._poll_without_lock(line)
+                with mock.patch.object(os, "fdatasync", real_sync):  # for its cursor
+                    self._poll_without_lock(line)
             raise OSError(errno.EIO, "Input/output error")
 
         with mock.patch.object(os, "fdatasync", fdatasync), pytest.raises(FilingFailed) as caught:
