@@ -2,7 +2,6 @@
 
 import asyncio
 import logging
-import signal
 from contextlib import suppress
 
 from sotbus.aio import Message, open_bus
@@ -27,13 +26,11 @@ class Stage:
 
 async def main() -> None:
     async with open_bus("stage") as bus:
-        serving = asyncio.create_task(bus.serve(Stage().handle))
-        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, serving.cancel)
         logging.info("serving as %s", bus.handle)
-        with suppress(asyncio.CancelledError):
-            await serving
+        await bus.serve(Stage().handle)
 
 
 if __name__ == "__main__":
     logging.basicConfig(level=logging.INFO)
-    asyncio.run(main())
+    with suppress(KeyboardInterrupt):
+        asyncio.run(main())

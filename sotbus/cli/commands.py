@@ -655,8 +655,8 @@ def _recipients(parser: Parser) -> None:
         "the shortest address to send to, the project, the state and the summary. "
         "A subagent is idle between turns, and its mail then goes to its session. Nodes "
         "that could not be listed are reported on standard error.\n\n"
-        "Live recipients come first. If more than ten are not live, they are only counted; '--status all' and --json "
-        "include them.",
+        "Live recipients come first. Services are always listed. If more than ten others are not live, they are "
+        "only counted; '--status all' and --json include them.",
         "  sotbus recipients\n"
         "  sotbus recipients --node gpu\n"
         "  sotbus recipients --status parked --name review\n"
@@ -1191,7 +1191,8 @@ def _release(parser: Parser) -> None:
 def _service(parser: Parser) -> None:
     parser.describe(
         "List this node's services, or register one. A service is a name that can receive mail. The name and its "
-        "mailbox are kept until the service is released.",
+        "mailbox are kept until the service is released. A Python program that calls 'serve' is a service without "
+        "registering.",
         "  sotbus service                               list services, and whether each is up\n"
         "  sotbus service run guard -- ./guard.py       hold the name while the command runs\n"
         "  sotbus service register guard                hold the name while this session runs\n"

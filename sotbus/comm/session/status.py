@@ -183,10 +183,10 @@ OBSTACLES = {
         SILENT_S,
     ),
     DOWN: Obstacle("is down", "start the service again", DOWN_S, _REQUEST, SETTLE_S),
-    DYING: Obstacle("keeps dying", "read the service's log", DOWN_S, _REQUEST, NEVER),
+    DYING: Obstacle("keeps dying", "read its log", DOWN_S, _REQUEST, NEVER),
     STUCK: Obstacle(
         "is up, but has finished no request for an hour",
-        "read the service's log; a handler may hang",
+        "read its log; a handler may hang",
         STUCK_S,
         _REQUEST,
         NEVER,

@@ -63,10 +63,8 @@ class ServiceNames:
         """Unregister a service, or else remove the mark of the handle with that name."""
         family = await in_thread(partial(self._auth.family, caller), bound_s, self._threads)
         if self._services.registered(name) is None:
-            was_marked = await in_thread(
-                partial(service_mark.release, self._client, name), bound_s, self._client_thread
-            )
-            if was_marked:
+            unmark = partial(service_mark.release, self._client, name)
+            if await in_thread(unmark, bound_s, self._client_thread):
                 self._router.view.changed()
                 return
         await in_thread(partial(self._services.release, name, family.ids), bound_s, self._threads)

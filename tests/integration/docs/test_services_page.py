@@ -3,6 +3,7 @@
 import re
 import shlex
 import shutil
+import signal
 import subprocess
 import sys
 
@@ -35,17 +36,21 @@ def test_the_page_shows_the_file(name):
     assert (EXAMPLE / name).read_text() in PAGE, "run 'make docs'"
 
 
-@pytest.mark.parametrize("line", re.findall("ExecStart=(.*)", PAGE), ids=["name", "service"])
-def test_the_service_answers_its_client_but_not_its_test_and_stops_on_sigterm(folder, line):
-    line = line.replace("%h/stage/.venv/bin/python", PYTHON).replace("%h/.local/bin/", f"{PYTHON} -m ")
-    with private_bus(host="rig"), subprocess.Popen(shlex.split(line), cwd=folder, stderr=subprocess.PIPE) as service:
+@pytest.mark.parametrize("launcher", ["", f"{PYTHON} -m sotbus service run stage --"], ids=["name", "registered"])
+def test_the_service_answers_its_client_but_not_its_test_and_stops_as_its_unit_says(folder, launcher):
+    line = re.search("ExecStart=(.*)", PAGE)[1].replace("%h/stage/.venv/bin/python", PYTHON)
+    stop = signal.Signals[re.search("KillSignal=(.*)", PAGE)[1]]
+    command = shlex.split(f"{launcher} {line}")
+    options = {"cwd": folder, "stderr": subprocess.PIPE, "preexec_fn": lambda: signal.signal(stop, signal.SIG_DFL)}
+    with private_bus(host="rig"), subprocess.Popen(command, **options) as service:
         try:
             assert b"serving as stage" in service.stderr.readline()
             assert run(folder, "client.py", "stage@rig", "3") == "3.0\n"
+            assert run(folder, "-m", *re.search(r"\$ (sotbus ask .*)", PAGE)[1].split()) == "3\n"
             assert "1 passed" in run(folder, "-m", "pytest")
             for words in re.findall(r"^sotbus prune .*", PAGE, re.MULTILINE):
                 run(folder, "-m", *words.split())
         finally:
-            service.terminate()
+            service.send_signal(stop)
         assert service.wait(WAIT_S) == 0
         assert service.stderr.read() == b""  # it would have logged the test's bad request
