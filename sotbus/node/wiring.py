@@ -467,7 +467,12 @@ def _build_stall_watch(
     def is_paused(session: RegisteredSession) -> bool:
         return bool(pause_reason(bus.waking.mail.last_record(session), budget))
 
-    services = ServiceStalls(state.sessions.recipients, bus.waking.mail.clients, partial(_read_registry, bus.router))
+    services = ServiceStalls(
+        recipients=state.sessions.recipients,
+        clients=bus.waking.mail.clients,
+        read_registry=partial(_read_registry, bus.router),
+        clock=time.time,
+    )
     bus.pipeline.subscribe(failed=services.failed)
     sources = (
         disk,

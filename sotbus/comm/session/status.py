@@ -261,7 +261,7 @@ class ServiceRun:
         self.active_at = 0.0
         """When it last began or finished a request."""
         self.restarts: list[float] = []
-        """When it was seen to have restarted, since it last finished a request."""
+        """When it was seen to have restarted, since it last finished a request or ran for ``DOWN_S``."""
 
 
 class Facts:
@@ -489,21 +489,17 @@ def _judge_down(service: ServiceRun, now: float) -> Status:
 
 def _service_obstacle(service: ServiceRun, now: float) -> tuple[str, float]:
     """Return the obstacle of a service, and when it began."""
-    if _keeps_dying(service.restarts, now):
-        return DYING, service.restarts[0]
+    restarts = service.restarts
+    is_restarting = len(restarts) >= DYING_RUNS and now - restarts[-1] < DOWN_S
+    # A short burst of restarts may have ended in a run that is busy with a long request.
+    if is_restarting and restarts[-1] - restarts[0] >= DOWN_S - PRESENT_S:
+        return DYING, restarts[0]
     if not service.is_up:
-        return DOWN, service.changed_at
+        return DOWN, restarts[0] if is_restarting else service.changed_at
     quiet_since = max(service.waiting_since, service.active_at, service.changed_at)
     if service.waiting_since and now - quiet_since >= STUCK_S:
         return STUCK, quiet_since
     return "", 0.0
-
-
-def _keeps_dying(restarts: list[float], now: float) -> bool:
-    """Check for restarts that go on. A burst of them may have ended in a run that is busy with a long request."""
-    if len(restarts) < DYING_RUNS:
-        return False
-    return restarts[-1] - restarts[0] >= DOWN_S - PRESENT_S and now - restarts[-1] < DOWN_S
 
 
 def _judge_start(facts: Facts, start: Start, now: float) -> Status:

@@ -20,7 +20,7 @@ from sotbus.comm.registry.handles import is_handle
 from sotbus.comm.session import service_mark
 from sotbus.comm.session.mail import Mailbox
 from sotbus.comm.session.node_presence import NodePresence
-from sotbus.comm.session.status import DYING_RUNS, NEVER, STUCK, ServiceRun, Status, judge_service
+from sotbus.comm.session.status import DOWN_S, DYING_RUNS, NEVER, STUCK, ServiceRun, Status, judge_service
 from sotbus.files import file_version
 from sotbus.node.messages.passed import make_token
 from sotbus.node.send.held import STILL_HELD_S
@@ -184,7 +184,7 @@ def _follow(watched: _Watched, service: _Found, now: float) -> None:
     """Note a restart of a service, and read its mailbox again if that is due."""
     if service.process != watched.process:
         watched.process = service.process
-        watched.restarts = [*watched.restarts[:1], *watched.restarts[1:][-DYING_RUNS:], now]
+        _note_restart(watched.restarts, now)
     is_due = watched.is_stalled or not 0 <= now - watched.read_at < RECHECK_S
     folder = service.box.client.folder
     progress_files = folder.cursor(service.box.key), served.record_path(folder, service.box.key)
@@ -199,6 +199,14 @@ def _follow(watched: _Watched, service: _Found, now: float) -> None:
         watched.read_at = now
     if not watched.requests:
         watched.restarts = []
+
+
+def _note_restart(restarts: list[float], now: float) -> None:
+    """Add a restart to a series of them, or begin a new series after a long run."""
+    if restarts and now - restarts[-1] >= DOWN_S:
+        restarts.clear()
+    del restarts[1:-DYING_RUNS]  # only the first and the latest matter
+    restarts.append(now)
 
 
 def _modified_at(path: str) -> float:
