@@ -17,7 +17,7 @@ from sotbus.errors import EX_FAILED, SotbusError, UsageError
 from sotbus.lean_json import dumps
 from sotbus.machine.processes import start_ticks
 from sotbus.wire import message
-from sotbus.wire.listing import ALL, DOWN, INBOX, LIVE, SERVICE_STATES, UP, recipient_status
+from sotbus.wire.listing import ALL, INBOX, LIVE, SERVICE_STATES, UP, recipient_status, service_state
 from sotbus.wire.operations import MuteRequest, ReleaseRequest, ResolveRequest, ServiceRequest
 from sotbus.wire.results import Listed
 
@@ -65,7 +65,7 @@ def run_service(given: Namespace) -> int:
         return 0
     if given.action is None:
         for service in node.call(ServiceRequest("list")).services:
-            output.out(f"{service.name:<32}  {UP if service.up else DOWN}")
+            output.out(f"{service.name:<32}  {service_state(is_up=service.up)}")
         return 0
     if given.action == "release":
         node.call(ServiceRequest("release", given.name))

@@ -93,10 +93,10 @@ def _send(client: Client, given: Namespace, text: str, wait_s: float, notes: Not
 
     given.sender = default_name(client)
     sent = _send_anonymously(client, given, text, wait_s)
-    notes.add(
-        f"this command is in no session, so it asks anonymously as '{given.sender}'; --from NAME sets the name. "
-        "To write as yourself, run 'sotbus human send NAME TEXT'"
-    )
+    note = f"this command is in no session, so it asks anonymously as '{given.sender}'; --from NAME sets the name"
+    if not client.session.harness:  # an agent must not write as the person
+        note += ". To write as yourself, run 'sotbus human send NAME TEXT'"
+    notes.add(note)
     return sent
 
 

@@ -74,7 +74,7 @@ class Claim(NamedTuple):
     :param parked: true if the recipient is not running, but its conversation can be resumed.
     :param dead: the ID of the session that held this handle, if its process is known to have exited; otherwise None. It
         is set only for this node's own handles.
-    :param service: ``up`` or ``down`` for a handle that is marked as a service; otherwise ``""``.
+    :param is_up: for a handle that is marked as a service, whether its program runs; otherwise None.
     """
 
     kind: str
@@ -85,7 +85,7 @@ class Claim(NamedTuple):
     label: str = ""
     harness: str = ""
     dead: Instance | None = None
-    service: str = ""
+    is_up: bool | None = None
 
 
 @dataclass(frozen=True)

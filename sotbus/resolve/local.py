@@ -29,7 +29,6 @@ from sotbus.resolve.directory import (
 )
 from sotbus.resolve.errors import Ambiguous, Gone, NotFound, ServiceDown
 from sotbus.text import bounded
-from sotbus.wire.listing import DOWN, UP
 
 LIVE, PARKED, FORKS = "a live session", "a parked conversation", "only forks are live"
 BY_SERVICE, BY_LABEL = "services come first", "a label, since no service or handle matches"
@@ -61,8 +60,8 @@ def rank(wanted: Instance | Name, claims: Iterable[Claim]) -> tuple[str, list[Cl
 
 def _without_replaced(handles: list[Claim]) -> list[Claim]:
     """Leave out the services that are down, if one of that name is up: it has moved to another box."""
-    if any(claim.service == UP for claim in handles):
-        return [claim for claim in handles if claim.service != DOWN]
+    if any(claim.is_up for claim in handles):
+        return [claim for claim in handles if claim.is_up is not False]
     return handles
 
 
@@ -328,7 +327,7 @@ class _Search:
         if claim.parked:
             self._note("handle", "its conversation is parked")
             return ResolvedTarget(HANDLE, self._at(Name(text)), "its conversation is parked and can be resumed")
-        if claim.service:
+        if claim.is_up is not None:
             self._note("handle", "a service that is down")
             raise ServiceDown(text)
         self._note("handle", "registered, but not live")

@@ -26,6 +26,10 @@ MAX_SUMMARY = 200
 """Maximum length of a session's summary in a list of recipients, in characters."""
 
 
+def service_state(*, is_up: bool) -> str:
+    return UP if is_up else DOWN
+
+
 def recipient_status(row: Listed) -> str:
     if row.live:
         return BUSY if row.busy else LIVE

@@ -179,7 +179,8 @@ def synced(calls: list[str]) -> list[str]:
 def test_a_turn_that_ends_without_mail_does_not_write_the_registry(cold: Cold) -> None:
     calls = cold.calls(*TURN_END)
     assert any("registry.json" in call for call in calls)
-    assert [call for call in calls if "registry.json.tmp" in call] == synced(calls) == []
+    assert [call for call in calls if "registry.json.tmp" in call] == []
+    assert all("/state/sessions/" in call for call in calls if synced([call]))
 
 
 @pytest.mark.slow

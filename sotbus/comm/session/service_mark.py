@@ -20,6 +20,11 @@ if TYPE_CHECKING:
     from sotbus.comm.session.client import Client
 
 
+def service_subject(name: str) -> str:
+    """Return the subject of the stalls of a service, whether it is marked or registered."""
+    return f"service {name.lower()}"
+
+
 def is_marked(client: Client, handle: str) -> bool:
     """Check whether a handle is a service. *Errors*: RegistryUnreadable."""
     entry = client.registry.find(handle)

@@ -11,13 +11,13 @@ from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session.budget import MANUAL
 from sotbus.comm.session.other_hosts import list_other_hosts
 from sotbus.comm.session.record import IDLE
+from sotbus.comm.session.service_mark import service_subject
 from sotbus.comm.session.starting import judge_spawn, spawn_subject
 from sotbus.comm.session.status import BUDGET, CLEARED, DONE, ENDED, PARKED, PAUSED, PERSON, RUNNING, UNREAD, judge
 from sotbus.errors import SotbusError
 from sotbus.node.messages.receipts import SHOWN
 from sotbus.node.peers.public import filter_state
 from sotbus.node.send import folder_nodes
-from sotbus.node.stalls.services import service_subject
 from sotbus.node.standstill import PastTimes
 from sotbus.node.status_fields import add_status
 from sotbus.node.values import in_thread

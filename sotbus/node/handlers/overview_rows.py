@@ -209,7 +209,7 @@ class LocalSessions:
         for name, entry in Entry.items(agents):
             if name not in taken and (entry.is_service or is_live(name, entry)) and is_handle(name):
                 handle = directory.handles.get(name)
-                if handle is not None and (handle.live or handle.service):
+                if handle is not None and (handle.live or entry.is_service):
                     status = self._handle_status(name, entry)
                     if status.doing != ENDED:
                         found.append(self._handle(name, entry, status, host))

@@ -20,7 +20,7 @@ from sotbus.node.peers.listing import OK, list_nodes
 from sotbus.node.sessions.shortest import ShortestAddresses
 from sotbus.node.values import in_thread
 from sotbus.resolve.local import HANDLE, claims_on, rank
-from sotbus.wire.listing import EVERYBODY, LIVE, Filter, live_first
+from sotbus.wire.listing import EVERYBODY, LIVE, Filter, live_first, service_state
 from sotbus.wire.message import counts, parse
 from sotbus.wire.results import Listed, NodeAnswer, Recipients
 
@@ -172,8 +172,8 @@ class Roster:
 def _describe_claim(claim: Claim) -> Listed:
     address = str(Address(claim.recipient, claim.node))
     row = Listed(kind=claim.kind, address=address, label=claim.label, live=claim.live, parked=claim.parked)
-    if claim.service:
-        row["state"] = claim.service
+    if claim.is_up is not None:
+        row["state"] = service_state(is_up=claim.is_up)
     return row
 
 

@@ -19,7 +19,7 @@ from sotbus.node.status_fields import add_status, read_status
 from sotbus.resolve.directory import Claim
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
 from sotbus.text import seconds
-from sotbus.wire.listing import EVERYBODY, MAX_SUMMARY, SERVICE_STATES, Filter
+from sotbus.wire.listing import EVERYBODY, MAX_SUMMARY, SERVICE_STATES, UP, Filter
 from sotbus.wire.message import to_valid_unicode
 from sotbus.wire.peer_operations import PeerRecipients
 from sotbus.wire.results import Listed, NodeAnswer
@@ -58,10 +58,8 @@ class Listing(NamedTuple):
         return [self._claim(listed, recipient) for listed, recipient in named if not isinstance(recipient, Subagent)]
 
     def _claim(self, listed: Listed, recipient: Instance | Name) -> Claim:
-        service = listed.state if listed.state in SERVICE_STATES else ""
-        return Claim(
-            listed.kind, recipient, self.answer.node, listed.live, listed.parked, listed.label, service=service
-        )
+        is_up = listed.state == UP if listed.state in SERVICE_STATES else None
+        return Claim(listed.kind, recipient, self.answer.node, listed.live, listed.parked, listed.label, is_up=is_up)
 
 
 async def list_nodes(

@@ -17,7 +17,7 @@ from sotbus.node.sessions.shortest import by_label, is_typable
 from sotbus.resolve.directory import Claim, Directory, ServiceStatus
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT, ResolvedTarget, resolve
 from sotbus.resolve.nodes import KnownNode
-from sotbus.wire.listing import DOWN, PARKED, UP, Filter
+from sotbus.wire.listing import PARKED, Filter, service_state
 from sotbus.wire.results import Listed
 
 if TYPE_CHECKING:
@@ -84,8 +84,8 @@ class Handles(Mapping[str, Claim]):
         if entry is None or not entry.host:
             raise KeyError(name)
         if entry.is_service:
-            state = UP if service_mark.is_up(entry, self._observer) else DOWN
-            return Claim(HANDLE, Name(name), self._node, live=self._is_live(name, entry), service=state)
+            is_up = service_mark.is_up(entry, self._observer)
+            return Claim(HANDLE, Name(name), self._node, live=self._is_live(name, entry), is_up=is_up)
         if (dead := self._dead(entry)) is not None:
             return Claim(HANDLE, Name(name), self._node, live=False, dead=dead)
         if self._is_live(name, entry):
@@ -252,7 +252,7 @@ class LocalRecipients:
                 row = _listed(SERVICE, f"{service.name}@{self.node}", "", waits=False, since=registered.since)
                 row["live"] = service.up
                 if not self.services.is_inbox(service.name):
-                    row["state"] = UP if service.up else DOWN
+                    row["state"] = service_state(is_up=service.up)
                 rows.append(row)
         return rows
 
@@ -262,9 +262,9 @@ class LocalRecipients:
         if claim is None or name.lower() in self.services:
             return None
         address = f"{name}@{self.node}"
-        if claim.service:
+        if claim.is_up is not None:
             row = _listed(HANDLE, address, "", waits=False)
-            row.update(live=claim.live, state=claim.service)
+            row.update(live=claim.live, state=service_state(is_up=claim.is_up))
             return row
         outcome = try_resolve(Name(name), directory)
         return None if outcome is None else _listed(HANDLE, address, "", bool(outcome.waits))

@@ -17,9 +17,9 @@ from sotbus.comm.mailbox import served, shown_replies
 from sotbus.comm.mailbox.reader import UnlockedMailbox
 from sotbus.comm.registry.entry import Entry
 from sotbus.comm.registry.handles import is_handle
-from sotbus.comm.session import service_mark
 from sotbus.comm.session.mail import Mailbox
 from sotbus.comm.session.node_presence import NodePresence
+from sotbus.comm.session.service_mark import read_run, service_subject
 from sotbus.comm.session.status import DOWN_S, DYING_RUNS, NEVER, STUCK, ServiceRun, Status, judge_service
 from sotbus.files import file_version
 from sotbus.node.messages.passed import make_token
@@ -44,10 +44,6 @@ if TYPE_CHECKING:
 
 RECHECK_S = 60.0
 """Seconds between two reads of a service's mailbox while it has no stall, and between looks while no request waits."""
-
-
-def service_subject(name: str) -> str:
-    return f"service {name.lower()}"
 
 
 class _Found(NamedTuple):
@@ -172,7 +168,7 @@ class ServiceStalls:
         """Yield the marked handles of this host. The comm folder's owner adds those of hosts that run no node."""
         client = self._clients[HANDLE]
         for handle, entry in Entry.items(snapshot.agents):
-            run = service_mark.read_run(entry, self._processes, now)
+            run = read_run(entry, self._processes, now)
             if run is None or not is_handle(handle):
                 continue
             is_here = entry.is_on(client.box.declared_host)

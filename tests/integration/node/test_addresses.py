@@ -240,14 +240,14 @@ def test_every_word_behind_an_address_is_text(bench: Bench) -> None:
     assert len(bench.nodes.lines("one")) == 6
 
 
-def test_a_call_without_a_session_may_list_but_not_ask(bench: Bench) -> None:
+def test_a_call_without_a_session_may_list_and_asks_anonymously(bench: Bench) -> None:
     bench.agent().join("one", CLAUDE_CODE_SESSION_ID=U)
     stranger = bench.agent(folder="other")
     assert U in stranger.run("recipients", "--json")[1]
     assert stranger.run("resolve", "one")[0] == 0
-    status, out, errors = stranger.run("ask", U, "from nobody")
-    assert (status, "claude (process" in out + errors, "is not registered" in out + errors) == (1, True, True)
-    assert "hint: run 'sotbus join' or 'sotbus register' first" in errors
+    status, _, errors = stranger.run("ask", "--wait", "0.1s", U, "from nobody")
+    assert (status, "anonymously" in errors, "human send" in errors) == (75, True, False)
+    assert [line["sotbus"]["origin"]["kind"] for line in bench.mailbox("instance", U)] == ["anonymous"]
     assert stranger.run("register", "--label", "a stranger")[0] == 0
     assert stranger.run("send", U, "from a stranger")[0] == 0
 

@@ -213,7 +213,7 @@ def test_mail_is_in_one_mailbox_when_the_turn_ends_between_its_check_and_its_fil
     mail.children.begin(session, "a1")
     deliver = FolderWriter.write
 
-    async def late(own: FolderWriter, filing: Filing, deadline_s: float, _: None = None) -> Receipt:
+    async def late(own: FolderWriter, filing: Filing, deadline_s: float, **_: object) -> Receipt:
         mail.children.end(session.instance, "a1")
         mail.hand_over.run(f"{U}/a1")
         return await deliver(own, filing, deadline_s)

@@ -189,11 +189,12 @@ def test_once_prints_plain_text_and_needs_no_textual(linked, tmp_path):
     (tmp_path / "textual.py").write_text("raise ModuleNotFoundError(name='textual')")
     done = site.command("top", env={"PYTHONPATH": str(tmp_path)})
     assert done.returncode == 0, done.stderr
-    needs, _, title, _, heading, down, why, ann, *_ = done.stdout.splitlines()
+    needs, _, title, _, heading, down, why, hint, ann, *_ = done.stdout.splitlines()
     assert needs == "Nothing needs you on your 2 boxes."
     assert title == "ann.vm: 2 sessions, 1 service: 0 working, 0 blocked, 1 with unread mail"
     assert heading.split() == ["NAME", "BOX", "HARNESS", "STATE", "UNREAD", "OLDEST", "SUMMARY"]
     assert (down.split()[:5], why) == (["builds", "vm", "service", "down", "1"], "    the service is down")
+    assert "start the service" in hint
     assert ann.split() == ["@ann", "vm", "claude", "idle", "0", r"[bold]a\x1b[2J\x0ab\ud800"]
 
 
