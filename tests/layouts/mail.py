@@ -9,6 +9,7 @@ import json
 import re
 import shlex
 import sys
+import time
 from collections.abc import Callable
 from typing import NamedTuple
 
@@ -82,6 +83,30 @@ def serve(sender, recipient, target, text):
     yield recipient.stop_stage
     assert f"error: ValueError: {text}" in printed, printed
     assert json.loads(printed)["sotbus"].get("error") is True, printed
+
+
+def await_stage_state(sender, recipient, state):
+    """Return the service's rows in the sender's ``recipients``, once all have this state or the time is up."""
+    prefix = f"{recipient.stage}@{recipient.user}."  # in a shared home, another node than its own may list it
+    deadline = time.monotonic() + sender.timeout_s
+    while True:
+        lines = sender.terminal.run("recipients", "--json").splitlines()
+        rows = [json.loads(line) for line in lines if line.startswith("{")]
+        found = [row for row in rows if row["address"].startswith(prefix)]
+        if {row.get("state") for row in found} == {state} or time.monotonic() > deadline:
+            return found
+        time.sleep(0.1)
+
+
+def service_state(sender, recipient, _target, _text):
+    """A Python service is listed once, as up and then as down. The checks come last, so that it is always removed."""
+    yield recipient.start_stage
+    running = await_stage_state(sender, recipient, "up")
+    yield recipient.kill_stage
+    killed = await_stage_state(sender, recipient, "down")
+    yield recipient.remove_stage
+    assert [row.get("state") for row in running] == ["up"], running
+    assert [row.get("state") for row in killed] == ["down"], killed
 
 
 def receipts(sender, recipient, target, text):
@@ -294,6 +319,7 @@ MAIL = (
     Mail("script-address", ask_anonymously, AGENT),
     Mail("script-bare-service", ask_anonymously, "{to.service}", Layout.sees),
     Mail("serve", serve, "{to.stage}@{to.name}"),
+    Mail("service-state", service_state, ""),
     Mail("expect-answer", expect_answer, "@{to.terminal.handle}"),
     Mail("expect-notice", expect_notice, TERMINAL),
     Mail("expect-state", expect_state, "@{to.agent.handle}", applies=Layout.in_pool),
@@ -314,6 +340,7 @@ BETWEEN_PEOPLE = (
     Mail("ask-service", ask_and_hear_later, "{to.service}@{to.name}"),
     Mail("script-service", ask_anonymously, "{to.service}@{to.name}"),
     Mail("serve", serve, "{to.stage}@{to.name}"),
+    Mail("service-state", service_state, ""),
     Mail("receipts", receipts, AGENT, applies=People.are_people),
     Mail("expect-answer", expect_answer, TERMINAL, applies=People.are_people),
     Mail("expect-state", expect_state, AGENT, applies=People.are_people),

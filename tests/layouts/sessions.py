@@ -68,9 +68,16 @@ class Box:
         self._finish_stage = self.terminal.start("-c", STAGE, self.stage, f"@{self.terminal.handle}")
         self.terminal.read(f"{self.stage} is ready")
 
-    def stop_stage(self):
+    def kill_stage(self):
+        """Send SIGKILL to the service, whose name stays registered."""
         self._finish_stage(None, 0)
+
+    def remove_stage(self):
         self.terminal.run("leave", "--name", self.stage)
+
+    def stop_stage(self):
+        self.kill_stage()
+        self.remove_stage()
 
     def stop_node(self):
         self.terminal.run("node", "stop")
