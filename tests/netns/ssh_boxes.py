@@ -15,6 +15,7 @@ from netns.boxes import OWN_DISK, Namespace, wait_until
 from support.config_files import load_config
 from support.paths import ROOT
 from support.tools import require_tool
+from support.user_manager import MANAGER, control_group
 
 from sotbus.config import peers
 
@@ -43,6 +44,21 @@ for path; do mkdir -p "$path"; mount -n --bind "/run/keep$path" "$path"; done
 "$SSHD" -f /run/box/sshd_config -E /run/box/sshd.log
 echo up
 cat
+"""
+
+START_MANAGER = """
+set -e
+uid=$1; shift
+mkdir -p /run/systemd/system
+install -d -m 700 -o $uid -g $uid /run/user/$uid
+mount -n -t tmpfs -o mode=755 tmpfs /etc/systemd
+mount -n -t tmpfs -o mode=755 tmpfs /sys/fs
+mkdir /sys/fs/cgroup
+mount -n -t cgroup2 cgroup2 /sys/fs/cgroup
+mkdir /sys/fs/cgroup/manager
+chown -R $uid:$uid /sys/fs/cgroup/manager
+echo $$ >/sys/fs/cgroup/manager/cgroup.procs
+exec setsid --fork setpriv --reuid=$uid --regid=$uid --clear-groups env -i "$@"
 """
 
 SSHD_CONFIG = """
@@ -187,8 +203,21 @@ class SshBox(Namespace):
 
     def as_root(self, *words):
         """Run a command among the box's own mounts and processes."""
+        subprocess.run(self._root_command(*words), stdin=subprocess.DEVNULL, check=True)
+
+    def _root_command(self, *words):
         enter = ["--net", "--mount", "--uts", f"--pid=/proc/{self.pid}/ns/pid_for_children"]
-        subprocess.run(["nsenter", "--target", str(self.pid), *enter, *words], stdin=subprocess.DEVNULL, check=True)
+        return ["nsenter", "--target", str(self.pid), *enter, *words]
+
+    def start_manager(self, user, group):
+        """Start a user's ``systemd --user`` in a control group, which is the only one that the box then sees."""
+        uid = USERS[user]
+        environ = [f"HOME=/run/home/{user}", "PATH=/usr/bin:/bin", f"XDG_RUNTIME_DIR=/run/user/{uid}"]
+        start = ["unshare", "--cgroup", "sh", "-c", START_MANAGER, "sh", str(uid), *environ, MANAGER, "--user"]
+        in_group = ["sh", "-c", 'echo $$ >"$0/cgroup.procs" && exec "$@"', group]
+        with open(self.base / "manager.log", "wb") as log:
+            command = [*in_group, *self._root_command(*start)]
+            subprocess.run(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, check=True)
 
     def simulate_mount(self, mount):
         (self.base / "mountinfo").write_text(f"{OWN_DISK}22 21 0:40 / /run/home rw,relatime shared:2 - {mount}\n")
@@ -262,6 +291,7 @@ class Network(ExitStack):
         super().__init__()
         self.base, self.boxes, self._names = base, {}, list(self.NAMES)
         subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", base / "key"], check=True)
+        self._groups = self.enter_context(ExitStack())  # a control group can be removed only after its box has ended
         self._shells = self.enter_context(ExitStack())
         self.switch = Namespace()
         self.callback(self.switch.close)
@@ -294,6 +324,14 @@ class Network(ExitStack):
         """:param nfs_home: short for ``home="nfs4"``."""
         shell = Shell(self.boxes.get(name) or self.box(name, home or ("nfs4" if nfs_home else "disk")), user)
         self._shells.callback(shell.close)
+        return shell
+
+    def managed_shell(self, name, user="ann"):
+        """Open a shell whose user has a real ``systemd --user``. A box can have only one such user."""
+        shell = self.shell(name, user)
+        shell.box.start_manager(user, self._groups.enter_context(control_group()))
+        shell.run(f"export XDG_RUNTIME_DIR=/run/user/{USERS[user]}")
+        wait_until(lambda: "Version=" in shell.run("systemctl --user show -p Version", None), f"systemd on {name}")
         return shell
 
     def _homes(self, name):

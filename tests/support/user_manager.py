@@ -136,18 +136,25 @@ def _remove_group(group):
 
 
 @contextmanager
-def managed_box(scratch):
+def control_group():
+    """Create a control group for a manager. Its processes must be ending when the block does."""
     require_root("a control group and namespaces for systemd")
     for name, package in {"systemctl": "systemd", "ip": "iproute2", "nsenter": "util-linux"}.items():
         require_tool(name, package)
     group = tempfile.mkdtemp(prefix="sotbus-test-", dir=_own_control_group())
     try:
         os.chmod(group, 0o755)
+        yield group
+    finally:
+        until(lambda: _remove_group(group))
+
+
+@contextmanager
+def managed_box(scratch):
+    with control_group() as group:
         box = ManagedBox(scratch, group)
         try:
             box.boot()
             yield box
         finally:
             box.close()
-    finally:
-        until(lambda: _remove_group(group))
