@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
     from sotbus.comm.session.client import Client
     from sotbus.comm.session.outbox import Outbox
-    from sotbus.wire.results import SendResult
+    from sotbus.wire.results import RecipientNote, SendResult
 
 UNKNOWN = "the outcome is unknown"
 """The phrase that an error uses if a message was submitted, but no result came back."""
@@ -123,7 +123,7 @@ def _takes_notes(given: Namespace) -> bool:
 def _wants_state(client: Client, given: Namespace) -> bool:
     """Return whether to tell the sender what the recipient is doing.
 
-    Agents and terminals are told. Programs are told only if nothing can wake the recipient.
+    Agents and terminals are told. Programs are told only if nothing can wake the recipient, or it is down.
     """
     return not given.json and (os.isatty(2) or (given.sender is None and bool(client.session.harness)))
 
@@ -135,7 +135,9 @@ def _handle_notes(outbox: Outbox, handles: list[str], *, only_unwakeable: bool) 
     notes = []
     for handle in handles:
         entry = Entry.find(outbox.agents, handle)
-        if entry is not None and handle != outbox.sender.handle and (entry.harness or not only_unwakeable):
+        if entry is None or handle == outbox.sender.handle:
+            continue
+        if entry.harness or entry.is_service or not only_unwakeable:
             from sotbus.comm.session.recipient_note import handle_note
 
             notes.append(handle_note(outbox.client, handle, entry, only_unwakeable=only_unwakeable))
@@ -299,9 +301,15 @@ def send_request(
             error.hint = hints.find(given.subcommand, [to], hints.UNKNOWN_NAMES) or error.hint
         explain(client, to, error)
         raise
-    if sent.recipient is not None and not (sent.recipient.unwakeable or _wants_state(client, given)):
+    if sent.recipient is not None and not (_is_out_of_reach(sent.recipient) or _wants_state(client, given)):
         del sent["recipient"]
     return sent
+
+
+def _is_out_of_reach(recipient: RecipientNote) -> bool:
+    from sotbus.wire.listing import DOWN
+
+    return bool(recipient.unwakeable) or recipient.state == DOWN
 
 
 def _check_recipients(client: Client, given: Namespace) -> None:

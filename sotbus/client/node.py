@@ -257,7 +257,9 @@ class NodeClient:
         from sotbus.wire.results import Recipients
 
         wanted = Filter(status, name)
-        request = RecipientsRequest(0, node, wanted.status, name, down)
+        request = RecipientsRequest(0, node, wanted.status, name)
+        if down:  # an MCP server of 0.3.0 may run this with its own RecipientsRequest
+            request.down = True
         try:
             pages = [self.call(request)]
         except SotbusError as error:

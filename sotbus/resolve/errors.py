@@ -30,7 +30,8 @@ class ServiceDown(Unavailable):
     """The ``service`` of that name keeps its name, but is not running."""
 
     def __init__(self, service: str) -> None:
-        super().__init__(f"the service {service} is down", hint=f"start it, or run 'sotbus service release {service}'")
+        hint = f"start it on its box; if it is retired, run 'sotbus service release {service}' there"
+        super().__init__(f"the service {service} is down", hint=hint)
         self.service = service
 
 

@@ -319,7 +319,7 @@ class _Search:
 
     def _handle(self, text: str, claim: Claim) -> ResolvedTarget:
         if claim.live:
-            self._note("handle", "live")
+            self._note("handle", "a service that is down, but still accepts mail" if claim.is_up is False else "live")
             return ResolvedTarget(HANDLE, self._at(Name(text)))
         if (dead := claim.dead) is not None:
             self._note("handle", f"its process has exited; its session was {dead}")

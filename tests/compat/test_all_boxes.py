@@ -94,7 +94,8 @@ def test_old_spokes_converse_through_new_hubs_as_colleagues(start):
     listed = ann_hub("recipients", "--json", "--node", LEE)
     assert lee.to in listed
     assert "secret" not in listed
-    assert "ann.lee" not in ann("recipients") + ann("top", "--once")  # it would take them for its user's boxes
+    lists_colleagues = "--all-boxes" in ann("link", "--help")  # 0.4.0 would take them for its user's boxes
+    assert ("ann.lee" in ann("recipients") + ann("top", "--once")) is lists_colleagues
 
 
 def test_an_old_spoke_holds_mail_for_a_colleague_and_tells_a_refusal_from_an_outage(start):
@@ -122,6 +123,7 @@ def test_a_new_hubs_limits_hold_for_its_old_spoke(start, limits, code):
     assert lee.json("poll") == []
 
 
+@pytest.mark.before("a83383a")
 def test_an_old_hub_exchanges_only_its_own_mail_and_is_named(start):
     ann_hub, ann, lee_hub, lee = boxes = start(LEE_HUB)
     for sender, recipient in ((ann_hub, lee), (ann, lee_hub), (ann, lee), (lee, ann_hub)):

@@ -118,6 +118,7 @@ def add_ssh(machine, other):
 
 
 @LATER
+@pytest.mark.before("a83383a")
 def test_a_release_links_as_a_peer_and_is_named_as_too_old_for_all_boxes(release, tmp_path):
     with (
         reserved() as address,
@@ -126,8 +127,6 @@ def test_a_release_links_as_a_peer_and_is_named_as_too_old_for_all_boxes(release
         admin(desk) as ann,
         admin(lab) as bob,
     ):
-        if "--all-boxes" in bob("link", "--help"):
-            pytest.skip("this release can link all boxes")
         desk.config.write_text('[node]\nuser = "ann"\n')
         lab.config.write_text('[node]\nuser = "bob"\n')
         add_ssh(desk, lab)

@@ -35,7 +35,7 @@ with contextlib.suppress(KeyboardInterrupt), sotbus.sync.open_bus(name) as bus:
 OPEN_BUS = """
 import sys, sotbus
 try:
-    with sotbus.sync.open_bus(sys.argv[1], notify=lambda warning: None) as bus:
+    with sotbus.sync.open_bus(sys.argv[1]) as bus:
         print(bus.handle)
 except sotbus.errors.SlotTaken:
     print("SlotTaken")

@@ -285,7 +285,7 @@ def warn_of_live_owner(client: Client, agents: dict[str, Any], wanted: str) -> N
     root = entry.root
     if root in ("", client.project.root) or client.session.recorded_by(entry):
         return
-    if entry.is_live(client.clock()):
+    if entry.is_live(client.clock()) and not entry.service_ended:
         client.notify(
             f"WARNING: @{wanted} was taken over from a live session in {shown(root)} on "
             f"{shown(entry.host)}; its mail now goes to this session"

@@ -108,12 +108,12 @@ def _outlook(status: Status, *, by_person: bool, wakes: bool) -> str:
 def handle_note(client: Client, handle: str, entry: Entry, *, only_unwakeable: bool = False) -> str:
     """Describe the holder of a handle to a command that has appended to its inbox.
 
-    :param only_unwakeable: return ``""`` unless nothing can wake it, and never ask the node.
+    :param only_unwakeable: return ``""`` unless nothing can wake it or it is down, and never ask the node.
     """
     if not only_unwakeable and entry.harness and (found := ask_node(client, entry.host, entry.instance, f"@{handle}")):
         return found.note
     status = judge_holder(client, handle, entry)
-    if only_unwakeable and not (status.unwakeable or status.obstacle in ENDINGS):
+    if only_unwakeable and not (status.unwakeable or status.obstacle in (*ENDINGS, DOWN)):
         return ""
     if (
         entry.harness

@@ -182,7 +182,7 @@ OBSTACLES = {
         _MAIL,
         SILENT_S,
     ),
-    DOWN: Obstacle("is down", "start the service again", DOWN_S, _REQUEST, SETTLE_S),
+    DOWN: Obstacle("is down", "start the service again; it then handles what waits", DOWN_S, _REQUEST, SETTLE_S),
     DYING: Obstacle("keeps dying", "read its log", DOWN_S, _REQUEST, NEVER),
     STUCK: Obstacle(
         "is up, but has finished no request for an hour",

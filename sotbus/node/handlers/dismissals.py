@@ -79,7 +79,7 @@ class DismissalService:
         ]
         if not sessions:
             hint = "run 'sotbus top --once', which shows the command for each entry of each box"
-            raise NotFound(f"no ended agent on this box is called {quoted(name)}", hint=hint)
+            raise NotFound(f"no ended agent or reported service on this box is called {quoted(name)}", hint=hint)
         if any(map(self._instances.is_live, sessions)):
             hint = "close it first, or run 'sotbus top --once' to see what it needs"
             raise BadRequest(f"{quoted(name)} is running, and only an ended agent can be dismissed", hint=hint)

@@ -283,6 +283,11 @@ def _step(node: str, claims: Sequence[Claim], failure: str) -> tuple[str, str]:
     """Summarise one node's answer as a step in the output of ``sotbus resolve``."""
     if failure:
         return node, f"query failed ({failure})"
-    states = ("live" if claim.live else "parked" if claim.parked else "down" for claim in claims)
-    listed = [f"{claim.kind} {claim.recipient} ({state})" for claim, state in zip(claims, states, strict=True)]
+    listed = [f"{claim.kind} {claim.recipient} ({_describe_state(claim)})" for claim in claims]
     return node, ", ".join(listed) or "no match"
+
+
+def _describe_state(claim: Claim) -> str:
+    if claim.is_up is False:
+        return "down"
+    return "live" if claim.live else "parked" if claim.parked else "down"

@@ -95,6 +95,9 @@ def test_every_interface_on_both_boxes_agrees_whether_it_is_up(federation, serve
         for sender, to in ((client, "stage@rig"), (near, "stage"), (near, "@stage")):
             _, _, note = sender.run("send", to, "echo text")
             assert f"is {state}" in note, to
+        for site, to in ((desk, "stage@rig"), (rig, "@stage")):
+            note = site.command("send", "--from", "cron", to, "echo text").stderr
+            assert ("is down" in note) if state == "down" else (note == ""), to
 
     process = serve(rig)
     check("up", live=True)
@@ -185,5 +188,6 @@ def test_another_host_of_the_folder_gets_the_name_only_after_its_end(federation,
     assert in_top(login) == ["up"]
     end(process, rig)
     assert in_top(login) == ["down"]
-    assert open_on_login().returncode == 0
+    opened = open_on_login()
+    assert (opened.returncode, opened.stderr) == (0, "")
     assert entry(rig)["host"] == "login"
