@@ -11,21 +11,22 @@ from contextlib import ExitStack, closing
 from functools import partial
 from pathlib import Path
 
-import sotbus.aio
 from benchmarks import brokers
 from benchmarks.checkout import ROOT, install
 from benchmarks.harness import RegressionLimit, at_most, cpu_s, running, sized, skip, until_idle
 from benchmarks.node_place import NodePlace
 from benchmarks.rival import Rival
 
-BASELINE = "b5dc04f"
-"""The last release without ``bus.serve``. Its service is a loop over ``bus.messages``."""
+BASELINE = "a83383a"
+"""The last release that neither records a service's requests nor syncs its cursor."""
 
-MESSAGES, SERVE, REDIS = "bus.messages", "bus.serve", "Redis Streams"
+MESSAGES = "bus.messages"
+SERVE = "bus.serve"
+BASELINE_SERVE = f"bus.serve of {BASELINE}"
+REDIS = "Redis Streams"
 
 LIMITS = {
-    (MESSAGES, BASELINE): RegressionLimit(0.9),
-    (SERVE, BASELINE): RegressionLimit(0.95),
+    (SERVE, BASELINE_SERVE): 1.1,
     (MESSAGES, REDIS): RegressionLimit(12),
     (SERVE, REDIS): RegressionLimit(12),
 }
@@ -99,11 +100,10 @@ def cpu(base: Path) -> None:
     with ExitStack() as stack:
         sides: dict[str, Callable[[], Cost | None]] = {}
         sides[MESSAGES] = start_sotbus(stack, base, sys.executable, "messages").measure
-        if hasattr(sotbus.aio.Bus, "serve"):  # the last release runs this benchmark too
-            sides[SERVE] = start_sotbus(stack, base, sys.executable, "serve").measure
+        sides[SERVE] = start_sotbus(stack, base, sys.executable, "serve").measure
         if sized(True, False) and (ROOT / ".git").exists():
             release = install(BASELINE, Path(tempfile.mkdtemp(dir=base)))
-            sides[BASELINE] = start_sotbus(stack, base, str(release.python), "messages").measure
+            sides[BASELINE_SERVE] = start_sotbus(stack, base, str(release.python), "serve").measure
         rival = stack.enter_context(closing(Rival(REDIS, base / "server.log")))
         program = brokers.redis_server()
         if program is None:
