@@ -146,7 +146,14 @@ class RecordWriter:
             replace_file(self._path, line)
             self._room = REWRITE_BYTES
             return
+        try:
+            self._append(line)
+        except OSError:
+            self._room = 0  # its folder may be gone
+            raise
         self._room -= len(line)
+
+    def _append(self, line: bytes) -> None:
         fd = open_regular(self._path, os.O_WRONLY | os.O_APPEND | os.O_CREAT)
         try:
             write_whole(fd, line)
