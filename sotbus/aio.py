@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import math
+import sys
 import threading
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator, Sequence
@@ -22,7 +23,7 @@ from sotbus.bus.mail import SHARED_ITERATOR
 from sotbus.bus.portal import HandlerCall, Handoff, Portal, ServiceHandoff
 from sotbus.bus.program import client_maker
 from sotbus.bus.service import call_handler, check_arguments
-from sotbus.bus.service_exit import is_exit_of_task
+from sotbus.bus.service_exit import follows_exit_of_task
 from sotbus.bus.values import Message
 from sotbus.client.node import NodeClient
 from sotbus.comm.session.autostart import make_node_client
@@ -97,6 +98,9 @@ class Bus:
         return self
 
     async def __aexit__(self, *_: object) -> None:
+        error = sys.exception()
+        if isinstance(error, asyncio.CancelledError) and follows_exit_of_task(error):
+            self._portal.soon(self._bus._note_death)  # a service in another task may not have been cancelled yet
         await self.aclose()
 
     async def aclose(self) -> None:
@@ -217,7 +221,7 @@ class _HandlerTasks:
         try:
             done = await _wait(finished)
         except asyncio.CancelledError as cancelled:
-            if is_exit_of_task(cancelled.__context__):
+            if follows_exit_of_task(cancelled):
                 self._service.note_death()
             raise
         finally:

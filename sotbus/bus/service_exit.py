@@ -27,12 +27,14 @@ def is_death(error: BaseException) -> bool:
     return not any(_is_signal_handler(frame, caller) for caller, frame in pairwise(frames))
 
 
-def is_exit_of_task(error: BaseException | None) -> bool:
-    """Check whether an exception is a failing exit from an asyncio task, such as one that a handler has started.
+def follows_exit_of_task(cancelled: BaseException) -> bool:
+    """Check whether a cancellation is due to an exit from an asyncio task, such as one that a handler has started.
 
-    Such an exit bypasses the handler: it ends the loop, and ``asyncio.run`` then cancels the service.
+    Such an exit bypasses the handler: it ends the loop, and ``asyncio.run`` then cancels all tasks. Its status does not
+    matter, since argparse exits with 0 after ``--help``.
     """
-    if not isinstance(error, SystemExit) or not error.code:
+    error = cancelled.__context__
+    if not isinstance(error, SystemExit):
         return False
     flags = [frame.f_code.co_flags for frame, _ in traceback.walk_tb(error.__traceback__)]
     return any(flag & inspect.CO_COROUTINE for flag in flags) and is_death(error)

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import random
+import shutil
 import signal
 import sys
 import threading
@@ -20,10 +21,13 @@ import sotbus
 from sotbus import aio, sync
 from sotbus.bus import service, service_reply
 from sotbus.bus.blocking import MailboxReader
+from sotbus.bus.service_reader import ServiceReader
 from sotbus.client.connection import NoResponse
 from sotbus.client.kept import KeptConnections
-from sotbus.comm.mailbox import blocks
+from sotbus.comm.mailbox import blocks, prune, served
+from sotbus.comm.mailbox.reader import read_marks
 from sotbus.errors import NeedsNode, NotJoined, Refused, SotbusError
+from sotbus.node.filing.unread_limit import UnreadLimit
 from sotbus.wire.message import stamp
 
 __all__ = ["here"]
@@ -38,6 +42,7 @@ class Node:
 
     def __init__(self, world):
         self.world = world
+        self.record = Path(served.record_path(world.folder, "stage"))
         self.filed = {}
         self.fault = lambda _: None
 
@@ -62,6 +67,12 @@ class Node:
     def cursor(self):
         path = Path(self.world.folder.cursor("stage"))
         return int(path.read_text().split()[0]) if path.exists() else 0
+
+    def read_lines(self):
+        """Return the numbers of the lines that count as read, from 1."""
+        marks = read_marks(self.world.folder, "stage")
+        marked = {number for span in marks for number in range(span.before + 1, span.last + 1)}
+        return marked | set(range(1, self.cursor() + 1))
 
 
 @pytest.fixture
@@ -93,52 +104,104 @@ async def shout(request):
 
 def unread():
     with sync.open_bus("stage") as bus:
-        return [message.text for message in bus.messages(0)]
+        return [message.text for message in bus.messages(0) if message.unread]
+
+
+class Process:
+    """One run of the service at a time. After :meth:`die`, nothing of that run reaches the disk or the node."""
+
+    def __init__(self, monkeypatch):
+        self.is_dead = False
+        self._scope = trio.CancelScope()
+        monkeypatch.setattr(served.RecordWriter, "write", self._while_alive(served.RecordWriter.write))
+        monkeypatch.setattr(MailboxReader, "advance", self._while_alive(MailboxReader.advance))
+
+    def _while_alive(self, method):
+        return lambda *arguments: None if self.is_dead else method(*arguments)
+
+    async def serve(self, bus, handler, workers, is_over):
+        self.is_dead = False
+        async with trio.open_nursery() as tasks:
+            self._scope = tasks.cancel_scope
+            tasks.start_soon(bus.serve, handler, workers)
+            await until(is_over)
+            self.stop()
+
+    def stop(self):
+        self._scope.cancel()
+
+    def die(self):
+        self.is_dead = True
+        self.stop()
 
 
 @pytest.mark.never_rerun
-@pytest.mark.parametrize("seed", range(20))
-async def test_no_request_is_lost_to_slow_failing_or_cancelled_handlers(node, monkeypatch, seed):
+@pytest.mark.parametrize("seed", [*range(4), *(pytest.param(seed, marks=pytest.mark.medium) for seed in range(4, 20))])
+async def test_no_request_is_lost_or_blamed_wrongly_and_none_that_is_done_runs_again(node, monkeypatch, seed):
     chance = random.Random(seed)
     workers = chance.choice([1, 2, 5])
     monkeypatch.setattr(service, "READ_AHEAD", 2)
     monkeypatch.setattr(blocks, "BLOCK_BYTES", chance.choice([100, 700, 1 << 20]))
-    kinds = chance.choices(["quick", "slow", "failing", "silent", "reply", "expired"], [4, 2, 2, 1, 1, 1], k=40)
+    kinds = chance.choices(["quick", "slow", "failing", "silent", "reply", "expired"], [4, 2, 2, 1, 1, 1], k=28)
+    kinds += ["fatal", "fatal"]
+    chance.shuffle(kinds)
     texts = [f"{kind}-{number}" for number, kind in enumerate(kinds)]
     requests = [text for text in texts if not text.startswith(("reply", "expired"))]
+    harmless = [text for text in requests if not text.startswith("fatal")]
     stops = set(chance.sample(requests, 4))
+    # Two kills cannot use up the deaths of a harmless request.
+    kills = {chance.choice(harmless): "handler", chance.choice(harmless): "reply"}
     faults = [NeedsNode("down"), NoResponse("lost", "internal", outcome_unknown=True), Refused("", "rate_limited")]
     planned = {text: chance.choices(faults, k=chance.choice([0, 0, 1, 2])) for text in requests}
-    node.fault = lambda reply: planned[reply.re].pop() if planned[reply.re] else None
+    process = Process(monkeypatch)
     ended = Counter()
+    crashes = Counter()
     running = set()
+    suspects = set()
     broken = []  # serve would catch an assertion in the handler
+
+    def die():
+        suspects.update(running)
+        process.die()
+
+    def fault(reply):
+        if process.is_dead:
+            return NeedsNode("dead")
+        if kills.get(reply.re) == "reply":
+            del kills[reply.re]
+            die()
+        return planned[reply.re].pop() if planned[reply.re] else None
 
     def is_finished(text):
         return ended[text] if text.startswith("silent") else text in dict(node.replies)
 
-    def check_read_are_finished():
-        broken.extend(
-            f"{text} is lost" for text in texts[: node.cursor()] if text in requests and not is_finished(text)
-        )
+    def find_done():
+        done = {texts[number - 1] for number in node.read_lines()} & set(requests)
+        broken.extend(f"{text} is lost" for text in done if not is_finished(text))
+        return done
 
     async def handle(request):
         text = request.text
-        check_read_are_finished()
-        if text in begun or len(running) >= workers:
+        if text in find_done() | done_before or text in begun or len(running) >= workers:
             broken.append(f"{text} began beside {running}, after {begun}")
         begun.append(text)
-        if not all(map(is_finished, requests[: requests.index(text) + 1][: -2 * workers])):
-            broken.append(f"{text} is beyond the read-ahead")
         running.add(text)
+        if len(running) > 1 and running & suspects:
+            broken.append(f"{running & suspects} did not run alone")
         try:
             if text in stops:
                 stops.remove(text)
-                run.cancel_scope.cancel()
-            await trio.sleep(0.01 if text.startswith("slow") else 0)
+                process.stop()
+            await trio.sleep(0.005 if text.startswith(("slow", "fatal")) else 0)
+            if text.startswith("fatal") or kills.get(text) == "handler":
+                kills.pop(text, None)
+                crashes[text] += 1
+                die()
+                await trio.sleep_forever()
         finally:
             running.remove(text)
         ended[text] += 1
+        suspects.discard(text)
         if text.startswith("failing"):
             raise ValueError(text)
         return None if text.startswith("silent") else text
@@ -148,25 +211,25 @@ async def test_no_request_is_lost_to_slow_failing_or_cancelled_handlers(node, mo
             node.put(text, **{"reply": {"re": "earlier"}, "expired": {"exp": PAST}}.get(kind, {}))
             await trio.sleep(chance.choice([0, 0, 0.002]))
 
+    node.fault = fault
+    done_before = set()
     async with sotbus.open_bus("stage") as bus, trio.open_nursery() as tasks:
         tasks.start_soon(send_all)
         while node.cursor() < len(texts):
             begun = []
-            read = texts[: node.cursor()]
-            async with trio.open_nursery() as run:
-                run.start_soon(bus.serve, handle, workers)
-                await until(lambda: node.cursor() == len(texts))
-                run.cancel_scope.cancel()
-            check_read_are_finished()
-            assert not set(begun) & set(read)
+            await process.serve(bus, handle, workers, lambda: node.cursor() == len(texts))
+            done_before |= find_done()
+            assert crashes.total() < 20
     assert broken == []
     assert not stops
-    assert set(ended) == set(requests)
-    assert Counter(re for re, _ in node.replies) <= ended
+    assert set(ended) == set(harmless)
+    assert done_before == set(requests)
+    assert Counter(re for re, _ in node.replies if re in harmless) <= ended
     for reply in node.filed.values():
-        assert not reply.re.startswith("silent")
-        assert reply.error == reply.re.startswith("failing")
-        assert reply.text == (f"error: ValueError: {reply.re}" if reply.error else reply.re)
+        kind = reply.re.partition("-")[0]
+        errors = {"failing": f"error: ValueError: {reply.re}", "fatal": service.GIVEN_UP}
+        assert kind != "silent"
+        assert (reply.text, reply.error) == (errors.get(kind, reply.re), kind in errors)
 
 
 async def test_only_requests_are_handled_and_the_rest_is_logged(node, caplog):
@@ -205,20 +268,184 @@ async def test_a_request_that_expires_while_it_waits_for_a_worker_is_skipped(nod
     assert node.replies == [("first", "done")]
 
 
-async def test_a_stuck_request_bounds_the_read_ahead_and_is_logged(node, caplog):
-    node.put("stuck", *map(str, range(100)))
+async def hold_long(request):
+    if request.text.startswith("long"):
+        await trio.sleep_forever()
+    return "done"
+
+
+async def serve_the_rest(node):
+    """Serve until the cursor is at the end, and return the requests that ran."""
+    handled = []
+    lines = node.world.inbox("stage").read_bytes().count(b"\n")
+    await serve_until(lambda: node.cursor() == lines, lambda request: handled.append(request.text))
+    return handled
+
+
+async def finish_behind_a_long_request(node):
+    node.put("long", "a", "b")
+    await serve_until(lambda: node.read_lines() == {2, 3}, hold_long, workers=2)
+
+
+async def test_one_long_request_does_not_hold_up_the_others(node):
+    node.put("long", *map(str, range(200)))
+    await serve_until(lambda: len(node.filed) == 200, hold_long, workers=2)
+    assert node.cursor() == 0
+    assert await serve_the_rest(node) == ["long"]
+
+
+@pytest.mark.slow
+async def test_the_record_stays_small_while_thousands_finish_behind_one_request(node):
+    node.put("long")
+    for number in range(1000):
+        node.put(f"a{number}", f"b{number}")
+        node.put("skipped", re="earlier")
+    sizes = set()
 
     async def handle(request):
-        if request.text == "stuck":
-            await trio.sleep_forever()
-        return "done"
+        sizes.add(node.record.stat().st_size)
+        return await hold_long(request)
 
-    limit = 2 * service.READ_AHEAD
-    await serve_until(lambda: caplog.messages and len(node.filed) == limit - 1, handle, workers=2)
-    assert caplog.messages == [
-        f"message stuck from asker holds up the service: the read-ahead of {limit} requests is full"
-    ]
-    assert node.cursor() == 0
+    async with trio.open_nursery() as tasks, sotbus.open_bus("stage") as bus:
+        tasks.start_soon(bus.serve, handle, 3)
+        for count in range(100, 2001, 100):
+            await until(lambda count=count: len(node.filed) >= count)
+        await until(lambda: len(node.read_lines()) == 3000)
+    assert max(sizes) < served.REWRITE_BYTES + 1000
+    assert len(served.read(node.world.folder, "stage")) == 2
+
+
+async def test_unanswered_requests_bound_the_read_ahead_and_are_logged(node, monkeypatch, caplog):
+    monkeypatch.setattr(service, "READ_AHEAD", 3)
+    attempts = Counter()
+    node.fault = lambda reply: attempts.update([reply.re]) or NeedsNode("down")
+    node.put(*"abcde")
+    await serve_until(lambda: attempts["c"] > 5, shout)
+    assert set(attempts) == set("abc")
+    assert "3 of its requests are unanswered" in caplog.text
+
+
+DAMAGE = {
+    "empty": lambda _: b"",
+    "zeros": lambda data: bytes(len(data)),
+    "torn": lambda data: data[:-5],
+    "altered": lambda data: data.replace(b"running", b"done").replace(b"left", b"done"),
+    "older": lambda data: b"\n".join(data.split(b"\n")[:2]),
+}
+
+
+@pytest.mark.parametrize("damage", ["missing", *DAMAGE])
+async def test_a_damaged_record_loses_no_request(node, damage):
+    await finish_behind_a_long_request(node)
+    if damage == "missing":
+        node.record.unlink()
+    else:
+        node.record.write_bytes(DAMAGE[damage](node.record.read_bytes()))
+    node.put("next")
+    assert await serve_the_rest(node) == (["long", "next"] if damage == "torn" else ["long", "a", "b", "next"])
+
+
+async def test_the_record_of_an_earlier_mailbox_loses_no_request(node):
+    await finish_behind_a_long_request(node)
+    inbox = node.world.inbox("stage")
+    inbox.write_bytes(inbox.read_bytes().replace(b'"b"', b'"c"'))
+    assert await serve_the_rest(node) == ["long", "a", "c"]
+
+
+async def test_a_cursor_that_is_older_than_the_record_loses_no_request(node):
+    node.put("first")
+    await serve_the_rest(node)
+    node.put("long", "a")
+    await serve_until(lambda: node.read_lines() == {1, 3}, hold_long, workers=2)
+    Path(node.world.folder.cursor("stage")).unlink()
+    assert await serve_the_rest(node) == ["first", "long", "a"]
+
+
+async def test_a_poll_between_two_runs_shows_finished_requests_as_read(node):
+    await finish_behind_a_long_request(node)
+    async with sotbus.open_bus("stage") as bus, bus.poll() as messages:
+        assert [message.text for message in messages if message.unread] == ["long"]
+    node.put("next")
+    assert await serve_the_rest(node) == ["next"]
+
+
+async def test_finished_requests_behind_a_running_one_use_no_room(node):
+    await finish_behind_a_long_request(node)
+    lines = node.world.inbox("stage").read_bytes().splitlines(keepends=True)
+    room = UnreadLimit(3, 10_000).room(node.world.folder, "stage", sum(map(len, lines)))
+    assert room == (2, 10_000 - len(lines[0]))
+
+
+@pytest.mark.parametrize("is_running", [True, False])
+async def test_a_prune_neither_loses_nor_repeats_a_request(node, is_running):
+    def prune_old():
+        size = node.world.inbox("stage").stat().st_size
+        prune.prune(node.world.client("p", now=time.time() + 2 * prune.KEPT_S), "stage")
+        assert node.world.inbox("stage").stat().st_size < size
+
+    node.put("old", "older", "last read")
+    await serve_the_rest(node)
+    node.put("long", "a")
+    async with trio.open_nursery() as tasks:
+        tasks.start_soon(serve_until, lambda: 6 in node.read_lines(), hold_long, 2)
+        await until(lambda: 5 in node.read_lines())
+        if is_running:
+            prune_old()
+        node.put("b")
+    if not is_running:
+        prune_old()
+    node.put("next")
+    assert node.replies == [("a", "done"), ("b", "done")]
+    assert await serve_the_rest(node) == ["long", "next"]
+
+
+async def test_the_service_goes_on_when_the_folder_of_its_record_is_removed(node, monkeypatch):
+    monkeypatch.setattr(service, "DISK_RETRY_S", 0)
+    monkeypatch.setattr(served, "REWRITE_BYTES", 1 << 30)
+    node.put("a", "b")
+    await serve_until(lambda: node.cursor() == 2, lambda _: shutil.rmtree(node.record.parent))
+
+
+class StubbornTask(asyncio.Task):
+    """A task that ignores cancellation, so that it outlasts the others at the end of ``asyncio.run``."""
+
+    def cancel(self, msg=None):
+        return True
+
+
+def exit_program(_):
+    sys.exit(2)
+
+
+def test_a_request_is_given_up_after_three_exits_and_named_at_each_start(node, caplog):
+    node.put("typo")
+    with sync.open_bus("stage") as bus:
+        for _ in range(service.MAX_DEATHS):
+            with pytest.raises(SystemExit):
+                bus.serve(exit_program)
+    node.put("next")
+    assert trio.run(serve_the_rest, node) == ["next"]
+    [reply] = node.filed.values()
+    assert (reply.re, reply.error) == ("typo", True)
+    assert len([line for line in caplog.messages if "died during message typo" in line]) == service.MAX_DEATHS
+
+
+@pytest.mark.parametrize("closes_first", [False, True])
+@pytest.mark.parametrize("status", [0, 2], ids=["help", "typo"])
+def test_an_exit_from_the_subtask_of_an_asyncio_handler_is_a_death(node, status, closes_first):
+    async def parse():
+        sys.exit(status)
+
+    async def main():
+        async with aio.open_bus("stage") as bus:
+            serving = bus.serve(lambda _: asyncio.create_task(parse()))
+            await (asyncio.wait([StubbornTask(serving)]) if closes_first else serving)
+
+    node.put("a")
+    with pytest.raises(SystemExit):
+        asyncio.run(main())
+    assert [step.state for step in served.read(node.world.folder, "stage")] == [served.RUNNING]
+    assert node.replies == []
 
 
 class Unprintable(Exception):
@@ -270,7 +497,7 @@ async def test_a_reply_that_is_being_retried_keeps_its_request_unread_but_frees_
     node.fault = lambda reply: Refused("no", "unavailable") if reply.re == "a" else None
     node.put("a", "b")
     await serve_until(lambda: node.filed, shout)
-    assert unread() == ["a", "b"]
+    assert unread() == ["a"]
 
 
 async def test_the_backlog_of_an_unreachable_asker_is_waited_for_only_once(node, monkeypatch):
@@ -316,7 +543,7 @@ async def test_a_lost_handle_ends_the_service_with_a_plain_error(node, monkeypat
     def fail(_):
         raise NotJoined("taken")
 
-    monkeypatch.setattr(MailboxReader, "read_ahead", fail)
+    monkeypatch.setattr(ServiceReader, "read_ahead", fail)
     async with sotbus.open_bus("stage") as bus:
         with pytest.raises(NotJoined):
             await bus.serve(shout)
