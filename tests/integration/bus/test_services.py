@@ -111,6 +111,139 @@ def test_a_kill_loses_no_request_and_an_expired_one_never_runs(sites, client, se
     assert "echo late" not in stage.lines()
 
 
+class Restarted:
+    """A service on the desk with a name of its own, which a test starts several times."""
+
+    def __init__(self, serving, desk, client, *, is_registered):
+        self.name = f"stage-{uuid.uuid4().hex[:8]}"
+        self._serving = serving
+        self._desk = desk
+        self._client = client
+        self._launcher = [*desk.node_program, "service", "run", self.name, "--"] if is_registered else []
+
+    def run(self, variant, **environ):
+        return self._serving(self._desk.environ() | environ, variant, self.name, self._launcher)
+
+    def send(self, text):
+        return self._client.send(f"{self.name}@desk", text).id
+
+    def ask(self, text):
+        return self._client.ask(f"{self.name}@desk", text, WAIT_S).text
+
+    def until_recorded(self, message_id):
+        until(lambda: "shown" in [state for state, _, _ in self._client.receipt(message_id).facts])
+
+
+@pytest.fixture(params=["handle", "registered"])
+def stage(request, serving, sites, client):
+    return Restarted(serving, sites["desk"], client, is_registered=request.param == "registered")
+
+
+def find_deaths(program):
+    return [line for line in program.lines() if "the service died during" in line]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("variant", "workers", "fatal"),
+    [
+        *((variant, "4", fatal) for variant in VARIANTS for fatal in ("segfault now", "parse --typo")),
+        ("trio", "4", "subtask --typo"),
+        ("asyncio", "4", "subtask --typo"),
+        ("asyncio", "1", "subtask --help"),
+        ("blocking", "1", "parse --typo"),
+    ],
+)
+def test_only_the_request_that_kills_the_service_is_given_up(stage, client, tmp_path, variant, workers, fatal):
+    expected = {}
+    with stage.run(variant, WORKERS=workers) as program:
+        if workers != "1":
+            expected[stage.send("wait gate")] = False
+            until(lambda: "wait gate" in program.lines())
+        fatal_id = stage.send(fatal)
+        program.process.wait(WAIT_S)
+    (tmp_path / "gate").touch()
+    for _ in range(2 if workers == "1" else 3):  # a death beside another request does not count
+        with stage.run(variant, WORKERS=workers) as program:
+            program.process.wait(WAIT_S)
+        assert fatal in program.lines()
+        assert fatal_id in find_deaths(program)[-1]
+    with stage.run(variant, WORKERS=workers) as program:
+        assert stage.ask("echo next") == "next"
+    assert fatal not in program.lines()
+    assert fatal_id in find_deaths(program)[-1]
+    replies = [(reply.re, reply.error) for reply in client.messages(0) if reply.unread]
+    assert replies == [*expected.items(), (fatal_id, True)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("variant", "workers", "how"),
+    [
+        *((variant, "4", how) for variant in VARIANTS for how in ("ctrl-c", "exit")),
+        ("trio", "4", "cancel"),
+        ("asyncio", "4", "cancel"),
+        ("blocking", "1", "ctrl-c"),
+        ("blocking", "1", "exit"),
+    ],
+)
+def test_a_requested_stop_is_no_death(stage, client, tmp_path, variant, workers, how):
+    with stage.run(variant, WORKERS=workers, ON_TERM=how) as program:
+        sent = stage.send("wait gate")
+        until(lambda: "wait gate" in program.lines())
+        program.process.send_signal(signal.SIGINT if how == "ctrl-c" else signal.SIGTERM)
+        program.process.wait(WAIT_S)
+    (tmp_path / "gate").touch()
+    with stage.run(variant) as program:
+        reply = next(client.messages(WAIT_S))
+    assert (reply.re, reply.text) == (sent, "gate")
+    assert find_deaths(program) == []
+
+
+@pytest.mark.slow_variants
+@pytest.mark.parametrize("variant", VARIANTS)
+def test_sigterm_is_a_death_and_repeats_only_the_unfinished_request(stage, client, tmp_path, variant):
+    with stage.run(variant) as program:
+        long_id = stage.send("wait gate")
+        for text in ("open", "close"):
+            stage.until_recorded(stage.send(f"echo {text}"))
+        assert client.receipt(long_id).state == "filed"
+        program.process.terminate()
+        program.process.wait(WAIT_S)
+    (tmp_path / "gate").touch()
+    with stage.run(variant) as program:
+        assert stage.ask("echo next") == "next"
+    [death] = find_deaths(program)
+    assert long_id in death
+    assert program.lines() == ["ready", death, "wait gate", "echo next"]
+
+
+@pytest.mark.slow
+def test_one_long_request_neither_holds_up_the_others_nor_fills_the_mailbox(stage):
+    with stage.run("trio", WORKERS="2"):
+        stage.send("wait gate")
+        for number in range(70):
+            assert stage.ask(f"echo {number}") == str(number)
+
+
+def test_a_repeated_ask_with_a_key_runs_once(sites, client, serving, tmp_path):
+    with serving(sites["desk"].environ(), "trio") as program:
+        for _ in range(2):
+            assert client.ask("stage@desk", "wait gate", 0, key="move") is None
+        (tmp_path / "gate").touch()
+        replies = [client.ask("stage@desk", "wait gate", WAIT_S, key="move") for _ in range(2)]
+    assert replies[0].text == "gate"
+    assert replies[0].id == replies[1].id
+    assert program.lines().count("wait gate") == 1
+
+
+@pytest.mark.parametrize("host", ["desk", "rig"])
+def test_a_message_names_the_node_of_its_sender(sites, client, host):
+    with open_at(sites[host].environ(), f"caller-{host}") as caller:
+        caller.send(f"{client.handle}@desk", "hello")
+        assert next(client.messages(WAIT_S)).node == f"ann.{host}"
+
+
 def test_an_ask_that_expires_while_its_link_is_down_is_returned(sites, client):
     sites["rig"].process.end()
     try:
@@ -200,7 +333,7 @@ def test_a_service_outlasts_its_node_but_leaves_its_requests_once_it_loses_the_n
         until(lambda: any("sotbus service release pump" in line for line in by_hand.lines()))
     with serving(desk.environ(), "blocking", "pump", launcher) as new:
         until(lambda: client.receipt(sent.id).state == "replied")
-    assert new.lines()[:2] == ["ready", "wait gate"]
+    assert "wait gate" in new.lines()
 
 
 def test_plain_calls_wait_for_node_restart(tmp_path):
