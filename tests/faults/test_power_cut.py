@@ -16,12 +16,14 @@ from sotbus.comm.session import record as records
 pytestmark = [pytest.mark.faults, pytest.mark.never_rerun]
 
 PROGRAM = """
-import sys
+import sys, threading
 from support.sotbus_command import use_test_machine
 from sotbus.sync import open_bus
 
 def handle(request):
     print(request.text, flush=True)
+    if request.text in requests:
+        threading.Event().wait()
     return request.text
 
 use_test_machine()
@@ -29,10 +31,11 @@ name, *requests = sys.argv[1:]
 with open_bus(name) as bus:
     if name == "stage":
         print("ready", flush=True)
-        bus.serve(handle)
+        bus.serve(handle, workers=1 + len(requests))
     for text in requests:
         assert bus.ask("stage", text).text == text
 """
+"""A client that asks these requests, or the service ``stage``, which never finishes them."""
 
 
 @pytest.fixture
@@ -67,10 +70,13 @@ def ask(box, *requests):
         assert client.wait(WAIT_S) == 0
 
 
-def test_a_service_repeats_only_its_last_requests_and_loses_none(box, loop_disk, cut_power):
+@pytest.mark.parametrize("unfinished", [[], ["long"]], ids=["cursor", "record"])
+def test_a_service_repeats_only_its_last_requests_and_loses_none(box, loop_disk, cut_power, unfinished):
     node = box.serve()
-    with running(box, "stage") as service:
+    with running(box, "stage", *unfinished) as service:
         assert service.stdout.readline() == "ready\n"
+        for text in unfinished:
+            assert box.command("send", "--from", "cron", "stage", text).returncode == 0
         ask(box, *map(str, range(1, 41)))
         loop_disk.sync()
         ask(box, "41", "42")
@@ -85,7 +91,7 @@ def test_a_service_repeats_only_its_last_requests_and_loses_none(box, loop_disk,
         service.kill()
         handled = service.stdout.read().split()
     assert handled[-2:] == ["43", "44"]
-    assert set(handled[:-2]) <= {"41", "42"}
+    assert set(handled[:-2]) - {"41", "42"} == set(unfinished)
 
 
 def test_poll_repeats_only_the_last_mail_and_loses_none(box, loop_disk, cut_power):
@@ -99,14 +105,16 @@ def test_poll_repeats_only_the_last_mail_and_loses_none(box, loop_disk, cut_powe
 
     for name in "ab":
         assert box.sotbus(name, "join", "--name", name).returncode == 0
-    send("mail-old")
-    assert poll() == ["old"]
+    for number in range(1, 41):
+        send(f"mail-{number}")
+    assert len(poll()) == 40
     loop_disk.sync()
-    send("mail-last")
-    assert poll() == ["last"]
+    for last in ("41", "42"):
+        send(f"mail-{last}")
+        assert poll() == [last]
     send("mail-unread")
     cut_power()
-    assert poll() in (["unread"], ["last", "unread"])
+    assert poll() in (["unread"], ["42", "unread"], ["41", "42", "unread"])
 
 
 def test_a_record_still_tells_that_its_agent_was_in_a_turn(loop_disk):

@@ -93,7 +93,8 @@ def _parse(line: bytes) -> list[Step] | None:
 def _format(steps: Iterable[Step]) -> bytes:
     items = (f"{step.state} {step.before} {step.last} {step.size} {step.hash} {step.deaths}" for step in steps)
     text = ",".join(items).encode()
-    return b"\n%d %s" % (zlib.crc32(text), text)  # the newline comes first, to end a torn line
+    # The first newline ends a torn line. The last one ends this line, if a power loss turns the next into zeros.
+    return b"\n%d %s\n" % (zlib.crc32(text), text)
 
 
 def locate(steps: Iterable[Step], inbox: int, read_to: int, lines_read: int) -> list[tuple[Step, LineSpan]]:

@@ -345,6 +345,12 @@ async def test_a_damaged_record_loses_no_request(node, damage):
     assert await serve_the_rest(node) == (["long", "next"] if damage == "torn" else ["long", "a", "b", "next"])
 
 
+def test_zeros_after_a_record_do_not_spoil_it(node):
+    served.RecordWriter(node.world.folder, "stage").write([served.Step(served.DONE, 0, 1, 10, "1-9")])
+    node.record.write_bytes(node.record.read_bytes() + bytes(100))
+    assert [step.state for step in served.read(node.world.folder, "stage")] == [served.DONE]
+
+
 async def test_the_record_of_an_earlier_mailbox_loses_no_request(node):
     await finish_behind_a_long_request(node)
     inbox = node.world.inbox("stage")
