@@ -285,6 +285,7 @@ class Service:
             if _is_unsaved(progress):
                 await self._save_mailbox(reader, progress)
 
+    @trio.lowlevel.enable_ki_protection  # the last save, after Ctrl-C, needs the lock too
     async def _save_mailbox(self, reader: ServiceReader, progress: Progress) -> None:
         async with self._saving:
             if not _is_unsaved(progress):  # another task has saved it meanwhile

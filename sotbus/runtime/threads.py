@@ -149,6 +149,7 @@ class Worker:
         """Whether a job is in progress."""
         return self._mutex.value == 0
 
+    @trio.lowlevel.enable_ki_protection  # Ctrl-C between two statements could leave the mutex held for ever
     async def run(self, work: Callable[[], T]) -> T:
         """Run ``work`` in a thread after any earlier work, and return its result or raise its exception.
 
