@@ -93,7 +93,8 @@ def _parse(line: bytes) -> list[Step] | None:
 def _format(steps: Iterable[Step]) -> bytes:
     items = (f"{step.state} {step.before} {step.last} {step.size} {step.hash} {step.deaths}" for step in steps)
     text = ",".join(items).encode()
-    return b"\n%d %s" % (zlib.crc32(text), text)  # the newline comes first, to end a torn line
+    # The first newline ends a torn line. The last one ends this line, if a power loss turns the next into zeros.
+    return b"\n%d %s\n" % (zlib.crc32(text), text)
 
 
 def locate(steps: Iterable[Step], inbox: int, read_to: int, lines_read: int) -> list[tuple[Step, LineSpan]]:
@@ -146,7 +147,14 @@ class RecordWriter:
             replace_file(self._path, line)
             self._room = REWRITE_BYTES
             return
+        try:
+            self._append(line)
+        except OSError:
+            self._room = 0  # its folder may be gone
+            raise
         self._room -= len(line)
+
+    def _append(self, line: bytes) -> None:
         fd = open_regular(self._path, os.O_WRONLY | os.O_APPEND | os.O_CREAT)
         try:
             write_whole(fd, line)
