@@ -47,6 +47,8 @@ MAX_DEATHS = 3
 
 GIVEN_UP = f"error: the service died {MAX_DEATHS} times while it handled this request"
 
+INTERRUPTED = "error: the service stopped during this request, which expired before it could run again"
+
 DISK_RETRY_S = 1.0
 """Seconds between attempts to use a mailbox that is locked, or whose disk is full or does not respond."""
 
@@ -77,11 +79,12 @@ def log_exit(request: Message) -> None:
 
 
 class _Begun(NamedTuple):
-    """An unfinished request, and its place in its mailbox's progress."""
+    """An unfinished request, and its place in its mailbox's progress. ``is_resumed``: an earlier run has begun it."""
 
     request: Message
     stretch: Stretch
     progress: Progress
+    is_resumed: bool = False
 
 
 class Service:
@@ -154,8 +157,9 @@ class Service:
         suspects = [begun for begun in left if begun.stretch.is_suspect]
         others = [begun for begun in left if not begun.stretch.is_suspect]
         for begun in suspects:
+            if begun.stretch.is_running or begun.stretch.step.deaths:
+                _log_suspect(begun)
             begun.progress.set_running(begun.stretch, is_running=False)
-            _log_suspect(begun)
         for begun in suspects:
             await self._work(begun)
         for begun in others:
@@ -172,7 +176,7 @@ class Service:
             left = []
             for stretch in progress.unfinished():
                 assert stretch.request is not None
-                left.append(_Begun(await self._receive(stretch.request), stretch, progress))
+                left.append(_Begun(await self._receive(stretch.request), stretch, progress, is_resumed=True))
             by_mailbox.append(left)
         return list(merged(by_mailbox, lambda begun: begun.request.raw))
 
@@ -248,7 +252,7 @@ class Service:
             return self._build_reply(request, GIVEN_UP, error=True)
         if request.expired:  # checked last, since it may expire while it waits for a worker
             _log_skipped("an expired request", request)
-            return None
+            return self._build_reply(request, INTERRUPTED, error=True) if begun.is_resumed else None
         begun.progress.set_running(begun.stretch, is_running=True)
         await _keep_trying(self._save)
         await trio.lowlevel.checkpoint_if_cancelled()

@@ -173,7 +173,7 @@ def _received(box: Mailbox) -> Iterator[tuple[bytes, dict[str, Any]]]:
     if history is not None:
         with history:
             for start, line in reversed(list(islice(history.backwards(), LATEST))):
-                yield line, {"unread": start >= history.new_from and message.counts(line, box.key)}
+                yield line, {"unread": history.is_new(start) and message.counts(line, box.key)}
 
 
 def _sent(sender: str, receipts: Receipts) -> Iterator[tuple[bytes, dict[str, Any]]]:

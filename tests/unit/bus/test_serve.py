@@ -274,6 +274,15 @@ async def hold_long(request):
     return "done"
 
 
+async def test_a_request_that_was_interrupted_and_has_expired_gets_an_error_and_does_not_run(node, monkeypatch):
+    now = time.time
+    node.put("long", "quick", exp=stamp(now() + 300))
+    await serve_until(lambda: node.filed, hold_long, workers=2)
+    monkeypatch.setattr(time, "time", lambda: now() + 301)
+    assert await serve_the_rest(node) == []
+    assert [(reply.re, reply.error) for reply in node.filed.values()] == [("quick", False), ("long", True)]
+
+
 async def serve_the_rest(node):
     """Serve until the cursor is at the end, and return the requests that ran."""
     handled = []
