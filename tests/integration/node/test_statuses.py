@@ -24,8 +24,8 @@ __all__ = ["desk"]
 
 pytestmark = pytest.mark.slow
 
-OBSTACLES = [name for name in status.OBSTACLES if name != status.UNJOINED]
-"""The obstacles of sessions. A spawn that has not joined has no session; see test_spawn_stalls.py."""
+OBSTACLES = [name for name in status.OBSTACLES if name not in (status.UNJOINED, *status.SERVICE_OBSTACLES)]
+"""The obstacles of agents' sessions. See test_spawn_stalls.py and test_service_stalls.py for the others."""
 
 WORDS = {
     "blocked": "blocked",
