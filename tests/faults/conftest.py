@@ -95,5 +95,5 @@ def loop_disk(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[LoopDi
     image = tmp_path / "disk.img"
     _make_image(image, kind, package, 300 << 20)  # the minimum of XFS
     with _mounted(tmp_path / "disk", ["-t", kind, "-o", "loop", str(image)]) as path:
-        yield LoopDisk(image, path)
+        yield LoopDisk(kind, image, path)
     image.unlink()

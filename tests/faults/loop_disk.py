@@ -16,6 +16,7 @@ NOLOGFLUSH = 2
 
 @dataclass
 class LoopDisk:
+    kind: str
     image: Path
     mount: Path
 
@@ -36,4 +37,12 @@ class LoopDisk:
         finally:
             os.close(fd)
         subprocess.run(["umount", self.mount], check=True)
-        subprocess.run(["mount", "-o", "loop", self.image, self.mount], check=True)
+        self._mount_copy()
+
+    def _mount_copy(self):
+        """Mount a copy of the image, because another test's mount namespace may keep the stopped file system alive."""
+        copy = self.image.with_suffix(".copy")
+        subprocess.run(["cp", "--sparse=always", self.image, copy], check=True)
+        copy.replace(self.image)
+        options = "loop,nouuid" if self.kind == "xfs" else "loop"
+        subprocess.run(["mount", "-o", options, self.image, self.mount], check=True)
