@@ -248,7 +248,7 @@ class Start:
 
 
 class ServiceRun:
-    """What is known about a service. Times are in seconds since the epoch, and 0 means unknown.
+    """The facts about a service. Times are in seconds since the epoch, and 0 means unknown.
 
     :param changed_at: when it started if it is up, or else when it ended.
     """

@@ -290,4 +290,6 @@ def _step(node: str, claims: Sequence[Claim], failure: str) -> tuple[str, str]:
 def _describe_state(claim: Claim) -> str:
     if claim.is_up is False:
         return "down"
-    return "live" if claim.live else "parked" if claim.parked else "down"
+    if claim.live:
+        return "live"
+    return "parked" if claim.parked else "down"

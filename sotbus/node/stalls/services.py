@@ -73,7 +73,7 @@ class _Refusals(NamedTuple):
 
 @dataclass
 class _Watched:
-    """What the looks at one service have found.
+    """The state of one service, as the node last read it.
 
     :param lines_done: the number of its mailbox's lines that are read or finished.
     :param version: the versions of its files when they were read, at ``read_at``.
