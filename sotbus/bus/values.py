@@ -41,14 +41,14 @@ class Recipient:
     now, so that mail for it is queued until it is resumed.
 
     In a listing, ``state`` is what the recipient is doing. That of a service is ``up`` or ``down``. One that is down
-    accepts requests only while it is ``live``.
+    accepts requests only while it is ``live``. Comparisons ignore ``state``.
     """
 
     kind: str
     address: str
     live: bool
     label: str = ""
-    state: str = ""
+    state: str = field(default="", compare=False)
 
 
 class Replier(Protocol):

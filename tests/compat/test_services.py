@@ -105,3 +105,24 @@ def test_a_change_of_version_loses_no_waiting_request(release, machine, serving,
 
     with serving():
         until(is_answered)
+
+
+RESOLVED_AND_LISTED = """\
+import sotbus
+
+with sotbus.sync.open_bus("stage") as bus:
+    listed = bus.recipients()
+    print(bus.resolve("stage") in listed, bus.resolve("stage") in set(listed))
+"""
+
+
+def run_comparison(machine):
+    program = machine.start(["python-with-sotbus", RESOLVED_AND_LISTED], stdout=subprocess.PIPE)
+    return program.communicate(timeout=WAIT_S)[0].split()
+
+
+def test_a_resolved_recipient_still_equals_the_listed_one(machine):
+    machine.serve()
+    assert run_comparison(machine) == ["True", "True"]
+    machine.upgrade("new node")
+    assert run_comparison(machine) == ["True", "True"]
