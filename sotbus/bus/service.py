@@ -208,6 +208,11 @@ class Service:
             return
         await self._wait_for_room(progress)
         await self._free_workers.acquire()
+        if message.expired:  # checked last, since it may expire while it waits for a worker
+            self._free_workers.release()
+            _log_skipped("an expired request", message)
+            progress.skip(part.seen)
+            return
         stretch = progress.add(message, part.seen)
         self._tasks.start_soon(self._use_worker, _Begun(message, stretch, progress))
 
@@ -250,9 +255,9 @@ class Service:
         if begun.stretch.step.deaths >= MAX_DEATHS:
             log.error("gave up %s, which has ended the service %d times", describe(request), MAX_DEATHS)
             return self._build_reply(request, GIVEN_UP, error=True)
-        if request.expired:  # checked last, since it may expire while it waits for a worker
+        if begun.is_resumed and request.expired:
             _log_skipped("an expired request", request)
-            return self._build_reply(request, INTERRUPTED, error=True) if begun.is_resumed else None
+            return self._build_reply(request, INTERRUPTED, error=True)
         begun.progress.set_running(begun.stretch, is_running=True)
         await _keep_trying(self._save)
         await trio.lowlevel.checkpoint_if_cancelled()

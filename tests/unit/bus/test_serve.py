@@ -283,6 +283,23 @@ async def test_a_request_that_was_interrupted_and_has_expired_gets_an_error_and_
     assert [(reply.re, reply.error) for reply in node.filed.values()] == [("quick", False), ("long", True)]
 
 
+async def test_a_request_that_had_expired_is_not_taken_for_an_interrupted_one(node, monkeypatch):
+    node.put("old", exp=PAST)
+    node.put("new")
+    process = Process(monkeypatch)
+    add = service.Progress.add
+
+    def add_and_stop(*arguments):
+        process.stop()
+        return add(*arguments)
+
+    monkeypatch.setattr(service.Progress, "add", add_and_stop)
+    async with sotbus.open_bus("stage") as bus:
+        await process.serve(bus, shout, 1, lambda: False)
+    assert await serve_the_rest(node) == ["new"]
+    assert node.replies == []
+
+
 async def serve_the_rest(node):
     """Serve until the cursor is at the end, and return the requests that ran."""
     handled = []
