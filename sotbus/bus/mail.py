@@ -124,12 +124,14 @@ async def follow(
     unread: bool = False,
     idle: Callable[[], None] = lambda: None,
     worker: Worker | None = None,
+    find_more: Callable[[], Awaitable[Sequence[Mailbox]]] | None = None,
 ) -> None:
     """Call ``show`` with each line that arrives in these mailboxes, until cancelled. Nothing is marked as read.
 
     :param unread: start with the unread lines, rather than with the next one to arrive.
     :param idle: called about once a second while nothing arrives.
     :param worker: reads the mailboxes; a new one by default.
+    :param find_more: called about once a second. The mailboxes that it adds are followed from their unread lines on.
 
     *Errors*: SotbusError if an inbox cannot be read; whatever ``show`` and ``idle`` raise.
     *Cancellation*: stops watching the mailboxes, which are unchanged.
@@ -137,8 +139,17 @@ async def follow(
     worker = worker or await get_worker(boxes[0].client)
     followers = [Follower(box.client, box.key, unread=unread, is_ours=box.is_ours) for box in boxes]
     watch = MailWatch(boxes, worker)
+    look_at = trio.current_time() + IDLE_S
     try:
         while True:
+            if find_more is not None and trio.current_time() >= look_at:
+                paths = {box.path for box in boxes}
+                if more := [box for box in await find_more() if box.path not in paths]:
+                    boxes = [*boxes, *more]
+                    followers += [Follower(box.client, box.key, unread=True) for box in more]
+                    watch.close()
+                    watch = MailWatch(boxes, worker)
+                look_at = trio.current_time() + IDLE_S
             with trio.move_on_after(IDLE_S) as pause:
                 await watch.wait()
             if pause.cancelled_caught:

@@ -169,6 +169,7 @@ def _remarks(item: Listed, held: list[Listed]) -> str:
     typed, handles = item.to.partition("@")[0].rpartition("/")[2], [_name(handle) for handle in held]
     remarks = [kind] if (kind := _describe_kind(item)) else []
     remarks += [item.label] if item.label not in ("", typed, *handles) else []
+    remarks += [f"was {item.was}"] if item.was not in ("", typed, item.label, *handles) else []
     remarks += (f"@{handle}" for handle in handles if handle != typed)
     if item.status is not None and item.status.obstacle not in (item.state, CLOSED, ENDED):  # the state says as much
         remarks.append(output.shown(item.status.text))

@@ -46,6 +46,10 @@ class BaseParser:
         """Parse words into arguments. A word with the prefix ``LITERAL`` is read as text, never as an option."""
         raise NotImplementedError
 
+    def parse_intermixed(self, words: list[str]) -> Namespace:
+        """Parse words as :meth:`parse` does. A subclass may also accept options between the positional arguments."""
+        return self.parse(words)
+
     def note(self, text: str) -> None:
         """Print the warning ``text`` about a valid command line, for example that an option was taken as text."""
         raise NotImplementedError

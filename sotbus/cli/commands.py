@@ -201,6 +201,18 @@ def _unknown(name: str, program: str, names: list[str]) -> UsageError:
 
 TARGET_HELP = "a name from 'sotbus recipients', NAME@NODE, or @handle"
 
+NAMED_HELP = "another session's name, or @handle for only that inbox (default: this session)"
+
+FEED_OPTIONS = {
+    "--all": "all",
+    "--grep": "grep",
+    "--from": "sender",
+    "--since": "since",
+    "--thread": "thread",
+    "--follow": "follow",
+}
+"""The options of ``human`` that only ``feed`` takes, each with its attribute."""
+
 
 def _checked(read: Callable[[str], object]) -> Callable[[str], object]:
     """Wrap a conversion function for argparse's ``type``, so that the user sees the message of its ValueError."""
@@ -237,11 +249,19 @@ def days(text: str) -> float:
     return times.duration_s(text, times.DAY_S) / times.DAY_S
 
 
+class TypedTime(float):
+    """A time in seconds since the epoch, with the text that the user gave for it."""
+
+    typed: str
+
+
 @_checked
 def point_in_time(text: str) -> float:
     from sotbus import times
 
-    return times.time_s(text, time.time())
+    at = TypedTime(times.time_s(text, time.time()))
+    at.typed = text
+    return at
 
 
 @_checked
@@ -275,6 +295,15 @@ def _add_form(parser: Parser) -> None:
     form = parser.add_mutually_exclusive_group()
     parser.flag("--raw", "print the text unescaped, including control characters", group=form)
     parser.flag("--json", "print each message as one JSON object", group=form)
+
+
+def _add_filters(parser: Parser, scope: str = "") -> None:
+    about = f"{scope}show only messages whose text matches this regular expression"
+    parser.add("--grep", about, type=_pattern, metavar="PATTERN")
+    about = f"{scope}show only messages from this sender, in any form that sotbus prints"
+    parser.add("--from", about, "handle", dest="sender", metavar="NAME")
+    about = f"{scope}show only messages since TIME: 2h, 2027-01-05 (local time) or 2027-01-05T17:00:00Z"
+    parser.add("--since", about, type=point_in_time, metavar="TIME")
 
 
 def _add_wait(parser: Parser) -> None:
@@ -439,6 +468,8 @@ def _with_text(parser: Parser, options: list[str], to: list[str], text: list[str
         hint = f"run '{parser.prog} {to[0]} TEXT'; '-' as TEXT reads standard input"
         raise _not_sent(parser, f"missing message text for {to[0]}", hint)
     _note_unknown_option(parser, given.subcommand, text)
+    given.words = given.text
+    given.has_separator = text[:1] == ["--"]
     given.targets, given.text = to, None if given.text == text[:1] == ["-"] else " ".join(given.text)
     return given
 
@@ -490,9 +521,11 @@ def _read_run(parser: Parser, words: list[str]) -> Namespace:
 
 
 def _read_human(parser: Parser, words: list[str]) -> Namespace:
-    """Parse ``[OPTION ...] [log | dismiss NAME ... | send TARGET TEXT ... | reply NUMBER TEXT ...]``."""
+    """Parse ``[OPTION ...] [log | feed [NAME] | dismiss NAME ... | send TARGET TEXT ... | reply NUMBER TEXT ...]``."""
     before, rest = parser.split_options(words)
     between, after = parser.split_options(rest[1:])
+    if rest[:1] == ["feed"]:
+        return _read_feed(parser, words)
     if rest[:1] not in (["send"], ["reply"]):
         given = parser.parse([*before, *between, *rest[:1], *after] if rest[:1] == ["dismiss"] else words)
         if given.action == "dismiss" and given.target is None:
@@ -513,14 +546,37 @@ def _read_human(parser: Parser, words: list[str]) -> Namespace:
         _note_unknown_option(parser, "human", after[1:])
         given.text = None if given.text == after[1:2] == ["-"] else " ".join(given.text)
     if given.n is not None and given.action != "log":
-        raise UsageError("sotbus human: -n works only with log", hint="run 'sotbus human log -n COUNT'")
+        raise UsageError("sotbus human: -n works only with log and feed", hint="run 'sotbus human log -n COUNT'")
+    for option, name in FEED_OPTIONS.items():
+        if getattr(given, name) not in (None, False):
+            raise UsageError(f"sotbus human: {option} works only with feed", hint=f"run 'sotbus human feed {option}'")
     if given.action == "reply":
-        digits = given.target.removeprefix("#")
-        if not (digits.isascii() and digits.isdigit() and len(digits) < 16 and int(digits)):
-            hint = "run 'sotbus human reply NUMBER TEXT'; 'sotbus human log' shows the numbers"
-            raise _not_sent(parser, f"{given.target!r} is not the number of a message", hint)
-        given.target = int(digits)
+        given.target = _read_message_number(parser, given.target)
     return given
+
+
+def _read_feed(parser: Parser, words: list[str]) -> Namespace:
+    given = parser.parse_intermixed(words)
+    if given.text:
+        hint = "give one name; to search the texts, use --grep PATTERN"
+        raise UsageError(f"sotbus human feed: unexpected argument {given.text[0]!r}", hint=hint)
+    if given.all and given.n:
+        raise UsageError("sotbus human feed: give -n or --all, not both")
+    return given
+
+
+def _read_message_number(parser: Parser, word: str) -> int | str:
+    """Return the number of a message in the person's inbox, or the text of what may be its ID."""
+    from sotbus.wire.id_endings import SHOWN_ENDING
+
+    digits = word.removeprefix("#")
+    is_number = digits.isascii() and digits.isdigit() and len(digits) < 16 and int(digits) > 0
+    if is_number and len(word) != SHOWN_ENDING:
+        return int(digits)
+    if len(word) >= SHOWN_ENDING and word.isascii() and word.isalnum():
+        return word
+    hint = "run 'sotbus human reply NUMBER TEXT'; 'sotbus human log' shows the numbers"
+    raise _not_sent(parser, f"{word!r} is not the number of a message", hint)
 
 
 def _read_comm_send(parser: Parser, words: list[str]) -> Namespace:
@@ -697,7 +753,7 @@ def _reply(parser: Parser) -> None:
         "handle has changed.",
         "  sotbus reply 01JFN0X5ZC8Q4T2V7W9YKMB3AD 'it is fixed'\n\nexit status: 0 on disk, 1 failure, 75 try again",
     )
-    _add_message(parser, "ID", "the message ID, as shown by 'sotbus poll'")
+    _add_message(parser, "ID", "the message ID from 'sotbus poll', or its ending")
     _add_expect(parser)
 
 
@@ -748,32 +804,43 @@ def _poll(parser: Parser) -> None:
     _add_form(parser)
 
 
-@command(EVERYDAY, "human", "read and answer what agents wrote to you")
+@command(EVERYDAY, "human", "read and answer your mail; see what agents said to each other")
 def _human(parser: Parser) -> None:
     parser.describe(
         "Show the new mail in your inbox, which agents reach as 'human', and mark it as read. You can also answer it, "
-        "or write to an agent, whose reply then arrives in the inbox. This works in any folder and terminal, without "
+        "or write to an agent, whose reply then arrives in the inbox. 'feed' shows all mail that this box has filed or "
+        "sent away, also of ended sessions, and marks nothing as read. This works in any folder and terminal, without "
         "joining. It is for you, so setup gives agents no permission to run it.",
         "  sotbus human                            read what is new\n"
         "  sotbus human reply 3 'yes, go ahead'    answer the message #3\n"
         "  sotbus human send api-vm 'stop at six'  write to an agent\n"
         "  sotbus human dismiss train              take an ended agent off the list in 'top'; its mail stays\n"
-        "  sotbus human log                        show the last 20 messages; '*' marks unread ones\n\n"
+        "  sotbus human log                        show the last 20 messages; '*' marks unread ones\n"
+        "  sotbus human feed --since 8h            see who said what to whom\n"
+        "  sotbus human feed api-vm --grep 8080    search what api-vm has sent or received\n"
+        "  sotbus human feed --thread Q4T2V7W      show a question with its replies\n"
+        "  sotbus on gpu human feed                the same for another box\n\n"
         "exit status: 0 success (even with no mail), 1 failure, 2 usage error, 75 try again",
     )
     parser.usage = (
         "%(prog)s [--json] [log [-n COUNT]]\n"
-        "       %(prog)s [--json] reply NUMBER TEXT ...\n"
+        "       %(prog)s [--json] feed [NAME] [OPTION ...]\n"
+        "       %(prog)s [--json] reply NUMBER|ID TEXT ...\n"
         "       %(prog)s [--json] send TARGET TEXT ...\n"
         "       %(prog)s [--json] dismiss NAME ..."
     )
     parser.read = _read_human
-    parser.add("action", "the action (default: read new mail)", nargs="?", choices=("reply", "send", "log", "dismiss"))
-    parser.add(
-        "target", "a message's number, a recipient, or an ended agent", "handle", nargs="?", metavar="NUMBER|TARGET"
-    )
+    parser.leading_options = tuple(FEED_OPTIONS)
+    actions = ("reply", "send", "log", "dismiss", "feed")
+    parser.add("action", "the action (default: read new mail)", nargs="?", choices=actions)
+    parser.add("target", "a message's number or ID, or a name", "handle", nargs="?", metavar="NUMBER|NAME")
     parser.add("text", "the message; '-' reads standard input", nargs="*", default=[], metavar="TEXT")
-    parser.add("-n", "the number of messages that log shows", type=_count, metavar="COUNT")
+    about = "log, feed: show the last COUNT messages (default: 20, or all with --since or --thread)"
+    parser.add("-n", about, type=_count, metavar="COUNT")
+    parser.flag("--all", "feed: show all stored messages")
+    _add_filters(parser, "feed: ")
+    parser.add("--thread", "feed: show only the thread of this message", metavar="ID")
+    parser.flag("--follow", "feed: then print each new message")
     parser.flag("--json", "print each message or result as one JSON object")
 
 
@@ -809,6 +876,7 @@ def _doctor(parser: Parser) -> None:
     )
     parser.flag("--all", "check all your linked boxes instead, through this box's node")
     parser.flag("--json", "print one JSON array of {name, status, text, remedy}, or with --all of the boxes")
+    parser.flag("--verbose", "at a terminal, also list the checks that passed; a pipe always gets all")
     parser.flag("--probe", "test file locking with real processes, and mail through the node; takes about 3 s")
     parser.flag("--peer", "test file locking against another box; implies --probe")
     parser.add("--wait", "how long --peer waits for the other box (default: 1m)", type=seconds, metavar="DURATION")
@@ -899,34 +967,20 @@ def _inbox(parser: Parser) -> None:
 @command(MESSAGES, "log", "show the messages that a session has received")
 def _log(parser: Parser) -> None:
     parser.describe(
-        "Show the messages in an inbox, newest last, without marking them as read. '*' marks unread mail. '+' marks "
-        "messages that the next poll will show but that do not count as unread: broadcasts, a handle's messages to "
-        "its own @handle, and messages addressed to another handle.",
+        "Show the messages that a session has received, newest last, without marking them as read. '*' marks unread "
+        "mail. '+' marks messages that the next poll will show but that do not count as unread: broadcasts, a "
+        "handle's messages to its own @handle, and messages addressed to another handle. To see what all sessions "
+        "sent and received, run 'sotbus human feed'.",
         "  sotbus log                 the last 20 messages of this session\n"
-        "  sotbus log -n 5 api-vm     the last five of another handle\n"
+        "  sotbus log -n 5 api-vm     the last five of another session\n"
         '  sotbus log --all --json    all messages, as {"unread": ..., "new": ..., "message": {...}}\n\n'
         "exit status: 0 success, 1 not joined or no such handle, 75 the inbox is locked; try again",
     )
     much = parser.add_mutually_exclusive_group()
     parser.add("-n", "show the last N messages (default: 20)", type=_count, default=20, metavar="N", group=much)
     parser.flag("--all", "show all messages that have not been pruned", group=much)
-    parser.add("handle", "the handle (default: this session's)", "handle", nargs="?")
-    parser.add(
-        "--grep", "show only messages whose text matches this regular expression", type=_pattern, metavar="PATTERN"
-    )
-    parser.add(
-        "--from",
-        "show only messages from this sender, in any form that sotbus prints",
-        "handle",
-        dest="sender",
-        metavar="NAME",
-    )
-    parser.add(
-        "--since",
-        "show only messages since TIME: 2h, 2027-01-05 (local time) or 2027-01-05T17:00:00Z",
-        type=point_in_time,
-        metavar="TIME",
-    )
+    parser.add("handle", NAMED_HELP, "handle", nargs="?", metavar="NAME")
+    _add_filters(parser)
     parser.add("--thread", "show only the thread that began with this message", metavar="ID")
     _add_form(parser)
 
@@ -942,7 +996,7 @@ def _watch(parser: Parser) -> None:
         "  sotbus watch --json | jq --unbuffered .msg\n\n"
         "exit status: 1 not joined, no such handle or output closed, 130 interrupted (Ctrl-C)",
     )
-    parser.add("handle", "the handle (default: this session's)", "handle", nargs="?")
+    parser.add("handle", NAMED_HELP, "handle", nargs="?", metavar="NAME")
     parser.flag("--unread", "first show the messages that the next poll would show")
     _add_form(parser)
 
@@ -953,7 +1007,7 @@ def _thread(parser: Parser) -> None:
         "Show a thread, oldest first: a message that you sent or received, and all its replies on this node.",
         "  sotbus thread 01JFN0X5ZC8Q4T2V7W9YKMB3AD\n\nexit status: 0 success, 1 thread not found or node not running",
     )
-    parser.add("id", "the ID of any message in the thread")
+    parser.add("id", "the ID of any message in the thread, or its ending")
     _add_form(parser)
 
 
@@ -967,7 +1021,7 @@ def _message(parser: Parser) -> None:
         "  sotbus message 01JFN0X5ZC8Q4T2V7W9YKMB3AD --wait acked --within 10m\n\n"
         "exit status: 0 success, 1 message not found or node not running, 75 timed out",
     )
-    parser.add("id", "the message ID")
+    parser.add("id", "the message ID, or its ending")
     parser.flag("--body", "print only the message's text")
     parser.add("--wait", "wait until the message reaches this state", choices=("shown", "acked", "replied"))
     parser.add("--within", "give up after this time, such as 10m (default: no limit)", type=seconds, metavar="DURATION")
@@ -998,7 +1052,7 @@ def _ack(parser: Parser) -> None:
         "  sotbus ack 01JFN0X5ZC8Q4T2V7W9YKMB3AD 'merged'\n\nexit status: 0 success, 1 refused or node not running",
     )
     parser.add("--as", "acknowledge as this subagent", dest="child", metavar="CHILD")
-    parser.add("id", "the message ID, as shown by 'sotbus poll'")
+    parser.add("id", "the message ID from 'sotbus poll', or its ending")
     parser.add("note", "a short note for the sender", nargs="*", default=[])
     parser.read = _read_note
 

@@ -6,6 +6,8 @@ import os
 
 from sotbus.cli import messages, output
 from sotbus.cli.context import open_client, sending_child
+from sotbus.cli.feed_hints import hinting_at_thread
+from sotbus.cli.message_ids import whole_id
 from sotbus.cli.watchdog import watchdog
 from sotbus.client import waiting
 from sotbus.comm.session.autostart import make_node_client
@@ -28,7 +30,7 @@ if TYPE_CHECKING:
 def run_ack(given: Namespace) -> int:
     client = open_client()
     make_node_client(client).call(
-        AckRequest([given.id], " ".join(given.note), sending_child(client, given.child) or "")
+        AckRequest([whole_id(client, given.id)], " ".join(given.note), sending_child(client, given.child) or "")
     )
     return 0
 
@@ -39,6 +41,12 @@ def run_message(given: Namespace) -> int:
     if given.body and (given.json or given.wait is not None):
         raise UsageError("sotbus message: --body cannot be combined with --json or --wait")
     client = open_client()
+    with hinting_at_thread(client, given.id):
+        given.id = whole_id(client, given.id)
+        return _print_message(client, given)
+
+
+def _print_message(client: Client, given: Namespace) -> int:
     if given.body:
         print_body(_find_text(client, given.id))
         return 0
@@ -93,7 +101,9 @@ def print_body(text: str) -> None:
 
 def run_thread(given: Namespace) -> int:
     client = open_client()
-    for text in format_lines(make_node_client(client).thread(given.id), given, client):
+    with hinting_at_thread(client, given.id):
+        lines = make_node_client(client).thread(whole_id(client, given.id))
+    for text in format_lines(lines, given, client):
         output.out(text)
     return 0
 

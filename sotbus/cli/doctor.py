@@ -32,6 +32,9 @@ LEAST_ROOM = 20
 WARNING = "warning"
 """The status shown instead of ``ok`` for a check that passed but suggests a remedy."""
 
+BRIEF = ("node",)
+"""The checks that a terminal shows even if they pass."""
+
 COLOURS = {OK: output.GREEN, WARNING: output.YELLOW, SKIPPED: output.DIM, FAULT: output.RED}
 
 
@@ -67,7 +70,7 @@ def run_doctor(given: Namespace) -> int:
         if verdict:
             output.err(output.shown(verdict))
     else:
-        _print(place, checks)
+        _print(place, checks, is_brief=os.isatty(1) and not (given.verbose or given.probe or given.peer))
         if verdict:
             output.out(output.colour(output.shown(verdict), output.BOLD))
     return EX_FAILED if any(check.status == FAULT for check in checks) else 0
@@ -150,13 +153,17 @@ def place_here(box: Box | None = None) -> Place:
     )
 
 
-def _print(place: Place, checks: Sequence[Check]) -> None:
-    """Print the checks that passed, then warnings and faults with their remedies, then a summary line."""
+def _print(place: Place, checks: Sequence[Check], *, is_brief: bool) -> None:
+    """Print the checks that passed, then warnings and faults with their remedies, then a summary line.
+
+    :param is_brief: leave out the checks that passed or were skipped, except for the node's.
+    """
     where = place.named_folder.root if place.named_folder is not None else "no comm folder"
     output.out(output.colour(output.shown(f"{where} on {place.box.declared_host}"), output.BOLD))
-    width = max(len(check.name) for check in checks)
+    listed = [check for check in checks if not is_brief or _level(check) in (WARNING, FAULT) or check.name in BRIEF]
+    width = max((len(check.name) for check in listed), default=0)
     indent = len(SKIPPED) + width + 6
-    for check in sorted(checks, key=lambda check: (check.status == FAULT, _level(check) == WARNING)):
+    for check in sorted(listed, key=lambda check: (check.status == FAULT, _level(check) == WARNING)):
         status = output.colour(_level(check).ljust(len(SKIPPED)), COLOURS[_level(check)])
         output.out(f"  {status}  {check.name:<{width}}  {_wrap_indented(output.shown(check.text), indent)}")
         if check.remedy:
@@ -167,6 +174,8 @@ def _print(place: Place, checks: Sequence[Check]) -> None:
     if warnings := sum(_level(check) == WARNING for check in checks):
         summary += f" and {counted(warnings, 'warning')}"
     output.out(f"{summary} in {counted(len(checks) - skipped, 'check')}, {skipped} skipped")
+    if is_brief:
+        output.out("'sotbus doctor --verbose' lists every check.")
 
 
 def _level(check: Check) -> str:

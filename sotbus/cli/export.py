@@ -12,6 +12,7 @@ from contextlib import ExitStack
 from sotbus.bus.values import parse_message
 from sotbus.cli import messages, output
 from sotbus.cli.context import open_client
+from sotbus.cli.message_ids import whole_id
 from sotbus.comm.folder import remove_quietly, sync_folder, write_whole
 from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.client import Client
@@ -36,7 +37,8 @@ def run_export(given: Namespace) -> int:
     client = open_client()
     with ExitStack() as opened:
         if given.thread is not None:
-            lines: Iterable[bytes] = [line.encode() for line in make_node_client(client).thread(given.thread) if line]
+            thread = make_node_client(client).thread(whole_id(client, given.thread))
+            lines: Iterable[bytes] = [line.encode() for line in thread if line]
         else:
             lines = _own_messages(client, opened)
         parts = map(as_markdown, lines) if given.format == "md" else (line + b"\n" for line in lines)

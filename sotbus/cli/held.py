@@ -13,6 +13,7 @@ from sotbus.comm.session.autostart import make_node_client
 from sotbus.errors import SotbusError, UsageError
 from sotbus.lean_json import dumps
 from sotbus.text import ago
+from sotbus.wire.id_endings import choose_id, may_be_ending
 from sotbus.wire.operations import CancelHeldRequest, HeldRequest
 from sotbus.wire.results import HELD
 
@@ -63,6 +64,8 @@ def _cancel_all(node: NodeClient, selector: str) -> Iterator[HeldEntry]:
 def _cancel(node: NodeClient, message_id: str, given: Namespace) -> int:
     """Cancel one message, and return the exit status. A failure does not keep the other IDs from being tried."""
     try:
+        if may_be_ending(message_id):
+            message_id = choose_id(message_id, (entry.id for entry in _listed(node, given.node) if entry.state == HELD))
         [entry] = node.call(CancelHeldRequest(message_id, node=given.node)).messages
     except SotbusError as error:
         if given.json:

@@ -43,10 +43,12 @@ HINTS = {
     "wait|listen|follow|tail|subscribe|peek": (
         "run 'sotbus poll --wait' to wait for mail, or 'sotbus watch --unread' to follow it without marking it read"
     ),
-    "history|search|grep|find": "run 'sotbus log', or 'sotbus log --grep PATTERN'",
+    "history|search|grep|find|feed|transcript|conversations|audit": (
+        "run 'sotbus human feed' for all mail of this box, or 'sotbus log' for this session's; both take --grep"
+    ),
     "logs": f"run 'sotbus log' for past messages; 'sotbus jobs' names each job's log file; {NODE_LOG}",
     "show|view|cat|receipt": "run 'sotbus thread ID' to read a message, or 'sotbus message ID' for its status",
-    "sent|outbox": "run 'sotbus log RECIPIENT --from SENDER' on the recipient's box; 'sotbus held' lists what waits",
+    "sent|outbox": "run 'sotbus human feed --from NAME'; 'sotbus held' lists what waits",
     "tell|say|msg|dm|post|write|wake|chat": "run 'sotbus send NAME TEXT'; mail wakes an idle agent",
     "broadcast|publish|announce|wall": BROADCAST,
     "request|call|query": "run 'sotbus ask NAME TEXT'",
@@ -104,6 +106,8 @@ HINTS = {
     "ask --timeout|-t|-w": "to limit the wait, run 'sotbus ask --wait 10m NAME TEXT'",
     "poll --timeout|-t|-w": "run 'sotbus poll --wait 10m'",
     "ack --all|-a": "run 'sotbus poll --ack' to read and acknowledge all new mail",
+    "human --watch|watch|tail|history": "run 'sotbus human feed', or 'sotbus human feed --follow'",
+    "doctor -v": "run 'sotbus doctor --verbose'",
     "poll|log --follow|-f|--watch": "run 'sotbus watch' to follow new mail",
     "poll --peek|--all|--from|--since|-n": "run 'sotbus log'; it marks nothing as read, and has filters",
     "run -d|--detach|--background": "a job always runs in the background: run 'sotbus run -- COMMAND'",

@@ -1,4 +1,4 @@
-"""``sotbus human``: the person reads their inbox, sends from it, and dismisses ended agents (docs/unattended.md)."""
+"""``sotbus human``: the person's inbox and feed, and the dismissal of ended agents (docs/unattended.md)."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from sotbus.cli import other_boxes, output
 from sotbus.cli.context import open_client
+from sotbus.cli.message_ids import whole_id
 from sotbus.cli.messages import CONTINUATION, Ages, as_json
 from sotbus.cli.send import read_text
 from sotbus.cli.watchdog import watchdog
@@ -29,6 +30,10 @@ LOG_COUNT = 20
 
 def run_human(given: Namespace) -> int:
     client = open_client()
+    if given.action == "feed":
+        from sotbus.cli.feed import run_feed  # slow to import
+
+        return run_feed(client, given)
     if given.action == "dismiss":
         watchdog.stop()  # each request has its own timeout
         node = make_node_client(client)
@@ -37,7 +42,12 @@ def run_human(given: Namespace) -> int:
     if given.action in ("send", "reply"):
         text = read_text(client, given)
         watchdog.stop()  # another node may take longer than a file system; the request has its own deadline
-        sent = inbox.send(given.target, text) if given.action == "send" else inbox.reply(given.target, text)
+        if given.action == "send":
+            sent = inbox.send(given.target, text)
+        elif isinstance(given.target, int):
+            sent = inbox.reply(given.target, text)
+        else:
+            sent = inbox.reply(whole_id(client, given.target, as_person=True), text)
         output.answer(dumps(sent) if given.json else _result_line(sent))
         if sent.recipient is not None and not given.json:
             output.err(output.shown(f"note: {sent.recipient.note}"))

@@ -1,17 +1,21 @@
-"""``sotbus log``: the history of a mailbox."""
+"""``sotbus log``: the mail that a session has received."""
 
 from __future__ import annotations
 
 import json
-import re
+import os
 from contextlib import ExitStack
 
-from sotbus.cli import messages, output
+from sotbus.cli import feed_hints, messages, named_mail, output
 from sotbus.cli.context import open_client
+from sotbus.cli.message_filter import MessageFilter
+from sotbus.comm.mailbox.state_folder import StateMail, find_state_folder
 from sotbus.comm.session.mail import merged
+from sotbus.comm.session.mailboxes import INSTANCE
 from sotbus.config.nicknames import Nicknames
-from sotbus.node.messages.lines import canonical_id
+from sotbus.errors import GateRefused, NotHere, NotJoined
 from sotbus.wire import message
+from sotbus.wire.id_endings import choose_id
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -20,62 +24,62 @@ if TYPE_CHECKING:
     from typing import Any
 
     from sotbus.comm.mailbox.reader import History
+    from sotbus.comm.session.client import Client
+    from sotbus.comm.session.mail import Mailboxes
 
 
 def run_log(given: Namespace) -> int:
-    """Print a mailbox's past messages, without marking any as read."""
+    """Print a session's past messages, without marking any as read."""
     client = open_client()
     nicknames = Nicknames(client)
     sender = given.sender and nicknames.expand(given.sender)
-    wanted = MessageFilter(given.grep, sender, message.stamp(given.since) if given.since else "", given.thread)
-    boxes = messages.named_mailboxes(client, given.handle)
+    boxes = _find_mailboxes(client, given)
     number = 0
     with ExitStack() as opened:
         histories = boxes.histories(opened, output.err)
-        wanted.find_thread(histories)
+        thread = given.thread and choose_id(given.thread, _list_ids(histories))
+        wanted = MessageFilter(given.grep, sender, message.stamp(given.since) if given.since else "", thread)
         for key, new, line, value in _all(histories, wanted) if given.all else _last(histories, given.n, wanted):
             number += 1
             _show(key, new, line, value, given, nicknames)
     if number == 0 and not given.json:
         output.out("No messages.")
+    if given.all or number < given.n:
+        _note_earlier_conversations(client, given, boxes)
     return 0
 
 
-class MessageFilter:
-    """A filter for the messages to show. A criterion that is None or ``""`` matches every message."""
-
-    def __init__(self, text: re.Pattern[str] | None, sender: str | None, since: str, thread: str | None) -> None:
-        self._text = text
-        self._sender = sender
-        self._since = since
-        self._thread = thread
-
-    def find_thread(self, histories: Sequence[History]) -> None:
-        """Correct the filter's thread ID if the user typed it in lower case.
-
-        It is changed to upper case only if ``histories`` has a thread with the upper-case ID, and none with the ID as
-        typed.
-        """
-        if self._thread:
-            self._thread = canonical_id(
-                self._thread, lambda id_: any(_last(histories, 1, MessageFilter(None, None, "", id_)))
-            )
-
-    def __call__(self, value: dict[str, Any]) -> bool:
-        more = value.get("sotbus")
-        more = more if isinstance(more, dict) else {}
-        return (
-            (self._text is None or self._text.search(str(message.message_text(value))) is not None)
-            and (self._sender is None or _is_from(value, self._sender))
-            and str(value.get("ts", "")) >= self._since
-            and (self._thread is None or self._thread in (more.get("thread"), more.get("id")))
-        )
+def _find_mailboxes(client: Client, given: Namespace) -> Mailboxes:
+    try:
+        return named_mail.find_mailboxes(client, given.handle)
+    except (NotJoined, NotHere) as error:
+        if not isinstance(error, GateRefused):
+            name = [given.handle] if given.handle else []
+            feed_hints.add_feed_hint(client, error, *name, *feed_hints.list_log_options(given))
+        raise
 
 
-def _is_from(value: dict[str, Any], sender: str) -> bool:
-    from sotbus.label import is_from  # slow to import
+def _list_ids(histories: Sequence[History]) -> Iterator[str]:
+    """Yield the ID and the thread of each message."""
+    for history in histories:
+        for _, _, _, value in _read_all(history):
+            more = value.get("sotbus")
+            for key in ("id", "thread"):
+                if isinstance(more, dict) and isinstance(more.get(key), str):
+                    yield more[key]
 
-    return is_from(value, sender)
+
+def _note_earlier_conversations(client: Client, given: Namespace, boxes: Mailboxes) -> None:
+    """Name the feed if other sessions have had the name, and their mail is not in these mailboxes."""
+    name = given.handle or boxes[0].owner
+    if not name or name.startswith("@") or given.json or not feed_hints.is_for_person(client):
+        return
+    folder = StateMail(find_state_folder(client)[0], INSTANCE)
+    bearers = named_mail.ask_for_bearers(client, name).sessions
+    others = {bearer.id for bearer in bearers} - {box.key for box in boxes}
+    if any(os.path.exists(folder.inbox(instance)) for instance in others):
+        advice = feed_hints.format_advice(name, *feed_hints.list_log_options(given))
+        output.err(output.shown(f"note: earlier sessions called {name} have more mail; to see it, {advice}"))
 
 
 Shown = tuple[str, bool, bytes, "dict[str, Any]"]

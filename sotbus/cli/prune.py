@@ -13,14 +13,15 @@ import os
 import sys
 import time
 from collections import Counter
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 
 from sotbus.bus.values import parse_message
 from sotbus.cli import layout, messages, output
 from sotbus.cli.context import open_client
+from sotbus.cli.message_ids import whole_id
 from sotbus.cli.watchdog import watchdog
 from sotbus.comm.mailbox import prune
-from sotbus.comm.mailbox.state_folder import StateMail, find_state_folder
+from sotbus.comm.mailbox.state_folder import StateMail, find_state_folder, moved_id
 from sotbus.comm.registry import handles
 from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session import old_rows
@@ -40,7 +41,7 @@ from sotbus.errors import (
 )
 from sotbus.label import HUMAN
 from sotbus.machine import system
-from sotbus.node.messages.lines import canonical_id, moved_id
+from sotbus.node.messages.lines import canonical_id
 from sotbus.resolve.local import INSTANCE, SERVICE
 from sotbus.text import ago, bounded, counted
 from sotbus.wire.operations import PruneRequest, ThreadRequest
@@ -90,6 +91,8 @@ def run_prune(given: Namespace) -> int:
     if given.rows:
         return prune_rows(client, older_days, yes=given.yes, as_json=given.json)
     if given.message is not None:
+        with suppress(NeedsNode):  # a whole ID needs none
+            given.message = whole_id(client, given.message)
         return _prune_one(client, given.message, yes=given.yes, as_json=given.json)
     return _prune_read_mail(client, given)
 

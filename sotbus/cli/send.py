@@ -39,6 +39,9 @@ SLOW_INPUT_S = 0.1
 NAMED_AT_MOST = 20
 """Maximum number of skipped handles that a broadcast's note lists."""
 
+RESOLVE_S = 1.0
+"""Seconds for which a note waits for the node to look up a word of the text."""
+
 STDIN = "standard input"
 
 READ_BYTES = 1 << 16
@@ -90,6 +93,11 @@ def run_send(given: Namespace) -> int:
             notes += _handle_notes(outbox, appended, only_unwakeable=not _wants_state(client, given))
         for note in notes:
             output.err(output.shown(f"note: {note}"))
+        if results.filed and _may_have_meant_several(given):
+            try:
+                _note_second_recipient(client, given)
+            except (SotbusError, OSError):
+                pass  # the message is filed
         if given.expect and results.filed and not given.json:
             from sotbus.comm.session import advice
 
@@ -118,6 +126,11 @@ def choose_sender(client: Client, given: Namespace) -> None:
 def _takes_notes(given: Namespace) -> bool:
     """Return whether the output may have notes about the recipient."""
     return not (given.script or getattr(given, "broadcast", False))
+
+
+def _may_have_meant_several(given: Namespace) -> bool:
+    """Return whether this is a ``send`` to one recipient, with no ``--`` to show where the text begins."""
+    return given.subcommand == "send" and _takes_notes(given) and not given.has_separator
 
 
 def _wants_state(client: Client, given: Namespace) -> bool:
@@ -188,7 +201,7 @@ def _append(outbox: Outbox, given: Namespace, to: str, text: str) -> str:
         if isinstance(error, NeedsNode):
             error.hint = error.hint or "run 'sotbus serve' to start the node and send again, or omit --id"
         elif error.code == NotHere.code and not given.broadcast:
-            error.hint = error.hint or _suggest_handles(to[1:], outbox)
+            error.hint = error.hint or _describe_former(outbox.client, given, to) or _suggest_handles(to[1:], outbox)
         raise
     if to[1:] == outbox.sender.handle:
         _note_own_handle(given, to)
@@ -292,7 +305,11 @@ def send_request(
         wait_s=wait_s,
     )
     try:
-        sent = make_node_client(client).send(request.replace(to="", re=to) if given.subcommand == "reply" else request)
+        if given.subcommand == "reply":
+            from sotbus.cli.message_ids import whole_id
+
+            request = request.replace(to="", re=whole_id(client, to))
+        sent = make_node_client(client).send(request)
     except Refused as error:
         from sotbus.cli import hints
         from sotbus.comm.session.relay import explain
@@ -328,6 +345,39 @@ def _check_recipients(client: Client, given: Namespace) -> None:
         is_listed = to.startswith("@") and to[1:] in client.entries()
         if not is_listed and (found := make_node_client(client).call(ResolveRequest(to)).resolution).error:
             raise Refused(f"{found.detail}, so nothing was sent to any recipient", found.error, hint=hint)
+
+
+def _describe_former(client: Client, given: Namespace, to: str) -> str:
+    """Ask a running node whose an unknown handle was. Return ``""`` if it cannot say."""
+    from sotbus.cli.named_mail import ask_for_bearers
+
+    return "" if given.script else ask_for_bearers(client, to[1:]).hint
+
+
+def _note_second_recipient(client: Client, given: Namespace) -> None:
+    """Print a note if the first word of the text that was sent is a recipient's name.
+
+    Only before a quoted text is it worth asking the node, which may have to ask others.
+    """
+    first, *rest = given.words
+    if not (rest and is_handle(first)) or first == given.targets[0]:
+        return
+    is_before_quotes = any(" " in word for word in rest)
+    if first in client.entries() or (is_before_quotes and _can_resolve(client, first)):
+        to = given.targets[0]
+        output.err(
+            output.shown(
+                f"note: only {to} is a recipient, and the word {first} was sent as text; to send to several "
+                f"recipients, run 'sotbus send {to.removeprefix('@')} {first} -- TEXT'"
+            )
+        )
+
+
+def _can_resolve(client: Client, name: str) -> bool:
+    from sotbus.comm.session.autostart import make_node_client
+    from sotbus.wire.operations import ResolveRequest
+
+    return not make_node_client(client, starts=False).call(ResolveRequest(name), RESOLVE_S).resolution.error
 
 
 def _suggest_handles(to: str, outbox: Outbox) -> str:

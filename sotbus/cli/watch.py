@@ -15,13 +15,14 @@ import trio
 from sotbus.bus.blocking import MailboxReader, keep_live
 from sotbus.bus.bus import HEARTBEAT_S
 from sotbus.bus.mail import IDLE_S, follow, get_worker, read_when_free
-from sotbus.cli import messages, output
+from sotbus.cli import feed_hints, messages, named_mail, output
 from sotbus.cli.context import open_client
 from sotbus.cli.watchdog import watchdog
 from sotbus.comm.mailbox.reader import Snapshot
 from sotbus.comm.session.client import Client
 from sotbus.comm.session.mail import Mailbox
 from sotbus.config.nicknames import Nicknames
+from sotbus.errors import GateRefused, NotJoined
 from sotbus.files import has_no_reader
 from sotbus.machine.pinned_code import pin_code
 from sotbus.runtime.threads import DISK_S, Worker, mount_limiter
@@ -34,29 +35,40 @@ SILENT_S = 10.0
 
 def run_watch(given: Namespace) -> int:
     client = open_client()
-    boxes = messages.named_mailboxes(client, given.handle, waits=True)
+    try:
+        boxes = named_mail.find_mailboxes(client, given.handle, waits=True)
+    except NotJoined as error:
+        if not isinstance(error, GateRefused):
+            feed_hints.add_feed_hint(client, error, "--follow")
+        raise
     boxes.check(output.err, has_mail=True)
     watchdog.stop()  # this thread makes no more calls into the file system, so Ctrl-C works
     pin_code()
-    trio.run(
-        partial(_print, boxes, unread=given.unread, raw=given.raw, as_json=given.json, nicknames=Nicknames(client))
-    )
+    trio.run(_print, client, boxes, given)
     return 0
 
 
-async def _print(boxes: Sequence[Mailbox], *, unread: bool, raw: bool, as_json: bool, nicknames: Nicknames) -> None:
+async def _print(client: Client, boxes: Sequence[Mailbox], given: Namespace) -> None:
     """Print messages as they arrive. *Errors*: those of :func:`follow`; OSError if printing fails."""
+    nicknames = Nicknames(client)
 
     def show(line: bytes) -> None:
         value = message.parse(line)
         if value is not None:
-            output.out(messages.as_json(line) if as_json else messages.as_text(value, raw, nickname=nicknames.of))
+            output.out(
+                messages.as_json(line) if given.json else messages.as_text(value, given.raw, nickname=nicknames.of)
+            )
             output.flush()
 
-    client = boxes[0].client
+    async def find_more() -> Sequence[Mailbox]:
+        """Look for the mailboxes of the name's next holder, as after ``/clear``."""
+        if given.handle is None or given.handle.startswith("@"):
+            return []
+        return await worker.run(partial(named_mail.list_holders_mailboxes, client, boxes[0].owner or given.handle))
+
     worker = await get_worker(client)
     trio.lowlevel.spawn_system_task(report_silence, client, worker)  # ends with the run
-    await follow(boxes, show, unread=unread, idle=_check_reader, worker=worker)
+    await follow(boxes, show, unread=given.unread, idle=check_reader, worker=worker, find_more=find_more)
 
 
 async def report_silence(client: Client, worker: Worker) -> None:
@@ -78,7 +90,7 @@ async def report_silence(client: Client, worker: Worker) -> None:
             is_silent = True
 
 
-def _check_reader() -> None:
+def check_reader() -> None:
     """Raise BrokenPipeError if standard output is a pipe whose reader has exited.
 
     Otherwise ``sotbus watch`` would notice that only when it prints the next message.

@@ -37,7 +37,7 @@ release 0.1.0.
 FETCH_ATTEMPTS = 5
 """Number of attempts to fetch a reply that is known to exist, if the node is briefly unavailable."""
 
-LATER_IN_FEED = "a later reply will be in the feed of 'sotbus top'"
+LATER_IN_FEED = "'sotbus human feed' will show a later reply"
 """Advice for an anonymous asker that has stopped waiting."""
 
 

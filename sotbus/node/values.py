@@ -18,7 +18,7 @@ from sotbus.plugin.protocols import Filing
 from sotbus.resolve.local import HANDLE, HERE, INSTANCE, REMOTE, SUBAGENT, for_parent, subagent_header
 from sotbus.runtime.threads import run_in_thread
 from sotbus.text import bounded, seconds
-from sotbus.wire.message import stamp
+from sotbus.wire.message import TO_NAME, stamp
 from sotbus.wire.results import HELD, Addressed, RecipientNote, SendResult
 
 if TYPE_CHECKING:
@@ -100,6 +100,7 @@ class Indexed(NamedTuple):
     :param moved: the new ID that the message gets if it is passed from a subagent's mailbox to the parent session's. It
         is ``""`` for a message that is not in a subagent's mailbox.
     :param via: the other node that passed the message to this one, or ``""``.
+    :param label: the sender's label, or ``""``.
     """
 
     message_id: str
@@ -115,6 +116,7 @@ class Indexed(NamedTuple):
     ts: str
     moved: str
     via: str = ""
+    label: str = ""
 
 
 class Sender(NamedTuple):
@@ -289,6 +291,7 @@ class Dispatch(NamedTuple):
     :param no_reply: the next node's reason why no reply can return; see :mod:`sotbus.node.send.reply_path`.
     :param is_awaited: a request was waiting for this reply when it was filed.
     :param is_announced: the node that filed this message notifies the person of it.
+    :param to_name: the recipient's name, to be stored with a message whose mailbox does not show it.
     :param reply_line: a reply's line, if this attempt has written and synced it in a session's or service's mailbox.
     """
 
@@ -307,6 +310,7 @@ class Dispatch(NamedTuple):
     no_reply: str = ""
     is_awaited: bool = False
     is_announced: bool = False
+    to_name: str = ""
     reply_line: bytes = b""
 
     @classmethod
@@ -441,6 +445,8 @@ class Outgoing:
         :param node: the node that has the recipient's mailbox.
         """
         message_id, more = sent.message_id or None, self.fields
+        if sent.to_name:
+            more = {**more, TO_NAME: sent.to_name}
         if message_id and not self.is_repeatable:
             message_id, more = None, {"id": message_id, **more}  # never retried, so skip the store's record
         text = for_parent(self.text, sent.header) if sent.kind == INSTANCE else self.text

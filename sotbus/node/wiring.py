@@ -24,10 +24,12 @@ from sotbus.node.handlers.agents import AgentService
 from sotbus.node.handlers.authentication import Authenticator, Callers
 from sotbus.node.handlers.boxes import BoxService
 from sotbus.node.handlers.dismissals import DismissalService
+from sotbus.node.handlers.feed import FeedService
 from sotbus.node.handlers.held import HeldService
 from sotbus.node.handlers.inbox import InboxService
 from sotbus.node.handlers.jobs import JobService
 from sotbus.node.handlers.moved import MovedService
+from sotbus.node.handlers.name_hints import NameHints
 from sotbus.node.handlers.needs import NeedsService
 from sotbus.node.handlers.overview import OverviewService
 from sotbus.node.handlers.overview_jobs import JobsBySession
@@ -587,6 +589,7 @@ def _build_handlers(state: State, bus: Bus, supervision: Supervision, notes: Rec
     roster = Roster(router=router, clients=clients, sessions=listed)
     overview, boxes = _build_overview(state, bus, supervision.stalls, listed)
     moved = MovedService(auth=auth, router=router, moves=state.moves, forwarder=bus.forwarder)
+    hints = NameHints(router=router, endings=state.endings, store=state.store)
     return Handlers(
         agents=AgentService(
             auth=auth,
@@ -599,6 +602,7 @@ def _build_handlers(state: State, bus: Bus, supervision: Supervision, notes: Rec
             overview=overview,
             notes=notes,
             moved=moved,
+            hints=hints,
         ),
         peers=PeerService(
             pipeline=bus.pipeline,
@@ -608,6 +612,7 @@ def _build_handlers(state: State, bus: Bus, supervision: Supervision, notes: Rec
             asks=supervision.asks,
             notes=notes,
             states=supervision.recipient_states,
+            hints=hints,
         ),
         sessions=_build_session_service(state, bus, auth, notes),
         jobs=_build_job_service(state, bus, auth, supervision.stalls),
@@ -617,6 +622,8 @@ def _build_handlers(state: State, bus: Bus, supervision: Supervision, notes: Rec
         held=HeldService(auth=auth, held=bus.held, receipts=state.receipts, returns=bus.returns, nodes=router.nodes),
         moved=moved,
         overview=overview,
+        feed=FeedService(auth=auth, router=router, receipts=state.receipts),
+        hints=hints,
         boxes=boxes,
         notifications=supervision.notifications,
     )

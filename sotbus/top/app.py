@@ -256,15 +256,15 @@ class Top(App[int]):
         if overview is not None and self._page == SESSIONS:
             head[:0] = needs.summary(overview, self.size.height - len(head) - len(foot) - MIN_LIST_LINES)
             room = self.size.height - len(head) - len(foot) - self._items.virtual_size.height
-            foot[:0] = self._feed_end(overview, room)
+            foot[:0] = self._feed_end(room)
         self._head.show(*head)
         self._foot.show(*foot)
 
-    def _feed_end(self, overview: Overview, room: int) -> list[StyledLine]:
+    def _feed_end(self, room: int) -> list[StyledLine]:
         """Return as many of the feed's last lines as fit, with their heading, into ``room`` lines."""
         if room < 2 or not self._feed or self._wanted:
             return []
-        entries = pages.feed_entries(self._feed[1 - room :], overview)
+        entries = pages.feed_entries(self._feed[1 - room :])
         return [pages.rule(self.size.width, "Messages"), *(entry.lines[0] for entry in entries)]
 
     def _reveal(self) -> None:
@@ -315,9 +315,9 @@ class Top(App[int]):
         mentioned = {address for message in self._messages or () for address in (message.to, message.sender)}
         return tables.names_by_address(session for session in overview.sessions if session.address in mentioned)
 
-    def _whole_feed(self, overview: Overview) -> tuple[StyledLine, list[StyledLine]]:
+    def _whole_feed(self, _: Overview) -> tuple[StyledLine, list[StyledLine]]:
         """Show the feed, and the selected message's text below it. A selection on the last message follows new ones."""
-        items, entries, width = self._items, pages.feed_entries(self._feed or [], overview), self.size.width
+        items, entries, width = self._items, pages.feed_entries(self._feed or []), self.size.width
         follows = not items.items or items.selected is items.items[-1]
         if follows and entries:
             items.chosen = entries[-1].key

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.address import UUID
 from sotbus.comm.registry.entry import age_s
+from sotbus.feed.naming import format_route
 from sotbus.top import tables
 from sotbus.top.tables import StyledLine, remedy
 from sotbus.top.widgets import wrapped
@@ -96,21 +97,16 @@ def _entries(messages: Sequence[PastMessage], lines: Callable[[PastMessage], lis
         yield Entry((key, copies[key]), lines(message), message)
 
 
-def feed_entries(messages: Sequence[PastMessage], overview: Overview) -> list[Entry]:
+def feed_entries(messages: Sequence[PastMessage]) -> list[Entry]:
     """Return one line for each message of the feed: its local time, its sender and recipient, and its text."""
-    mentioned = {address for message in messages for address in (message.to, message.sender)}
-    names = {
-        address: tables.display_name(session) + ("" if session.local else f" on {shown(session.box)}")
-        for session in overview.sessions
-        for address in addresses(session, overview)
-        if address in mentioned
-    }
 
     def line(message: PastMessage) -> list[StyledLine]:
-        sender = names.get(message.sender) or short_ids(shown(message.from_))
-        to = names.get(message.to) or short_ids(shown(message.to_label or message.to))
+        if message.to_name:
+            route = format_route(message)
+        else:  # a node of 0.5.0 or older
+            route = short_ids(shown(f"{message.from_} -> {message.to_label or message.to}"))
         text = shown(message.text.strip().replace("\n", " ↵ "))
-        return [StyledLine(f"{_local_time(message.at)} {sender} -> {to} │ {text}")]
+        return [StyledLine(f"{_local_time(message.at)} {route} │ {text}")]
 
     return list(_entries(messages, line))
 

@@ -64,6 +64,8 @@ def age(seconds: float) -> str:
 
 
 def display_name(session: Session) -> str:
+    if session.label not in ("", session.handle):
+        return shown(session.label)
     if session.colleague and session.handle:  # "@name" would reach one's own session of that name
         return shown(session.handle)
     return shown(f"@{session.handle}" if session.handle else session.label or session.id[:SHORT_ID])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from sotbus.errors import BadRequest
 from sotbus.text import quoted
+from sotbus.wire.message import shown, to_valid_unicode
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -24,6 +25,14 @@ UP, DOWN = SERVICE_STATES = ("up", "down")
 
 MAX_SUMMARY = 200
 """Maximum length of a session's summary in a list of recipients, in characters."""
+
+MAX_PROJECT = 64
+"""Maximum length of a project's name in a list of recipients, in characters."""
+
+
+def project_name(folder: str) -> str:
+    """Return a folder's name as a listing shows it: in any script, but short and safe for a terminal."""
+    return shown(to_valid_unicode(folder[:MAX_PROJECT]))[:MAX_PROJECT]
 
 
 def service_state(*, is_up: bool) -> str:
@@ -97,4 +106,4 @@ def _owner(row: Listed) -> str:
 
 def _is_named(row: Listed, wanted: str) -> bool:
     address = row.address if "@" in wanted else row.address.partition("@")[0]
-    return any(wanted in text.casefold() for text in (address, row.label, row.project))
+    return any(wanted in text.casefold() for text in (address, row.label, row.project, row.was))

@@ -198,6 +198,9 @@ def is_from_person(fields: Mapping[str, object]) -> bool:
 PASSED, AWAITED = "passed", "awaited"
 """The fields of a message that has followed a conversation: the token of that step, and whether it is an answer."""
 
+TO_NAME = "to_name"
+"""The field with the recipient's name at the time of filing. Only the filing node sets it."""
+
 NOTIFIED = "notified"
 """The field of a message or a notice whose sender's node notifies the person of it."""
 

@@ -398,6 +398,7 @@ class Listed(Addressed):
 
     If the entry is a handle, ``instance`` is the ID of the session that holds it. ``parked`` is true for a closed
     conversation that can be resumed. ``project`` names the folder in which the session runs, or last ran.
+    ``was`` is the last handle of a closed conversation, which only its own user sees.
 
     ``to`` is the shortest address that resolves to the recipient, and is the same for a session and its handles.
     ``harness`` is the agent program, ``state`` what the session is doing, and ``summary`` its own description of that.
@@ -412,6 +413,7 @@ class Listed(Addressed):
     unread_since: str = ""
     instance: str = ""
     project: str = ""
+    was: str = ""
     harness: str = ""
     state: str = ""
     status: SessionStatus | None = None
@@ -848,12 +850,17 @@ class PastMessage(Message):
     label (display name).
 
     In the feed, every message has ``to``, and ``to_label`` is the name of a local session that ``to`` gives by its ID.
+    ``from_name`` and ``to_name`` are the names that people know. ``state`` is as in :class:`StoredLine`.
     """
 
     to: str = ""
     to_label: str = ""
     sender: str = ""
     unread: bool = False
+    from_name: str = ""
+    to_name: str = ""
+    verified: bool = False
+    state: str = ""
 
 
 class History(Result):

@@ -50,6 +50,7 @@ class Folder:
     """In place of the comm folder, in which nobody is ever listed, so that its snapshot is always fresh."""
 
     client = SimpleNamespace(settings=Settings(), box=SimpleNamespace(declared_host="vm"), clock=time.time)
+    last = None
 
     def recent(self):
         return SimpleNamespace(agents={}, routes={}, guest=False, at=float("inf"))

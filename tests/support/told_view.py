@@ -28,7 +28,12 @@ from support.world import World
 
 MANAGER = FlockManager("local m")
 
-RECIPIENTS = SimpleNamespace(node="u.vm", own=KnownNode("u", "vm"), person=PersonInbox(None, KnownNode("u", "vm")))
+RECIPIENTS = SimpleNamespace(
+    node="u.vm",
+    own=KnownNode("u", "vm"),
+    person=PersonInbox(None, KnownNode("u", "vm")),
+    names=SimpleNamespace(of_holder=lambda *_: ""),
+)
 
 
 class View:
@@ -84,7 +89,7 @@ def fake_pipeline(send=None, view=None):
 
 def service_of(pipeline, rows=None, log=None):
     """A service without the operations of ``agent.sock``."""
-    peers = PeerService(pipeline, SimpleNamespace(receipts=None), None, None, None, None, None)
+    peers = PeerService(pipeline, SimpleNamespace(receipts=None), None, None, None, None, None, None)
     handlers = SimpleNamespace(peers=peers, overview=SimpleNamespace(events=Events()))
     return NodeService(pipeline, handlers, rows, log, dict)
 

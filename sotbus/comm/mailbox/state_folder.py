@@ -148,6 +148,13 @@ class StateMail(Folder):
             raise FolderError(f"cannot create the mail folder {self.root} ({error_reason(error)})") from error
 
 
+def moved_id(mailbox: str, line: bytes) -> str:
+    """Compute the ID of the copy that is made when a subagent's unread message moves to its parent session."""
+    from hashlib import sha256
+
+    return sha256(f"{mailbox}\n".encode() + line).hexdigest()
+
+
 def _stem(key: str) -> str:
     if "/" not in key:
         return key

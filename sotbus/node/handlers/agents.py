@@ -21,11 +21,12 @@ from sotbus.node.pruning.probes import is_probe
 from sotbus.node.send.pipeline import LONGEST_WAIT_S, REPLY
 from sotbus.node.send.reply_path import why_no_reply
 from sotbus.node.store.store import FILED, NOT_FILED
-from sotbus.node.values import ANONYMOUS, GRACE_S, Outgoing, hung, in_thread
+from sotbus.node.values import ANONYMOUS, GRACE_S, HTTP, Outgoing, hung, in_thread
 from sotbus.resolve.errors import Gone, NotFound, Unavailable
 from sotbus.resolve.local import INSTANCE, REMOTE, SERVICE, SUBAGENT, ResolvedTarget, ResolveResult
 from sotbus.times import MAX_WHOLE_S
 from sotbus.wire import results
+from sotbus.wire.history import WholeId
 from sotbus.wire.listing import Filter
 
 if TYPE_CHECKING:
@@ -35,12 +36,14 @@ if TYPE_CHECKING:
     from sotbus.node.expect.expectations import Expectations
     from sotbus.node.handlers.authentication import Authenticator
     from sotbus.node.handlers.moved import MovedService
+    from sotbus.node.handlers.name_hints import NameHints
     from sotbus.node.handlers.overview import OverviewService
     from sotbus.node.handlers.recipient_note import RecipientNotes
     from sotbus.node.handlers.recipients import Roster
     from sotbus.node.send.pipeline import Pipeline, Waiters
     from sotbus.node.values import Caller, Dispatch, Indexed, Sender
     from sotbus.wire import operations as ops
+    from sotbus.wire.history import WholeIdRequest
 
 THREADS = 8
 """Maximum number of threads that write to the node's database for requests on ``agent.sock``."""
@@ -68,7 +71,9 @@ class AgentService:
         overview: OverviewService,
         notes: RecipientNotes,
         moved: MovedService,
+        hints: NameHints,
     ) -> None:
+        self._hints = hints
         self._moved = moved
         self._auth = auth
         self._pipeline = pipeline
@@ -100,7 +105,12 @@ class AgentService:
             new.describe = request.describe
             new.wait_s = min(request.wait_s, MAX_WHOLE_S)
             new = self._expectations.unquiet_answer(new)
-            sent = await self._send(new, request.expect_s)
+            try:
+                sent = await self._send(new, request.expect_s)
+            except SotbusError as error:
+                if not (new.sender.is_http_anonymous or new.replied_to):
+                    await self._hints.add_to(error, new.to, deadline)
+                raise
             result = sent.result(sent.unreachable)
             takes_reply = new.sender.kind != ANONYMOUS or new.wait_s > 0
             if takes_reply and (why := why_no_reply(self._router, new, sent)):
@@ -156,7 +166,7 @@ class AgentService:
             sender = _as_addressed(sender, replied_to)
         return Outgoing.of_send(request, sender, deadline, replied_to)
 
-    async def resolve(self, request: ops.ResolveRequest, _: Caller, bound_s: float) -> results.Resolved:
+    async def resolve(self, request: ops.ResolveRequest, caller: Caller, bound_s: float) -> results.Resolved:
         """Resolve an address and report each step, without sending anything."""
         deadline, nodes = trio.current_time() + bound_s, self._router.nodes
         found = await self._router.resolve(request.to, deadline)
@@ -165,14 +175,20 @@ class AgentService:
             held = self._pipeline.held
             if isinstance(found.outcome, Unavailable) and held is not None and held.hold_s(far.node):
                 found.outcome = replace(far, waits=f"{far.node} is unreachable, so a message would be held")
+        if isinstance(found.outcome, SotbusError) and _is_own(caller):
+            await self._hints.add_to(found.outcome, request.to, deadline)
         if (cached := nodes.cached(request.to)) is not None:
             found.steps.insert(0, ("cache", f"a send tries {cached.node} first, where the ID was recently live"))
         return results.Resolved(resolution=_resolution(found))
 
-    async def recipients(self, request: ops.RecipientsRequest, _: Caller, bound_s: float) -> results.Recipients:
+    async def recipients(self, request: ops.RecipientsRequest, caller: Caller, bound_s: float) -> results.Recipients:
         """Return one page of the recipient list. ``more`` is true if another page follows."""
         wanted = Filter(request.status, request.name, down=request.down)
-        return await self._roster.for_agent(request.node, request.skip, trio.current_time() + bound_s, wanted)
+        page = await self._roster.for_agent(request.node, request.skip, trio.current_time() + bound_s, wanted)
+        if not _is_own(caller):
+            for row in page.recipients:
+                row.pop("was", None)
+        return page
 
     async def message(self, request: ops.MessageRequest, caller: Caller, bound_s: float) -> results.Receipt:
         """Return a message's receipt: its state (such as filed or acknowledged) and the facts that show that state."""
@@ -304,11 +320,15 @@ class AgentService:
         await in_thread(partial(self._auth.check_on_host, caller), bound_s, self._threads)
         return await self._overview.history(request.address, deadline)
 
-    async def feed(self, _: ops.FeedRequest, caller: Caller, bound_s: float) -> results.History:
-        """Return the latest messages of this box, to the same callers as :meth:`history`."""
-        deadline = trio.current_time() + bound_s
-        await in_thread(partial(self._auth.check_on_host, caller), bound_s, self._threads)
-        return await self._overview.feed(deadline)
+    async def whole_id(self, request: WholeIdRequest, caller: Caller, bound_s: float) -> WholeId:
+        """Return the ID that an ending stands for, among the messages that the caller may see."""
+        if request.as_person:
+            await in_thread(partial(self._auth.check_on_host, caller), bound_s, self._threads)
+            caller = replace(caller, sender=self._recipients.person.sender)
+        sender = await self._auth.with_mailboxes(await self._auth.sender(caller, bound_s), caller, bound_s)
+        return WholeId(
+            id=await in_thread(partial(self._messages.whole_id, sender, request.ending), bound_s, self._searching)
+        )
 
     async def _canonical(self, typed: str, bound_s: float) -> str:
         """Return a message ID as it is stored, given the ID as a user typed it.
@@ -339,6 +359,11 @@ class AgentService:
         elif not await in_thread(partial(remove, sender), bound_s, self._threads):
             raise NotFound(f"{sender} is not muted", hint="run 'sotbus mutes' to list muted senders")
         return results.Mutes(address=sender)
+
+
+def _is_own(caller: Caller) -> bool:
+    """Check whether a caller is certainly this user's. An HTTP client without a token need not be."""
+    return caller.kind != HTTP or (caller.sender is not None and not caller.sender.is_http_anonymous)
 
 
 def _as_addressed(sender: Sender, got: Indexed) -> Sender:

@@ -1,123 +1,98 @@
-"""The latest messages of this box, for the feed of ``sotbus top`` (docs/top.md).
+"""The operations behind the feeds of ``sotbus human feed`` and ``sotbus top``.
 
-They are read from the ends of the mailbox files, because much mail is written without the node.
+They are served only on ``agent.sock``, to any process of this user in the node's pid namespace, since it could read the
+files itself. No MCP tool, HTTP route or command that ``sotbus setup`` allows may call them.
 """
 
 from __future__ import annotations
 
-import heapq
-import os
-from contextlib import suppress
-from itertools import count, islice
-from typing import TYPE_CHECKING
+from functools import partial
+from typing import TYPE_CHECKING, TypeVar
 
-from sotbus.bus.values import as_data, parse_message
-from sotbus.comm.mailbox import reader
-from sotbus.comm.session.mail import filed_at
-from sotbus.errors import FolderError, SotbusError
-from sotbus.resolve.local import HANDLE, SUBAGENT
+import trio
+
+from sotbus.address import UUID
+from sotbus.feed.naming import Naming
+from sotbus.feed.reader import FeedReader
+from sotbus.node.messages.stored_mail import read_page
+from sotbus.node.values import in_thread
 from sotbus.wire import message
-from sotbus.wire.results import PastMessage
+from sotbus.wire.history import SessionName
+from sotbus.wire.results import History
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable
 
-    from sotbus.bus.values import Message
-    from sotbus.comm.session.client import Client
+    from sotbus.node.handlers.authentication import Authenticator
     from sotbus.node.messages.receipts import Receipts
+    from sotbus.node.send.routing import Router
+    from sotbus.node.values import Caller
+    from sotbus.wire.history import SessionNameRequest, StoredMailRequest, StoredPage
+    from sotbus.wire.operations import FeedRequest
+    from sotbus.wire.results import PastMessage
+
+T = TypeVar("T")
 
 FEED_LENGTH = 100
 
 MAX_FEED_TEXT = 300
-"""Maximum length of a message's text, and of each of its other fields, in the feed, in characters."""
+"""Maximum length of a message's text, and of each of its other fields, in the feed of ``top``, in characters."""
 
-MAILBOX_BYTES = 1 << 21
-"""Number of bytes after which no more lines of one mailbox are read."""
-
-
-def past_message(mail: Message, most: int, **more: object) -> PastMessage:
-    """Convert a message for ``sotbus top``, with at most ``most`` characters of its text."""
-    data = PastMessage(**as_data(mail, message.stamp()))
-    data.update(more)
-    if origin := mail.id and mail.raw["sotbus"]["origin"]:
-        data["sender"] = f"{origin.get('id')}@{origin.get('node')}" if isinstance(origin, dict) else ""
-    if len(mail.text) > most:
-        data.update(text=mail.text[:most], cut=f"{len(mail.text) - most} more characters")
-    return data
+THREADS = 2
 
 
-class LatestMessages:
-    """A collection that keeps the newest ``FEED_LENGTH`` messages that it is given."""
+class FeedService:
+    """The handlers of the feeds' requests. *Errors*: SotbusError, also for a caller in a container."""
 
-    def __init__(self) -> None:
-        self._heap: list[tuple[str, int, Message, str]] = []
-        self._order = count(0, -1)  # a mailbox is read backwards
+    def __init__(self, auth: Authenticator, router: Router, receipts: Receipts) -> None:
+        self._auth = auth
+        self._links = router.links
+        self._names = router.recipients.names
+        self._receipts = receipts
+        self._threads = trio.CapacityLimiter(THREADS)
 
-    def wants(self, at: str) -> bool:
-        """Check whether a message with this sort key would be kept."""
-        return len(self._heap) < FEED_LENGTH or at > self._heap[0][0]
+    async def latest(self, _: FeedRequest, caller: Caller, bound_s: float) -> History:
+        """Return this box's latest messages for ``top``. A mailbox that is locked or unreadable is left out."""
+        return await self._serve(self._read_latest, caller, bound_s)
 
-    def add(self, at: str, mail: Message, to: str) -> None:
-        push = heapq.heappush if len(self._heap) < FEED_LENGTH else heapq.heappushpop
-        push(self._heap, (at, next(self._order), mail, to))
+    async def stored(self, request: StoredMailRequest, caller: Caller, bound_s: float) -> StoredPage:
+        """Return a page of the mail in the store. The caller reads the mailboxes itself, and so delays no send."""
+        return await self._serve(partial(read_page, self._receipts, request), caller, bound_s)
 
-    def oldest_first(self) -> list[PastMessage]:
-        found = [past_message(mail, MAX_FEED_TEXT, to=to) for _, _, mail, to in sorted(self._heap)]
-        for data in found:
-            for key, value in data.items():
-                if isinstance(value, str):
-                    data[key] = message.to_valid_unicode(value[:MAX_FEED_TEXT])
-        return found
+    async def name(self, request: SessionNameRequest, caller: Caller, bound_s: float) -> SessionName:
+        """Return the name for an ID."""
+        return await self._serve(lambda: SessionName(name=self._names.of(request.id)), caller, bound_s)
 
+    async def _serve(self, work: Callable[[], T], caller: Caller, bound_s: float) -> T:
+        def check_and_work() -> T:
+            self._auth.check_on_host(caller)
+            return work()
 
-def read_feed(receipts: Receipts) -> list[PastMessage]:
-    """Return the latest messages in this box's mailboxes and those sent to other nodes, oldest first. This blocks.
+        return await in_thread(check_and_work, bound_s, self._threads)
 
-    Replies whose recipient has no mailbox are included. A mailbox that is locked or unreadable is left out.
+    def _read_latest(self) -> History:
+        node = self._receipts.node
+        reader = FeedReader(node, self._receipts.index.clients, partial(read_page, self._receipts), lambda _: None)
+        naming = Naming(node, self._names.of, self._nickname)
+        with reader.search(lambda entry: not entry.state, FEED_LENGTH) as found:
+            return History(messages=[self._for_top(naming.describe(entry)) for entry in found])
 
-    *Errors*: SotbusError if a folder cannot be listed.
-    """
-    latest, clients = LatestMessages(), receipts.index.clients
-    for line in receipts.latest_kept(FEED_LENGTH):
-        if (mail := parse_message(line, "")) is not None:
-            latest.add(filed_at(mail.raw), mail, f"{mail.to}@{receipts.node}")
-    for away in receipts.crossings.latest(FEED_LENGTH):
-        if (mail := parse_message(receipts.crossings.line_of(away), "")) is not None:
-            latest.add(filed_at(mail.raw), mail, away.address)
-    written = [(at, kind, key) for kind, client in clients.items() for at, key in _mailboxes(client)]
-    for written_s, kind, key in sorted(written, reverse=True):
-        limit = message.stamp(written_s + 1)  # no line is newer than its file, whatever its writer's clock said
-        if not latest.wants(limit):
-            break
-        with suppress(SotbusError, OSError):
-            for mail in islice(_backwards(clients[kind], key), FEED_LENGTH):
-                if not latest.wants(at := min(filed_at(mail.raw), limit)):
-                    break
-                name = mail.to if kind == SUBAGENT else key  # a subagent's file is named by a hash
-                latest.add(at, mail, f"@{name}" if kind == HANDLE else f"{name}@{receipts.node}")
-    return latest.oldest_first()
+    def _nickname(self, node: str) -> str:
+        peer = self._links.peers.get(node)
+        return (peer.nickname if peer else "") or node
 
-
-def _mailboxes(client: Client) -> Iterator[tuple[float, str]]:
-    """Yield the time of the last write, and the key, of each mailbox in a client's folder."""
-    try:
-        with os.scandir(client.folder.inboxes) as entries:
-            for entry in entries:
-                if entry.name.endswith(".jsonl"):
-                    with suppress(OSError):  # it was just removed
-                        yield entry.stat().st_mtime, entry.name.removesuffix(".jsonl")
-    except FileNotFoundError:
-        return
-    except OSError as error:
-        raise FolderError(f"cannot read {client.folder.inboxes}: {error.strerror or error}") from error
+    def _for_top(self, data: PastMessage) -> PastMessage:
+        key, _, node = data.to.partition("@")
+        if node == self._receipts.node and UUID.match(key) and "/" not in key:
+            data["to_label"] = self._names.of(key)
+        cut_text(data, MAX_FEED_TEXT)
+        for name, value in data.items():
+            if isinstance(value, str):
+                data[name] = message.to_valid_unicode(value[:MAX_FEED_TEXT])
+        return data
 
 
-def _backwards(client: Client, key: str) -> Iterator[Message]:
-    history = reader.open_history(client, key, lambda _warning: None)
-    if history is not None:
-        with history:
-            for start, line in history.backwards():
-                if (mail := parse_message(line, key)) is not None:
-                    yield mail
-                if history.end - start > MAILBOX_BYTES:
-                    return
+def cut_text(data: PastMessage, most: int) -> None:
+    """Shorten a message's text to ``most`` characters, and say how much is missing."""
+    if len(data.text) > most:
+        data.update(cut=f"{len(data.text) - most} more characters", text=data.text[:most])

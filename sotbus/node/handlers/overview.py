@@ -1,4 +1,4 @@
-"""The operations behind ``sotbus top``: the overview, recent failures, histories and the feed (docs/top.md)."""
+"""The operations behind ``sotbus top``: the overview, recent failures and histories (docs/top.md)."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from sotbus.bus.values import parse_message
+from sotbus.bus.values import as_data, parse_message
 from sotbus.comm.mailbox import reader
 from sotbus.comm.session.mail import filed_at
 from sotbus.comm.settings import LINK
 from sotbus.errors import FILE_HINT, BadRequest, NotHere
-from sotbus.node.handlers.feed import past_message, read_feed
+from sotbus.node.handlers.feed import cut_text
 from sotbus.node.handlers.needs import in_order
 from sotbus.node.handlers.overview_remote import with_remote, with_work
 from sotbus.node.messages.messages import PAGE_BYTES
@@ -34,6 +34,7 @@ from sotbus.wire.results import Event, History, Overview, PastMessage
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
 
+    from sotbus.bus.values import Message
     from sotbus.comm.session.mail import Mailbox
     from sotbus.errors import SotbusError
     from sotbus.node.handlers.needs import NeedsService
@@ -160,12 +161,20 @@ def read_history(boxes: Iterable[Mailbox], sender: str, receipts: Receipts) -> l
         if entry.id and entry.id in ids:
             continue  # a message to itself appears as both sent and received
         ids.add(entry.id)
-        data = past_message(entry, MAX_MESSAGE_TEXT, **more)
+        data = _past_message(entry, more)
         size += len(json.dumps(data))
         if size > PAGE_BYTES:
             break
         found.append(data)
     return found[::-1]
+
+
+def _past_message(mail: Message, more: Mapping[str, Any]) -> PastMessage:
+    data = PastMessage(**as_data(mail, message.stamp()), **more)
+    if origin := mail.id and mail.raw["sotbus"]["origin"]:
+        data["sender"] = f"{origin.get('id')}@{origin.get('node')}" if isinstance(origin, dict) else ""
+    cut_text(data, MAX_MESSAGE_TEXT)
+    return data
 
 
 def _received(box: Mailbox) -> Iterator[tuple[bytes, dict[str, Any]]]:
@@ -187,7 +196,7 @@ def _sent(sender: str, receipts: Receipts) -> Iterator[tuple[bytes, dict[str, An
 
 
 class OverviewService:
-    """The handlers of the overview, history and feed requests, for the trio thread. Deadlines use trio's clock."""
+    """The handlers of the overview and history requests, for the trio thread. Deadlines use trio's clock."""
 
     def __init__(self, router: Router, sessions: LocalSessions, receipts: Receipts, needs: NeedsService) -> None:
         self.events = Events()
@@ -262,16 +271,6 @@ class OverviewService:
                 work = partial(read_history, boxes, sender, self._receipts)
                 return History(messages=await in_thread(work, deadline - trio.current_time(), self._reading))
         raise NotFound(f"{bounded(address)} is not a running session or a service of this node", hint=LIST_HINT)
-
-    async def feed(self, deadline: float) -> History:
-        """Return the latest messages of this box. *Errors*: SotbusError if they cannot be read."""
-        messages = await in_thread(partial(read_feed, self._receipts), deadline - trio.current_time(), self._reading)
-        known = self._router.recipients.instances.sessions
-        for data in messages:
-            name, _, node = data.to.partition("@")
-            if node == self._receipts.node and (sessions := known.get(name.partition("~")[0])):
-                data["to_label"] = sessions[-1].label or sessions[-1].handle
-        return History(messages=messages)
 
 
 def _page(rows: list[Session], most_bytes: int) -> list[Session]:

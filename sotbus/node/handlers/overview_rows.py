@@ -37,15 +37,15 @@ from sotbus.comm.session.status import (
 from sotbus.errors import SotbusError
 from sotbus.label import clean
 from sotbus.node.handlers.overview_jobs import JobsBySession
-from sotbus.node.pauses import name_of
 from sotbus.node.sessions.directory import own_entry, try_resolve
+from sotbus.node.sessions.names import known_name, name_in_commands
 from sotbus.node.status_fields import add_status
 from sotbus.node.values import in_thread
 from sotbus.node.wake.history import NO_WAKER
 from sotbus.node.wake.mail import Backlog, read_backlog
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE
 from sotbus.text import ago
-from sotbus.wire.listing import INBOX, MAX_SUMMARY, PARKED, SERVICE_STATES, UP
+from sotbus.wire.listing import INBOX, MAX_SUMMARY, PARKED, SERVICE_STATES, UP, project_name
 from sotbus.wire.message import stamp, to_valid_unicode
 from sotbus.wire.results import Session
 
@@ -233,7 +233,7 @@ class LocalSessions:
                 continue
             if not row.live and row.state not in SERVICE_STATES:
                 for ended in self._instances.with_id(row.instance or name)[-1:] if private else ():
-                    add_status(row, self._statuses.status(ended, agents, is_fresh=False), name_of(ended))
+                    add_status(row, self._statuses.status(ended, agents, is_fresh=False), name_in_commands(ended))
                 continue
             session = running.get(name if row.kind == INSTANCE else row.instance)
             if session is not None and self._instances.is_live(session):
@@ -242,7 +242,7 @@ class LocalSessions:
                 harness = session.harness
                 folder = session.cwd
                 if private:
-                    add_status(row, status, name_of(session))
+                    add_status(row, status, name_in_commands(session))
             else:
                 entry = Entry.find_or_empty(agents, name if row.kind == HANDLE else "")
                 status = self._handle_status(name, entry)
@@ -251,7 +251,7 @@ class LocalSessions:
                 if private:
                     add_status(row, status, name)
             row.update(harness=clean(harness) or "", state=status.state)
-            if private and (project := clean(entry.repo or os.path.basename(folder))):
+            if private and (project := project_name(entry.repo or os.path.basename(folder))):
                 row["project"] = project
             if private and entry.summary:
                 row["summary"] = to_valid_unicode(entry.summary[:MAX_SUMMARY])
@@ -270,7 +270,7 @@ class LocalSessions:
                     ended = "is not running" if self._has_died(session) else "was closed"
                     why = f"the conversation {ended}; it gets its mail once it is resumed"
                     hint = local.row.status.remedy if local.row.status else ""
-                    local.row.update(why=why, label=session.label or session.handle, hint=hint)
+                    local.row.update(why=why, label=known_name(session), hint=hint)
                     found[local.row.id] = session, local
         self._parked = [session for session, _ in found.values()]
         return [local for _, local in found.values()]
@@ -296,14 +296,14 @@ class LocalSessions:
             for session in self._instances.with_id(name):
                 if self._keeps_row(session, directory):
                     found[name] = self._session(session, agents)
-                    found[name].row["label"] = session.label or session.handle
+                    found[name].row["label"] = known_name(session)
         return list(found.values())
 
     def _session(self, session: RegisteredSession, agents: Mapping[str, Any]) -> Local:
         facts = self._statuses.facts(session, agents, is_fresh=False)
         name, entry, status = str(session.instance), own_entry(session, agents), judge(facts, time.time())
         row = self._row(INSTANCE, f"{name}@{self._recipients.node}", status.state)
-        add_status(row, status, name_of(session))
+        add_status(row, status, name_in_commands(session))
         row.update(id=name, label=session.label or "", harness=session.harness[:MAX_TEXT])
         if entry is not None:
             row.update(handle=session.handle, summary=entry.summary[:MAX_TEXT])
@@ -317,7 +317,7 @@ class LocalSessions:
             row["why"] = PAUSE_REASONS.get(status.pause, "paused")
             row["hint"] = status.remedy(row.handle or row.id)
         elif facts.is_alive and row.unread and not row.why:
-            row["why"], row["hint"] = _why_unread(facts, status, name_of(session))
+            row["why"], row["hint"] = _why_unread(facts, status, name_in_commands(session))
         return local
 
     def _registered(self, service: ServiceStatus) -> Local:

@@ -25,7 +25,7 @@ from sotbus.node.peers.spoke_relay import SpokeRelay
 from sotbus.node.send import folder_nodes
 from sotbus.node.send.reply_path import why_no_reply
 from sotbus.node.values import GRACE_S, Hop, Indexed, Outgoing, Sender, claimed, hung, in_thread
-from sotbus.resolve.errors import Gone
+from sotbus.resolve.errors import Gone, NotFound
 from sotbus.resolve.local import HANDLE, REMOTE
 from sotbus.text import bounded
 from sotbus.wire import results
@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from sotbus.node.expect.asks import OpenAsks
     from sotbus.node.expect.expectations import Expectations
     from sotbus.node.expect.recipient import RecipientStates
+    from sotbus.node.handlers.name_hints import NameHints
     from sotbus.node.handlers.recipient_note import RecipientNotes
     from sotbus.node.handlers.recipients import Roster
     from sotbus.node.messages.messages import MessageQueries
@@ -73,7 +74,9 @@ class PeerService:
         asks: OpenAsks,
         notes: RecipientNotes,
         states: RecipientStates,
+        hints: NameHints,
     ) -> None:
+        self._hints = hints
         self._states = states
         self._expectations = expectations
         self._asks = asks
@@ -147,6 +150,11 @@ class PeerService:
                 sent = await self._pipeline.send(new)
             except Gone:
                 await self._expectations.note_recipient_gone(new)
+                raise
+            except NotFound as error:
+                is_own = fields.get("same_user") and not sender.is_http_anonymous
+                if is_own and self._hints.may_advise(peer.name) and not replied_to:
+                    await self._hints.add_to(error, to, deadline, is_for_peer=True)
                 raise
             self._expectations.note_sent(new)
             result = sent.result()

@@ -15,9 +15,9 @@ from sotbus.comm.session.record import WORKING
 from sotbus.comm.session.status import PARKED, UNWAKEABLE, Status, judge
 from sotbus.errors import SotbusError
 from sotbus.label import clean
-from sotbus.node.pauses import name_of
 from sotbus.node.peers import public
 from sotbus.node.sessions.directory import session_label
+from sotbus.node.sessions.names import known_name, name_in_commands
 from sotbus.node.status_fields import add_status, read_status
 from sotbus.node.values import hung, in_thread
 from sotbus.resolve.errors import NotFound
@@ -142,7 +142,7 @@ class RecipientNotes:
             row.update(unwakeable=status.unwakeable, hint=facts.wake_hint)
         if status.pause:
             row["paused"] = status.pause
-        add_status(row, status, name_of(session))
+        add_status(row, status, name_in_commands(session))
         return row
 
     async def _local(self, sent: Dispatch, agents: Mapping[str, Any]) -> _Recipient | None:
@@ -155,14 +155,17 @@ class RecipientNotes:
             named = self._router.recipients.children.named(session.instance, agent_id) if session else ()
             return _Recipient(next((child.name for child in named), ""), Status(WORKING))
         if sent.kind == HANDLE:
-            entry, name = Entry.find_or_empty(agents, sent.mailbox), sent.mailbox
+            entry = Entry.find_or_empty(agents, sent.mailbox)
+            name = sent.to_name or sent.mailbox
             session = self._session(entry.instance)
             is_dead_service = entry.is_service and session is not None and not self._instances.is_live(session)
             if session is None or is_dead_service or not entry.is_on(self._router.host):
-                status = await in_thread(partial(judge_holder, self._client, name, entry), LOOK_S, self._threads)
+                status = await in_thread(
+                    partial(judge_holder, self._client, sent.mailbox, entry), LOOK_S, self._threads
+                )
                 return _Recipient(name, status)
         elif sent.kind == INSTANCE and (session := self._session(sent.mailbox)) is not None:
-            name = session_label(session, agents) or (session.handle if sent.waits else "")
+            name = known_name(session)
         else:
             return None
         if not (session.harness or self._instances.is_live(session)):

@@ -21,6 +21,7 @@ from sotbus.config.peers import RELAYED
 from sotbus.errors import Busy, FilingFailed, FolderError, MountHung, Refused, SotbusError
 from sotbus.node.handlers.agents import AgentService
 from sotbus.node.handlers.boxes import BoxService
+from sotbus.node.handlers.feed import FeedService
 from sotbus.node.handlers.jobs import JobService
 from sotbus.node.handlers.overview import ALERT_TEXTS
 from sotbus.node.handlers.peers import PeerService
@@ -44,9 +45,9 @@ from sotbus.node.values import (
 )
 from sotbus.package import __version__
 from sotbus.text import bounded, seconds
+from sotbus.wire import history, results
 from sotbus.wire import operations as ops
 from sotbus.wire import peer_operations as peer_ops
-from sotbus.wire import results
 from sotbus.wire.boxes import BoxesRequest, Needs, NeedsRequest, PeerBox, PeerSpokeBoxes
 from sotbus.wire.fields import Request
 from sotbus.wire.response import refusal_payload
@@ -58,6 +59,7 @@ if TYPE_CHECKING:
     from sotbus.node.handlers.held import HeldService
     from sotbus.node.handlers.inbox import InboxService
     from sotbus.node.handlers.moved import MovedService
+    from sotbus.node.handlers.name_hints import NameHints
     from sotbus.node.handlers.overview import OverviewService
     from sotbus.node.handlers.service_names import ServiceNames
     from sotbus.node.log.log import EventLog
@@ -99,6 +101,8 @@ class Handlers:
     held: HeldService
     moved: MovedService
     overview: OverviewService
+    feed: FeedService
+    hints: NameHints
     boxes: BoxService
     notifications: Notifications
 
@@ -342,6 +346,10 @@ def _of_sessions(
     return _own(request, callers, lambda service, *arguments: method(service.handlers.sessions, *arguments))
 
 
+def _of_feed(request: type[R], method: Handler[FeedService, R]) -> Operation[NodeService, R]:
+    return _own(request, AGENTS, lambda service, *arguments: method(service.handlers.feed, *arguments))
+
+
 def _of_jobs(request: type[R], method: Handler[JobService, R]) -> Operation[NodeService, R]:
     return _own(request, AGENTS, lambda service, *arguments: method(service.handlers.jobs, *arguments))
 
@@ -391,7 +399,11 @@ OPERATIONS: dict[str, Operation[NodeService, Any]] = {
         _of_sessions(ops.PauseRequest, SessionService.pause),
         _of_agents(ops.ThreadRequest, AGENTS, AgentService.thread),
         _of_agents(ops.HistoryRequest, AGENTS, AgentService.history),
-        _of_agents(ops.FeedRequest, AGENTS, AgentService.feed),
+        _of_agents(history.WholeIdRequest, AGENTS, AgentService.whole_id),
+        _of_feed(ops.FeedRequest, FeedService.latest),
+        _of_feed(history.StoredMailRequest, FeedService.stored),
+        _of_feed(history.SessionNameRequest, FeedService.name),
+        _own(history.BearersRequest, AGENTS, lambda service, *arguments: service.handlers.hints.bearers(*arguments)),
         _of_agents(ops.MuteRequest, AGENTS, AgentService.mute),
         _of_agents(ops.SendRequest, AGENTS | {HTTP}, AgentService.send),
         _of_agents(ops.RecipientsRequest, AGENTS | {HTTP}, AgentService.recipients),
@@ -427,6 +439,7 @@ PEER_OPERATIONS: dict[str, Operation[NodeService, Any]] = {
         _of_peers(peer_ops.PeerAck, PeerService.ack),
         _of_peers(peer_ops.PeerMessage, PeerService.message),
         _of_peers(peer_ops.PeerHolder, PeerService.holder),
+        _own(history.PeerNameHint, NODES, lambda service, *arguments: service.handlers.hints.for_peer(*arguments)),
     )
 }
 """The handlers for other nodes' requests, for operations that local agents call by the same name with other fields."""

@@ -7,10 +7,10 @@ thread``.
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from sotbus.address import UUID
-from sotbus.node.messages.lines import id_on_links
+from sotbus.node.messages.lines import ID_ENDS_WITH, id_on_links
 from sotbus.node.store.database import StoreError
 from sotbus.node.values import Indexed
 from sotbus.resolve.local import HANDLE, REMOTE
@@ -33,6 +33,7 @@ class Crossing(NamedTuple):
     :param filed: whether the peer has confirmed filing the message. If the send certainly failed, the record is
         deleted.
     :param at: when the message was sent, in seconds since the epoch.
+    :param name: the recipient's name, if ``recipient`` is an ID and the name is known.
     """
 
     link_id: str
@@ -49,6 +50,7 @@ class Crossing(NamedTuple):
     waits: str
     filed: bool
     at: float
+    name: str = ""
 
     @property
     def address(self) -> str:
@@ -118,8 +120,8 @@ class Crossings:
 
         If a crash loses the update, the message's outcome is unknown until the other node is asked.
         """
-        sql = f"UPDATE crossings SET (kind, recipient, node, waits, filed) = (?, ?, ?, ?, 1) WHERE {_OWN_ROW}"
-        where = (crossing.kind, crossing.recipient, crossing.node, crossing.waits)
+        sql = f"UPDATE crossings SET (kind, recipient, node, waits, name, filed) = (?, ?, ?, ?, ?, 1) WHERE {_OWN_ROW}"
+        where = (crossing.kind, crossing.recipient, crossing.node, crossing.waits, crossing.name)
         self._store.defer(sql, (*where, crossing.link_id, crossing.sender, crossing.origin))
 
     def forget(self, crossing: Crossing) -> None:
@@ -153,9 +155,15 @@ class Crossings:
         """Return a local sender's last ``most`` messages to other nodes, oldest first."""
         return self._select(f"sender = ? AND via = '' ORDER BY rowid DESC LIMIT {most:d}", sender)[::-1]
 
-    def latest(self, most: int) -> list[Crossing]:
-        """Return the last ``most`` messages of local senders that other nodes have filed, newest first."""
-        return self._select(f"via = '' AND filed ORDER BY rowid DESC LIMIT {most:d}")
+    def ending_with(self, ending: str) -> list[Crossing]:
+        """Return the messages of local senders whose ID has this ending, in any case."""
+        return self._select(f"via = '' AND {ID_ENDS_WITH}", ending)
+
+    def numbered_from(self, number: float, most: int, *, backwards: bool) -> list[tuple[int, Crossing]]:
+        """Return the next messages of local senders after a row number, or before it, each with its number."""
+        order = "rowid < ? ORDER BY rowid DESC" if backwards else "rowid > ? ORDER BY rowid"
+        rows = self._read(f"SELECT rowid, {_COLUMNS} FROM crossings WHERE via = '' AND {order} LIMIT ?", number, most)
+        return [(rowid, Crossing(*fields)) for rowid, *fields in rows]
 
     def line_of(self, crossing: Crossing) -> bytes:
         """Return the sender's copy of a message as a mailbox line, or ``b""`` if none was kept."""
@@ -163,6 +171,9 @@ class Crossings:
         return next((line for (line,) in found), b"")
 
     def _select(self, where: str, *values: str) -> list[Crossing]:
+        return [Crossing(*row) for row in self._read(f"SELECT {_COLUMNS} FROM crossings WHERE {where}", *values)]
+
+    def _read(self, query: str, *values: object) -> list[Any]:
         with suppress(StoreError):  # on a full disk the last outcome stays unknown, as after a crash
             self._store.flush_deferred()
-        return [Crossing(*row) for row in self._store.read(f"SELECT {_COLUMNS} FROM crossings WHERE {where}", values)]
+        return self._store.read(query, values)

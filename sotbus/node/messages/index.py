@@ -20,7 +20,7 @@ from sotbus.comm.folder import open_regular
 from sotbus.comm.mailbox import reader
 from sotbus.comm.mailbox.blocks import end_of_last_line, whole_lines_between
 from sotbus.errors import SotbusError
-from sotbus.node.messages.lines import index_rows
+from sotbus.node.messages.lines import ID_ENDS_WITH, index_rows
 from sotbus.node.store.database import StoreError, transaction
 from sotbus.node.tasks import Step
 from sotbus.node.values import Indexed
@@ -43,7 +43,7 @@ A scan skips files that are older than the previous scan's newest file by more t
 NFS reports changes late.
 """
 
-_COLUMNS = "message_id, kind, mailbox, number, offset, thread, re, sender, node, exp, ts, moved, via"
+_COLUMNS = "message_id, kind, mailbox, number, offset, thread, re, sender, node, exp, ts, moved, via, label"
 
 BY_RE, BY_MOVED = "re = ? AND re <> ''", "moved = ? AND moved <> ''"
 """WHERE clauses. SQLite needs the ``<> ''`` term to use the partial indexes (SQLite, Partial Indexes, 2)."""
@@ -73,6 +73,7 @@ _MIGRATIONS = (
         "CREATE INDEX messages_mailbox ON messages (mailbox)",
         "CREATE TABLE scanned (folder TEXT PRIMARY KEY) WITHOUT ROWID",
     ),
+    ("ALTER TABLE messages ADD COLUMN label TEXT NOT NULL DEFAULT ''",),
 )
 
 VERSION = len(_MIGRATIONS)
@@ -257,6 +258,10 @@ class MessageIndex:
             f"SELECT {_COLUMNS} FROM messages WHERE sender = ? AND node = ? ORDER BY ts DESC, message_id DESC LIMIT ?"
         )
         return [Indexed(*row) for row in self._query(query, sender, node, most)]
+
+    def ending_with(self, ending: str) -> list[Indexed]:
+        """Return the messages whose ID has this ending, in any case. This scans the whole index."""
+        return self._select(ID_ENDS_WITH, ending)
 
     def line_of(self, entry: Indexed) -> bytes | None:
         """Read a message's line, without its newline. Return None if it was pruned. *Errors*: SotbusError."""
@@ -444,7 +449,7 @@ class MessageIndex:
             if before.inode == read.inode and before.end >= read.end:
                 return  # another thread has read further meanwhile
             database.executemany(
-                f"INSERT INTO messages ({_COLUMNS}) VALUES ({', '.join('?' * 13)}) ON CONFLICT (message_id) DO "
+                f"INSERT INTO messages ({_COLUMNS}) VALUES ({', '.join('?' * 14)}) ON CONFLICT (message_id) DO "
                 "UPDATE SET offset = excluded.offset, number = excluded.number "
                 "WHERE (kind, mailbox, sender, ts) = (excluded.kind, excluded.mailbox, excluded.sender, excluded.ts)",
                 rows,

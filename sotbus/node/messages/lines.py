@@ -7,12 +7,13 @@ no node can use up an ID that belongs to another.
 
 from __future__ import annotations
 
-import hashlib
 import os
 import re
 from hashlib import blake2s
 from typing import TYPE_CHECKING, Any
 
+from sotbus.comm.mailbox.state_folder import moved_id
+from sotbus.label import clean
 from sotbus.resolve.local import SUBAGENT
 from sotbus.wire import message
 
@@ -33,6 +34,9 @@ MARK = b'"origin":{'
 
 They begin the ``origin`` field, in which a node names the sender. Only such messages can be replied to.
 """
+
+ID_ENDS_WITH = "substr(message_id, -length(?1)) = ?1 COLLATE NOCASE"
+"""The SQL condition that a row's message ID ends with the first parameter."""
 
 
 def new_ulid(now_s: float, node: str) -> str:
@@ -114,10 +118,5 @@ def _row(kind: str, stem: str, line: bytes, number: int, offset: int) -> Iterato
     thread = text["thread"] or text["id"]
     yield (
         text["id"], kind, mailbox, number, offset, thread, text["re"], sender, node, text["exp"],
-        ts if isinstance(ts, str) else "", moved, text["via"],
+        ts if isinstance(ts, str) else "", moved, text["via"], clean(origin.get("label")) or "",
     )  # fmt: skip
-
-
-def moved_id(mailbox: str, line: bytes) -> str:
-    """Compute the ID of the copy that is made when a subagent's unread message moves to its parent session."""
-    return hashlib.sha256(f"{mailbox}\n".encode() + line).hexdigest()

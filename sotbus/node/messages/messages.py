@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import time
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from sotbus.bus.values import as_data, parse_message
@@ -17,6 +18,7 @@ from sotbus.resolve.errors import NotFound
 from sotbus.resolve.local import HANDLE
 from sotbus.text import bounded
 from sotbus.wire import message
+from sotbus.wire.id_endings import choose_id, has_ending, may_be_ending
 from sotbus.wire.results import Fact, Message, Receipt, Thread
 
 if TYPE_CHECKING:
@@ -49,6 +51,22 @@ class MessageQueries:
         """Return the stored spelling of a typed message ID; see :func:`canonical_id`."""
         lookups = (self.receipts.recent.get, self.receipts.kept_reply, self._crossings.own, self._index.find)
         return canonical_id(typed, lambda message_id: any(find(message_id) for find in lookups))
+
+    def whole_id(self, sender: Sender, ending: str) -> str:
+        """Return the ID with this ending among the messages that ``sender`` may see, or else ``ending``.
+
+        *Errors*: Refused if there are several.
+        """
+        if not may_be_ending(ending) or ending in self.receipts.recent or self._index.find(ending, sender.mailboxes):
+            return ending
+        entries = self._index.ending_with(ending) + [sent.indexed() for sent in self._crossings.ending_with(ending)]
+        entries += [entry for entry in list(self.receipts.recent.values()) if has_ending(entry.message_id, ending)]
+        visible = [entry.message_id for entry in entries if self._may_see(sender, entry)]
+        for reply_id in self.receipts.kept_ending_with(ending):
+            with suppress(Refused):
+                self._kept(sender, reply_id)
+                visible.append(reply_id)
+        return choose_id(ending, visible)
 
     def find(self, message_id: str) -> Indexed | None:
         """Find a message in this node's mailboxes by its ID."""
@@ -254,7 +272,7 @@ def unknown(message_id: str) -> NotFound:
     """Build the error for an unknown message ID."""
     return NotFound(
         f"message {bounded(message_id)} not found on this node",
-        hint="give the whole ID; 'sotbus poll' and 'sotbus log' show it for each message sent to an address",
+        hint="'sotbus poll' and 'sotbus log' show the ID of each message that was sent to an address",
     )
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, NamedTuple
 
-from sotbus.node.messages.lines import moved_id
+from sotbus.comm.mailbox.state_folder import moved_id
 
 if TYPE_CHECKING:
     from sotbus.node.store.store import Store

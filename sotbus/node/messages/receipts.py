@@ -15,6 +15,7 @@ from sotbus.errors import BadRequest, SotbusError
 from sotbus.label import ANONYMOUS
 from sotbus.node.messages.crossings import Crossings
 from sotbus.node.messages.held_table import HeldTable
+from sotbus.node.messages.lines import ID_ENDS_WITH
 from sotbus.node.messages.passed import PassedTable, Passing
 from sotbus.node.values import CLAIMED, Indexed
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE
@@ -85,7 +86,7 @@ class Receipts:
         if new.sender.kind == CLAIMED or not sent.mailbox or sent.kind not in (HANDLE, INSTANCE, SERVICE):
             return
         thread, re = (new.replied_to.thread, new.replied_to.message_id) if new.replied_to else (sent.message_id, "")
-        origin = (str(new.sender.recipient), new.sender.node, "", message.stamp(), "", new.hop.peer)
+        origin = (str(new.sender.recipient), new.sender.node, "", message.stamp(), "", new.hop.peer, new.sender.label)
         self.recent[sent.message_id] = Indexed(sent.message_id, sent.kind, sent.mailbox, 0, 0, thread, re, *origin)
         if len(self.recent) > MAX_RECENT:
             self.recent.popitem(last=False)
@@ -130,14 +131,14 @@ class Receipts:
 
         *Durability*: synced when this returns.
         """
-        values = (reply_id, re, thread, line, self._clock())
 
         def work(database: sqlite3.Connection) -> bool:
             query = "SELECT count(*), ifnull(max(message_id = ?), 0) FROM kept_replies WHERE thread = ?"
             count, is_kept = database.execute(query, (reply_id, thread)).fetchone()
             if not is_kept and count < MAX_KEPT:
                 sql = "INSERT INTO kept_replies (message_id, re, thread, line, at) VALUES (?, ?, ?, ?, ?)"
-                database.execute(sql, values)
+                at = self._clock()  # read here, so that the times rise in the order of the commits
+                database.execute(sql, (reply_id, re, thread, line, at))
             return bool(is_kept) or count < MAX_KEPT
 
         return self._store.change(work)
@@ -156,11 +157,15 @@ class Receipts:
         sql = f"SELECT line FROM kept_replies WHERE thread = ? AND re IN ({marks}) ORDER BY at"
         return [line for (line,) in self._store.read(sql, [thread, *message_ids])]
 
-    def latest_kept(self, most: int) -> list[bytes]:
-        """Return the last ``most`` replies that are kept in the store, as lines, newest first."""
-        latest = "SELECT message_id FROM kept_replies ORDER BY at DESC LIMIT ?"  # so that no text is sorted
-        sql = f"SELECT line FROM kept_replies WHERE message_id IN ({latest}) ORDER BY at DESC"
-        return [line for (line,) in self._store.read(sql, (most,))]
+    def kept_from(self, at: float, most: int, *, backwards: bool) -> list[tuple[float, str]]:
+        """Return the time and ID of the next replies that were kept in the store after this time, or before it."""
+        order = "at < ? ORDER BY at DESC" if backwards else "at > ? ORDER BY at"
+        return self._store.read(f"SELECT at, message_id FROM kept_replies WHERE {order} LIMIT ?", (at, most))
+
+    def kept_ending_with(self, ending: str) -> list[str]:
+        """Return the IDs with this ending of the replies that are kept in the store."""
+        found = self._store.read(f"SELECT message_id FROM kept_replies WHERE {ID_ENDS_WITH}", (ending,))
+        return [message_id for (message_id,) in found]
 
     def kept_reply(self, message_id: str) -> tuple[str, bytes] | None:
         """Look up a reply that is kept in the store because its recipient has no mailbox.

@@ -19,7 +19,7 @@ from sotbus.node.status_fields import add_status, read_status
 from sotbus.resolve.directory import Claim
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
 from sotbus.text import seconds
-from sotbus.wire.listing import EVERYBODY, MAX_SUMMARY, SERVICE_STATES, UP, Filter
+from sotbus.wire.listing import EVERYBODY, MAX_SUMMARY, SERVICE_STATES, UP, Filter, project_name
 from sotbus.wire.message import to_valid_unicode
 from sotbus.wire.peer_operations import PeerRecipients
 from sotbus.wire.results import Listed, NodeAnswer
@@ -158,8 +158,10 @@ def checked_row(listed: Listed, node: str, states: bool) -> Listed | None:
         row["instance"] = listed.instance
     if listed.state in SERVICE_STATES:
         row["state"] = listed.state
-    if (row.parked or states) and (project := clean(listed.project)):
+    if (row.parked or states) and (project := project_name(listed.project)):
         row["project"] = project
+    if row.parked and (was := clean(listed.was)):
+        row["was"] = was
     if states:
         row.update(harness=clean(listed.harness) or "", state=clean(listed.state) or "")
         add_status(row, read_status(listed.state, listed.status))

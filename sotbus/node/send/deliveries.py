@@ -171,7 +171,8 @@ class Deliveries:
         same = [sender.name, to.message_id, reply.id, reply.key, reply.text]
         message_id = message_id or hashlib.sha256(json.dumps(same).encode()).hexdigest()
         ts = message.stamp()
-        line = message.encode(sender.name, to.sender, sender.repo, reply.text, ts, message_id, more=reply.fields)
+        more = {**reply.fields, message.TO_NAME: to.label}
+        line = message.encode(sender.name, to.sender, sender.repo, reply.text, ts, message_id, more=more)
         keep = partial(self._receipts.keep, message_id, to.message_id, to.thread, line[:-1])
         return await run_in_thread(keep, self._threads)
 

@@ -27,7 +27,7 @@ from sotbus.node.standstill import asleep_s
 from sotbus.node.store.store import NOT_FILED
 from sotbus.node.values import CLAIMED, Dispatch
 from sotbus.resolve.errors import Gone, NotFound
-from sotbus.resolve.local import HERE, REMOTE
+from sotbus.resolve.local import HANDLE, HERE, INSTANCE, REMOTE, SUBAGENT
 from sotbus.text import bounded
 from sotbus.wire.message import HELD_FOR, check_text
 
@@ -354,12 +354,24 @@ class Pipeline:
             return self.held.send(new, sent, is_repeat=is_repeat)
         if sent.kind == REMOTE:
             return self.deliveries.remote.send(new, sent, live_only=live_only)
+        if "origin" in new.fields:  # a plain line has only the fields of sot-comm
+            sent = self._name_recipient(sent)
         if HELD_FOR in new.fields:
             for listener in self.on_late:
                 listener(sent)
         if new.replied_to is not None:
             return self._file_reply(new, sent, new.replied_to)
         return self.deliveries.deliver(new, sent)
+
+    def _name_recipient(self, sent: Dispatch) -> Dispatch:
+        """Add the name that people know, if it is not the name of the recipient's mailbox."""
+        names, snapshot = self.router.recipients.names, self.router.view.last
+        name = ""
+        if sent.kind in (INSTANCE, SUBAGENT):
+            name = names.of(sent.mailbox)
+        elif sent.kind == HANDLE and snapshot is not None:
+            name = names.of_holder(sent.mailbox, snapshot.agents)
+        return sent._replace(to_name=name) if name else sent
 
     async def _file_reply(self, reply: Outgoing, sent: Dispatch, question: Indexed) -> Dispatch:
         """File a reply. A full mailbox accepts the first one that its owner is waiting for."""

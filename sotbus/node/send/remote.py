@@ -12,6 +12,7 @@ import trio
 from sotbus.address import Address, parse
 from sotbus.config.peers import REPLY
 from sotbus.errors import BadRequest, Busy, FilingFailed, NotHere, Refused, SotbusError
+from sotbus.label import clean
 from sotbus.node.messages.crossings import Crossing
 from sotbus.node.messages.held_table import HeldRecord, ReturnRecord
 from sotbus.node.messages.lines import id_on_links
@@ -23,7 +24,7 @@ from sotbus.node.send.legacy import send_to_peer
 from sotbus.node.values import ANONYMOUS
 from sotbus.plugin.protocols import OutcomeUnknownError
 from sotbus.resolve.errors import Unavailable, UnknownNode
-from sotbus.resolve.local import ANY_BOX, HANDLE
+from sotbus.resolve.local import ANY_BOX, HANDLE, INSTANCE
 from sotbus.resolve.nodes import may_select
 from sotbus.runtime.threads import run_in_thread
 from sotbus.wire import message
@@ -206,7 +207,8 @@ def describe(new: Outgoing, sent: Dispatch, link_id: str, node: str, at: float) 
     origin: Any = new.fields["origin"]
     thread, re = str(new.fields.get("thread", sent.message_id)), str(new.fields.get("re", ""))
     route = (new.hop.peer, sent.node, sent.kind, sent.mailbox, node)
-    crossing = Crossing(link_id, sent.message_id, thread, re, origin["id"], origin["node"], *route, "", False, at)
+    name = new.replied_to.label if new.replied_to else ""
+    crossing = Crossing(link_id, sent.message_id, thread, re, origin["id"], origin["node"], *route, "", False, at, name)
     if new.hop.peer:
         return crossing, b""
     head = (sent.name, sent.address, new.sender.repo, new.text, message.stamp(crossing.at), sent.message_id)
@@ -276,6 +278,8 @@ class Remote:
                 no_reply=_why(result.no_reply),
                 is_announced=result.notified and self._is_own(sent.node),
             )
+            if kind == INSTANCE and result.recipient is not None:
+                crossing = crossing._replace(name=clean(result.recipient.name) or crossing.name)
             filed_on = node if node == sent.node else address.node
             return crossing._replace(kind=kind, recipient=str(address.recipient), node=filed_on, waits=waits)
 

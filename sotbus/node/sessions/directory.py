@@ -12,12 +12,13 @@ from sotbus.comm.session import service_mark
 from sotbus.errors import BadRequest
 from sotbus.label import clean
 from sotbus.machine import harnesses
+from sotbus.node.sessions.names import SessionNames, known_name
 from sotbus.node.sessions.person import PersonInbox
 from sotbus.node.sessions.shortest import by_label, is_typable
 from sotbus.resolve.directory import Claim, Directory, ServiceStatus
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT, ResolvedTarget, resolve
 from sotbus.resolve.nodes import KnownNode
-from sotbus.wire.listing import PARKED, Filter, service_state
+from sotbus.wire.listing import PARKED, Filter, project_name, service_state
 from sotbus.wire.results import Listed
 
 if TYPE_CHECKING:
@@ -43,8 +44,9 @@ def own_entry(session: RegisteredSession, agents: Mapping[str, Any]) -> Entry | 
 
 
 def session_label(session: RegisteredSession, agents: Mapping[str, Any]) -> str:
-    """Return the name to show beside a session's ID: its label, else its handle, else ``""``."""
-    return session.label or (session.handle if own_entry(session, agents) is not None else "")
+    """Return the name that other users and a session's recipients see. A handle that it has lost is not used."""
+    has_name = bool(session.label) or own_entry(session, agents) is not None
+    return known_name(session) if has_name else ""
 
 
 class Handles(Mapping[str, Claim]):
@@ -138,6 +140,7 @@ class LocalRecipients:
         self.instances = instances
         self.services = services
         self.children = children
+        self.names = SessionNames(instances, children)
         self.shown = shown
         self._parkable = harnesses.parkable()
 
@@ -230,8 +233,10 @@ class LocalRecipients:
                     else None
                 )
                 found.append(_listed(INSTANCE, outcome.address, label, waits, recipient.since, works))
-                if waits and (project := clean(os.path.basename(recipient.cwd))):
+                if waits and (project := project_name(os.path.basename(recipient.cwd))):
                     found[-1]["project"] = project
+                if waits and recipient.handle:
+                    found[-1]["was"] = recipient.handle
                 found += map(self._listed_child, self.children.get(recipient.instance, ()) if not waits else ())
         return [recipient for recipient in found if parked or not recipient.parked]
 

@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING, Any
 
 from sotbus.address import Subagent, parse
 from sotbus.comm.mailbox import reader
+from sotbus.comm.mailbox.state_folder import moved_id
 from sotbus.errors import Conflict, SotbusError
 from sotbus.node.filing import removal
 from sotbus.node.filing.batch import FilingQueue, GroupCommit, WaitingFiling
-from sotbus.node.messages.lines import moved_id
 from sotbus.node.standstill import elapsed_s
 from sotbus.node.tasks import Step
 from sotbus.plugin.protocols import Filing

@@ -210,6 +210,10 @@ MIGRATIONS: tuple[tuple[str, ...], ...] = (
         # The tokens of the work that waited when the stall was dismissed, separated by spaces.
         "ALTER TABLE stalls ADD COLUMN dismissed TEXT NOT NULL DEFAULT ''",
     ),
+    (
+        "ALTER TABLE crossings ADD COLUMN name TEXT NOT NULL DEFAULT ''",
+        "CREATE INDEX kept_replies_at ON kept_replies (at)",
+    ),
 )
 """The SQL statements that upgrade the schema, one tuple per version. Append only; never edit a released one."""
 

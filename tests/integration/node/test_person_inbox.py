@@ -227,7 +227,7 @@ def test_no_mcp_tool_reads_the_inbox_or_sends_as_it(nodes, place):
 
 @pytest.mark.parametrize("caller", ["http", "session", "daemon", "hub", "linked", "guest", "peer"])
 def test_the_operations_of_the_inbox_are_served_only_on_the_agent_socket(caller):
-    for name in ("inbox", "inbox_send", "history", "feed"):
+    for name in ("inbox", "inbox_send", "history", "feed", "stored_mail", "session_name", "bearers", "whole_id"):
         with pytest.raises(Refused):
             operation_for(name, caller)
 

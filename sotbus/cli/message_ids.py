@@ -1,0 +1,30 @@
+"""Message IDs as a user types them: whole, or as the ending that ``sotbus human feed`` shows."""
+
+from __future__ import annotations
+
+from sotbus.comm.session.autostart import make_node_client
+from sotbus.errors import Refused
+from sotbus.wire.id_endings import may_be_ending
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from sotbus.comm.session.client import Client
+
+
+def whole_id(client: Client, typed: str, *, as_person: bool = False) -> str:
+    """Return the ID that a typed text stands for, among the messages that the caller may see.
+
+    Any other text is returned as it is, so that the command's own request reports what is wrong.
+
+    *Errors*: NeedsNode, NoResponse; Refused if several IDs have that ending.
+    """
+    if not may_be_ending(typed):
+        return typed
+    from sotbus.wire.history import WholeIdRequest
+
+    try:
+        return make_node_client(client).call(WholeIdRequest(typed, as_person)).id
+    except Refused as error:
+        if error.code == "ambiguous":
+            raise
+        return typed

@@ -1,0 +1,137 @@
+"""The names of a message's sender and recipient, as the feed shows and selects them."""
+
+from __future__ import annotations
+
+import re
+import time
+from functools import lru_cache
+from typing import TYPE_CHECKING, NamedTuple
+
+from sotbus.address import UUID
+from sotbus.bus.values import as_data, parse_message
+from sotbus.comm.registry.entry import age_s
+from sotbus.feed.entry import read_origin, read_text
+from sotbus.label import ANONYMOUS, clean
+from sotbus.text import bounded
+from sotbus.wire import message
+from sotbus.wire.results import PastMessage
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from sotbus.feed.entry import FeedEntry
+
+SHORT_ID = 8
+"""Number of characters of a session's ID that stand for it if its name is unknown."""
+
+NAMES_KEPT = 4096
+
+_PLAIN_NAME = re.compile(r"[\w./:~+-]+")
+
+
+class Party(NamedTuple):
+    """A sender or recipient, as a stored message describes it.
+
+    :param address: its handle, ID or service name.
+    :param name: the name that was stored beside the address, or ``""``.
+    :param node: its node, or ``""`` for this one.
+    :param is_own: false for another user's.
+    :param handle: the handle under which a session sent, or ``""``.
+    """
+
+    address: str
+    name: str
+    node: str
+    is_own: bool = True
+    handle: str = ""
+
+
+class Naming:
+    """The source of the names in the feed of the node ``here``.
+
+    :param look_up: returns the name for the ID of one of its sessions, or ``""``.
+    :param nickname: returns the user's nickname for a node, or else its name.
+    """
+
+    def __init__(self, here: str, look_up: Callable[[str], str], nickname: Callable[[str], str]) -> None:
+        self.here = here
+        self.nickname = nickname
+        self._look_up = lru_cache(NAMES_KEPT)(look_up)
+
+    def sender(self, entry: FeedEntry) -> Party:
+        fields, origin = entry.fields, read_origin(entry.value)
+        claimed, via = read_text(entry.value, "from"), read_text(fields, "via")
+        if not origin:
+            return Party(claimed, "", via, is_own=not via or self._is_own(via))
+        node = read_text(origin, "node")
+        is_own = (not via or fields.get("same_user") is True) and self._is_own(node)
+        return Party(
+            address=read_text(origin, "id"),
+            name=clean(origin.get("label")) or "",
+            node="" if is_own and node == self.here else node,
+            is_own=is_own,
+            handle=claimed,
+        )
+
+    def recipient(self, entry: FeedEntry) -> Party:
+        if entry.to.startswith("@"):
+            return Party(entry.to[1:], entry.name, "")
+        address, _, node = entry.to.rpartition("@")
+        return Party(address, entry.name, "" if node == self.here else node, is_own=self._is_own(node))
+
+    def _is_own(self, node: str) -> bool:
+        return node.rpartition(".")[0] == self.here.rpartition(".")[0]
+
+    def format(self, party: Party) -> str:
+        """Return a party's name, with its node if that is another. A name that could imitate more is quoted."""
+        name = bounded(self._choose_name(party))
+        if not _PLAIN_NAME.fullmatch(name):
+            name = "'" + name.replace("'", "\\'") + "'"
+        return f"{name}@{bounded(self._format_node(party))}" if party.node else name
+
+    def _choose_name(self, party: Party) -> str:
+        session, slash, subagent = party.address.partition("/")
+        if not UUID.match(session):
+            return party.name or party.address
+        if party.name and ("/" in party.name or not slash):
+            return party.name
+        known = "" if party.node else self._look_up(session)
+        return (known or session[:SHORT_ID]) + slash + (party.name or subagent)
+
+    def _format_node(self, party: Party) -> str:
+        nickname = self.nickname(party.node)
+        if nickname != party.node or not party.is_own:
+            return nickname
+        return party.node.rpartition(".")[2]
+
+    def describe(self, entry: FeedEntry) -> PastMessage:
+        """Convert a message to the form in which commands show it."""
+        mail, origin = parse_message(entry.line, ""), read_origin(entry.value)
+        assert mail is not None
+        data = PastMessage(**as_data(mail, message.stamp()))
+        data["to"] = entry.to
+        if origin:
+            data["sender"] = f"{origin.get('id')}@{origin.get('node')}"
+        data["from_name"] = self.format(self.sender(entry))
+        data["to_name"] = self.format(self.recipient(entry))
+        data["verified"] = origin.get("attested") is True and origin.get("id") != ANONYMOUS
+        if entry.state:
+            data["state"] = entry.state
+        return data
+
+
+def format_route(data: PastMessage) -> str:
+    """Return ``SENDER -> RECIPIENT``, with a mark for an unverified sender and for mail that was not filed."""
+    sender = data.from_name if data.verified else f"{data.from_name} (unverified)"
+    recipient = f"{data.to_name} ({data.state})" if data.state else data.to_name
+    return message.shown(f"{sender} -> {recipient}")
+
+
+def format_time(stamp: str) -> str:
+    """Format a time stamp as local time, with the date unless that is today."""
+    now_s = int(time.time())
+    if (age := age_s(stamp, now_s)) is None:
+        return "??:??"
+    then = time.localtime(now_s - age)
+    is_today = then[:3] == time.localtime(now_s)[:3]
+    return time.strftime("%H:%M" if is_today else "%Y-%m-%d %H:%M", then)

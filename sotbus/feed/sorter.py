@@ -1,0 +1,95 @@
+"""The sorting of any number of the feed's messages in bounded memory."""
+
+from __future__ import annotations
+
+import sqlite3
+from contextlib import contextmanager
+from typing import TYPE_CHECKING
+
+from sotbus.errors import SotbusError
+from sotbus.feed.entry import FeedEntry
+from sotbus.wire import message
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+_SCHEMA = (
+    "CREATE TABLE entries (key UNIQUE, at, rank, is_copy, line, recipient, name, state);"
+    "CREATE INDEX entries_order ON entries (at, rank);"
+    "BEGIN"
+)
+
+_ADD = (
+    "INSERT INTO entries VALUES (?, ?, ?, ?, ?, ?, ?, ?) ON CONFLICT (key) DO UPDATE SET "
+    "(at, rank, is_copy, line, recipient, name, state) = (excluded.at, excluded.rank, excluded.is_copy, "
+    "excluded.line, excluded.recipient, excluded.name, excluded.state) WHERE is_copy AND NOT excluded.is_copy"
+)
+
+_DROP_OLDEST = "DELETE FROM entries WHERE rowid = (SELECT rowid FROM entries ORDER BY at, rank LIMIT 1)"
+
+
+class Sorter:
+    """A collection that keeps the newest messages, each once. Close it after use.
+
+    It is a private SQLite database, which moves from memory to an unnamed temporary file when it grows.
+
+    :param most: the number of messages to keep, or None for all.
+
+    *Errors*: SotbusError if that file cannot be written.
+    """
+
+    def __init__(self, most: int | None) -> None:
+        self.floor = ""
+        """The sort key that a message must reach to be kept."""
+        self._most = most
+        self._count = 0
+        self._rank = 0
+        self._database = sqlite3.connect("", isolation_level=None)
+        self._database.executescript(f"PRAGMA journal_mode = OFF; {_SCHEMA}")
+
+    def __len__(self) -> int:
+        return self._count
+
+    def close(self) -> None:
+        self._database.close()
+
+    def add(self, at: str, entry: FeedEntry) -> None:
+        """Add a message with its sort key. Of two with the same key, the one that is added later counts as older."""
+        self._rank -= 1
+        key, to = _to_bytes(entry.key), _to_bytes(entry.to)
+        with _translated_errors():
+            is_new = not self._database.execute("SELECT 1 FROM entries WHERE key = ?", (key,)).fetchone()
+            self._database.execute(_ADD, (key, at, self._rank, entry.is_copy, entry.line, to, entry.name, entry.state))
+            if is_new:
+                self._count += 1
+            if self._most is not None and self._count > self._most:
+                self._database.execute(_DROP_OLDEST)
+                self._count -= 1
+            if self._count == self._most:
+                (self.floor,) = self._database.execute("SELECT min(at) FROM entries").fetchone()
+
+    def __iter__(self) -> Iterator[FeedEntry]:
+        """Yield the messages, oldest first."""
+        query = "SELECT line, recipient, name, state, key, is_copy FROM entries ORDER BY at, rank"
+        with _translated_errors():
+            for line, to, name, state, key, is_copy in self._database.execute(query):
+                value = message.parse(line) or {}
+                yield FeedEntry(line, value, _to_text(to), name, state, _to_text(key), bool(is_copy))
+
+
+def _to_bytes(text: str) -> bytes:
+    """Encode a text that may have a file's name, which need not be valid Unicode."""
+    return text.encode("utf-8", "surrogateescape")
+
+
+def _to_text(data: bytes) -> str:
+    return data.decode("utf-8", "surrogateescape")
+
+
+@contextmanager
+def _translated_errors() -> Iterator[None]:
+    try:
+        yield
+    except sqlite3.Error as error:
+        hint = "ask for fewer messages, or set TMPDIR to a folder with more room"
+        raise SotbusError(f"cannot sort the messages: {error}", hint=hint) from error

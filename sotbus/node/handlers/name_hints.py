@@ -1,0 +1,195 @@
+"""The advice on a name that reaches nobody: whose it was, or which names are like it. Only this user gets it."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from difflib import get_close_matches
+from typing import TYPE_CHECKING
+
+import trio
+
+from sotbus.address import AtHandle, Instance, Name, parse_target
+from sotbus.comm.registry.entry import Entry
+from sotbus.config.peers import LIST
+from sotbus.errors import NotHere, Refused, SotbusError
+from sotbus.label import MAX_LABEL
+from sotbus.node.sessions.directory import own_entry, session_label, try_resolve
+from sotbus.node.sessions.shortest import is_typable
+from sotbus.node.values import GRACE_S, in_thread
+from sotbus.resolve.errors import NotFound
+from sotbus.resolve.local import LIST_HINT
+from sotbus.text import ago, bounded
+from sotbus.wire.boxes import command_on
+from sotbus.wire.history import NO_END, Bearer, Bearers, NameHint, PeerNameHint
+from sotbus.wire.message import shown
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from typing import Any
+
+    from sotbus.node.send.routing import Router
+    from sotbus.node.sessions.endings import Endings
+    from sotbus.node.store.store import Store
+    from sotbus.node.values import Caller
+    from sotbus.resolve.directory import RegisteredSession
+    from sotbus.wire.history import BearersRequest
+
+THREADS = 2
+
+LOOK_S = 1.0
+"""Seconds that an error may wait for advice."""
+
+MAX_BEARERS = 5000
+"""Maximum number of sessions in a response, which must fit into a frame."""
+
+MAX_HINT = 500
+"""Maximum length of another node's advice, in characters."""
+
+SUGGESTED = 3
+
+SIMILARITY = 0.8
+"""The least similarity of a suggested name. The handles of one box all end alike, so a lower one suggests any."""
+
+
+class NameHints:
+    """The lookup of the sessions that have or had a name. Use it in the trio thread."""
+
+    def __init__(self, router: Router, endings: Endings, store: Store) -> None:
+        self._router = router
+        self._recipients = router.recipients
+        self._instances = router.recipients.instances
+        self._endings = endings
+        self._store = store
+        self._threads = trio.CapacityLimiter(THREADS)
+
+    async def bearers(self, request: BearersRequest, _: Caller, bound_s: float) -> Bearers:
+        """List the sessions that have or had a name."""
+        agents = (await self._router.snapshot(trio.current_time() + bound_s)).agents
+
+        def work() -> Bearers:
+            found = self._find_bearers(request.name, agents)[:MAX_BEARERS]
+            hint = self._describe_former(request.name, agents, box="")
+            return Bearers(sessions=[bearer for bearer, _ in found], hint=hint)
+
+        return await in_thread(work, bound_s, self._threads)
+
+    async def for_peer(self, request: PeerNameHint, caller: Caller, bound_s: float) -> NameHint:
+        """Advise another node of this user."""
+        if not self.may_advise(caller.name):
+            raise Refused("only this user's own nodes get advice on names", "op_denied")
+        return await self._advise(request.name, trio.current_time() + bound_s, is_for_peer=True)
+
+    def may_advise(self, node: str) -> bool:
+        """Check whether a peer is this user's, and may list every recipient."""
+        peer = self._router.links.peers.get(node)
+        return peer is not None and peer.same_user and peer.may(LIST) and peer.targets is None
+
+    async def add_to(self, error: SotbusError, to: str, deadline: float, *, is_for_peer: bool = False) -> None:
+        """Give the error for an unknown name a better hint, if there is one. This never raises."""
+        if not isinstance(error, NotFound | NotHere):
+            return  # another node's refusal has its own
+        with suppress(SotbusError), trio.move_on_at(min(deadline - GRACE_S, trio.current_time() + LOOK_S)):
+            target = parse_target(to)
+            wanted = Name(target.name) if isinstance(target, AtHandle) else target.recipient
+            is_generic = error.hint in ("", LIST_HINT, self._router.nodes.not_found_hint(wanted))
+            if not (isinstance(wanted, Name) and is_generic):
+                return
+            hints = [await self._advise(wanted.text, deadline, is_for_peer=is_for_peer)]
+            error.hint = _choose(hints) or error.hint
+            if not (hints[0].former or is_for_peer or (not isinstance(target, AtHandle) and target.node)):
+                hints += await self._ask_peers(wanted.text)
+                error.hint = _choose(hints) or error.hint
+
+    async def _ask_peers(self, name: str) -> list[NameHint]:
+        links, hints = self._router.links, []
+
+        async def ask(node: str) -> None:
+            with suppress(SotbusError):
+                hints.append(await links.call(node, PeerNameHint(name), LOOK_S / 2))
+
+        async with trio.open_nursery() as nursery:
+            for node, peer in links.federated.items():
+                if peer.same_user and node in links.up:
+                    nursery.start_soon(ask, node)
+        return hints
+
+    async def _advise(self, name: str, deadline: float, *, is_for_peer: bool) -> NameHint:
+        agents = (await self._router.snapshot(deadline)).agents
+        box = self._recipients.own.host if is_for_peer else ""
+
+        def work() -> NameHint:
+            similar = [_at(other, box) for other in self._find_similar(name, agents)]
+            return NameHint(former=self._describe_former(name, agents, box), similar=similar)
+
+        return await in_thread(work, deadline - trio.current_time(), self._threads)
+
+    def _find_bearers(self, name: str, agents: Mapping[str, Any]) -> list[tuple[Bearer, RegisteredSession]]:
+        """Return the sessions with a name, the latest first. This blocks."""
+        left_at = dict(self._store.read("SELECT instance, until FROM former_handles WHERE handle = ?", (name,)))
+        found = []
+        for session in self._instances:
+            instance = str(session.instance)
+            has_name = name in (session.label, session.handle)
+            if not (has_name or instance in left_at):
+                continue
+            is_current = name == session.label or (has_name and own_entry(session, agents) is not None)
+            until = left_at.get(instance) or self._find_end(session)
+            if is_current and self._instances.is_live(session):
+                until = NO_END
+            handle = session.handle if has_name else name
+            found.append((Bearer(id=instance, handle=handle, since=session.since, until=until), session))
+        return sorted(found, key=lambda pair: (not self._is_displaced(*pair), pair[0].until), reverse=True)
+
+    def _find_end(self, session: RegisteredSession) -> float:
+        ending = self._endings.get(session)
+        return max(self._instances.seen(session), ending.at if ending else 0.0)
+
+    def _is_displaced(self, bearer: Bearer, session: RegisteredSession) -> bool:
+        """Check whether an agent's name means another one, as it does after a one-shot run that left its mail."""
+        return bearer.until != NO_END and bool(session.harness) and self._endings.has_lost_name(session)
+
+    def _describe_former(self, name: str, agents: Mapping[str, Any], box: str) -> str:
+        """Say how to reach the last session with a name, or return ``""``. This blocks.
+
+        :param box: this box's name if the advice is for another one, and otherwise ``""``.
+        """
+        found = self._find_bearers(name, agents)
+        if not found or found[0][0].until == NO_END:
+            return ""
+        bearer, session = found[0]
+        if self._instances.is_live(session):
+            return f"{name} is now {_at(session_label(session, agents) or bearer.id, box)}"
+        if not session.harness:
+            return ""
+        conversation = session.instance.uuid
+        age = ago(int(self._store.clock() - bearer.until))
+        parts = [f"{name} was a {session.harness} conversation{f' on {box}' if box else ''}, which ended {age}"]
+        if try_resolve(Instance(conversation), self._recipients.directory(agents, self._router.is_live)):
+            parts.append(f"to leave mail for it, send to {_at(conversation, box)}")
+        if self._endings.can_resume(session):
+            word = conversation if self._endings.has_lost_name(session) or not session.handle else session.handle
+            parts.append(f"to bring it back, run '{command_on(box, f'spawn --resume {word}')}'")
+        return "; ".join(parts)
+
+    def _find_similar(self, name: str, agents: Mapping[str, Any]) -> list[str]:
+        """Return the names of this node's recipients that are most like a name. This blocks."""
+        names = {handle for handle, entry in Entry.items(agents) if self._router.is_live(handle, entry)}
+        names |= {session.label for session in self._instances.running() if session.label}
+        names |= {service.name for service in self._recipients.list_services(agents)}
+        if self._recipients.person.name:
+            names.add(self._recipients.person.name)
+        by_key = {other.lower(): other for other in names if other != name and is_typable(other)}
+        return [by_key[key] for key in get_close_matches(name[:MAX_LABEL].lower(), by_key, SUGGESTED, SIMILARITY)]
+
+
+def _at(name: str, box: str) -> str:
+    return f"{name}@{box}" if box else name
+
+
+def _choose(hints: list[NameHint]) -> str:
+    """Return the best of several nodes' advice, or ``""``."""
+    for hint in hints:
+        if hint.former:
+            return shown(hint.former[:MAX_HINT])
+    similar = [bounded(name) for hint in hints for name in hint.similar][:SUGGESTED]
+    return f"did you mean {' or '.join(similar)}? If not, {LIST_HINT}" if similar else ""

@@ -1,0 +1,109 @@
+"""The requests and results with which commands look up past mail and the names of sessions (docs/protocol.md).
+
+They are served only on ``agent.sock``, except for :class:`PeerNameHint`. Older nodes do not know them.
+"""
+
+from sotbus.wire.fields import Request, Result
+
+AWAY, KEPT = "away", "kept"
+"""The kinds of mail in the node's store: copies of mail sent to other nodes, and replies that have no mailbox."""
+
+UNCONFIRMED = "unconfirmed"
+"""The state of a message for another node that has never said whether it filed it."""
+
+NO_END = 1e18
+"""A position after all stored mail, and the end of a period that has not ended."""
+
+
+class StoredLine(Result):
+    """A message in the node's store, as a mailbox line.
+
+    ``to`` is the recipient's address, and ``name`` its name if the address has an ID. ``link_id`` is the ID under which
+    other nodes know the message. ``state`` is ``held``, ``returned`` or ``unconfirmed``, or empty if it was filed.
+    """
+
+    line: str
+    to: str
+    name: str = ""
+    link_id: str = ""
+    state: str = ""
+
+
+class StoredPage(Result):
+    """A page of stored mail. ``next`` is the position of its last message, and ``newest`` the highest one.
+
+    ``sending`` is the lowest position of a message that was left out because its send has not ended, or 0.
+    """
+
+    lines: list[StoredLine]
+    next: float
+    more: bool
+    newest: float = 0.0
+    sending: float = 0.0
+
+
+class StoredMailRequest(Request[StoredPage], op="stored_mail"):
+    """A request for the stored mail of one ``kind`` that follows a position, or with ``backwards`` precedes it."""
+
+    kind: str
+    position: float
+    backwards: bool = False
+
+
+class Bearer(Result):
+    """A session that has or had a name, with its handle at that time. Times are in seconds since the epoch."""
+
+    id: str
+    handle: str
+    since: float
+    until: float
+
+
+class Bearers(Result):
+    """The sessions with a name, the latest first. ``hint`` says how to reach the latest, if the name does not."""
+
+    sessions: list[Bearer]
+    hint: str = ""
+
+
+class BearersRequest(Request[Bearers], op="bearers"):
+    """A request for the sessions of this node that have or had ``name`` as their label or handle."""
+
+    name: str
+
+
+class SessionName(Result):
+    name: str
+
+
+class SessionNameRequest(Request[SessionName], op="session_name"):
+    """A request for the name that people know for a session's or subagent's ID. It is empty if there is none."""
+
+    id: str
+
+
+class NameHint(Result):
+    """Advice on a name that reaches nobody: ``former`` says whose it was, and ``similar`` lists addresses like it."""
+
+    former: str = ""
+    similar: list[str] = []
+
+
+class PeerNameHint(Request[NameHint], op="name_hint", for_agents=False):
+    """A request for the advice of another node of the same user."""
+
+    name: str
+
+
+class WholeId(Result):
+    id: str
+
+
+class WholeIdRequest(Request[WholeId], op="whole_id"):
+    """A request for the ID with this ``ending``, among the messages that the caller may see.
+
+    With ``as_person``, those are the messages of the person's inbox. If none matches, the result is ``ending``.
+    """
+
+    ending: str
+    as_person: bool = False

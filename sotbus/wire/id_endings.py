@@ -1,0 +1,46 @@
+"""The endings of message IDs, which stand for whole IDs on the command line (docs/conversations.md)."""
+
+from __future__ import annotations
+
+from sotbus.errors import Refused
+from sotbus.text import bounded
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+SHOWN_ENDING = 7
+"""Number of characters of an ID that the feed shows."""
+
+MIN_ENDING = 4
+"""Minimum length of an ending. A shorter one could easily be a word that was typed in place of an ID."""
+
+WHOLE_LENGTH = 26
+"""Length of a generated ID."""
+
+LISTED = 5
+
+
+def may_be_ending(typed: str) -> bool:
+    return MIN_ENDING <= len(typed) < WHOLE_LENGTH
+
+
+def has_ending(message_id: str, typed: str) -> bool:
+    """Check whether a typed text is this ID or its ending, in any case."""
+    if may_be_ending(typed):
+        return message_id.upper().endswith(typed.upper())
+    return message_id.upper() == typed.upper()
+
+
+def choose_id(typed: str, message_ids: Iterable[str]) -> str:
+    """Return the ID that a typed text stands for, or the text itself if it matches none.
+
+    *Errors*: Refused with the code ``ambiguous`` if several IDs have that ending.
+    """
+    matches = sorted({message_id for message_id in message_ids if has_ending(message_id, typed)})
+    if typed in matches or not matches:
+        return typed
+    if len(matches) > 1:
+        hint = f"give more of the ID: {', '.join(map(bounded, matches[-LISTED:]))}"
+        raise Refused(f"{len(matches)} message IDs end with {bounded(typed)}", "ambiguous", hint=hint)
+    return matches[0]
