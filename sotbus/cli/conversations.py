@@ -6,13 +6,12 @@ import os
 
 from sotbus.cli import messages, output
 from sotbus.cli.context import open_client, sending_child
-from sotbus.cli.feed_hints import hinting_at_thread
 from sotbus.cli.message_ids import whole_id
 from sotbus.cli.watchdog import watchdog
 from sotbus.client import waiting
 from sotbus.comm.session.autostart import make_node_client
 from sotbus.config.nicknames import Nicknames
-from sotbus.errors import EX_TRY_AGAIN, TooLarge, UsageError
+from sotbus.errors import EX_TRY_AGAIN, Refused, TooLarge, UsageError
 from sotbus.lean_json import dumps
 from sotbus.machine.pinned_code import pin_code
 from sotbus.text import bounded
@@ -41,9 +40,18 @@ def run_message(given: Namespace) -> int:
     if given.body and (given.json or given.wait is not None):
         raise UsageError("sotbus message: --body cannot be combined with --json or --wait")
     client = open_client()
-    with hinting_at_thread(client, given.id):
+    try:
         given.id = whole_id(client, given.id)
         return _print_message(client, given)
+    except Refused as error:
+        _name_feed(client, error, given.id)
+        raise
+
+
+def _name_feed(client: Client, error: Refused, typed: str) -> None:
+    from sotbus.cli.feed_hints import add_thread_hint  # slow to import
+
+    add_thread_hint(client, error, typed)
 
 
 def _print_message(client: Client, given: Namespace) -> int:
@@ -101,8 +109,11 @@ def print_body(text: str) -> None:
 
 def run_thread(given: Namespace) -> int:
     client = open_client()
-    with hinting_at_thread(client, given.id):
+    try:
         lines = make_node_client(client).thread(whole_id(client, given.id))
+    except Refused as error:
+        _name_feed(client, error, given.id)
+        raise
     for text in format_lines(lines, given, client):
         output.out(text)
     return 0

@@ -3,18 +3,16 @@
 from __future__ import annotations
 
 import shlex
-from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from sotbus.cli import context
-from sotbus.errors import SotbusError
 from sotbus.wire.message import stamp
 
 if TYPE_CHECKING:
     from argparse import Namespace
-    from collections.abc import Iterator
 
     from sotbus.comm.session.client import Client
+    from sotbus.errors import SotbusError
 
 
 def is_for_person(client: Client) -> bool:
@@ -49,13 +47,8 @@ def add_feed_hint(client: Client, error: SotbusError, *words: str) -> None:
         error.hint = f"{error.hint}; or, {hint}" if error.hint else hint
 
 
-@contextmanager
-def hinting_at_thread(client: Client, typed: str) -> Iterator[None]:
+def add_thread_hint(client: Client, error: SotbusError, typed: str) -> None:
     """Name the feed in the error of a request about a message that the caller may not see."""
-    try:
-        yield
-    except SotbusError as error:
-        is_hidden = error.code in ("not_found", "not_recipient") or getattr(error, "no_session", False)
-        if is_hidden and is_for_person(client):
-            error.hint = f"to see any thread of this box, {format_advice('--thread', typed)}"
-        raise
+    is_hidden = error.code in ("not_found", "not_recipient") or getattr(error, "no_session", False)
+    if is_hidden and is_for_person(client):
+        error.hint = f"to see any thread of this box, {format_advice('--thread', typed)}"

@@ -53,7 +53,8 @@ def _find_mailboxes(client: Client, given: Namespace) -> Mailboxes:
     try:
         return named_mail.find_mailboxes(client, given.handle)
     except (NotJoined, NotHere) as error:
-        if not isinstance(error, GateRefused):
+        is_inbox = (given.handle or "").startswith("@")
+        if not (is_inbox or isinstance(error, GateRefused)):
             name = [given.handle] if given.handle else []
             feed_hints.add_feed_hint(client, error, *name, *feed_hints.list_log_options(given))
         raise

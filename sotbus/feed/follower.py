@@ -7,7 +7,7 @@ import time
 from itertools import takewhile
 from typing import TYPE_CHECKING, NamedTuple
 
-from sotbus.comm.mailbox.blocks import end_of_last_line, lines_backwards, lines_between
+from sotbus.comm.mailbox.blocks import end_of_last_line, lines_between
 from sotbus.errors import InboxBusy, SotbusError
 from sotbus.feed.entry import parse_filed, parse_stored, read_text
 from sotbus.feed.mailbox_files import SUFFIX
@@ -127,7 +127,7 @@ def _resume_at(mailbox: OpenMailbox, seen: _Position | None, last_line: int | No
         return end_of_last_line(mailbox.fd, seen.end)  # the listing may have seen half a line
     # A prune has rewritten the file, and moved the lines that it kept.
     written = message.stamp(seen.written_s)
-    for offset, line in lines_backwards(mailbox.fd, 0, mailbox.end):
+    for offset, line in mailbox.backwards():
         ts = read_text(message.parse(line) or {}, "ts")
         is_old = ts <= written if last_line is None else ts < written
         if hash(line) == last_line or (ts and is_old):

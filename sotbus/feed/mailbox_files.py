@@ -7,7 +7,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.comm.folder import fresh_stat, open_regular, refresh_folder
-from sotbus.comm.mailbox.blocks import end_of_last_line
+from sotbus.comm.mailbox.blocks import BACKWARD_BLOCK_BYTES, end_of_last_line, lines_backwards, read_block
 from sotbus.comm.mailbox.reader import locked_for_reading
 from sotbus.errors import FolderError
 from sotbus.files import error_reason
@@ -30,6 +30,27 @@ class OpenMailbox(NamedTuple):
     fd: int
     end: int
     status: os.stat_result
+
+    def backwards(self) -> Iterator[tuple[int, bytes]]:
+        """Yield the offset and text of each line that is not blank, from the last to the first."""
+        end = self.end
+        while end:
+            for offset, line in lines_backwards(self.fd, 0, end):
+                if not line:
+                    end = self._skip_blanks(offset)
+                    break
+                yield offset, line
+            else:
+                return
+
+    def _skip_blanks(self, end: int) -> int:
+        """Return the end of the last line before an offset that is not blank. A prune may leave millions of those."""
+        while end:
+            start = max(0, end - BACKWARD_BLOCK_BYTES)
+            if text := read_block(self.fd, end - start, start).rstrip(b"\n"):
+                return start + len(text) + 1
+            end = start
+        return 0
 
 
 class MailFolder:

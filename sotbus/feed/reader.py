@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+import heapq
 from contextlib import closing, contextmanager
 from typing import TYPE_CHECKING
 
-from sotbus.comm.mailbox.blocks import lines_backwards
 from sotbus.errors import SotbusError
 from sotbus.feed.entry import parse_filed, parse_stored
 from sotbus.feed.mailbox_files import MailFolder
@@ -19,6 +19,9 @@ if TYPE_CHECKING:
     from sotbus.comm.session.client import Client
     from sotbus.feed.entry import FeedEntry
     from sotbus.wire.history import StoredPage
+
+SORTED_MAILBOXES = 500
+"""Number of the most recently written mailboxes that are read in that order."""
 
 OUT_OF_ORDER = 20
 """Number of consecutive lines that must be too old before the rest of a mailbox is skipped. Writers' clocks differ."""
@@ -70,10 +73,7 @@ class FeedReader:
 
             for kind in (KEPT, AWAY):
                 collect(self.stored_backwards(kind))
-            for latest_s, folder, stem in self._list_newest_first():
-                latest = message.stamp(latest_s)
-                if latest < max(found.floor, since):
-                    break
+            for latest, folder, stem in self._list_mailboxes(lambda: max(found.floor, since)):
                 with closing(self._filed_backwards(folder, stem)) as entries:
                     collect(entries, latest)
             yield found
@@ -87,19 +87,34 @@ class FeedReader:
                 return
             position = page.next
 
-    def _list_newest_first(self) -> list[tuple[float, MailFolder, str]]:
-        mailboxes = [
-            (folder.latest_s(status), folder, stem) for folder in self.folders for stem, status in folder.scan()
-        ]
-        mailboxes.sort(key=lambda mailbox: mailbox[0], reverse=True)
-        return mailboxes
+    def _list_mailboxes(self, floor: Callable[[], str]) -> Iterator[tuple[str, MailFolder, str]]:
+        """Yield each mailbox that can have a line from ``floor()`` on, with the latest time stamp that it can have.
+
+        The newest come first, since they raise the floor. The others are not sorted, which keeps memory bounded.
+        """
+        newest = heapq.nlargest(SORTED_MAILBOXES, self._scan(), key=lambda mailbox: mailbox[0])
+        for latest_s, folder, stem in newest:
+            if (latest := message.stamp(latest_s)) < floor():
+                return
+            yield latest, folder, stem
+        if len(newest) < SORTED_MAILBOXES:
+            return
+        done = {(folder, stem) for _, folder, stem in newest}
+        for latest_s, folder, stem in self._scan():
+            if (folder, stem) not in done and (latest := message.stamp(latest_s)) >= floor():
+                yield latest, folder, stem
+
+    def _scan(self) -> Iterator[tuple[float, MailFolder, str]]:
+        for folder in self.folders:
+            for stem, status in folder.scan():
+                yield folder.latest_s(status), folder, stem
 
     def _filed_backwards(self, folder: MailFolder, stem: str) -> Generator[FeedEntry]:
         try:
             with folder.open(stem) as mailbox:
                 if mailbox is None:
                     return
-                for offset, line in lines_backwards(mailbox.fd, 0, mailbox.end):
+                for offset, line in mailbox.backwards():
                     if (entry := parse_filed(line, folder.kind, stem, offset, self.node)) is not None:
                         yield entry
         except SotbusError as error:

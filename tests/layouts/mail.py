@@ -109,6 +109,29 @@ def service_state(sender, recipient, _target, _text):
     assert [row.get("state") for row in killed] == ["down"], killed
 
 
+def feed(sender, recipient, target, text):
+    """Both boxes show a question and its reply once, under the sessions' names."""
+    question = json.loads(sender.terminal.run("send", "--json", target, text))["id"]
+    yield
+    answer(recipient.agent, sender.terminal, text)
+    yield
+    sender.terminal.read(f"re {text}")
+    asker, responder = (rf"{name}(@\S+)?" for name in (sender.terminal.handle, recipient.agent.handle))
+    for box in (sender, recipient):
+        shown = box.script.run("human", "feed", "--thread", question[-7:])
+        lines = rf".*  {asker} -> {responder} +{text}\n.*  {responder} -> {asker} +re {text}\n"
+        assert re.fullmatch(lines, shown), f"{box.name}: {shown}"
+        if sender.user != recipient.user:
+            assert f"@{recipient.user if box is sender else sender.user}." in shown, shown
+
+
+def misspelt(sender, recipient, target, text):
+    """Only a user's own boxes suggest the right name."""
+    refusal = sender.terminal.run("send", target, text, status=1)
+    yield
+    assert (f"did you mean {recipient.agent.handle}" in refusal) == (sender.user == recipient.user), refusal
+
+
 def receipts(sender, recipient, target, text):
     sent = json.loads(sender.terminal.run("send", "--json", target, text))
 
@@ -320,6 +343,8 @@ MAIL = (
     Mail("script-bare-service", ask_anonymously, "{to.service}", Layout.sees),
     Mail("serve", serve, "{to.stage}@{to.name}"),
     Mail("service-state", service_state, ""),
+    Mail("feed", feed, AGENT),
+    Mail("misspelt", misspelt, "{to.agent.handle}x@{to.name}"),
     Mail("expect-answer", expect_answer, "@{to.terminal.handle}"),
     Mail("expect-notice", expect_notice, TERMINAL),
     Mail("expect-state", expect_state, "@{to.agent.handle}", applies=Layout.in_pool),
@@ -341,6 +366,8 @@ BETWEEN_PEOPLE = (
     Mail("script-service", ask_anonymously, "{to.service}@{to.name}"),
     Mail("serve", serve, "{to.stage}@{to.name}"),
     Mail("service-state", service_state, ""),
+    Mail("feed", feed, AGENT, applies=People.are_people),
+    Mail("misspelt", misspelt, "{to.agent.handle}x@{to.name}", applies=People.are_people),
     Mail("receipts", receipts, AGENT, applies=People.are_people),
     Mail("expect-answer", expect_answer, TERMINAL, applies=People.are_people),
     Mail("expect-state", expect_state, AGENT, applies=People.are_people),

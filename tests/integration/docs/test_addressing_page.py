@@ -27,7 +27,8 @@ def test_each_example_prints_what_the_page_says(nodes: NodeWorld) -> None:
         assert api.run("status", "working", "fixing the login test", CLAUDE_CODE_SESSION_ID=API)[0] == 0
         design, review = bench.agent(folder="web"), bench.agent(folder="paper")
         assert design.run("register", "--conversation", DESIGN, "--label", "design")[0] == 0
-        assert review.run("register", "--conversation", REVIEW, "--label", "review")[0] == 0
+        review.join("paper-vm", CLAUDE_CODE_SESSION_ID=REVIEW)
+        assert review.run("leave", CLAUDE_CODE_SESSION_ID=REVIEW)[0] == 0
         assert design.run("service", "register", "guard")[0] == 0
         review.end()
         page = PAGE.read_text().partition("\n## Other nodes")[0].replace("alice.vm", f"{getpass.getuser()}.vm")

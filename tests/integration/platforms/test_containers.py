@@ -280,6 +280,10 @@ def test_the_host_uses_nothing_that_a_container_names(bare):
     for words in (*refused, ("service", "register", "web", "--token")):
         status, out, errors = worker.attempt(*words)
         assert (status, "another pid namespace" in out + errors) == (1, True), words
+    status, out, errors = worker.attempt("human", "feed")
+    assert (status, out, "on the host" in errors) == (1, "", True)
+    for op, given in (("feed", {}), ("stored_mail", {"kind": "kept", "position": 0}), ("session_name", {"id": U})):
+        assert worker.ask_node("/run/sotbus/agent.sock", op, **given)["code"] == "op_denied"
     asked = json.loads(bare.sotbus("send", "--json", "--from", "cron", U, "q"))["id"]
     for op in ("first_reply", "message"):
         assert worker.ask_node("/run/sotbus/agent.sock", op, id=asked, sender="cron")["code"] == "op_denied"

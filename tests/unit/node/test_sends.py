@@ -64,7 +64,8 @@ def test_concurrent_requests_are_filed_once_while_a_label_moves(node: Node, name
 
     async def work(delivery: Pipeline) -> None:
         async def request(number: int) -> None:
-            sent[number].append(await send(delivery, **{name: f"m{number}"}))
+            answer = await send(delivery, **{name: f"m{number}"})
+            sent[number].append(answer._replace(to_name=""))  # each attempt looks it up
 
         async with trio.open_nursery() as nursery:
             for number in sent:
