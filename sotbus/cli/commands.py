@@ -298,7 +298,7 @@ def _add_form(parser: Parser) -> None:
 
 
 def _add_filters(parser: Parser, scope: str = "") -> None:
-    about = f"{scope}show only messages whose text matches this regular expression"
+    about = f"{scope}show only messages whose text matches this regular expression; (?i) ignores case"
     parser.add("--grep", about, type=_pattern, metavar="PATTERN")
     about = f"{scope}show only messages from this sender, in any form that sotbus prints"
     parser.add("--from", about, "handle", dest="sender", metavar="NAME")

@@ -193,6 +193,8 @@ def _print_past(
         printer.print(islice(found, 1 if has_earlier else 0, None))
         if not (len(found) or given.json or given.follow):
             output.out("No messages.")
+            if given.target:
+                output.err("note: 'sotbus recipients' lists the names; 'sotbus on BOX human feed' reads another box")
 
 
 def _follow(

@@ -51,4 +51,4 @@ def add_thread_hint(client: Client, error: SotbusError, typed: str) -> None:
     """Name the feed in the error of a request about a message that the caller may not see."""
     is_hidden = error.code in ("not_found", "not_recipient") or getattr(error, "no_session", False)
     if is_hidden and is_for_person(client):
-        error.hint = f"to see any thread of this box, {format_advice('--thread', typed)}"
+        error.hint = f"to see a message that is not this session's, {format_advice('--thread', typed)}"

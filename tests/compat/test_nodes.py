@@ -187,6 +187,26 @@ def test_threads_receipts_idempotency_keys_mutes_and_tokens_survive(machine):
     assert [message["text"] for message in inbox["messages"]] == ["may I deploy?"]
 
 
+@pytest.mark.since("3c96f41")
+@pytest.mark.parametrize("node", ["old node", "new node"])
+def test_the_feed_shows_the_mail_of_a_release(machine, node):
+    machine.serve()
+    api, web = Session(machine, "api"), Session(machine, "web")
+    api("join")
+    web("join")
+    question = web.json("send", "api-vm", "which port?")[0]["id"]
+    api("reply", question, "8080")
+
+    machine.upgrade(node)
+
+    shown = web.json("human", "feed", "--thread", question[-7:])
+    assert [(one["from_name"], one["text"]) for one in shown] == [("web-vm", "which port?"), ("api-vm", "8080")]
+    assert [one["message"]["msg"] for one in api.json("log", "web-vm")] == ["8080"]
+    if node == "new node":
+        assert shown[1]["to_name"] == "web-vm"
+        api("reply", question[-7:], "or 8081")
+
+
 @pytest.mark.parametrize("upgraded", ["hub", "laptop"])
 def test_mail_crosses_a_link_between_an_old_and_a_new_node(release, tmp_path, upgraded):
     with (

@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from sotbus.address import AtHandle, Instance, Name, parse_target
+from sotbus.address import Address, AtHandle, Instance, Name, parse_target
 from sotbus.comm.registry.entry import Entry
+from sotbus.comm.session.status import CLOSED
 from sotbus.config.peers import LIST
 from sotbus.errors import NotHere, Refused, SotbusError
 from sotbus.label import MAX_LABEL
@@ -90,17 +91,22 @@ class NameHints:
             return  # another node's refusal has its own
         with suppress(SotbusError), trio.move_on_at(min(deadline - GRACE_S, trio.current_time() + LOOK_S)):
             target = parse_target(to)
-            wanted = Name(target.name) if isinstance(target, AtHandle) else target.recipient
-            is_generic = error.hint in ("", LIST_HINT, self._router.nodes.not_found_hint(wanted))
-            if not (isinstance(wanted, Name) and is_generic):
+            address = Address(Name(target.name)) if isinstance(target, AtHandle) else target
+            is_generic = error.hint in ("", LIST_HINT, self._router.nodes.not_found_hint(address.recipient))
+            if not (isinstance(address.recipient, Name) and is_generic):
                 return
-            hints = [await self._advise(wanted.text, deadline, is_for_peer=is_for_peer)]
-            error.hint = _choose(hints) or error.hint
-            if not (hints[0].former or is_for_peer or (not isinstance(target, AtHandle) and target.node)):
-                hints += await self._ask_peers(wanted.text)
-                error.hint = _choose(hints) or error.hint
+            name, here = address.recipient.text, self._recipients.node
+            if is_for_peer:
+                nodes = [here]
+            elif address.node:
+                nodes = self._router.nodes.select(address.node)
+            else:
+                nodes = [here, *self._router.links.federated]
+            own = await self._advise(name, deadline, is_for_peer=is_for_peer) if here in nodes else NameHint()
+            others = [] if own.former else await self._ask_peers(name, nodes)
+            error.hint = _choose([own, *others]) or error.hint
 
-    async def _ask_peers(self, name: str) -> list[NameHint]:
+    async def _ask_peers(self, name: str, nodes: list[str]) -> list[NameHint]:
         links, hints = self._router.links, []
 
         async def ask(node: str) -> None:
@@ -109,7 +115,7 @@ class NameHints:
 
         async with trio.open_nursery() as nursery:
             for node, peer in links.federated.items():
-                if peer.same_user and node in links.up:
+                if node in nodes and peer.same_user and node in links.up:
                     nursery.start_soon(ask, node)
         return hints
 
@@ -163,7 +169,9 @@ class NameHints:
             return ""
         conversation = session.instance.uuid
         age = ago(int(self._store.clock() - bearer.until))
-        parts = [f"{name} was a {session.harness} conversation{f' on {box}' if box else ''}, which ended {age}"]
+        ending = self._endings.get(session)
+        how = "was closed" if ending is not None and ending.how == CLOSED else "ended"
+        parts = [f"{_at(name, box)} {how} {age}"]
         if try_resolve(Instance(conversation), self._recipients.directory(agents, self._router.is_live)):
             parts.append(f"to leave mail for it, send to {_at(conversation, box)}")
         if self._endings.can_resume(session):
@@ -179,7 +187,9 @@ class NameHints:
         if self._recipients.person.name:
             names.add(self._recipients.person.name)
         by_key = {other.lower(): other for other in names if other != name and is_typable(other)}
-        return [by_key[key] for key in get_close_matches(name[:MAX_LABEL].lower(), by_key, SUGGESTED, SIMILARITY)]
+        typed = name[:MAX_LABEL].lower()
+        swapped = [key for key in by_key if sorted(key) == sorted(typed)]  # in a short name, that is no close match
+        return [by_key[key] for key in swapped or get_close_matches(typed, by_key, SUGGESTED, SIMILARITY)]
 
 
 def _at(name: str, box: str) -> str:

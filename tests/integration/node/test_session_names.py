@@ -163,6 +163,8 @@ def test_only_ones_own_boxes_get_advice_on_names(federation):
     federation.link(bob, gpu)
     federation.start()
     web, stranger, train = desk.agent("web"), bob.agent("stranger"), gpu.agent("trainer")
+    assert "did you mean web?" in web.send("wbe")["hint"]
+    assert "did you mean" not in web.json("resolve", "wbe@gpu")["hint"]
     for to in ("trainre", "trainre@gpu"):
         assert "did you mean trainer@gpu" in web.send(to)["hint"]
         assert "trainer" not in str(stranger.send(to))
@@ -170,6 +172,7 @@ def test_only_ones_own_boxes_get_advice_on_names(federation):
     train.end()
     for to in ("trainer", "trainer@gpu"):
         assert f"send to {train.id}@gpu" in web.send(to)["hint"]
+        assert train.id in web.json("resolve", to)["hint"]
         assert train.id not in str(stranger.send(to))
     assert "was trainer" in web.ok("recipients")
     assert "trainer" not in stranger.ok("recipients", "--json") + stranger.ok("recipients", "--name", "trainer")
