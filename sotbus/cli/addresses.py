@@ -219,5 +219,7 @@ def run_unmute(given: Namespace) -> int:
 
 def run_mutes(given: Namespace) -> int:
     for mute in make_node_client(open_client()).call(MuteRequest("list")).muted:
-        output.out(f"{mute.address}  {'until ' + message.stamp(mute.until) if mute.until else 'until unmuted'}")
+        until = message.stamp(mute.until) if mute.until else "unmuted"
+        name = f"  ({mute.name})" if mute.name and os.isatty(1) else ""  # scripts read these lines
+        output.out(f"{mute.address}  until {until}{name}")
     return 0

@@ -12,7 +12,7 @@ from sotbus.comm.registry.entry import age_s
 from sotbus.comm.session.autostart import make_node_client
 from sotbus.errors import SotbusError, UsageError
 from sotbus.lean_json import dumps
-from sotbus.text import ago
+from sotbus.text import SEPARATOR, ago
 from sotbus.wire.id_endings import choose_id, may_be_ending
 from sotbus.wire.operations import CancelHeldRequest, HeldRequest
 from sotbus.wire.results import HELD
@@ -37,7 +37,8 @@ def run_held(given: Namespace) -> int:
     heading = None
     for entry in _cancel_all(node, given.node) if given.all else _listed(node, given.node):
         if entry.state == HELD and not given.json and heading != (heading := (entry.to, entry.detail)):
-            output.out(output.shown(f"held for {entry.to}" + (f": {entry.detail}" if entry.detail else "")))
+            to = f"{entry.to_name}{SEPARATOR}{entry.to}" if entry.to_name else entry.to
+            output.out(output.shown(f"held for {to}" + (f": {entry.detail}" if entry.detail else "")))
             if entry.hint:
                 output.out(output.shown(f"  the user must log in again or repair the link: {entry.hint}"))
         heading = heading or ("", "")

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from sotbus.comm.session import budget
 from sotbus.errors import BadRequest, FolderError
+from sotbus.node.sessions.names import name_or_id
 from sotbus.resolve.errors import Unavailable
 
 if TYPE_CHECKING:
@@ -72,10 +73,11 @@ class Pauses:
             raise FolderError(
                 f"cannot {action}: cannot write {error.filename}: {error.strerror}", hint="run 'sotbus doctor'"
             ) from error
+        name = next(map(name_or_id, self._instances.with_id(instance)), instance)
         if instance and not chosen:
-            raise Unavailable(f"cannot {action} {instance}: it is not running")
+            raise Unavailable(f"cannot {action} {name}: it is not running")
         if instance and not changed:
-            raise Unavailable(f"cannot {action} {instance}: it has no record", hint="run 'sotbus join' in it")
+            raise Unavailable(f"cannot {action} {name}: it has no record", hint="run 'sotbus join' in it")
         return changed
 
 

@@ -50,6 +50,7 @@ class HeldEntry(Result):
     until: str = ""
     reason: str = ""
     hint: str = ""
+    to_name: str = ""
 
 
 class HeldPage(Result):
@@ -634,6 +635,7 @@ class Thread(Result):
 class Mute(Result):
     address: str
     until: float
+    name: str = ""
 
 
 class Mutes(Result):

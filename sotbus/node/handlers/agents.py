@@ -108,8 +108,7 @@ class AgentService:
             try:
                 sent = await self._send(new, request.expect_s)
             except SotbusError as error:
-                if not (new.sender.is_http_anonymous or new.replied_to):
-                    await self._hints.add_to(error, new.to, deadline)
+                await self._advise(error, new)
                 raise
             result = sent.result(sent.unreachable)
             takes_reply = new.sender.kind != ANONYMOUS or new.wait_s > 0
@@ -119,6 +118,16 @@ class AgentService:
                 await self._notes.add_to(result, new, sent)
             return result
         raise hung(bound_s)
+
+    async def _advise(self, error: SotbusError, new: Outgoing) -> None:
+        """Add what this node knows about the recipient's name to the error of this user's own send."""
+        if new.sender.is_http_anonymous:
+            return
+        if new.replied_to is not None:
+            self._hints.name_ended(error, new.replied_to.sender)
+            return
+        self._hints.name_ended(error, new.to)
+        await self._hints.add_to(error, new.to, new.deadline)
 
     async def _send(self, new: Outgoing, expect_s: int) -> Dispatch:
         """Send a message. With ``expect_s``, expect an answer within that many seconds.
@@ -347,7 +356,7 @@ class AgentService:
         mutes, deadline = self._pipeline.admission.mutes, trio.current_time() + bound_s
         recipient = str((await self._auth.sender(caller, bound_s)).recipient).lower()
         if request.action == "list":
-            return results.Mutes(muted=[results.Mute(address=who, until=until) for who, until in mutes.of(recipient)])
+            return results.Mutes(muted=[self._describe_mute(*mute) for mute in mutes.of(recipient)])
         if request.action not in ("add", "remove") or request.for_s < 0:
             raise BadRequest("mute: 'action' must be add, remove or list, and 'for_s' must not be negative")
         remove = partial(mutes.remove, recipient)
@@ -359,6 +368,9 @@ class AgentService:
         elif not await in_thread(partial(remove, sender), bound_s, self._threads):
             raise NotFound(f"{sender} is not muted", hint="run 'sotbus mutes' to list muted senders")
         return results.Mutes(address=sender)
+
+    def _describe_mute(self, sender: str, until: float) -> results.Mute:
+        return results.Mute(address=sender, until=until, **_given(name=self._recipients.names.of(sender)))
 
 
 def _is_own(caller: Caller) -> bool:

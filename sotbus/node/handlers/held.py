@@ -118,6 +118,8 @@ def _held(letter: HeldLetter, why: str, hint: str) -> results.HeldEntry:
         id=letter.crossing.message_id, state=results.HELD, to=record.address, at=message.stamp(record.at), detail=why
     )
     entry.update({"from": line.get("from", "")}, text=wording.start_of(letter), until=message.stamp(record.until))
+    if letter.crossing.name:
+        entry["to_name"] = letter.crossing.name
     if hint:
         entry["hint"] = hint
     return entry

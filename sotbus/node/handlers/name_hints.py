@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from sotbus.address import Address, AtHandle, Instance, Name, parse_target
+from sotbus.address import Address, AtHandle, Instance, Name, parse_target, without_label
 from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session.status import CLOSED
 from sotbus.config.peers import LIST
@@ -17,7 +17,7 @@ from sotbus.label import MAX_LABEL
 from sotbus.node.sessions.directory import own_entry, session_label, try_resolve
 from sotbus.node.sessions.shortest import is_typable
 from sotbus.node.values import GRACE_S, in_thread
-from sotbus.resolve.errors import NotFound
+from sotbus.resolve.errors import Gone, NotFound
 from sotbus.resolve.local import LIST_HINT
 from sotbus.text import ago, bounded
 from sotbus.wire.boxes import command_on
@@ -84,6 +84,12 @@ class NameHints:
         """Check whether a peer is this user's, and may list every recipient."""
         peer = self._router.links.peers.get(node)
         return peer is not None and peer.same_user and peer.may(LIST) and peer.targets is None
+
+    def name_ended(self, error: SotbusError, to: str) -> None:
+        """Say in an error whose ID it was, if that session has ended for good."""
+        instance = without_label(to).partition("@")[0].lower()
+        if isinstance(error, Gone) and (name := self._recipients.names.of(instance)):
+            error.hint = "; ".join(filter(None, (f"its name was {name}", error.hint)))
 
     async def add_to(self, error: SotbusError, to: str, deadline: float, *, is_for_peer: bool = False) -> None:
         """Give the error for an unknown name a better hint, if there is one. This never raises."""

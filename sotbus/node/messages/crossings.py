@@ -159,6 +159,10 @@ class Crossings:
         """Return the messages of local senders whose ID has this ending, in any case."""
         return self._select(f"via = '' AND {ID_ENDS_WITH}", ending)
 
+    def last_number(self) -> int:
+        """Return the highest row number, or 0. SQLite uses higher ones again after their rows were deleted."""
+        return int(self._read("SELECT ifnull(max(rowid), 0) FROM crossings")[0][0])
+
     def numbered_from(self, number: float, most: int, *, backwards: bool) -> list[tuple[int, Crossing]]:
         """Return the next messages of local senders after a row number, or before it, each with its number."""
         order = "rowid < ? ORDER BY rowid DESC" if backwards else "rowid > ? ORDER BY rowid"

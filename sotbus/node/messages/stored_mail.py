@@ -36,6 +36,8 @@ def read_page(receipts: Receipts, request: StoredMailRequest) -> StoredPage:
         raise BadRequest(f"{request.op}: 'kind' must be {AWAY} or {KEPT}")
     read = _read_away if request.kind == AWAY else _read_kept
     page = StoredPage(lines=[], next=request.position, more=False)
+    if request.kind == AWAY and not request.backwards:
+        page["next"] = min(request.position, receipts.crossings.last_number())
     size = 0
     for count, (position, stored) in enumerate(read(receipts, request)):
         size += len(json.dumps(stored))

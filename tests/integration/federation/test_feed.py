@@ -232,6 +232,32 @@ def test_held_and_returned_mail_is_marked(boxes):
     assert said(desk, "train") == ["web -> train@gpu (returned) one", "web -> train@gpu (held) two"]
 
 
+def test_a_held_reply_has_its_recipients_name(boxes):
+    desk, gpu = boxes
+    web, train = desk.agent("web"), gpu.agent("train")
+    question = train.send("web@desk", "q")["id"]
+    held.stop(gpu, desk)
+    web.ok("reply", question[-7:], "a")
+    assert said(desk)[-1] == "web -> train@gpu (held) a"
+    assert f"held for train · {train.address}" in desk.command("held").stdout
+
+
+def test_follow_goes_on_after_the_copies_have_expired(boxes):
+    desk, gpu = boxes
+    web, _ = desk.agent("web"), gpu.agent("train")
+    web.send("train@gpu", "first")
+    with following(desk) as seen:
+        desk.process.end()
+        held.sql(desk, "DELETE FROM crossings")
+        held.start(desk)
+        desk.until_links(up=True)
+        for text in ("one look", "another look"):
+            web.send("web", text)
+            until(lambda text=text: text in seen())
+        web.send("train@gpu", "second")
+        until(lambda: "second" in seen())
+
+
 def test_mail_in_a_shared_folder_is_shown_once(federation):
     hub, guest = federation.site("ann.hub"), federation.site("ann.guest")
     federation.star(hub, guest, role="guest")

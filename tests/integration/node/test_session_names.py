@@ -130,6 +130,18 @@ def test_errors_and_listings_say_whose_a_name_was(nodes, desk):
     assert "note: api-vm " in claude(desk, 3, "web").run("send", conversation(2), "later")[2]
 
 
+def test_errors_about_an_id_give_its_name(nodes, desk):
+    api, pi = claude(desk, 1, "api"), desk.agent("pi", "pi")
+    pi_id = pi.join("helper")
+    question = json.loads(pi.run("send", "--json", "api-vm", "q")[1])["id"]
+    kill(pi)
+    for words in (("reply", question), ("send", pi_id)):
+        refused = json.loads(api.run(words[0], "--json", words[1], "text")[1])
+        assert (refused["error"], refused["hint"]) == ("gone", "its name was helper")
+    api.exit()
+    assert "cannot pause api-vm" in nodes.command("pause", conversation(1)).stderr
+
+
 def test_a_name_that_its_session_has_left_points_to_the_new_one(desk):
     claude(desk, 1, "api").run("join", "backend")
     assert "api-vm is now backend" in desk.sender.run("send", "api-vm", "hi")[2]
