@@ -21,6 +21,7 @@ from sotbus.comm.session.record import (
     OwnRecordEditor,
     Records,
     is_current,
+    is_replaced,
     load_own_record,
     previous_handle,
 )
@@ -77,6 +78,8 @@ def report(event: str, call: HookCall, client: Client) -> None:
         is_late_or_subagent = is_late or is_subagent
         if record.instance and not was_current and is_late_or_subagent:
             return  # the event belongs to a conversation that the session has left
+        if event == "wait" and is_replaced(client, record):
+            return  # a watcher may start long after its event, so its tick does not show that it is late
         was_pending = record.pending
         subagents_before = _copy_subagents(record)
 

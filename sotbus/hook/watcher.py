@@ -12,13 +12,14 @@ import time
 from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.node_presence import is_contained
 from sotbus.comm.session.outbox import touch
-from sotbus.comm.session.record import OwnRecordEditor, load_own_record
+from sotbus.comm.session.record import OwnRecordEditor, is_replaced, load_own_record
 from sotbus.errors import GateRefused, NeedsNode, SotbusError
 from sotbus.hook import session
 from sotbus.hook.offer import Offer, offer_unread
 from sotbus.hook.presence import REFRESH_EVERY_S
 from sotbus.machine.pinned_code import pin_code
 from sotbus.machine.processes import ancestry, is_alive
+from sotbus.plugin.hook_events import BOUNDS_S
 from sotbus.plugin.wording import WAKE
 from sotbus.wire.operations import WaitRequest
 
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
 
     from sotbus.comm.session.client import Client
     from sotbus.hook.call import HookCall
+    from sotbus.machine.processes import Process
 
 WOKEN = 2
 """The exit status that wakes the session."""
@@ -40,6 +42,11 @@ LONGEST_S = 7 * 86_400.0
 REPAIR_S = 30.0
 """Seconds between attempts to finish a registration that failed halfway, as on a disk that is almost full."""
 
+RESUME_WAIT_S = BOUNDS_S["start"]
+"""Seconds for which the watcher of a replaced conversation waits for a ``start`` hook to resume that conversation."""
+
+RESUME_LOOK_S = 0.25
+
 UNUSED = tuple(f"sotbus.{name}" for name in ("doctor", "link", "mcp", "node", "setup", "testing", "top"))
 """The packages above this one in docs/architecture.md, which a watcher never imports. They are half of the code."""
 
@@ -47,8 +54,8 @@ UNUSED = tuple(f"sotbus.{name}" for name in ("doctor", "link", "mcp", "node", "s
 def wait(call: HookCall, client: Client, note: Callable[[str], None]) -> int:
     """Wait until the node reports mail for this session, and return the hook's exit status.
 
-    The status is ``WOKEN`` if there is mail. It is 0 if the session has ended, or if a newer ``wait`` hook has replaced
-    this one.
+    The status is ``WOKEN`` if there is mail. It is 0 if the session has ended, if ``/clear`` has replaced the
+    conversation, or if a newer ``wait`` hook has replaced this one.
 
     If a request to the node fails, it is retried. Giving up would leave the session with no way to be woken, because an
     idle agent starts no new hook.
@@ -71,8 +78,12 @@ def wait(call: HookCall, client: Client, note: Callable[[str], None]) -> int:
     while is_alive(harnesses[0].pid, harnesses[0].start):
         if is_recorded and ((record := load_own_record(client)).ended or record.watcher not in (0, os.getpid())):
             return 0
+        if not is_recorded and _stays_replaced(client, harnesses[0]):
+            return 0
         try:
             is_recorded = is_recorded or _take_over(call, client, began_at if noted else 0.0)
+            if not is_recorded:
+                continue
         except (SotbusError, OSError) as error:
             if isinstance(error, GateRefused):
                 raise
@@ -101,6 +112,19 @@ def wait(call: HookCall, client: Client, note: Callable[[str], None]) -> int:
     return 0
 
 
+def _stays_replaced(client: Client, agent: Process) -> bool:
+    """Check whether ``/clear`` has replaced this watcher's conversation, and no ``start`` hook brings it back.
+
+    A watcher that starts late looks the same as one that starts with ``/resume``, ahead of the ``start`` hook.
+    """
+    deadline = time.monotonic() + RESUME_WAIT_S
+    while is_replaced(client, load_own_record(client)):
+        if time.monotonic() >= deadline or not is_alive(agent.pid, agent.start):
+            return True
+        time.sleep(RESUME_LOOK_S)
+    return False
+
+
 def _announce(call: HookCall, client: Client, note: Callable[[str], None]) -> None:
     """Write the wake line to standard error, and the mail to standard output if the agent can take it from there."""
     try:
@@ -120,7 +144,8 @@ def _announce(call: HookCall, client: Client, note: Callable[[str], None]) -> No
 def _take_over(call: HookCall, client: Client, failing_since: float) -> bool:
     """Record this process as the session's only ``wait`` hook, which makes any earlier one exit.
 
-    Join the bus first if the ``start`` hook has not done so yet.
+    Join the bus first if the ``start`` hook has not done so yet. Return False if ``/clear`` has just replaced the
+    conversation.
 
     :param failing_since: the time since which this has failed, as all hooks do on a full disk; or 0.
 
@@ -128,6 +153,8 @@ def _take_over(call: HookCall, client: Client, failing_since: float) -> bool:
     """
     session.report("wait", call, client)
     with OwnRecordEditor(client) as record:
+        if is_replaced(client, record):
+            return False
         record.watcher = os.getpid()
         if failing_since and not record.activity:
             from sotbus.hook.failure import note_missed

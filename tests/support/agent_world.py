@@ -45,8 +45,10 @@ class Session:
     def hook(self, event, **given):
         if event in self.lost:
             return ""
-        given = {"session_id": self.conversation, "cwd": str(self.cwd), **given}
-        return self.agent.hook(event, self.harness, given, **self.hook_environ())
+        return self.agent.hook(event, self.harness, self.hook_input() | given, **self.hook_environ())
+
+    def hook_input(self):
+        return {"session_id": self.conversation, "cwd": str(self.cwd)}
 
     def hook_environ(self):
         return self.extra
@@ -103,8 +105,7 @@ class Claude(Session):
     def watch(self):
         if "wait" not in self.lost:
             ended = self.desk.nodes.base / f"watcher-{next(NUMBERS)}"
-            words = ("hook", "wait", "--harness", "claude")
-            self.agent.leave(ended, ended.with_suffix(".err"), *words, **self.hook_environ())
+            self.agent.leave_watcher(ended, ended.with_suffix(".err"), self.hook_input(), **self.hook_environ())
             self.watchers.append(ended)
 
     def take_wake(self):

@@ -33,7 +33,7 @@ for line in sys.stdin:
         with open(asked["errors"], "w") as file:
             left = fork_server.Popen(asked["words"], env={**os.environ, **asked["env"]}, cwd=asked["cwd"],
                                     stdin=subprocess.PIPE, stdout=file, stderr=file)
-        left.stdin.write(b"{}")
+        left.stdin.write(asked["stdin"].encode())
         left.stdin.close()
         threading.Thread(target=lambda left=left, path=asked["ended"]: open(path, "w").write(str(left.wait()))).start()
         print(json.dumps([0, "", ""]), flush=True)
@@ -100,9 +100,15 @@ class Agent:
         """Start a ``sotbus`` command and do not wait for it. Its status is in a file once it has ended."""
         self.leave_command(ended, errors, *OWN, *words, **env)
 
-    def leave_command(self, ended: Path, errors: Path, *words: str, **env: str) -> None:
+    def leave_command(self, ended: Path, errors: Path, *words: str, stdin: str = "", **env: str) -> None:
         """The same for any command."""
-        self._ask({"words": words, "env": env, "cwd": str(self.folder), "ended": str(ended), "errors": str(errors)})
+        files = {"ended": str(ended), "errors": str(errors)}
+        self._ask({"words": words, "env": env, "cwd": str(self.folder), "stdin": stdin, **files})
+
+    def leave_watcher(self, ended: Path, errors: Path, given: object, **env: str) -> None:
+        """Start Claude Code's watcher, which gets the same input as the hook that starts with it."""
+        words = (*OWN, "hook", "wait", "--harness", "claude")
+        self.leave_command(ended, errors, *words, stdin=json.dumps(given), **env)
 
     def join(self, name: str, **env: str) -> str:
         """Join as a handle; returns the session's ID."""

@@ -531,6 +531,13 @@ def is_current(client: RecordOwner, record: Record) -> bool:
     return own_conversation(client).lower() in ("", record.conversation, record.instance.partition("~")[0])
 
 
+def is_replaced(client: RecordOwner, record: Record) -> bool:
+    """Check whether the calling process has gone on from the calling conversation to the one in ``record``."""
+    if is_current(client, record) or not record.process.matches(client.session.running_in):
+        return False
+    return harness_instance(client) in (instance.partition("~")[0] for instance in record.follows.split())
+
+
 def previous_handle(client: RecordOwner) -> str:
     """Return the handle that a resumed conversation had before, or ``""`` if this session is not resuming one."""
     named = harness_instance(client)

@@ -28,8 +28,8 @@ class Watcher:
     def __init__(self, session: Parent, folder: Path) -> None:
         self._ended = folder / f"watcher-{time.time_ns()}"
         self._errors = self._ended.with_suffix(".err")
-        words, conversation = ("hook", "wait", "--harness", "claude"), session.conversation
-        session.leave(self._ended, self._errors, *words, CLAUDE_CODE_SESSION_ID=conversation)
+        given = {"session_id": session.conversation}
+        session.leave_watcher(self._ended, self._errors, given, CLAUDE_CODE_SESSION_ID=session.conversation)
 
     @property
     def has_ended(self) -> bool:

@@ -52,7 +52,8 @@ class Session(Agent):
         """Start the watcher, and return a function that tells whether it has woken the session."""
         ended = self.folder / f"watcher-{os.urandom(4).hex()}"
         words = (*SOTBUS, "hook", "wait", "--harness", "claude")
-        self.leave_command(ended, ended.with_suffix(".err"), *words, **self.variables)
+        given = json.dumps({"session_id": self.conversation, "cwd": str(self.folder)})
+        self.leave_command(ended, ended.with_suffix(".err"), *words, stdin=given, **self.variables)
         return lambda: ended.exists() and ended.read_text() == "2"
 
     def ask_node(self, socket, op, **payload):

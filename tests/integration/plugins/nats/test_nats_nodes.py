@@ -75,7 +75,7 @@ def test_an_agent_is_greeted_with_its_certificates_name_and_woken(federation, si
     sleeper, own = pod.agent(conversation=U), {"CLAUDE_CODE_SESSION_ID": U, "SOT_COMM_NAME": "sleeper"}
     assert "sleeper@runner.ci." in sleeper.hook("start", "claude", {"session_id": U}, **own)
     ended = tmp_path / "ended"
-    sleeper.leave(ended, tmp_path / "errors", "hook", "wait", "--harness", "claude", **own)
+    sleeper.leave_watcher(ended, tmp_path / "errors", {"session_id": U}, **own)
     until(lambda: pod.state()["watchers"] == 1)
     assert desk.agent("asker").send("sleeper@runner.ci")["outcome"] == "delivered"
     until(lambda: ended.exists() and ended.read_text() == "2")
