@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 def handle(event: str, call: HookCall, box: Box, config: Config, log: HookLog) -> str:
     """Handle a hook event, and return the text to print on standard output for the agent program.
 
-    :param event: one of :data:`sotbus.plugin.hook_events.HOOK_EVENTS`.
+    :param event: one of :data:`sotbus.plugin.hook_events.HOOK_EVENTS`, or ``rename``.
 
     *Errors*: SotbusError, OSError.
     """

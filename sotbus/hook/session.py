@@ -61,7 +61,7 @@ def report(event: str, call: HookCall, client: Client) -> None:
     """Update the session's record file (its ID, handles and activity) after a hook event, joining the bus if needed.
 
     The node picks up the change when it next reads the file, which it does periodically. This function asks it to read
-    the file immediately in two cases: the session's list of subagents changed, or an earlier such request failed.
+    the file immediately if the session's label or its list of subagents changed, or an earlier such request failed.
 
     *Errors*: SotbusError, OSError.
     """
@@ -80,6 +80,7 @@ def report(event: str, call: HookCall, client: Client) -> None:
             return  # the event belongs to a conversation that the session has left
         if event == "wait" and is_replaced(client, record):
             return  # a watcher may start long after its event, so its tick does not show that it is late
+        is_newest = not is_late_or_subagent and event != "wait"  # a watcher starts together with another hook
         was_pending = record.pending
         subagents_before = _copy_subagents(record)
 
@@ -90,14 +91,15 @@ def report(event: str, call: HookCall, client: Client) -> None:
         finally:  # record the event even if the session could not join
             if not was_current:
                 record.end_failure(0.0, has_work=False)
-            if not is_late_or_subagent and event != "wait":  # a watcher starts together with another hook
+            if is_newest:
                 _note_main_agent(event, call, client, record, tick=tick, was_current=was_current)
             if not is_subagent:
                 _note_person(event, call, record)
             _note_subagents(event, call, record)
         _note_replaced_conversation(call, client, record)
+        is_renamed = is_newest and _note_given_name(call.text("given_name"), record)
 
-    if was_pending or subagents_before != _copy_subagents(record):
+    if was_pending or is_renamed or subagents_before != _copy_subagents(record):
         _sync(event, call, client)
 
 
@@ -144,6 +146,17 @@ def _note_main_agent(
     if event in ACTIVITY and call.text("source") != "compact":
         record.activity = ACTIVITY[event]
         record.active_at = float(client.clock())
+
+
+def _note_given_name(name: str, record: Record) -> bool:
+    """Store the name that the user gave the conversation, if there is one. Return whether the label has changed."""
+    if not name:
+        return False
+    from sotbus.comm.session.given_name import note_name
+
+    label_before = record.label
+    note_name(record, name)
+    return record.label != label_before
 
 
 def _note_person(event: str, call: HookCall, record: Record) -> None:
@@ -208,6 +221,8 @@ def report_end(call: HookCall, client: Client) -> None:
     _check_caller(client)
     try:
         with OwnRecordEditor(client) as record:
+            if is_current(client, record):  # the node may not have seen the last name
+                _note_given_name(call.text("given_name"), record)
             record.ended, record.since, record.tick = True, float(client.clock()), _start_tick(client)
             record.closed |= call.fields.get("closed") is True or call.text("reason") in CONTINUING_REASONS
     finally:

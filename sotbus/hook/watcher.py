@@ -73,6 +73,8 @@ def wait(call: HookCall, client: Client, note: Callable[[str], None]) -> int:
         return 0
     call.restart()
     pin_code(*UNUSED)
+    if is_contained(client):
+        _follow_name_in_thread(call, client)
     is_recorded, noted, stamp_at, register_at = False, "", 0.0, 0.0
     began_at = time.time()
     while is_alive(harnesses[0].pid, harnesses[0].start):
@@ -110,6 +112,19 @@ def wait(call: HookCall, client: Client, note: Callable[[str], None]) -> int:
             _keep_live(client)
         time.sleep(AGAIN_S)
     return 0
+
+
+def _follow_name_in_thread(call: HookCall, client: Client) -> None:
+    """Follow the conversation's name while this process waits for mail. Do nothing if no thread can be started."""
+    from copy import copy
+    from threading import Thread
+
+    from sotbus.hook.renames import follow_name
+
+    try:
+        Thread(target=follow_name, args=(call, copy(client)), daemon=True).start()
+    except RuntimeError:
+        return
 
 
 def _stays_replaced(client: Client, agent: Process) -> bool:

@@ -209,6 +209,7 @@ class Node:
                 state.sessions.recipients,
                 self.heartbeat.sees_alive,
                 FirstPrompts(client),
+                state.renames,
             )
             folder = FolderWriter(self._folder, self._workers(limiter))
             on_state = await mount_limiter(os.path.dirname(setup.store))

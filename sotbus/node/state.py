@@ -39,6 +39,7 @@ from sotbus.node.sessions.hand_over import HandOver
 from sotbus.node.sessions.instances import Instances
 from sotbus.node.sessions.moves import Moves
 from sotbus.node.sessions.reconciler import Reconciler
+from sotbus.node.sessions.renames import Renames
 from sotbus.node.sessions.services import ServiceTable
 from sotbus.node.sessions.subagents import Children
 from sotbus.node.sessions.successors import Successors
@@ -107,6 +108,7 @@ class State:
     held_before: list[tuple[str, str, str, int, int, float]]
     probes: Probes
     reconciler: Reconciler
+    renames: Renames
     endings: Endings
     moves: Moves
     notices: Notices
@@ -195,6 +197,7 @@ def load_state(setup: Setup, store: Store, sessions: Sessions, client: Client, l
         held_before=receipts.held.totals(),
         probes=Probes(store, instances, index),
         reconciler=reconciler,
+        renames=Renames(instances, reconciler, sessions.harnesses, setup.environ),
         endings=endings,
         moves=Moves(client, instances, successors, sessions.recipients.node),
         notices=notices,

@@ -44,6 +44,7 @@ class Upkeep:
         self._state.moves.update()
         self._state.reconciler.run()
         self._state.endings.update()
+        self._state.renames.update()
 
     async def run(self) -> None:
         """Do the sessions' periodic upkeep until cancelled. *Errors*: SotbusError.

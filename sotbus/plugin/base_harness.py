@@ -237,6 +237,21 @@ class BaseHarness:
         """Return those of :meth:`sessions` that one process runs. Override this to avoid reading the others' files."""
         return [session for session in self.sessions(environ) if session.pid == pid]
 
+    def name_file(self, environ: Mapping[str, str], pid: int) -> str:
+        """Return the path of the file that changes when a conversation of this process is renamed, or ``""``.
+
+        The node asks once for each session, so the file need not exist yet. An agent that runs the ``rename`` hook
+        needs no such file.
+        """
+        return ""
+
+    def given_name(self, path: str, conversation: str) -> str:
+        """Read the name that the user gave a conversation from its :meth:`name_file`. It becomes the session's label.
+
+        Return ``""`` if the agent made the name up, or if the file does not show one. The label then stays as it is.
+        """
+        return ""
+
     def prompt(self, screen: Screen) -> Prompt | None:
         return None
 

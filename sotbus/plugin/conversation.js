@@ -109,6 +109,8 @@ class Conversation {
   works = false;
   /** In a process with several conversations, the ID of the one that this new one has replaced in its terminal. */
   replaces;
+  /** The name that the user gave it. Set it before `start`, and call `rename` later. */
+  givenName;
 
   /**
    * `wake(text, summary)` starts a turn, and is called only between turns; if it throws, the conversation is idle.
@@ -145,6 +147,12 @@ class Conversation {
     this.#typed = true;
     this.#hasFailed = false;
     if (this.busy) this.report("prompt");
+  }
+
+  /** Make a name the session's label. Never pass one that the agent made up. */
+  rename(name) {
+    this.givenName = name;
+    return this.report("rename");
   }
 
   /** Note which mail a model request holds. `messages` is any JSON value with the request's texts in it. */
@@ -263,8 +271,9 @@ class Conversation {
   }
 
   #input(fields) {
-    const { id, cwd, interactive, replaces, showsText } = this;
-    return { session_id: id, cwd, interactive, replaces, shows_text: showsText || undefined, ...fields };
+    const { id, cwd, interactive, replaces, showsText, givenName } = this;
+    const optional = { replaces, given_name: givenName, shows_text: showsText || undefined };
+    return { session_id: id, cwd, interactive, ...optional, ...fields };
   }
 
   #keep(output) {

@@ -671,6 +671,12 @@ class GuardedHarness(_Guard[Harness], BaseHarness):
             self.faults.pass_over(self._wrong(name, others[0], "a HarnessSession").fault)
         return [session for session in found if isinstance(session, HarnessSession)]
 
+    def name_file(self, environ: Mapping[str, str], pid: int) -> str:
+        return str(self._call("name_file", str, "", environ, pid))
+
+    def given_name(self, path: str, conversation: str) -> str:
+        return str(self._call("given_name", str, "", path, conversation))
+
     def answer(self, event: str, text: str) -> str:
         return str(self._call("answer", str, "", event, text))
 

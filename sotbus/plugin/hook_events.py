@@ -15,7 +15,9 @@ BOUNDS_S = {
     "subagent-start": 5.0,
     "subagent-end": 10.0,
     "end": 2.5,
+    "rename": 3.0,
 }
 """The timeout of the hook for each event, in seconds."""
 
-HOOK_EVENTS = tuple(BOUNDS_S)
+HOOK_EVENTS = tuple(event for event in BOUNDS_S if event != "rename")
+"""The events that a harness has by default. Installers that were written before ``rename`` add a hook for each."""

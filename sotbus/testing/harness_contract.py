@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from sotbus.comm.session.failure import ERRORS, TurnEvent
+from sotbus.plugin.hook_events import BOUNDS_S
 from sotbus.plugin.protocols import HOOK_EVENTS, Harness, HarnessSession, Prompt, Screen, member
 from sotbus.testing.io_watch import record_io
 
@@ -113,7 +114,7 @@ class HarnessContract:
         assert isinstance(member(harness, Harness, "one_process_each"), bool)
 
     def test_its_hook_events_are_known_ones(self, harness: Harness) -> None:
-        assert set(member(harness, Harness, "events").values()) <= set(HOOK_EVENTS)
+        assert set(member(harness, Harness, "events").values()) <= set(BOUNDS_S)
         assert all(name.split() == [name] for name in member(harness, Harness, "events"))
 
     def test_it_says_in_a_line_how_its_agent_reads_mail(self, harness: Harness) -> None:

@@ -75,6 +75,8 @@ class Model(ThreadingHTTPServer):
         """The conversation of each request that failed because of that."""
         self.answers_repeats = False
         """Whether a request that was answered with text gets the same text if it comes again."""
+        self.side_answer = "ok"
+        """The answer to a request for a title or a summary."""
         self._answered = {}
 
     def take(self, matches, what):
@@ -84,8 +86,8 @@ class Model(ThreadingHTTPServer):
         return request
 
     def step_for(self, call):
-        if not call.body.get("tools"):  # a title or a summary
-            return "ok"
+        if not call.body.get("tools"):
+            return self.side_answer
         if error := self.failing:
             self.failed.append(call.thread())
             return error

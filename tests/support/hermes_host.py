@@ -36,13 +36,24 @@ def replay(events, is_review=False):
     answers = []
     for event in events:
         if "terminal" in event:
-            cli = ctx._manager._cli_ref or SimpleNamespace(_pending_input=prompts)
+            cli = ctx._manager._cli_ref or SimpleNamespace(_pending_input=prompts, process_command=process_command)
             vars(cli).update(event["terminal"])
             ctx._manager._cli_ref = cli
         elif event["hook"] in hooks:
             with ThreadPoolExecutor() as thread:
                 answers.append(thread.submit(copy_context().run, hooks[event["hook"]], **event["arguments"]).result())
     return [answer for answer in answers if answer]
+
+
+def process_command(line):
+    """Run ``/title``, which refuses the title ``taken``."""
+    title = line.partition(" ")[2]
+    ctx._manager._cli_ref._pending_title = title if title != "taken" else "generated"
+    return True
+
+
+def command(line):
+    return ctx._manager._cli_ref.process_command(line)
 
 
 def queued():

@@ -97,6 +97,11 @@ class Claude(BaseHarness):
             from sotbus_claude.turns import failure_kind
 
             failure = failure_kind(hook_input["error"])
+        name = ""
+        if event == "end" and has_transcript:  # the process's own file is already gone
+            from sotbus_claude.transcript import last_given_name
+
+            name = last_given_name(str(hook_input["transcript_path"]))
         is_own_prompt = WAKE in prompt or CONTINUATION in prompt or prompt.startswith(NOT_TYPED)
         return {
             **hook_input,
@@ -106,6 +111,7 @@ class Claude(BaseHarness):
             "is_wake": WAKE in prompt,
             "by_person": event == "prompt" and not is_own_prompt,
             "failure": failure,
+            "given_name": name,
             "continues": False if notification in WAIT_STOPPED else None,
             "shows_text": has_transcript and event != "wait",
             "text_follows": has_transcript,
@@ -194,6 +200,16 @@ class Claude(BaseHarness):
         from sotbus_claude.session_files import process_sessions
 
         return process_sessions(environ, pid)
+
+    def name_file(self, environ: Mapping[str, str], pid: int) -> str:
+        from sotbus_claude.session_files import file_path
+
+        return file_path(environ, pid)
+
+    def given_name(self, path: str, conversation: str) -> str:
+        from sotbus_claude.session_files import given_name
+
+        return given_name(path, conversation)
 
     def answer(self, event: str, text: str) -> str:
         return claude_hook_output(event, text) if text and event in ("start", "tool", "turn-end") else ""

@@ -67,6 +67,23 @@ def last_busy(transcript: str, pid: int) -> bool | None:
     return BUSY.get(_text(state, "status")) if is_own else None
 
 
+def file_path(environ: Mapping[str, str], pid: int) -> str:
+    """Return the path of a process's file; ``""`` if the environment does not determine it."""
+    folder = _folder(environ)
+    return f"{folder}/{pid}.json" if folder else ""
+
+
+def given_name(path: str, conversation: str) -> str:
+    """Return the name that a file shows for a conversation, if it comes from ``/rename`` or ``--name``; else ``""``.
+
+    Claude Code makes up the others: ``derived`` from the folder, ``auto`` by the model, and ``collision`` if another
+    session has the name.
+    """
+    state = _read(path)
+    is_own = _text(state, "sessionId").lower() == conversation.lower()
+    return _text(state, "name") if is_own and state.get("nameSource") == "user" else ""
+
+
 def _is_pid(text: str) -> bool:
     return text.isascii() and text.isdigit() and len(text) <= 10
 

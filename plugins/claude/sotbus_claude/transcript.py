@@ -1,10 +1,13 @@
-"""Proof from a Claude Code transcript, a file of JSON lines, that the model has received a hook's output."""
+"""Facts from a Claude Code transcript, a file of JSON lines, such as that the model has received a hook's output."""
 
 from __future__ import annotations
 
 from sotbus.api import decode_json, encode_json, read_tail
 
 INTERRUPTED = "[Request interrupted by user"
+
+NAME_ROW = b'{"type":"custom-title",'
+"""The beginning of a row with a name. A generated title has another type."""
 
 
 def has_shown(path: str, token: str) -> bool:
@@ -23,6 +26,16 @@ def has_shown(path: str, token: str) -> bool:
         except (ValueError, LookupError, TypeError):
             continue
     return False
+
+
+def last_given_name(path: str) -> str:
+    """Return the conversation's last name from ``/rename`` or ``--name``, or ``""``."""
+    _, found, after = read_tail(path).rpartition(NAME_ROW)
+    try:
+        name = decode_json(found + after.partition(b"\n")[0])["customTitle"] if found else ""
+    except (ValueError, LookupError):
+        return ""
+    return name if isinstance(name, str) else ""
 
 
 def was_interrupted(path: str) -> bool:

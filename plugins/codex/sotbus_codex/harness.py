@@ -82,10 +82,16 @@ class Codex(BaseHarness):
             "shows_text": bool(hook_input.get("transcript_path")),
             "escapes": "<>&" if event == "turn-end" else "",  # it writes a Stop hook's reason into an XML element
         }
+        conversation = str(hook_input.get(INPUT_KEY))
+        if event == "end":
+            return {**hook_input, "given_name": self.given_name(self.name_file(environ, 0), conversation)}
         if event != "start" or hook_input.get("source") not in ("clear", "startup"):
             return hook_input
         from sotbus_codex.command_line import is_terminal
+        from sotbus_codex.names import index_path, read_names
 
+        if names := read_names(index_path(environ), conversation):  # it has generated none yet
+            hook_input = {**hook_input, "given_name": names[-1]}
         words = _command_line()
         return {**hook_input, "replaces": True} if words and is_terminal(words[1:]) else hook_input
 
@@ -134,6 +140,18 @@ class Codex(BaseHarness):
             named = hook_input.get(INPUT_KEY)
             return named if isinstance(named, str) and named else None
         return next((named for variable in VARIABLES if (named := environ.get(variable))), None)
+
+    def name_file(self, environ: Mapping[str, str], pid: int) -> str:
+        from sotbus_codex.names import index_path
+
+        return index_path(environ)
+
+    def given_name(self, path: str, conversation: str) -> str:
+        """Return a name that has replaced another. The ``start`` hook reports one from before the first prompt."""
+        from sotbus_codex.names import read_names
+
+        names = read_names(path, conversation)
+        return names[-1] if len(set(names)) > 1 else ""
 
     def answer(self, event: str, text: str) -> str:
         return claude_hook_output(event, text) if text and event in ("start", "tool", "turn-end") else ""

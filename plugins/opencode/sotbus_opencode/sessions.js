@@ -26,6 +26,7 @@ class Root {
   #viewers = 0;
   #wasShown = false;
   #replaces;
+  #givenName;
   #running = false;
   #subagents = new Set();
   #timer;
@@ -66,6 +67,12 @@ class Root {
   async afterTool() {
     await briefly(this.#conversation?.afterTool());
     return this.#conversation?.take();
+  }
+
+  /** The user has named it. */
+  renamed(name) {
+    this.#givenName = name;
+    this.#conversation?.rename(name);
   }
 
   blocked() {
@@ -127,6 +134,7 @@ class Root {
       seesPerson: hasSynthetic,
       after: globalThis[LEAVES],
     });
+    conversation.givenName = this.#givenName;
     this.ready = conversation.start().then(() => (this.greeting = conversation.takeText()));
     return (this.#conversation = conversation);
   }
@@ -200,6 +208,8 @@ class Subagent {
 
   afterTool() {}
 
+  renamed() {}
+
   leave() {
     this.stopped();
   }
@@ -223,9 +233,10 @@ class Sessions {
   open(id) {
     if (this.#closed) return Promise.reject(new Error("the plugin was unloaded"));
     if (!this.#sessions.has(id)) {
-      const session = this.host.lookUp(id).then(async ({ parentID, agent, time }) => {
+      const session = this.host.lookUp(id).then(async ({ parentID, agent, time, title }) => {
         const parent = parentID && (await this.open(parentID));
         const made = parent ? new Subagent(id, agent, parent.root) : new Root(id, this.host);
+        made.title = title;
         if (time?.busy > (time?.idle ?? 0)) made.started(); // version 2 reloads plugins in the middle of a turn
         return made;
       });

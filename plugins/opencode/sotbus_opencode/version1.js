@@ -13,6 +13,16 @@ function turnError1({ name, data = {} } = {}) {
   return { status: data.statusCode, text, retryAfterS: data.responseHeaders?.["retry-after"] };
 }
 
+/** The title of a session that has none yet. opencode generates a title only to replace this one. */
+const PLACEHOLDER = /^New session - \d{4}-.*Z$/;
+
+/** Report a title that cannot be a generated one. */
+function noteTitle1(session, { title }) {
+  const before = session.title;
+  session.title = title;
+  if (before && title !== before && ![before, title].some((text) => PLACEHOLDER.test(text))) session.renamed(title);
+}
+
 async function server1({ client, directory }) {
   if (IS_OFF) return {};
   const lookUp = async (id) => (await client.session.get({ path: { id }, throwOnError: true })).data;
@@ -70,6 +80,7 @@ async function server1({ client, directory }) {
       if (failed.get(id)) failed.delete(id); // it has recovered, as by compacting a full context
       session.answered();
     } else if (type === "session.error") failed.set(id, turnError1(properties.error));
+    else if (type === "session.updated") noteTitle1(session, properties.info);
     else if (type === "session.deleted") session.leave();
     else if (/^(permission|question)\.asked$/.test(type)) session.root.blocked();
     else if (/^(permission|question)\.(replied|rejected)$/.test(type)) session.root.unblocked();

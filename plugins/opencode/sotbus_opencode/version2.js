@@ -63,14 +63,20 @@ async function server2(ctx) {
   /** The sessions that run a script. The results of its tool calls go to the script, and not to the model. */
   const scripts = new Set();
 
+  /** The sessions whose next title is not the user's: it is being generated, or the model is setting it. */
+  const madeUp = new Set();
+  let seesGeneration = false;
+
   /** Events of all folders arrive here, so they never open a session. Hooks and calls come only for this folder. */
   const onEvent = guarded(async ({ type, data }) => {
+    const isUsersTitle = type === "session.renamed" && !madeUp.delete(data.sessionID) && seesGeneration;
     const session = await sessions.find(data.sessionID ?? data.form?.sessionID);
     if (!session) return;
     if (type in TURN_ENDS) scripts.delete(data.sessionID);
     if (type === "session.execution.succeeded") session.answered();
     if (type === "session.execution.started") session.started();
     else if (type in TURN_ENDS) session.stopped(TURN_ENDS[type].aborted, data.error && turnError2(data.error));
+    else if (isUsersTitle) session.renamed(data.title);
     else if (type === "session.deleted") session.leave();
     else if (type === "session.moved") sessions.forget(data.sessionID);
     else if (type === "permission.asked" || type === "form.created") session.root.blocked();
@@ -103,6 +109,10 @@ async function server2(ctx) {
       session.beginRequest(messages);
     }),
   );
+  await guarded(async () => {
+    await ctx.session.hook("title", ({ sessionID }) => void madeUp.add(sessionID));
+    seesGeneration = true;
+  })();
   await ctx.shell.hook(
     "create.before",
     guarded(({ env }) => dropIdentity(env)),
@@ -110,8 +120,9 @@ async function server2(ctx) {
 
   await ctx.tool.hook(
     "execute.before",
-    guarded(async ({ tool, sessionID }) => {
+    guarded(async ({ tool, sessionID, input }) => {
       if (tool === "execute") scripts.add(sessionID);
+      if (tool.endsWith("session_rename")) madeUp.add(input?.sessionID ?? sessionID);
       (await sessions.find(sessionID))?.answered();
     }),
   );

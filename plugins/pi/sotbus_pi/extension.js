@@ -34,6 +34,7 @@ class MainSession {
       showsText: true,
       seesPerson: true,
     });
+    this.conversation.givenName = ctx.sessionManager.getSessionName();
     this.#started = this.conversation
       .start()
       .then(() => this.#registerTools())
@@ -52,6 +53,11 @@ class MainSession {
 
   input({ source }) {
     if (source !== "extension") this.conversation.typed();
+  }
+
+  /** Pi makes up no names. */
+  session_info_changed({ name }) {
+    this.conversation.rename(name);
   }
 
   async before_agent_start() {
@@ -150,6 +156,7 @@ class Subagent {
 const EVENTS = [
   ...["before_agent_start", "agent_start", "tool_execution_end", "agent_end", "agent_settled"],
   ...["input", "context", "message_end", "ui_prompt_start", "ui_prompt_end", "session_compact", "session_shutdown"],
+  "session_info_changed",
 ];
 
 /** The first session to start is the main one, and so is its successor. A terminal's takes over from any other. */

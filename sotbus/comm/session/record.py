@@ -90,6 +90,8 @@ class Record:
         Their notices go to this conversation.
         """
         self.label = ""
+        self.given_name = ""
+        """The last name that the user gave the conversation through the agent; see :mod:`.given_name`."""
         self.handle = ""
         """The handle that the session joined under most recently."""
         self.handles: dict[str, str] = {}

@@ -19,6 +19,7 @@ from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.node_presence import is_contained
 from sotbus.comm.session.record import (
     OwnRecordEditor,
+    Record,
     Records,
     choose_id,
     describe_process,
@@ -39,7 +40,6 @@ if TYPE_CHECKING:
     from typing import Any
 
     from sotbus.comm.session.client import Client
-    from sotbus.comm.session.record import Record
     from sotbus.wire.operations import RegisterRequest
 
 
@@ -226,8 +226,9 @@ def _store_id(client: Client, record: Record, instance: str, handle: str, conver
         is_temporary = is_same and instance.startswith(conversation) and not record.instance.startswith(conversation)
         record.former = record.instance if is_temporary else ""
         record.follows = record.follows if is_temporary else _predecessors(client, record, instance)
-        record.label, record.running, record.finished, record.tools = "", {}, {}, {}
+        record.running, record.finished, record.tools = {}, {}, {}
         record.told = {}
+        _restore_label(client, record, instance)
     describe_process(client, record)
     record.instance, record.conversation = instance, conversation
     record.since, record.ended, record.closed = float(client.clock()), False, False
@@ -250,6 +251,15 @@ def _store_id(client: Client, record: Record, instance: str, handle: str, conver
     if change({"agents": client.registry.agents()}):
         client.registry.update(change, client.settings.lock_wait_s)
     record.pending = was_pending
+
+
+def _restore_label(client: Client, record: Record, instance: str) -> None:
+    """Give ``record`` the label that the conversation ``instance`` had in its last run; none if it is new."""
+    records = Records(client.folder, client.box)
+    kept = read(records.path_of_id(instance))
+    last = (kept and records.last(instance, kept.process)) or Record()  # a killed run has not updated the copy
+    record.label = last.label
+    record.given_name = last.given_name
 
 
 def _predecessors(client: Client, record: Record, instance: str) -> str:

@@ -42,7 +42,7 @@ from sotbus.wire.message import NOTICE_SENDER
 from sotbus.wire.peer_operations import LEFT_TO_OTHER, NOT_LIVE
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
     from sotbus.address import Target
     from sotbus.config.peers import Peer
@@ -50,7 +50,9 @@ if TYPE_CHECKING:
     from sotbus.node.send.first_prompts import FirstPrompts
     from sotbus.node.sessions.directory import LocalRecipients
     from sotbus.node.sessions.registry_view import FolderView, RegistrySnapshot
+    from sotbus.node.sessions.renames import Renames
     from sotbus.node.values import Hop, Indexed
+    from sotbus.resolve.directory import RegisteredSession
 
 STEPS = {HERE: "live", ANY_BOX: "not registered here; a send would be offered to the linked boxes"}
 
@@ -118,6 +120,7 @@ class Router:
 
     :param sees_alive: checks whether the node sees the process of a handle's session on this box.
     :param first_prompts: adds a hint to the refusal of an unknown name.
+    :param renames: is asked for new labels before a name is refused.
 
     *Errors*: BadRequest, BadHandle; UnknownNode; FilingFailed if the comm folder cannot be read by the deadline.
     """
@@ -129,6 +132,7 @@ class Router:
         recipients: LocalRecipients,
         sees_alive: Callable[[str], bool],
         first_prompts: FirstPrompts | None = None,
+        renames: Renames | None = None,
     ) -> None:
         self.view = view
         self.links = links
@@ -136,6 +140,7 @@ class Router:
         self.nodes = View(recipients.own, links)
         self._sees_alive = sees_alive
         self._first_prompts = first_prompts
+        self._renames = renames
 
     async def snapshot(self, deadline: float, since: float | None = None) -> RegistrySnapshot:
         """Return a snapshot of the registry, which may come from the cache.
@@ -178,6 +183,13 @@ class Router:
             await self.nodes.refresh_candidates(target.node, deadline)
             if (far := self.nodes.explicit(target)) is not None:
                 return ResolveResult(far)
+        labelled = self._list_labelled(target)
+        found = await self._find_in_view(target, hop, deadline)
+        if await self._was_renamed(target, found, labelled, deadline):
+            found = await self._find_in_view(target, hop, deadline)
+        return await self._with_hint(found, target, deadline)
+
+    async def _find_in_view(self, target: Target, hop: Hop, deadline: float) -> ResolveResult:
         found, snapshot = await self._find_fresh(target, hop, deadline)
         if (
             isinstance(target, Address)
@@ -186,7 +198,26 @@ class Router:
             and not _polled_handle(target, snapshot)
         ):
             found = await self._over_view(target, found, snapshot, deadline)
-        return await self._with_hint(found, target, deadline)
+        return found
+
+    def _list_labelled(self, target: Target) -> Sequence[RegisteredSession]:
+        """Return the sessions that have ``target`` as their label."""
+        if isinstance(target, Address) and isinstance(target.recipient, Name):
+            return self.recipients.instances.labels.get(target.recipient.text, ())
+        return ()
+
+    async def _was_renamed(
+        self, target: Target, found: ResolveResult, before: Sequence[RegisteredSession], deadline: float
+    ) -> bool:
+        """Check whether a name was refused only because a session has just taken it, or given it up.
+
+        :param before: the sessions that had this label before the search that returned ``found``.
+        """
+        is_name = isinstance(target, Address) and isinstance(target.recipient, Name)
+        if self._renames is None or not is_name or not isinstance(found.outcome, NotFound | Ambiguous):
+            return False
+        await self._renames.catch_up(deadline)
+        return self._list_labelled(target) != before
 
     async def _with_hint(self, found: ResolveResult, target: Target, deadline: float) -> ResolveResult:
         """Add a hint to a "not found" error if the name belongs to an agent that has had no prompt yet.
@@ -246,7 +277,11 @@ class Router:
         if address.node and self.nodes.select(address.node, nicknames=False) != [self.recipients.node]:
             return ResolveResult(self._forward(address, peer, hop))
         rights.require(peer, SEND)
-        found, snapshot = await self._find_fresh(Address(address.recipient, self.recipients.node), hop, deadline)
+        local = Address(address.recipient, self.recipients.node)
+        labelled = self._list_labelled(local)
+        found, snapshot = await self._find_fresh(local, hop, deadline)
+        if await self._was_renamed(local, found, labelled, deadline):
+            found, snapshot = await self._find_fresh(local, hop, deadline)
         outcome = found.outcome
         if isinstance(outcome, NotFound) and (moved := self._moved_inbox(address, peer, hop)):
             return ResolveResult(moved)

@@ -238,6 +238,10 @@ class Instances:
         """Record that a session's process no longer runs its conversation."""
         self._change(session, process=None)
 
+    def relabel(self, session: RegisteredSession, label: str | None) -> None:
+        """Change or remove a session's label."""
+        self._change(session, label=label)
+
     def note_call(self, session: RegisteredSession) -> None:
         """Record that a session has just called the node. No I/O: :meth:`save_calls` writes the time."""
         self._called[session.key] = self._clock()

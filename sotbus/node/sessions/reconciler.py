@@ -114,7 +114,7 @@ class Reconciler:
     def edit(self, session: RegisteredSession, change: Callable[[Record], None]) -> bool:
         """Change a session's record file under its lock. Return False if the session has none.
 
-        :meth:`cached` shows a changed pause at once, and other changes after the next pass.
+        :meth:`cached` shows a changed pause or name at once, and other changes after the next pass.
 
         *Errors*: OSError, StoreError.
         """
@@ -128,7 +128,7 @@ class Reconciler:
             change(record)
             if vars(record) != vars(before):
                 records.write(path, record, sweeps=False)  # the session's own writes do that
-        if record.paused != before.paused:
+        if (record.paused, record.given_name) != (before.paused, before.given_name):
             self._apply_file(path)
         return True
 
@@ -252,10 +252,22 @@ class Reconciler:
             seen=record.since,
         )
         self._instances.restore(described, is_open=not record.ended)
+        if record.given_name:
+            self._apply_label(described)
         self._successors.note([*record.follows.split(), record.instance], record.since)
         for session in self._instances.run_by(process):
             if session.instance == instance and self._instances.is_live(session):
                 self._apply_subagents(session, record)
+
+    def _apply_label(self, described: RegisteredSession) -> None:
+        """Give a session the label from its record, unless that describes an earlier run."""
+        for session in self._instances.with_id(described.instance):
+            is_same_run = session.harness == described.harness and session.process in (None, described.process)
+            if not is_same_run or session.label == described.label:
+                continue
+            last = records.read(self.records.path_of_id(str(session.instance)))
+            if session.process or last is None or last.process == described.process:
+                self._instances.relabel(session, described.label)
 
     def _is_credible(self, record: Record) -> bool:
         """Check whether a record may describe a session to the node. Containers can write these files too.

@@ -316,3 +316,17 @@ def test_after_a_restart_of_a_container_a_resumed_agent_has_its_handle_again(bar
         assert "delivered" in again.sotbus("send", U, "to myself")
         stop(again)
         assert f"You are @api-{HOST} " in Session(bare, "api", inside, V).start()
+
+
+@pytest.mark.slow
+def test_the_watcher_reports_a_rename_since_the_node_opens_no_file_of_a_container(host):
+    worker = Session(host, "api", host.inside(host.recipe()))
+    worker.start()
+    worker.watch()
+    until(lambda: host.record(f"api-{HOST}")[1].watcher)
+    state = json.dumps({"sessionId": U, "name": "reviewer", "nameSource": "user"})
+    path = f"~/.claude/sessions/{host.record(f'api-{HOST}')[1].pid}.json"
+
+    worker.command("/bin/sh", "-c", f"/bin/mkdir -p ~/.claude/sessions; echo '{state}' > {path}")
+
+    until(lambda: "reviewer" in host.sotbus("recipients"))

@@ -386,3 +386,15 @@ class TestContract(HarnessContract):
             not_free=[Screen(["❯ "], 0, 2, 80)],
             calls=[HarnessCall({"HERMES_SESSION_ID": "stale"}, {"session_id": SESSION}, SESSION)],
         )
+
+
+def test_only_a_title_that_the_user_has_set_is_reported(start, tmp_path):
+    hooks = ScriptedHooks(tmp_path)
+    hermes = start(command=hooks.command)
+    hermes.replay("start")
+    hooks.expect("wait")
+
+    for line in ("/title taken", "/resume generated", "/title reviewer"):
+        assert hermes.call("command", line) is True
+
+    assert until(lambda: hooks.reported("given_name")) == [("rename", "reviewer")]

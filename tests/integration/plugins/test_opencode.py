@@ -479,3 +479,24 @@ class TestContract(HarnessContract):
                 HarnessCall({"OPENCODE_SESSION_ID": "ses_outer"}, {"session_id": "ses_a"}, "ses_a"),
             ],
         )
+
+
+@pytest.mark.parametrize("scripted", [(0, {}), (-1, {})], indirect=True, ids=["1", "2"])
+def test_only_a_title_that_the_user_has_set_is_reported(scripted):
+    agent, hooks = scripted
+    session = {"sessionID": agent.native}
+
+    def titled(title):
+        if agent.version == 1:
+            return {"event": {"type": "session.updated", "properties": {"info": {"id": agent.native, "title": title}}}}
+        return {"event": {"type": "session.renamed", "data": session | {"title": title}}}
+
+    if agent.version == 1:
+        made_up = [titled("New session - 2027-01-04T12:00:00.000Z"), titled("generated"), titled("generated")]
+    else:
+        tool = {"hook": "tool.execute.before", "values": [session | {"tool": "opencode_session_rename"}]}
+        made_up = [{"hook": "session.title", "values": [session]}, titled("generated"), tool, titled("by the model")]
+    for entry in (*made_up, titled("reviewer")):
+        agent.host.call("replay", [entry])
+
+    assert until(lambda: hooks.reported("given_name")) == [("rename", "reviewer")]

@@ -314,3 +314,10 @@ class TestContract(HarnessContract):
                 HarnessCall({"SOTBUS_PI_SESSION": FIRST}, {"session_id": SECOND}, SECOND),
             ],
         )
+
+
+def test_a_name_becomes_the_label(launch):
+    pi = launch()
+    pi.start()
+    pi.play("start", event={"type": "session_info_changed", "name": "reviewer"})
+    until(lambda: FIRST in pi.person("resolve", "reviewer"))

@@ -74,6 +74,12 @@ class Conversation:
             self._stop_watching()
             self.report("prompt", by_person=by_person)
 
+    def rename(self, name: str) -> None:
+        """Make a name that the user gave the session's label."""
+        with self._lock:
+            self._fields = self._fields | {"given_name": name}
+            self.report("rename")
+
     def begin_request(self, messages: object) -> None:
         """Note which mail a model request holds, as plain text or inside a tool's JSON result."""
         with self._lock:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sqlite3
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from itertools import pairwise
 from pathlib import Path
@@ -16,6 +16,9 @@ SERVER_SCRIPTS = {"hermes-acp", "acp_adapter", "gateway", "tui_gateway"}
 
 OWN_PROMPTS = ("[IMPORTANT: Background", "[IMPORTANT: Watch", "[ASYNC DELEGATION", "[Continuing toward")
 """How the prompts begin that hermes queues by itself, for a background process, a delegate or a standing goal."""
+
+NAMING_COMMANDS = {"/title", "/new", "/reset", "/branch", "/fork"}
+"""The commands whose argument becomes the conversation's title."""
 
 LINEAGE = """
 WITH RECURSIVE lineage(id, depth) AS (
@@ -61,6 +64,29 @@ class HermesTerminal:
     @property
     def was_interrupted(self) -> bool:
         return getattr(self._cli, "_last_turn_interrupted", False) is True
+
+    def report_titles(self, report: Callable[[str], None]) -> None:
+        """Call ``report`` after each command with which the user sets a title.
+
+        hermes has no hook for commands, and stores the titles that it generates in the same way.
+        """
+        process_command = getattr(self._cli, "process_command", None)
+        if process_command is None:
+            return
+
+        def process_and_report(command: str, *more: object, **named: object) -> object:
+            result = process_command(command, *more, **named)
+            with suppress(Exception):  # the command has worked
+                word, *title = command.split()
+                if word.lower() in NAMING_COMMANDS and title and self._read_title() == " ".join(title):
+                    report(" ".join(title))
+            return result
+
+        self._cli.process_command = process_and_report
+
+    def _read_title(self) -> object:
+        """Return the title. Before the first prompt it is not in the database."""
+        return self._cli._pending_title or self._cli._session_db.get_session_title(self.session_id)
 
     def submit(self, text: str) -> None:
         """Queue a prompt. Unlike ``ctx.inject_message``, this cannot interrupt a turn that has just started."""

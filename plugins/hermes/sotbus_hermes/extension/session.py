@@ -207,6 +207,11 @@ class HermesSession:
         self._wake_prompts.add(prompt)
         terminal.submit(prompt)
 
+    def _rename(self, terminal: host.HermesTerminal, name: str) -> None:
+        with self._lock:
+            if not self._is_closed:
+                self._follow(terminal.session_id, terminal).rename(name)
+
     def _take_text(self, conversation: Conversation) -> str:
         """Return what the agent has not been told yet, and show the person its summary."""
         text, summaries = conversation.take()
@@ -254,6 +259,8 @@ class HermesSession:
             self._hooks, conversation_id, host.project_folder(), wake, has_tools=self._has_tools
         )
         self._greeted = current.start()
+        if terminal and former is None:
+            terminal.report_titles(partial(self._rename, terminal))
         if terminal and former is None and os.environ.get("SOT_COMM_SELF_FILE"):
             current.end_turn()  # hermes takes no first prompt, and a spawned session may have no node to wake it
         return current
