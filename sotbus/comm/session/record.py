@@ -90,6 +90,8 @@ class Record:
         Their notices go to this conversation.
         """
         self.label = ""
+        self.given_name = ""
+        """The last name that the user gave the conversation through the agent; see :mod:`.given_name`."""
         self.handle = ""
         """The handle that the session joined under most recently."""
         self.handles: dict[str, str] = {}
@@ -529,6 +531,13 @@ def is_current(client: RecordOwner, record: Record) -> bool:
     if not record.instance or record.ended or (session.harness and not record.process.matches(session.running_in)):
         return False
     return own_conversation(client).lower() in ("", record.conversation, record.instance.partition("~")[0])
+
+
+def is_replaced(client: RecordOwner, record: Record) -> bool:
+    """Check whether the calling process has gone on from the calling conversation to the one in ``record``."""
+    if is_current(client, record) or not record.process.matches(client.session.running_in):
+        return False
+    return harness_instance(client) in (instance.partition("~")[0] for instance in record.follows.split())
 
 
 def previous_handle(client: RecordOwner) -> str:

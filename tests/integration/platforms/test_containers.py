@@ -52,7 +52,8 @@ class Session(Agent):
         """Start the watcher, and return a function that tells whether it has woken the session."""
         ended = self.folder / f"watcher-{os.urandom(4).hex()}"
         words = (*SOTBUS, "hook", "wait", "--harness", "claude")
-        self.leave_command(ended, ended.with_suffix(".err"), *words, **self.variables)
+        given = json.dumps({"session_id": self.conversation, "cwd": str(self.folder)})
+        self.leave_command(ended, ended.with_suffix(".err"), *words, stdin=given, **self.variables)
         return lambda: ended.exists() and ended.read_text() == "2"
 
     def ask_node(self, socket, op, **payload):
@@ -319,3 +320,17 @@ def test_after_a_restart_of_a_container_a_resumed_agent_has_its_handle_again(bar
         assert "delivered" in again.sotbus("send", U, "to myself")
         stop(again)
         assert f"You are @api-{HOST} " in Session(bare, "api", inside, V).start()
+
+
+@pytest.mark.slow
+def test_the_watcher_reports_a_rename_since_the_node_opens_no_file_of_a_container(host):
+    worker = Session(host, "api", host.inside(host.recipe()))
+    worker.start()
+    worker.watch()
+    until(lambda: host.record(f"api-{HOST}")[1].watcher)
+    state = json.dumps({"sessionId": U, "name": "reviewer", "nameSource": "user"})
+    path = f"~/.claude/sessions/{host.record(f'api-{HOST}')[1].pid}.json"
+
+    worker.command("/bin/sh", "-c", f"/bin/mkdir -p ~/.claude/sessions; echo '{state}' > {path}")
+
+    until(lambda: "reviewer" in host.sotbus("recipients"))
