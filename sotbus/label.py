@@ -118,4 +118,4 @@ def is_from(line: Mapping[str, Any], named: str) -> bool:
     if address != named and SEPARATOR in named:  # the attested part counts; anonymous senders differ only by label
         pasted = named.partition(SEPARATOR)[0].replace("\\]", "]")
         return is_same and (name != ANONYMOUS or pasted in (label, f"[{label}"))
-    return is_same or name in (sender, label)
+    return is_same or name in (sender, label, origin.get("handle"))

@@ -70,7 +70,7 @@ class Naming:
             name=clean(origin.get("label")) or "",
             node="" if is_own and node == self.here else node,
             is_own=is_own,
-            handle=claimed,
+            handle=read_text(origin, "handle") or claimed,
         )
 
     def recipient(self, entry: FeedEntry) -> Party:

@@ -135,6 +135,7 @@ class Sender(NamedTuple):
         only filled in for requests about received messages.
     :param former: the kind and key of each mailbox whose mail it may have been shown earlier, and the time stamp up to
         which. These are the handles that it has lost, and the IDs of the conversations that it has replaced.
+    :param remote_handle: the handle of a labelled session on another node. Unlike ``handle``, it means nothing here.
     """
 
     kind: str
@@ -147,12 +148,16 @@ class Sender(NamedTuple):
     is_remote: bool = False
     mailboxes: frozenset[tuple[str, str]] = frozenset()
     former: tuple[tuple[str, str, str], ...] = ()
+    remote_handle: str = ""
 
     def origin(self) -> dict[str, Any]:
         """Build the ``origin`` field of a stored message, which mail readers use to display the sender."""
         parts: dict[str, Any] = {"kind": self.kind, "id": str(self.recipient), "node": self.node}
         if self.label:
             parts["label"] = self.label
+        handle = self.handle or self.remote_handle
+        if self.label and handle not in ("", self.label):  # other nodes know the session by that too
+            parts["handle"] = handle
         if self.proof:
             parts["proof"] = self.proof
         return {**parts, "attested": self.kind != ANONYMOUS}

@@ -186,7 +186,7 @@ def _is_from_recipient(expected: Expectation, value: Mapping[str, Any], here: st
     is_from_other_node = bool(node) and node != origin.get("node")
     if is_from_other_node:
         return False
-    label_matches = is_handle and origin.get("label") == name
+    label_matches = is_handle and name in (origin.get("label"), origin.get("handle"))
     return author_matches or label_matches
 
 

@@ -77,7 +77,7 @@ def _without(operation: PublishedOperation, name: str) -> PublishedOperation:
 
 _TEXT: Schema = {"type": "string"}
 _ORIGIN = _object(kind=_TEXT, id=_TEXT, node=_TEXT, attested={"type": "boolean"})
-_ORIGIN["properties"] |= {"label": _TEXT, "proof": _TEXT}
+_ORIGIN["properties"] |= {"label": _TEXT, "proof": _TEXT, "handle": _TEXT}
 _NOTICE = _object(kind=_TEXT) | {
     "description": "the structured fields of a message that a node itself sent, such as the result of a job"
 }

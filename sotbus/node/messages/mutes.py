@@ -73,28 +73,28 @@ class MuteLists:
         """Return a recipient's mutes as (sender, expiry) pairs. The expiry is a Unix time, or ``FOREVER``."""
         return sorted((sender, until) for (owner, sender), until in self._until.items() if owner == recipient)
 
-    def until(self, recipient: str, sender: str, label: str = "") -> float | None:
+    def until(self, recipient: str, sender: str, *labels: str) -> float | None:
         """Return when a sender's mute expires, or None if it is not muted. Muting a session mutes its subagents too.
 
         A session ID without a node is muted on every node, since a conversation can move.
 
-        :param label: the sender's label, if it is on another node. A mute of ``label@node`` matches too, because this
-            node cannot resolve another node's labels to IDs.
+        :param labels: the sender's label and handle, if it is on another node. A mute of ``name@node`` matches too,
+            because this node cannot resolve another node's names to IDs.
         """
         own, at, node = _plain(sender).partition("@")
         names = [own, own.partition("/")[0]]
         if at:
             anywhere = names if UUID.match(own) else []
-            names = [*(f"{name}@{node}" for name in (*names, label.lower())), *anywhere]
+            names = [*(f"{name}@{node}" for name in (*names, *map(str.lower, labels))), *anywhere]
         for name in names:
             until = self._until.get((recipient, name))
             if until is not None and (until == FOREVER or until > self._clock()):
                 return until
         return None
 
-    def check(self, recipient: str, sender: str, label: str = "") -> None:
+    def check(self, recipient: str, sender: str, *labels: str) -> None:
         """Raise :class:`Muted` if the recipient has muted the sender."""
-        if self.until(recipient, sender, label) is not None:
+        if self.until(recipient, sender, *labels) is not None:
             raise Muted
 
     def forget(self, is_gone: Callable[[str], bool]) -> None:

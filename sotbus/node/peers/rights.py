@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from sotbus.address import NODE, Name, parse
+from sotbus.comm.registry.handles import is_handle
 from sotbus.comm.settings import LINKED, PEER
 from sotbus.config.peers import MAX_NAME, RELAYED
 from sotbus.errors import BadRequest, Refused
@@ -12,7 +13,7 @@ from sotbus.label import ANONYMOUS as ANON
 from sotbus.label import USER, clean
 from sotbus.node.peers.listing import is_kind
 from sotbus.node.values import ANONYMOUS, SAID, TOOL, Sender
-from sotbus.resolve.local import ANY_BOX, HANDLE, REMOTE, SERVICE
+from sotbus.resolve.local import ANY_BOX, HANDLE, INSTANCE, REMOTE, SERVICE
 from sotbus.resolve.nodes import may_select
 from sotbus.text import quoted
 from sotbus.wire.message import NOTICE_SENDER, PERSON
@@ -114,7 +115,16 @@ def make_peer_sender(origin: Mapping[str, Any], peer: Peer, here: str) -> Sender
     label = "" if kind == SERVICE else clean(origin.get("label")) or ""
     proofs = {ANONYMOUS: (USER,), SERVICE: (PERSON,)}.get(kind, (SAID, TOOL))
     proof = origin["proof"] if origin.get("proof") in proofs else ""
-    return Sender(kind, address.recipient, origin_node(origin, peer, here), label, proof=proof, is_remote=True)
+    handle = origin.get("handle", "")
+    return Sender(
+        kind=kind,
+        recipient=address.recipient,
+        node=origin_node(origin, peer, here),
+        label=label,
+        proof=proof,
+        is_remote=True,
+        remote_handle=handle if kind == INSTANCE and is_handle(handle) else "",
+    )
 
 
 def may_share_folder(one: Peer, other: Peer | None) -> bool:

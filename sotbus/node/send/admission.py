@@ -176,4 +176,4 @@ class Admission:
             recipient = Entry.find_or_empty(agents, to.mailbox).instance or recipient
         origin: Any = new.fields["origin"]  # mail for a handle may have one too, from another box
         sender = f"{origin['id']}@{origin['node']}" if new.hop.peer else origin["id"]
-        self.mutes.check(recipient, sender, origin.get("label", ""))
+        self.mutes.check(recipient, sender, origin.get("label", ""), origin.get("handle", ""))

@@ -190,6 +190,19 @@ def test_only_ones_own_boxes_get_advice_on_names(federation):
     assert "trainer" not in stranger.ok("recipients", "--json") + stranger.ok("recipients", "--name", "trainer")
 
 
+def test_another_box_still_knows_a_labelled_session_by_its_handle(federation):
+    desk, hub, gpu = map(federation.site, ("ann.desk", "ann.hub", "ann.gpu"))
+    federation.star(hub, desk, gpu)
+    federation.start()
+    web, train = desk.agent("web"), gpu.agent("train")
+    train.ok("register", "--label", "reviewer")
+    train.ok("send", "web@desk", "hello")
+    assert "reviewer@gpu -> web  hello" in desk.command("human", "feed", "train").stdout
+    assert "hello" in web.ok("log", "--from", "train@gpu")
+    web.ok("mute", "train@ann.gpu")
+    assert train.send("web@desk")["error"] == "op_denied"
+
+
 def test_a_folder_is_listed_by_its_own_name(nodes, desk):
     claude(desk, 1, "实验")
     claude(desk, 2, "论文").exit()
