@@ -21,6 +21,7 @@ def run_join(given: Namespace) -> int:
         repin=given.repin,
         fresh=given.fresh,
         pid=given.pid,
+        as_sot_comm=bool(given.script),
     )
     if joined.beside:
         output.err(f"note: @{joined.beside} is held by another session in this folder; this one is @{joined.handle}")

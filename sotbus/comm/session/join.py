@@ -60,7 +60,14 @@ Row = tuple[str, str, str]
 
 
 def choose_handle(
-    client: Client, agents: dict[str, Any], wanted: str | None, repin: bool, rows: Mapping[str, bool], previous: str
+    client: Client,
+    agents: dict[str, Any],
+    wanted: str | None,
+    repin: bool,
+    rows: Mapping[str, bool],
+    previous: str,
+    *,
+    as_sot_comm: bool = False,
 ) -> tuple[str, str]:
     """Choose the handle for a join. Call with the registry lock held.
 
@@ -72,6 +79,7 @@ def choose_handle(
 
     :param rows: the daemon's answers so far, by handle. True means that the daemon knows a session with that handle.
     :param previous: the handle that a resumed conversation had, or ``""``.
+    :param as_sot_comm: see :func:`join`.
 
     *Errors*: SlotTaken if ``wanted`` is unavailable. With ``repin``, it is taken even from a live session.
     GateRefused if the caller is a job and ``wanted`` is its agent's handle.
@@ -101,10 +109,11 @@ def choose_handle(
         last_joined = self_file.read(session.shared_path)
         if last_joined is not None and last_joined.root == root and is_free_for_project(last_joined.handle):
             entry = Entry.find(agents, last_joined.handle)
-            if _may_adopt(client, entry):
+            is_withheld = not as_sot_comm and _is_withheld_leftover(client, last_joined.handle, entry)
+            if _may_adopt(client, entry) and not is_withheld:
                 return last_joined.handle, ""
 
-    derived = handles.derive(root, client.box.raw_host, agents)
+    derived = handles.derive(root, client.box.raw_host, agents, as_sot_comm=as_sot_comm)
     handle = handles.beside(derived, is_free_for_project)
     if handle == derived:
         return handle, ""
@@ -165,6 +174,15 @@ def _may_adopt(client: Client, entry: Entry | None) -> bool:
         return False
     both_are_agents = bool(client.session.harness and entry.harness)
     return not both_are_agents
+
+
+def _is_withheld_leftover(client: Client, handle: str, entry: Entry | None) -> bool:
+    """Check whether another session has left a handle that this project no longer gets, since others share its inbox.
+
+    An entry that another program wrote may be the caller's own.
+    """
+    is_leftover = entry is not None and entry.has_slot and not client.session.recorded_by(entry)
+    return is_leftover and handles.is_withheld(handle, client.project.root, client.box.raw_host)
 
 
 def other_spelling(agents: Mapping[str, Any], handle: str) -> str:
@@ -267,12 +285,12 @@ def _row_key(entry: Entry) -> Row:
     return entry.workspace_id, entry.host, entry.root
 
 
-def live_bare_name(client: Client, agents: dict[str, Any], handle: str) -> str:
+def live_bare_name(client: Client, agents: dict[str, Any], handle: str, *, as_sot_comm: bool = False) -> str:
     """Return the project's first-choice handle (``folder-host``) if a live session of another project holds it.
 
-    Otherwise return ``""``.
+    Otherwise return ``""``. See :func:`join` for ``as_sot_comm``.
     """
-    bare = next(handles.tiers(client.project.root, client.box.raw_host))
+    bare = handles.candidates(client.project.root, client.box.raw_host, as_sot_comm=as_sot_comm)[0]
     entry = Entry.find(agents, bare)
     if entry is None or handle == bare or entry.root == client.project.root:
         return ""
@@ -341,6 +359,7 @@ def join(
     pid: int | None = None,
     watch: Callable[[tuple[int, str]], str] | None = None,
     ask: Callable[[str], str] | None = None,
+    as_sot_comm: bool = False,
 ) -> Joined:
     """Give the calling session a handle.
 
@@ -361,6 +380,7 @@ def join(
     :param ask: asks this machine's daemon whether another session holds a handle. It returns the daemon's explanation
         if so, else ``""``. It is called before any write, without the registry lock, and only if the caller has no
         workspace ID.
+    :param as_sot_comm: derive the name exactly as sot-comm does; see :func:`sotbus.comm.registry.handles.candidates`.
 
     *Durability*: the registry entry, the inbox and the inbox's folder are synced.
     *Errors*: :class:`SlotTaken` and :class:`BadHandle`, before anything is written; registry errors;
@@ -402,7 +422,9 @@ def join(
     # Take a handle in the registry.
     has_pinned_handle = session.guarded and saved is not None
     previous = "" if has_pinned_handle else previous_handle(client)
-    claim = _Claim(client, wanted=wanted, previous=previous, repin=repin, expertise=expertise, ask=ask)
+    claim = _Claim(
+        client, wanted=wanted, previous=previous, repin=repin, expertise=expertise, ask=ask, as_sot_comm=as_sot_comm
+    )
     claim.take_handle()
     if repin:  # only then can the previous holder be alive
         Records(client.folder, client.box).note_takeover(claim.handle, session.key, client.settings.lock_wait_s)
@@ -450,6 +472,7 @@ class _Claim:
         repin: bool,
         expertise: Sequence[str],
         ask: Callable[[str], str] | None,
+        as_sot_comm: bool,
     ) -> None:
         self._client = client
         self._wanted = wanted
@@ -457,6 +480,7 @@ class _Claim:
         self._repin = repin
         self._expertise = expertise
         self._ask = ask
+        self._as_sot_comm = as_sot_comm
         self._answers: dict[str, bool] = {}
         """Each handle that the daemon was asked about, and whether another session holds it."""
         self._must_ask = False
@@ -497,7 +521,13 @@ class _Claim:
         session = self._client.session
         legacy.release_shared_entry(session, agents)
         self.handle, self.beside = choose_handle(
-            self._client, agents, wanted=self._wanted, repin=self._repin, rows=self._answers, previous=self._previous
+            self._client,
+            agents,
+            wanted=self._wanted,
+            repin=self._repin,
+            rows=self._answers,
+            previous=self._previous,
+            as_sot_comm=self._as_sot_comm,
         )
         if self._ask is None or self.handle in self._answers:
             self._must_ask = False
@@ -531,7 +561,7 @@ class _Claim:
         if self._must_ask:
             return False
         if self._wanted is None:
-            self.shorter_name = live_bare_name(client, agents, self.handle)
+            self.shorter_name = live_bare_name(client, agents, self.handle, as_sot_comm=self._as_sot_comm)
         else:
             warn_of_live_owner(client, agents, self._wanted)
         self.former_root = owner_before(client, agents, self.handle)

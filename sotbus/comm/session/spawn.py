@@ -91,7 +91,7 @@ class Spawn:
                     f"@{name} is held by {holder}; nothing was started", hint=f"choose another name{release}"
                 )
             self.handle = (name if not is_taken else "") or handles.beside(
-                name or handles.derive(project.root, client.box.raw_host, agents),
+                self._choose_stem(name, agents),
                 lambda handle: (
                     not (handle in agents or handle in client.session.barred or other_spelling(agents, handle))
                 ),
@@ -120,6 +120,13 @@ class Spawn:
             _drop_record(client, self.handle)  # an earlier spawn's task must not reach this session
         self_file.write(self.self_file, SelfFile(self.handle, project.repo, project.root))
         return self.handle
+
+    def _choose_stem(self, taken: str | None, agents: dict[str, Any]) -> str:
+        """Return the handle that gets a number if needed: the wanted one that is ``taken``, or else the project's."""
+        root, raw_host = self._project.root, self._client.box.raw_host
+        if taken and not handles.is_withheld(taken, root, raw_host):
+            return taken
+        return handles.derive(root, raw_host, agents)
 
     def give_task(self, text: str, child: str = "") -> None:
         """Send the spawned session its first message.

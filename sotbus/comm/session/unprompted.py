@@ -73,7 +73,7 @@ def first_prompt_hint(name: str, terminals: Sequence[Terminal], raw_host: str) -
     base, _, number = name.rpartition("-")
     wanted = {name, base} if number.isdigit() else {name}
     for terminal in terminals:
-        if wanted & ({terminal.name} if terminal.name else set(handles.tiers(terminal.root, raw_host))):
+        if wanted & ({terminal.name} if terminal.name else set(handles.candidates(terminal.root, raw_host))):
             return (
                 f"{terminal.title} is open in that project, but needs a first prompt before it joins; "
                 "type any prompt into it, then send again"
