@@ -1,11 +1,11 @@
-"""The passing on of a conversation's unread mail, when it is replaced by ``/clear`` or resumed on another node.
+"""The passing on of a session's unread mail to its successor, another process of its conversation, or its new node.
 
 Mail is always filed where it was addressed, so it does not matter whether it came before or after the change, or how.
 Each line is then filed for the heir with a token, and recorded as passed. After a kill in between, the token in the
 heir's mailbox shows that it is there already.
 
-After ``/clear``, the original stays queued for the old conversation, unless it is a notice. After a move to another
-node, it counts as read. An heir that is not running gets its share when it is resumed.
+After ``/clear``, the original stays queued for the old conversation, unless it is a notice. If it stays in its
+conversation, it counts as read. An heir that is not running gets its share when it is resumed.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ import os
 import time
 from contextlib import suppress
 from functools import partial
+from itertools import takewhile
 from typing import TYPE_CHECKING, Any
 
 import trio
@@ -28,6 +29,7 @@ from sotbus.node.expect.answers import make_awaited_check
 from sotbus.node.messages.passed import make_token
 from sotbus.node.notices import LATE_S, TURN_FAILED
 from sotbus.node.send import folder_nodes
+from sotbus.node.sessions.successors import is_same_conversation
 from sotbus.node.tasks import Step
 from sotbus.node.values import FILE_S, Dispatch
 from sotbus.node.wake.loop import LOOK_S
@@ -97,8 +99,8 @@ class Forwarder:
         self._done: dict[str, object] = {}  # the version of each mailbox at which it had nothing to pass on
 
     def filed(self, _: object, sent: Dispatch) -> None:
-        """Look at a mailbox that has just got a message, if its conversation may have an heir."""
-        if sent.kind == INSTANCE and self._successors.has_link(sent.mailbox):
+        """Look at a mailbox that has just got a message, if its session has an heir."""
+        if sent.kind == INSTANCE and self._successors.heir(sent.mailbox) is not None:
             self._due.set()
 
     async def find_reader(self, new: Outgoing, sent: Dispatch) -> tuple[str, str] | None:
@@ -108,7 +110,7 @@ class Forwarder:
         fields = {**new.fields, **({"via": new.hop.peer} if new.hop.peer else {})}
         value = {"from": sent.name, "ts": message.stamp(), "sotbus": fields}
         is_awaited = await run_in_thread(lambda: self._awaited(sent.mailbox)(value), self._threads)
-        return heir if heir[0] == sent.mailbox or is_awaited or _is_inherited(fields) else None
+        return heir if _takes_all(heir[0], sent.mailbox) or is_awaited or _is_inherited(fields) else None
 
     async def run(self) -> None:
         """Pass mail on until cancelled. Each mailbox has its own task, so an unreachable node delays no other."""
@@ -189,18 +191,31 @@ class Forwarder:
         fields = value["sotbus"]
         if "notice" in fields:  # unlike other mail, it is shown only once
             self._notices.note_passed(fields["id"])
-            shown_replies.add(self._client.folder, name, fields["id"], value["ts"])
+        if "notice" in fields or ("re" in fields and _is_sibling(target, name)):
+            shown_replies.add(self._client.folder, name, fields.get("id", ""), value["ts"])
         self._passed.add(token, fields.get("id", ""), target, node)
 
     def _take(self, name: str, heir: tuple[str, str]) -> list[tuple[str, dict[str, Any]]]:
-        """Return the next lines to pass on, with their tokens. After the last, mark a moved mailbox as read."""
+        """Return the next lines to pass on, with their tokens. After the last, mark those that have left as read."""
         version = file_version(self._client.folder.inbox(name))
         seen = reader.look_at(self._client, name, lambda _: None)
         if not (values := self._choose(name, seen, *heir) if seen.has_lines else []):
             if heir[0] == name:
                 reader.advance(self._client, name, seen)
+            elif _is_sibling(heir[0], name):
+                self._skip_passed(name, seen)
             self._done[name] = version and (version, heir)
         return values
+
+    def _skip_passed(self, name: str, seen: Snapshot) -> None:
+        """Move a mailbox's cursor past the leading lines that were passed on. Only replies and notices take marks."""
+
+        def has_left(flagged: tuple[bytes, bool]) -> bool:
+            line, is_marked = flagged
+            return is_marked or self._passed.has(make_token(line, is_move=False))
+
+        if lines := [line for line, _ in takewhile(has_left, seen.flagged_lines())]:
+            reader.advance(self._client, name, seen.head(lines))
 
     def _choose(self, name: str, seen: Snapshot, target: str, node: str) -> list[tuple[str, dict[str, Any]]]:
         values, is_awaited = [], self._awaited(name)
@@ -212,16 +227,14 @@ class Forwarder:
                 notice.get("kind") == TURN_FAILED or (not node and self._notices.will_redirect(fields["id"]))
             ):
                 continue
-            # A successor may be offered a message by two of its predecessors. One that moves may come back.
-            mark = (
-                token
-                if target == name
-                else make_token(ascii((fields.get("id"), value.get("msg"))).encode(), is_move=False)
-            )
+            if _takes_all(target, name) and "~" not in target:  # it may have had this message before, and passed it on
+                mark = token
+            else:  # it may be offered a message by two of its predecessors
+                mark = make_token(ascii((fields.get("id"), value.get("msg"))).encode(), is_move=False)
             fields |= {AWAITED: is_awaited(value), PASSED: mark}
             if (waited_s := age_s(value.get("ts"), time.time()) or 0) > LATE_S:
                 fields[message.HELD_FOR] = min(fields.get(message.HELD_FOR, 0) + waited_s, message.MAX_HELD_S)
-            if target == name or fields[AWAITED] or _is_inherited(fields):
+            if _takes_all(target, name) or fields[AWAITED] or _is_inherited(fields):
                 values.append((token, value))
             if len(values) == BATCH:
                 break
@@ -236,6 +249,19 @@ class Forwarder:
         except OSError as error:
             raise FilingFailed(f"cannot read {path}: {error_reason(error)}") from error
         return False
+
+
+def _is_sibling(heir: str, name: str) -> bool:
+    """Check whether a session's heir is another process of its conversation."""
+    return heir != name and is_same_conversation(heir, name)
+
+
+def _takes_all(heir: str, name: str) -> bool:
+    """Check whether an heir gets all of a session's mail, because nobody will ever read that mailbox again.
+
+    That is so for a conversation that has moved, and for a fork, whose ID is not reused.
+    """
+    return heir == name or ("~" in name and is_same_conversation(heir, name))
 
 
 def _is_inherited(fields: Mapping[str, object]) -> bool:

@@ -3,7 +3,7 @@
 A notice is stored in the same transaction as the event that causes it, and then sent through the pipeline with an
 idempotency key. So it is filed exactly once, wherever the node is killed (docs/adr/0016-jobs-and-notices.md).
 
-A notice for a conversation follows that conversation. If it is still unread when another conversation has taken over
+A notice for a conversation follows that conversation. If it is still unread when another session has taken over
 (see :class:`~sotbus.node.sessions.successors.Successors`), it is withdrawn and sent to that one. To another node, it
 follows like all mail (:mod:`sotbus.node.following`).
 
@@ -29,7 +29,7 @@ from sotbus.node.sessions.directory import parse_instance
 from sotbus.node.tasks import CRASH_RETRY_S, Step
 from sotbus.node.values import FEDERATED_S, Outgoing, Sender
 from sotbus.node.wake.loop import LOOK_S
-from sotbus.resolve.errors import Gone
+from sotbus.resolve.errors import Ambiguous, Gone
 from sotbus.resolve.local import INSTANCE, SERVICE
 from sotbus.runtime.threads import run_in_thread
 from sotbus.runtime.ticks import next_tick
@@ -312,11 +312,15 @@ class Notices:
                 await run_in_thread(partial(self._withdraw, notice.replaces), self._threads)
             sent = await pipeline.send(self._outgoing(notice))
         except SotbusError as error:
-            if error.code == Gone.code:
+            if error.code == Gone.code or self._has_only_forks(notice.target, error):
                 return GONE, str(error)
             is_final = error.code in FINAL_CODES or time.time() - notice.at > GIVE_UP_S
             return UNDELIVERED if is_final else PENDING, str(error)
         return UNREAD if sent.is_local else SENT, sent.waits
+
+    def _has_only_forks(self, target: str, error: SotbusError) -> bool:
+        """Check whether a send failed because its target has ended since the notice was added, and a fork runs on."""
+        return error.code == Ambiguous.code and _is_own_session(target) and not self._successors.is_live(target)
 
     def _outgoing(self, notice: Notice) -> Outgoing:
         to = self.address(notice)
@@ -328,10 +332,11 @@ class Notices:
         return new
 
     def _follow_conversations(self) -> None:
-        """Send the notices that a closed conversation has missed to the one that now runs in its place."""
+        """Send the notices that a closed session has missed to the one that now runs in its place."""
         query = "SELECT DISTINCT recipient, target, state FROM notices WHERE state IN (?, ?)"
         for recipient, target, state in self._store.read(query, (UNREAD, GONE)):
-            current = self._successors.current(recipient)
+            is_for_lost_subagent = state == GONE and "/" in recipient and recipient.endswith(f"@{self._node}")
+            current = self._successors.current(recipient.partition("/")[0] if is_for_lost_subagent else recipient)
             if self._successors.is_live(current) and (state == GONE or not self._successors.is_live(target)):
                 where = "state = ? AND target = ? AND recipient = ? ORDER BY id"
                 for notice in self._select(where, state, target, recipient):

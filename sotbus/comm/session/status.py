@@ -224,13 +224,17 @@ class Ending:
     :param how: one of ``ENDINGS``.
     :param at: when it ended, or when that was found out, in seconds since the epoch.
     :param was_in_turn: whether a turn was running, and ``was_woken`` whether mail had begun that turn.
+    :param survivor: the name of the session that still runs its conversation in another process, or ``""``.
     """
 
-    def __init__(self, how: str, at: float, *, was_in_turn: bool = False, was_woken: bool = False) -> None:
+    def __init__(
+        self, how: str, at: float, *, was_in_turn: bool = False, was_woken: bool = False, survivor: str = ""
+    ) -> None:
         self.how = how
         self.at = at
         self.was_in_turn = was_in_turn
         self.was_woken = was_woken
+        self.survivor = survivor
 
 
 class Start:
@@ -528,6 +532,10 @@ def _judge_ended(facts: Facts) -> Status:
     elif facts.resume_by:
         status.hint = _RESUME.format(name=facts.resume_by)
         status.resume_by = facts.resume_by
+    if ending.survivor:  # a conversation that is running cannot be resumed
+        status.detail = f"its conversation continues as {ending.survivor}, which gets its notices and replies"
+        status.hint = f"to have its other mail read, close {ending.survivor}, then {status.hint or _RESUME}"
+        status.resume_by = None
     return status
 
 

@@ -18,6 +18,7 @@ from sotbus.errors import SotbusError
 from sotbus.node.messages.receipts import SHOWN
 from sotbus.node.peers.public import filter_state
 from sotbus.node.send import folder_nodes
+from sotbus.node.sessions.successors import is_same_conversation
 from sotbus.node.standstill import PastTimes
 from sotbus.node.status_fields import add_status
 from sotbus.node.values import in_thread
@@ -161,7 +162,7 @@ class RecipientStates:
             successor = self._instances.find_live(successor_id)
             if successor is not None:
                 return self._describe_session(successor, filed, snapshot)
-        if self._successors.is_live(successor_id):
+        if self._successors.is_live(successor_id) and not is_same_conversation(successor_id, session_id):
             return RecipientState(**_gone(session_id, CLEARED), successor=successor_id)
         return self._describe_ended(session_id, snapshot)
 
@@ -178,7 +179,7 @@ class RecipientStates:
 
         session = self._instances.find_live(entry.instance)
         if session is None:  # after /clear on a full disk, the entry still names the old conversation
-            session = self._instances.find_live(self._successors.current(entry.instance))
+            session = self._find_successor_with(filed.mailbox, entry.instance)
         if session is not None:
             if self._began_after_reading(session, filed):
                 return _gone(entry.instance, CLEARED)
@@ -189,6 +190,11 @@ class RecipientStates:
             return self._describe_ended(entry.instance, snapshot)
         is_live = self._router.is_live(filed.mailbox, entry)
         return RecipientState(id=entry.instance, state=RUNNING if is_live else "")
+
+    def _find_successor_with(self, handle: str, instance: str) -> RegisteredSession | None:
+        """Return the running session that stands for another and has kept its handle. A fork has its own handle."""
+        session = self._instances.find_live(self._successors.current(instance))
+        return session if session is not None and session.handle == handle else None
 
     def _began_after_reading(self, session: RegisteredSession, filed: Indexed) -> bool:
         """Check that a conversation certainly began after a message was read, and so has not seen it."""
@@ -259,6 +265,8 @@ class RecipientStates:
         if self._successors.moved_to(instance):
             return RecipientState(id=instance)
         state = _gone(instance, ENDED)
+        if (survivor := self._successors.find_survivor(instance)) is not None:
+            state["successor"] = str(survivor.instance)
         sessions = self._instances.with_id(instance)
         if sessions:
             newest = sessions[-1]

@@ -88,7 +88,7 @@ def describe(
         text = f"{headline}\n{reading.sentence} {doing}\n{advice} {LATER}"
 
     # Only a text that has nothing from a peer or a job may come with a wake.
-    may_name_successor = state == CLEARED and expected.kind != HANDLE
+    may_name_successor = (state == CLEARED and expected.kind != HANDLE) or bool(_survivor_address(expected, recipient))
     has_name_from_peer = node != here and (not expected.name or may_name_successor)
     has_foreign_detail = reading.detail not in ("", NO_RECEIPT)
     has_job_names = advice == AFTER_JOB
@@ -151,6 +151,9 @@ def _describe_recipient(
 
     :param state: the recipient's state if it is one of ``STATES``, or else ``UNKNOWN``.
     """
+    if survivor := _survivor_address(expected, recipient):
+        doing = "Its process has ended, but its conversation continues in another."
+        return doing, _advice(CLEARED, is_read, survivor)
     status = read_status(state, recipient.status)
     usual_advice = _advice(state, is_read, _resend_address(expected, recipient))
     if status.obstacle == DIED:
@@ -200,6 +203,15 @@ def _resend_address(expected: Expectation, recipient: RecipientState) -> str:
         if successor:
             return f"{successor}@{_node(expected)}"
     return expected.address
+
+
+def _survivor_address(expected: Expectation, recipient: RecipientState) -> str:
+    """Return the address of the process that still runs an ended recipient's conversation, or ``""``."""
+    survivor = parse_instance(recipient.successor) if recipient.state == ENDED else None
+    if survivor is None:
+        return ""
+    is_at_handle = expected.address.startswith("@")  # it names no node
+    return str(survivor) if is_at_handle else f"{survivor}@{_node(expected)}"
 
 
 def _advice(state: str, is_read: bool | None, address: str) -> str:

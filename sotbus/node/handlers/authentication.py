@@ -359,6 +359,7 @@ class Authenticator:
 
         def list_current() -> frozenset[tuple[str, str]]:
             keys = self._mail.current_keys(session, agents) if session else []
+            keys = [*keys, *((INSTANCE, name) for name in self._list_survived(str(sender.recipient)))]
             return frozenset((*own, *keys, *((SERVICE, service) for service in self._services_around(family, session))))
 
         return sender._replace(mailboxes=await in_thread(list_current, bound_s, self._threads))
@@ -366,11 +367,19 @@ class Authenticator:
     def _list_former(self, instance: str) -> tuple[tuple[str, str, str], ...]:
         """Build ``Sender.former`` for a session. This blocks."""
         instances = self._recipients.instances
-        handles = {handle: stamp(until) for handle, until in instances.former_handles(instance).items()}
+        handles: dict[str, str] = {}
+        for name in (instance, *self._list_survived(instance)):
+            for handle, until in instances.former_handles(name).items():
+                handles[handle] = max(stamp(until), handles.get(handle, ""))
         if (session := instances.find_live(instance)) is not None:  # nothing records when it lost one in this run
             handles |= {key: FOREVER for kind, key in self._mail.keys(session, None) if kind == HANDLE}
         replaced = ((INSTANCE, name, FOREVER) for name in self._successors.before(instance))
         return (*((HANDLE, handle, until) for handle, until in handles.items()), *replaced)
+
+    def _list_survived(self, instance: str) -> list[str]:
+        """Return the IDs of the ended processes of a session's conversation. It may answer what they were sent."""
+        names = (str(sibling.instance) for sibling in self._successors.siblings(instance))
+        return [name for name in names if not self._successors.is_live(name)]
 
     def _services_around(self, family: ProcessChain, session: RegisteredSession | None) -> list[str]:
         """Return the names of the services whose mailboxes a calling process may use as its own.

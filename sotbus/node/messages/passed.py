@@ -47,6 +47,11 @@ class PassedTable:
         query = "SELECT target, node, at FROM passed WHERE message_id = ? ORDER BY rowid DESC LIMIT 1"
         return next((Passing(*row) for row in self._store.read(query, (message_id,))), None)
 
+    def targets(self, message_id: str) -> list[str]:
+        """Return the IDs of all sessions that a message was passed on to."""
+        rows = self._store.read("SELECT target FROM passed WHERE message_id = ?", (message_id,))
+        return [target for (target,) in rows]
+
     def expire(self, before_s: float) -> None:
         """Delete the records from before ``before_s``, in seconds since the epoch."""
         self._store.commit("DELETE FROM passed WHERE at < ?", (before_s,))

@@ -196,7 +196,8 @@ class Receipts:
         seen = None if is_moving else self._seen(moved or entry, [fact.at for fact in later])
         if (last := moved or entry).kind == INSTANCE and (passing := self.passed.last(last.message_id)) is not None:
             facts.append(_fact(HANDED_OVER, message.stamp(passing.at), f"{passing.target}@{passing.node or self.node}"))
-            has_moved = passing.target == last.mailbox  # the node has then advanced the cursor
+            readers = {target.partition("~")[0] for target in self.passed.targets(last.message_id)}
+            has_moved = last.mailbox.partition("~")[0] in readers  # the node has then marked the original as read
             seen = (None if has_moved else seen) or self._seen_copy(last, passing, [fact.at for fact in later])
         facts += [seen, *later] if seen is not None else later
         if (seen is None or seen.state != SHOWN) and entry.exp and entry.exp <= message.stamp(self._clock()):

@@ -29,6 +29,9 @@ if TYPE_CHECKING:
 RECENT_S = 86_400.0
 """Seconds for which the ending of a session that the node never saw running is looked for."""
 
+TOGETHER_S = 5.0
+"""Seconds within which two processes of a conversation count as having ended together, as at a reboot."""
+
 _COLUMNS = "instance, pid, start, pidns, boot, how, at, in_turn, woken, resumable"
 
 
@@ -79,11 +82,29 @@ class Endings:
                 self._processes.note_namespace(run.process.pidns)
 
     def get(self, session: RegisteredSession) -> Ending | None:
-        """Return how a session ended, or None if it runs, or that is not known."""
-        run = self._runs.get(str(session.instance))
+        """Return how a session ended, or None if it runs, or that is not known.
+
+        Its turn does not count as cut short if another process went on with the conversation. Once all have ended, the
+        plain ID stands for the conversation, and so has the ending of the last.
+        """
+        name = str(session.instance)
+        run = self._runs.get(name)
         if run is None or not run.how or session.process not in (None, run.process):
             return None
-        return Ending(run.how, run.at, was_in_turn=run.was_in_turn, was_woken=run.was_woken)
+        if (survivor := self._successors.find_survivor(name)) is not None:
+            return Ending(run.how, run.at, survivor=survivor.handle or str(survivor.instance))
+        later = self._find_later_run(name, run)
+        if later is None:
+            return Ending(run.how, run.at, was_in_turn=run.was_in_turn, was_woken=run.was_woken)
+        if later.how and session.instance.fork == 1:
+            return Ending(later.how, later.at)
+        return Ending(run.how, run.at)
+
+    def _find_later_run(self, name: str, run: Run) -> Run | None:
+        """Return the last run of a session's conversation under another ID, if that has outlasted its own ``run``."""
+        others = (self._runs.get(str(sibling.instance)) for sibling in self._successors.siblings(name))
+        later = [other for other in others if other and (not other.how or other.at > run.at + TOGETHER_S)]
+        return max(later, key=lambda other: other.at or NEVER, default=None)
 
     def can_resume(self, session: RegisteredSession) -> bool:
         """Check whether ``sotbus spawn --resume`` can bring a session back."""
@@ -100,8 +121,16 @@ class Endings:
         return self._last_holders.get(session.handle, name) != name
 
     def cut_short(self) -> set[str]:
-        """Return the IDs of the sessions that died in a turn, or were ended in one that mail had begun."""
-        return {name for name, run in self._runs.items() if run.was_woken or (run.was_in_turn and run.how == DIED)}
+        """Return the IDs of the sessions that died in a turn, or were ended in one that mail had begun.
+
+        Those whose conversation went on in another process are left out.
+        """
+        return {
+            name
+            for name, run in self._runs.items()
+            if run.was_woken or (run.was_in_turn and run.how == DIED)
+            if self._find_later_run(name, run) is None
+        }
 
     def update(self) -> None:
         """Note the sessions that have started, and find out how those ended that no longer run.
@@ -183,7 +212,7 @@ class Endings:
             ending = Ending(ENDED, now)
         else:
             ending = find_ending(record, now, is_local=is_local)
-        is_replaced = self._successors.current(name) not in (name, name.partition("~")[0])
+        is_replaced = self._successors.is_replaced(name)
         if is_replaced and not ending.was_in_turn:  # a shared process keeps a conversation open after /clear
             ending.how = CLOSED
         can_resume = record is not None and bool(resume_command(record, is_local=is_local)[0])

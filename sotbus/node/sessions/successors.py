@@ -1,4 +1,8 @@
-"""The links from a conversation to the one that replaced it after ``/clear``, or to the node that resumed it."""
+"""The choice of the session that stands for another.
+
+That is another process of its conversation, the conversation that replaced it after ``/clear``, or the conversation
+itself on the node that resumed it.
+"""
 
 from __future__ import annotations
 
@@ -12,6 +16,11 @@ if TYPE_CHECKING:
     from sotbus.node.sessions.instances import Instances
     from sotbus.node.store.store import Store
     from sotbus.resolve.directory import RegisteredSession
+
+
+def is_same_conversation(first: str, second: str) -> bool:
+    """Check whether two session IDs differ at most in their fork number."""
+    return first.partition("~")[0] == second.partition("~")[0]
 
 
 class Successors:
@@ -65,22 +74,46 @@ class Successors:
         return node if node and not self.is_live(instance) else ""
 
     def has_link(self, instance: str) -> bool:
-        """Check whether a conversation was ever replaced, or has moved."""
-        return instance in self._next or instance in self._moved
+        """Check whether a session may have an heir: it was replaced, has moved, or has siblings."""
+        return instance in self._next or instance in self._moved or bool(self.siblings(instance))
 
     def linked(self) -> set[str]:
-        """Return the IDs of all such conversations."""
-        return {*list(self._next), *self._moved}
+        """Return the IDs of all such sessions."""
+        conversations = list(self._instances.sessions.values())
+        forked = (str(session.instance) for several in conversations if len(several) > 1 for session in several)
+        return {*list(self._next), *self._moved, *forked}
+
+    def siblings(self, instance: str) -> list[RegisteredSession]:
+        """Return the sessions that run a session's conversation under other IDs, or have done so. The oldest is first.
+
+        ``UUID``, ``UUID~2`` and ``UUID~3`` are siblings. Text that is not a session ID has none.
+        """
+        conversation, _, fork = instance.partition("~")
+        several = self._instances.sessions.get(conversation, ())
+        if not fork and len(several) == 1 and several[0].instance.fork == 1:  # the usual case, which every send meets
+            return []
+        if fork and not fork.isdigit():
+            return []
+        return sorted((session for session in several if str(session.instance) != instance), key=_start_order)
+
+    def find_survivor(self, instance: str) -> RegisteredSession | None:
+        """Return the newest sibling of a session that is running, or None."""
+        return next(filter(self._instances.is_live, reversed(self.siblings(instance))), None)
 
     def before(self, instance: str) -> list[str]:
-        """Return the IDs of the conversations that one has replaced, directly or not."""
+        """Return the IDs whose mail may have followed to a session: its siblings and predecessors, and theirs."""
         earlier: dict[str, list[str]] = {}
         for old, (after, _) in list(self._next.items()):
             earlier.setdefault(after, []).append(old)
         found = [instance]
         for name in found:
-            found += earlier.pop(name, ())
-        return [name for name in found if name != instance]
+            related = [*earlier.get(name, ()), *(str(session.instance) for session in self.siblings(name))]
+            found += [other for other in dict.fromkeys(related) if other not in found]
+        return found[1:]
+
+    def is_replaced(self, instance: str) -> bool:
+        """Check whether a session was cleared, and another conversation now stands for it."""
+        return instance in self._next and not is_same_conversation(self.current(instance), instance)
 
     def heir(self, instance: str) -> tuple[str, str] | None:
         """Return who reads in place of a conversation that is not running: an ID, and its node if that is another.
@@ -95,14 +128,11 @@ class Successors:
     def current(self, instance: str) -> str:
         """Return the ID of the conversation that now stands for ``instance``, which may be ``instance`` itself.
 
-        That is the first live one among it and its successors, passing over those that only linger. If none is live, it
+        That is the first live one of :meth:`_list_candidates`, passing over those that only linger. If none is live, it
         is one that has moved, or else the one that was used last, because the user is most likely to resume that. Text
         that is not a known session ID is returned unchanged.
         """
-        chain = [instance]
-        while (after := self._next.get(chain[-1])) is not None and after[0] not in chain:
-            chain.append(after[0])
-        known = [session for name in chain for session in self._instances.with_id(name)]
+        known = [session for name in self._list_candidates(instance) for session in self._instances.with_id(name)]
         live = list(filter(self._instances.is_live, known))
         chosen = next(iter([*filterfalse(self._lingers, live), *reversed(live)]), None)
         moved = [session for session in known if str(session.instance) in self._moved]
@@ -110,6 +140,21 @@ class Successors:
         if chosen is not None and not live and chosen.instance.fork > 1:  # its conversation is resumed without "~2"
             return chosen.instance.uuid
         return str(chosen.instance) if chosen is not None else instance
+
+    def _list_candidates(self, instance: str) -> list[str]:
+        """List the IDs that may stand for a session: its own, its siblings' from the newest, then their successors'.
+
+        A sibling comes before a successor, because it still knows what the conversation has started or asked.
+        """
+        found: dict[str, None] = {}
+        waiting = [instance]
+        for first in waiting:
+            if first in found:
+                continue
+            names = [first, *(str(session.instance) for session in reversed(self.siblings(first)))]
+            found |= dict.fromkeys(names)
+            waiting += [link[0] for link in map(self._next.get, names) if link is not None]
+        return list(found)
 
     def _lingers(self, session: RegisteredSession) -> bool:
         """Check whether a live conversation of a shared process has not called the node since it was replaced.
@@ -128,3 +173,8 @@ class Successors:
         with self._mutex:
             self._store.change(lambda database: database.execute("DELETE FROM successors WHERE at < ?", (before_s,)))
             self._next = {old: link for old, link in self._next.items() if link[1] >= before_s}
+
+
+def _start_order(session: RegisteredSession) -> tuple[int, int]:
+    """Return a key that sorts running sessions by the start of their process. A resumed ``UUID`` may be the newest."""
+    return session.process.start if session.process else 0, session.instance.fork

@@ -114,10 +114,12 @@ class SessionInspector:
         session = watched.session
         is_agent = bool(session.harness)
         has_ended = not facts.is_alive
-        if node := self._successors.moved_to(str(session.instance)):
+        name = str(session.instance)
+        if node := self._successors.moved_to(name):
             return self._moved_stalls(watched, node, agents)
-        if self._is_replaced(session):
-            watched.unread = None  # passing mail on does not change its mailbox
+        if self._successors.has_link(name):
+            watched.unread = None  # passing mail on need not change its mailbox
+        if self._successors.is_replaced(name):
             if has_ended:
                 return rules.replaced_stalls(session, status, self._cached_unread(watched, agents))
             return ()
@@ -153,17 +155,6 @@ class SessionInspector:
                 count += subagent_mail.counts.total()
                 mail_at = min(mail_at or NEVER, subagent_mail.since())
         return rules.running_stalls(session, facts, now, unread=count, mail_at=mail_at, clear_at=watched.looked_at)
-
-    def _is_replaced(self, session: RegisteredSession) -> bool:
-        """Check whether another conversation stands for this one, as after ``/clear``."""
-        name = str(session.instance)
-        current = self._successors.current(name)
-        if current == name:
-            return False
-        is_same_conversation = current == session.instance.uuid  # this session's ID is that UUID with a suffix
-        if is_same_conversation:
-            return self._successors.is_live(current)
-        return True
 
     def _cached_unread(self, watched: WatchedSession, agents: Mapping[str, Any]) -> Unread:
         """Summarize the mail of a session that has ended or is paused. The result is cached in ``watched``."""

@@ -205,7 +205,7 @@ class Watchlist:
         if watched is None:
             watched = WatchedSession(session, stalls=(Stall(name),))
         ending = self._endings.get(session)
-        how_ended = None if ending is None else (ending.how, ending.at)
+        how_ended = None if ending is None else (ending.how, ending.at, ending.survivor)
         run = (session.process, how_ended, self._successors.moved_to(name))
         if run != watched.run:
             watched.check_at = now
