@@ -41,17 +41,12 @@ def component(text: str, max_bytes: int, *, leading: bool = False) -> str:
 
     :param leading: whether this part starts the handle, in which case leading dots are removed too.
     """
-    return _clean(text, max_bytes, leading=leading) or "x"
-
-
-def _clean(text: str, max_bytes: int, *, leading: bool) -> str:
-    """Do as :func:`component`, but return ``""`` if nothing of the text remains."""
     dashed = bytes(byte if byte in HANDLE_BYTES else 0x2D for byte in os.fsencode(text)).decode("ascii")
     for mark in "-.":
         while mark * 2 in dashed:
             dashed = dashed.replace(mark * 2, mark)
     dashed = dashed.lstrip("-.") if leading else dashed.removeprefix("-")
-    return dashed.removesuffix("-")[:max_bytes].removesuffix("-")
+    return dashed.removesuffix("-")[:max_bytes].removesuffix("-") or "x"
 
 
 def for_sender(name: str) -> str:
@@ -78,7 +73,7 @@ def short_hash(text: str) -> str:
 
 
 def tiers(root: str, raw_host: str) -> Iterator[str]:
-    """Yield sot-comm's three handles for a project, in order of preference. The last includes a hash of its path.
+    """Yield the three candidate handles for a project, in order of preference. The last includes a hash of its path.
 
     :param root: the canonical project root.
     :param raw_host: first label of the host name, case kept.
@@ -93,34 +88,14 @@ def tiers(root: str, raw_host: str) -> Iterator[str]:
     yield f"{folder}-{short_hash(root)}-{host}"
 
 
-def candidates(root: str, raw_host: str, *, as_sot_comm: bool = False) -> list[str]:
-    """Return the :func:`tiers` that a project may get.
+def derive(root: str, raw_host: str, agents: dict[str, object]) -> str:
+    """Return the first candidate handle (see :func:`tiers`) that is free or already belongs to this project.
 
-    A folder of whose name nothing remains, such as one in Chinese, gets only the hash form. All such folders would
-    otherwise be ``x-HOST`` in turn, and read each other's mail.
-
-    :param as_sot_comm: make no such exception.
-    """
-    names = list(tiers(root, raw_host))
-    has_name = bool(_clean(os.path.basename(root), FOLDER_BYTES, leading=True))
-    return names if has_name or as_sot_comm else names[-1:]
-
-
-def is_withheld(handle: str, root: str, raw_host: str) -> bool:
-    """Check whether a handle, with or without a number, is one of the tiers that :func:`candidates` leaves out."""
-    withheld = set(tiers(root, raw_host)).difference(candidates(root, raw_host))
-    base, _, number = handle.rpartition("-")
-    return handle in withheld or (number.isdigit() and base in withheld)
-
-
-def derive(root: str, raw_host: str, agents: dict[str, object], *, as_sot_comm: bool = False) -> str:
-    """Return the first of a project's :func:`candidates` that is free or already belongs to it.
-
-    *Errors*: :class:`SotbusError` if other projects hold them all; the user must then choose a name.
+    *Errors*: :class:`SotbusError` if other projects hold all three; the user must then choose a name.
     """
     from sotbus.comm.registry.entry import Entry  # a send through the node checks handles, but reads no entries
 
-    for name in candidates(root, raw_host, as_sot_comm=as_sot_comm):
+    for name in tiers(root, raw_host):
         if name not in agents or Entry.find_or_empty(agents, name).root == root:
             return name
     raise SotbusError(

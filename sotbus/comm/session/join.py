@@ -11,7 +11,7 @@ from contextlib import suppress
 
 from sotbus.comm.folder import open_regular, sync_folder
 from sotbus.comm.mailbox import reader
-from sotbus.comm.registry import handles
+from sotbus.comm.registry import default_handles, handles
 from sotbus.comm.registry.entry import LIVE_S, Entry
 from sotbus.comm.registry.json_text import PROTOCOL_VERSION
 from sotbus.comm.session import legacy, self_file, service_mark
@@ -113,7 +113,7 @@ def choose_handle(
             if _may_adopt(client, entry) and not is_withheld:
                 return last_joined.handle, ""
 
-    derived = handles.derive(root, client.box.raw_host, agents, as_sot_comm=as_sot_comm)
+    derived = default_handles.derive(root, client.box.raw_host, agents, as_sot_comm=as_sot_comm)
     handle = handles.beside(derived, is_free_for_project)
     if handle == derived:
         return handle, ""
@@ -182,7 +182,7 @@ def _is_withheld_leftover(client: Client, handle: str, entry: Entry | None) -> b
     An entry that another program wrote may be the caller's own.
     """
     is_leftover = entry is not None and entry.has_slot and not client.session.recorded_by(entry)
-    return is_leftover and handles.is_withheld(handle, client.project.root, client.box.raw_host)
+    return is_leftover and default_handles.is_withheld(handle, client.project.root, client.box.raw_host)
 
 
 def other_spelling(agents: Mapping[str, Any], handle: str) -> str:
@@ -290,7 +290,7 @@ def live_bare_name(client: Client, agents: dict[str, Any], handle: str, *, as_so
 
     Otherwise return ``""``. See :func:`join` for ``as_sot_comm``.
     """
-    bare = handles.candidates(client.project.root, client.box.raw_host, as_sot_comm=as_sot_comm)[0]
+    bare = default_handles.candidates(client.project.root, client.box.raw_host, as_sot_comm=as_sot_comm)[0]
     entry = Entry.find(agents, bare)
     if entry is None or handle == bare or entry.root == client.project.root:
         return ""
@@ -380,7 +380,7 @@ def join(
     :param ask: asks this machine's daemon whether another session holds a handle. It returns the daemon's explanation
         if so, else ``""``. It is called before any write, without the registry lock, and only if the caller has no
         workspace ID.
-    :param as_sot_comm: derive the name exactly as sot-comm does; see :func:`sotbus.comm.registry.handles.candidates`.
+    :param as_sot_comm: derive the name exactly as sot-comm does; see :mod:`sotbus.comm.registry.default_handles`.
 
     *Durability*: the registry entry, the inbox and the inbox's folder are synced.
     *Errors*: :class:`SlotTaken` and :class:`BadHandle`, before anything is written; registry errors;

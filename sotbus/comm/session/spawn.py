@@ -13,7 +13,7 @@ from contextlib import suppress
 from sotbus.comm.folder import make_folder, read_file, remove_quietly, replace_file
 from sotbus.comm.mailbox import cursor, reader
 from sotbus.comm.mailbox.inbox import Inbox
-from sotbus.comm.registry import handles
+from sotbus.comm.registry import default_handles, handles
 from sotbus.comm.registry.entry import SPAWNING, Entry
 from sotbus.comm.session import record as records
 from sotbus.comm.session import self_file
@@ -124,9 +124,9 @@ class Spawn:
     def _choose_stem(self, taken: str | None, agents: dict[str, Any]) -> str:
         """Return the handle that gets a number if needed: the wanted one that is ``taken``, or else the project's."""
         root, raw_host = self._project.root, self._client.box.raw_host
-        if taken and not handles.is_withheld(taken, root, raw_host):
+        if taken and not default_handles.is_withheld(taken, root, raw_host):
             return taken
-        return handles.derive(root, raw_host, agents)
+        return default_handles.derive(root, raw_host, agents)
 
     def give_task(self, text: str, child: str = "") -> None:
         """Send the spawned session its first message.

@@ -7,7 +7,7 @@ from collections import Counter
 from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
-from sotbus.comm.registry import handles
+from sotbus.comm.registry import default_handles
 from sotbus.comm.session.record import Records
 from sotbus.comm.session.session import find_project
 from sotbus.errors import SotbusError
@@ -73,7 +73,7 @@ def first_prompt_hint(name: str, terminals: Sequence[Terminal], raw_host: str) -
     base, _, number = name.rpartition("-")
     wanted = {name, base} if number.isdigit() else {name}
     for terminal in terminals:
-        if wanted & ({terminal.name} if terminal.name else set(handles.candidates(terminal.root, raw_host))):
+        if wanted & ({terminal.name} if terminal.name else set(default_handles.candidates(terminal.root, raw_host))):
             return (
                 f"{terminal.title} is open in that project, but needs a first prompt before it joins; "
                 "type any prompt into it, then send again"

@@ -3,7 +3,7 @@
 import pytest
 from support.agent_world import conversation, desk
 
-from sotbus.comm.registry import handles
+from sotbus.comm.registry import default_handles, handles
 from sotbus.comm.session.session import find_project
 from sotbus.comm.session.spawn import Spawn
 from sotbus.comm.session.unprompted import Terminal, first_prompt_hint
@@ -32,8 +32,8 @@ def join(agent, *words):
 def test_only_a_folder_without_any_usable_character_starts_with_the_hash_form(folder, is_hashed):
     root = f"/home/ann/{folder}"
     first, _, hashed = handles.tiers(root, "vm")
-    assert handles.derive(root, "vm", {}) == (hashed if is_hashed else first)
-    assert handles.derive(root, "vm", {}, as_sot_comm=True) == first
+    assert default_handles.derive(root, "vm", {}) == (hashed if is_hashed else first)
+    assert default_handles.derive(root, "vm", {}, as_sot_comm=True) == first
     terminals = [Terminal("Codex", "codex", 1, root, "")]
     assert bool(first_prompt_hint(first, terminals, "vm")) is not is_hashed
     assert first_prompt_hint(hashed, terminals, "vm")

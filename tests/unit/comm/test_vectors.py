@@ -47,9 +47,9 @@ def test_handle(case: dict[str, Any]) -> None:
 def test_derived_handle(case: dict[str, Any]) -> None:
     if case["handle"] is None:
         with pytest.raises(SotbusError, match="held by another project"):
-            handles.derive(case["root"], case["host"], case["agents"], as_sot_comm=True)
+            handles.derive(case["root"], case["host"], case["agents"])
     else:
-        derived = handles.derive(case["root"], case["host"], case["agents"], as_sot_comm=True)
+        derived = handles.derive(case["root"], case["host"], case["agents"])
         assert derived == case["handle"]
         assert handles.is_handle(derived)
 
