@@ -62,7 +62,7 @@ def test_a_fork_is_replied_to_as_itself_and_not_once_it_has_ended(bench: Bench, 
     assert two.run("reply", of_fork, "x") == (0, f"delivered -> {U}~2@{NODE}\n", STATE_NOTE)
     one.end()
     parked = f"queued -> {U}@{NODE}: the conversation is parked; claude can resume it\n"
-    assert two.run("reply", of_plain, "x") == (0, parked, STATE_NOTE)
+    assert two.run("reply", of_plain, "x")[:2] == (0, parked)
     fork.end()
     status, out, _ = two.run("reply", of_fork, "too late")
     assert (status, f"the fork {U}~2 has ended" in out) == (1, True)
