@@ -13,7 +13,7 @@ from contextlib import suppress
 from sotbus.comm.folder import make_folder, read_file, remove_quietly, replace_file
 from sotbus.comm.mailbox import cursor, reader
 from sotbus.comm.mailbox.inbox import Inbox
-from sotbus.comm.registry import handles
+from sotbus.comm.registry import default_handles, handles
 from sotbus.comm.registry.entry import SPAWNING, Entry
 from sotbus.comm.session import record as records
 from sotbus.comm.session import self_file
@@ -91,7 +91,7 @@ class Spawn:
                     f"@{name} is held by {holder}; nothing was started", hint=f"choose another name{release}"
                 )
             self.handle = (name if not is_taken else "") or handles.beside(
-                name or handles.derive(project.root, client.box.raw_host, agents),
+                self._choose_stem(name, agents),
                 lambda handle: (
                     not (handle in agents or handle in client.session.barred or other_spelling(agents, handle))
                 ),
@@ -120,6 +120,13 @@ class Spawn:
             _drop_record(client, self.handle)  # an earlier spawn's task must not reach this session
         self_file.write(self.self_file, SelfFile(self.handle, project.repo, project.root))
         return self.handle
+
+    def _choose_stem(self, taken: str | None, agents: dict[str, Any]) -> str:
+        """Return the handle that gets a number if needed: the wanted one that is ``taken``, or else the project's."""
+        root, raw_host = self._project.root, self._client.box.raw_host
+        if taken and not default_handles.is_withheld(taken, root, raw_host):
+            return taken
+        return default_handles.derive(root, raw_host, agents)
 
     def give_task(self, text: str, child: str = "") -> None:
         """Send the spawned session its first message.
