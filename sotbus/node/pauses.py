@@ -79,8 +79,3 @@ class Pauses:
         if instance and not changed:
             raise Unavailable(f"cannot {action} {name}: it has no record", hint="run 'sotbus join' in it")
         return changed
-
-
-def name_of(session: RegisteredSession) -> str:
-    """Return a session's handle or label, or else its ID."""
-    return session.handle or session.label or str(session.instance)

@@ -24,10 +24,10 @@ from sotbus.node.expect import wording
 from sotbus.node.expect.answers import Ends, find_ends, has_answer, note_reading
 from sotbus.node.expect.table import Expectation
 from sotbus.node.messages.receipts import REPLIED, UNKNOWN, message_state
-from sotbus.node.pauses import name_of
 from sotbus.node.peers.public import SHARED
 from sotbus.node.peers.status import link_remedy
 from sotbus.node.sessions.directory import parse_instance
+from sotbus.node.sessions.names import name_in_commands, name_or_id
 from sotbus.node.status_fields import read_status
 from sotbus.node.tasks import Step
 from sotbus.node.values import ANONYMOUS, FEDERATED_S, in_thread
@@ -463,8 +463,9 @@ class Expectations:
         if receipt is not None and receipt.recipient:
             recipient = receipt.recipient
         sessions = self._instances.with_id(expected.asker.partition("/")[0])
-        asker_name = name_of(sessions[-1]) if sessions else expected.asker
-        text, fields = wording.report(expected, recipient, asker_name)
+        name = name_or_id(sessions[-1]) if sessions else expected.asker
+        target = name_in_commands(sessions[-1]) if sessions else expected.asker
+        text, fields = wording.report(expected, recipient, name, target)
         self._table.end_unanswered(expected.message_id, self._person.address, text, fields)
 
     def _build_receipt(self, filed: Indexed, recipient: RecipientState) -> Receipt | None:

@@ -107,15 +107,18 @@ def describe(
     }
 
 
-def report(expected: Expectation, recipient: RecipientState, asker: str) -> tuple[str, dict[str, object]]:
-    """Return the text and the fields of the notice that tells the person of an agent's unanswered question."""
+def report(expected: Expectation, recipient: RecipientState, asker: str, target: str) -> tuple[str, dict[str, object]]:
+    """Return the text and the fields of the notice that tells the person of an agent's unanswered question.
+
+    :param asker: that agent's name. ``target`` is the word for it in a command.
+    """
     name = _name(expected, recipient)
     status = read_status(recipient.state, recipient.status)
     doing = f"{name} {status.sentence()}. " if status.obstacle else ""
     text = (
         f"{asker} has had no answer from {name} by its deadline. It asked at {time_of_day(expected.at)}: "
         f'"{expected.excerpt}"\n{doing}{asker} was sent a notice of that, and may have stopped there. '
-        f"To tell it how to go on, run 'sotbus human send {asker} TEXT' on its box."
+        f"To tell it how to go on, run 'sotbus human send {target} TEXT' on its box."
     )
     return text, {"kind": OVERDUE, "message": expected.message_id, "to": expected.address, "name": asker}
 

@@ -13,7 +13,7 @@ import trio
 
 from sotbus.comm.session.resume import MIN_PREFIX
 from sotbus.errors import BadRequest, Busy
-from sotbus.node.pauses import name_of
+from sotbus.node.sessions.names import name_or_id
 from sotbus.node.values import in_thread
 from sotbus.resolve.errors import Ambiguous, NotFound
 from sotbus.text import quoted
@@ -84,7 +84,7 @@ class DismissalService:
             hint = "close it first, or run 'sotbus top --once' to see what it needs"
             raise BadRequest(f"{quoted(name)} is running, and only an ended agent can be dismissed", hint=hint)
         last = max(sessions, key=lambda session: session.seen)
-        return Dismissal(subject=str(last.instance), name=name_of(last))
+        return Dismissal(subject=str(last.instance), name=name_or_id(last))
 
 
 def dismissal_name(stall: Stall, reported: Sequence[Stall]) -> str:

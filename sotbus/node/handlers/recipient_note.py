@@ -18,6 +18,7 @@ from sotbus.label import clean
 from sotbus.node.peers import public
 from sotbus.node.sessions.directory import session_label
 from sotbus.node.sessions.names import known_name, name_in_commands
+from sotbus.node.sessions.successors import is_same_conversation
 from sotbus.node.status_fields import add_status, read_status
 from sotbus.node.values import hung, in_thread
 from sotbus.resolve.errors import NotFound
@@ -97,6 +98,8 @@ class RecipientNotes:
                 else:
                     found = await self._local(sent._replace(mailbox=heir[0]), agents)
                     where = " (its new conversation, which gets this message too)"
+                    if is_same_conversation(heir[0], sent.mailbox):
+                        where = " (the same conversation in another process, which gets this message)"
         elif sent.recipient is not None:
             found = _from_peer(sent.recipient)
             where = f" on {self._router.nodes.selector(sent.address.rpartition('@')[2])}"

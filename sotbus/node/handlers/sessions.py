@@ -11,8 +11,8 @@ import trio
 from sotbus.errors import BadRequest, MountHung, SotbusError
 from sotbus.machine.harnesses import is_shared
 from sotbus.node.handlers.authentication import Unattested
-from sotbus.node.pauses import name_of
 from sotbus.node.pruning.probes import Probes
+from sotbus.node.sessions.names import name_in_commands
 from sotbus.node.values import in_thread
 from sotbus.text import seconds
 from sotbus.wire import results
@@ -134,7 +134,7 @@ class SessionService:
         instance = await self._router.own_session(request.address, deadline) if request.address else ""
         sessions = await in_thread(partial(self._pauses.change, request.action, instance), bound_s, self._threads)
         self._wakes.schedule.changed(*sessions)
-        return results.Paused(sessions=sorted(map(name_of, sessions)))
+        return results.Paused(sessions=sorted(map(name_in_commands, sessions)))
 
     async def release(self, request: ops.ReleaseRequest, caller: Caller, bound_s: float) -> None:
         """End the caller's session permanently."""

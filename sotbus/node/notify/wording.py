@@ -51,7 +51,7 @@ def mail(sender: Sender, notice: Mapping[str, object], text: str, *, is_own: boo
         return stall(OVERDUE, name, "has had no answer by its deadline")
     place = f" on {sender.node}" if sender.is_remote else ""
     if not notice:
-        name = "" if sender.kind == ANONYMOUS else sender.handle or sender.label
+        name = "" if sender.kind == ANONYMOUS else sender.label or sender.handle
         who, why = name + place if name else sender.name, "sent you a message"
     elif is_own and (event := _event(kind, notice, with_text=bool(text))):
         who, why = event[0] + place, event[1]

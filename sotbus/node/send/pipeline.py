@@ -26,7 +26,7 @@ from sotbus.node.send.repeats import IdempotencyKey
 from sotbus.node.standstill import asleep_s
 from sotbus.node.store.store import NOT_FILED
 from sotbus.node.values import CLAIMED, Dispatch
-from sotbus.resolve.errors import Gone, NotFound
+from sotbus.resolve.errors import Ambiguous, Gone, NotFound
 from sotbus.resolve.local import HANDLE, HERE, INSTANCE, REMOTE, SUBAGENT
 from sotbus.text import bounded
 from sotbus.wire.message import HELD_FOR, check_text
@@ -306,6 +306,8 @@ class Pipeline:
     def _resolve(self, new: Outgoing) -> Awaitable[ResolveResult]:
         if new.replied_to is not None:
             return self._resolve_reply(new, new.replied_to)
+        if new.sender.is_remote and "notice" in new.fields:
+            return self._resolve_peers_notice(new)
         if new.sender.is_remote:
             return self.router.resolve_for_peer(new.to, new.deadline, new.hop)
         return self.router.resolve(new.to, new.deadline, new.hop)
@@ -399,6 +401,13 @@ class Pipeline:
                 why = f"{error}; an earlier attempt may have been filed, so the outcome is unknown"
                 raise Refused(why, error.code, hint=error.hint, outcome_unknown=True) from error
             raise
+
+    async def _resolve_peers_notice(self, new: Outgoing) -> ResolveResult:
+        """Resolve another node's notice. One that cannot be queued for its session goes to that session's heir."""
+        found = await self.router.resolve_for_peer(new.to, new.deadline, new.hop)
+        if isinstance(found.outcome, Ambiguous | Gone) and (heir := self.find_heir(new.to.partition("@")[0])):
+            return await self.router.resolve_for_peer(heir[0], new.deadline, new.hop)
+        return found
 
     async def _resolve_reply(self, new: Outgoing, replied_to: Indexed) -> ResolveResult:
         found = await self.router.resolve_reply(replied_to, new.deadline)

@@ -255,6 +255,9 @@ class Reconciler:
         if record.given_name:
             self._apply_label(described)
         self._successors.note([*record.follows.split(), record.instance], record.since)
+        if record.harness and UUID.fullmatch(record.conversation) and record.conversation != instance.uuid:
+            # A second process that started without a node has a random ID in place of a fork's.
+            self._successors.note([record.conversation, record.instance], record.since)
         for session in self._instances.run_by(process):
             if session.instance == instance and self._instances.is_live(session):
                 self._apply_subagents(session, record)

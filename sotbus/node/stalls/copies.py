@@ -132,7 +132,7 @@ class NoticeCopies:
 
     def _add_copy(self, database: sqlite3.Connection, notice: Notice, why: str, covered: Collection[str]) -> None:
         """Store the person's copy of a notice in the caller's transaction. Neither will be copied again."""
-        name = self._session_name(_reader(notice.target))
+        name = self._router.recipients.names.of(_reader(notice.target))
         address = self._notices.address(notice)
         if notice.why and notice.state != UNREAD:
             why += f" ({notice.why})"
@@ -184,14 +184,6 @@ class NoticeCopies:
         if node != self._router.recipients.node:
             return []
         return [session for session in self._instances if session.handle == handle]
-
-    def _session_name(self, session_id: str) -> str:
-        """Return the label, or else the handle, of the latest session with this ID; ``""`` if there is none."""
-        sessions = self._instances.with_id(session_id)
-        if not sessions:
-            return ""
-        latest = sessions[-1]
-        return latest.label or latest.handle
 
 
 def _is_news(fields: Mapping[str, object]) -> bool:

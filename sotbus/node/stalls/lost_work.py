@@ -23,7 +23,7 @@ from sotbus.config import documents
 from sotbus.errors import SotbusError
 from sotbus.files import error_reason, file_version
 from sotbus.node.notify.digest import STALLED
-from sotbus.node.pauses import name_of
+from sotbus.node.sessions.names import name_or_id
 from sotbus.node.stalls.stall import Stall
 from sotbus.node.stalls.wording import REPLY, list_counts
 from sotbus.node.store.database import StoreError, make_folder
@@ -321,7 +321,7 @@ class OpenWork:
         if kind != INSTANCE:
             return key
         sessions = self._instances.with_id(key)
-        return name_of(sessions[-1]) if sessions else key
+        return name_or_id(sessions[-1]) if sessions else key
 
 
 def _has_unread(client: Context, key: str) -> bool:

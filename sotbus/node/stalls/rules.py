@@ -22,7 +22,7 @@ from sotbus.comm.session.status import (
     Status,
     judge,
 )
-from sotbus.node.pauses import name_of
+from sotbus.node.sessions.names import name_in_commands, name_or_id
 from sotbus.node.stalls.stall import Stall
 from sotbus.node.stalls.unread import PERSONS, RESULT
 from sotbus.node.stalls.wording import REPLY, list_counts
@@ -229,7 +229,7 @@ def moved_stalls(
     stall = Stall(
         subject=str(session.instance),
         cause=MOVED,
-        name=name_of(session),
+        name=name_or_id(session),
         why=f"was resumed on {node}, and its mail has not followed it",
         remedy=remedy,
         patience_s=MAIL_S,
@@ -274,13 +274,12 @@ def _with_mail(stall: Stall, oldest_at: float) -> Stall:
 
 def _stall(session: RegisteredSession, status: Status, waits: str) -> Stall:
     """Describe a session's obstacle in the words of its status, with the table's patience."""
-    name = name_of(session)
     return Stall(
         subject=str(session.instance),
         cause=status.obstacle,
-        name=name,
+        name=name_or_id(session),
         why=status.sentence(with_detail=False),
-        remedy=status.remedy(name),
+        remedy=status.remedy(name_in_commands(session)),
         patience_s=status.patience_s,
         detail=status.detail,
         waits=waits,

@@ -247,3 +247,28 @@ def test_replies_from_another_node_follow_and_can_be_answered(federation, asker)
         assert far.json("message", reply["id"])["state"] == "replied"
     assert "question" in survivor.ok("thread", asked)
     assert collect(far, 3) == ["question", "thanks", "thanks"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("owner", [0, 1], ids=["plain", "fork"])
+def test_another_nodes_notice_for_an_ended_process_reaches_the_survivor(federation, gated, owner):
+    here, there = federation.site("bob.laptop"), federation.site("bob.gpu")
+    federation.star(here, there)
+    federation.start()
+    far, processes = there.agent("far"), [here.agent(conversation=U) for _ in range(2)]
+    job = gated(far, "--to", processes[owner].address)
+    processes[owner].end()
+    job.finish()
+    assert collect(processes[1 - owner], 1) == ["job"]
+
+
+@pytest.mark.slow
+def test_a_notice_reaches_a_second_process_that_started_without_a_node(desk, gated):
+    first = desk.claude(PLAIN)
+    job = gated(first)
+    desk.node.end()
+    second = desk.claude(PLAIN)
+    desk.serve()
+    first.exit()
+    job.finish()
+    assert collect(second, 1) == ["job"]
