@@ -96,7 +96,7 @@ def test_a_change_of_version_loses_no_waiting_request(release, machine, serving,
         client("send", "stage", "waiting")
         while service.stdout.readline() != "longer\n":
             pass
-    machine.upgrade("new node", second)
+    machine.upgrade("new node" if direction == "upgrade" else "old node", second)  # no node opens a later one's store
     replies = set()
 
     def is_answered():

@@ -1,6 +1,7 @@
 """``sotbus human feed``: the owner reads what a box has filed or sent away, by the names that people know."""
 
 import json
+import os
 import re
 import subprocess
 from contextlib import contextmanager
@@ -213,6 +214,15 @@ def test_limits_and_times(site):
 def test_bad_input_names_a_remedy(nodes, words, status, remedy):
     done = nodes.command("human", *words)
     assert (done.returncode, remedy in done.stderr) == (status, True), done
+
+
+def test_a_word_that_is_not_text_is_refused_or_matches_nothing(site):
+    web = site.agent("web")
+    web.send("web", "hello")
+    word = os.fsdecode(b"\xff\xfe\xfd\xfc")
+    for words in (("human", "feed", word), ("human", "feed", "--thread", word), ("log", word), ("thread", word)):
+        _, out, errors = web.run(*words)
+        assert ("hello" in out, "Traceback" in errors, "until the node answers" in errors) == (False, False, False)
 
 
 def test_the_feeds_options_stay_text_in_a_message(site):
