@@ -122,7 +122,8 @@ def _build_filter(given: Namespace, reader: FeedReader, naming: Naming, node: Fe
     def build_matcher(typed: str | None) -> NameMatcher | None:
         if typed is None:
             return None
-        bearers = node.ask(BearersRequest(split_name(typed)[0]))
+        name, _ = split_name(typed)
+        bearers = node.ask(BearersRequest(message.to_valid_unicode(name)))
         return NameMatcher(naming, typed, bearers.sessions if bearers else [])
 
     party, sender = build_matcher(given.target), build_matcher(given.sender)
