@@ -26,10 +26,11 @@ def may_be_ending(typed: str) -> bool:
 
 
 def has_ending(message_id: str, typed: str) -> bool:
-    """Check whether a typed text is this ID or its ending, in any case."""
+    """Check whether a typed text is this ID or its ending. Only a generated ID may be typed in lower case."""
+    spellings = (typed, typed.upper()) if len(message_id) == WHOLE_LENGTH else (typed,)
     if may_be_ending(typed):
-        return message_id.upper().endswith(typed.upper())
-    return message_id.upper() == typed.upper()
+        return message_id.endswith(spellings)
+    return message_id in spellings
 
 
 def choose_id(typed: str, message_ids: Iterable[str]) -> str:
