@@ -35,6 +35,7 @@ class Terminal:
 
     def __init__(self, socket, command, folder, environ):
         self._socket = socket
+        socket.unlink(missing_ok=True)  # an earlier server there may be exiting, and would fail the new session
         session = ("new-session", "-d", "-x", "150", "-y", "50", "-c", folder)
         subprocess.run(["tmux", "-S", socket, "-f", "/dev/null", *session, *command], env=environ, check=True)
 
