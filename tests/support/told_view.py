@@ -63,7 +63,7 @@ class View:
         await trio.lowlevel.checkpoint()
         self.looks += 1
         agents = self.agents if since is None or self.later is None else self.later
-        at = trio.current_time() if since is not None or self.fresh else trio.current_time() - 0.01
+        at = trio.current_time() if since is not None or self.fresh else trio.current_time() - 60
         return RegistrySnapshot(self.manager, self.refusal, self.guest, agents, self.trouble, at)
 
 
