@@ -116,6 +116,7 @@ class Bus:
         return self._opened
 
     send = _awaitable(native.Bus.send)
+    publish = _awaitable(native.Bus.publish)
     broadcast = _awaitable(native.Bus.broadcast)
     reply = _awaitable(native.Bus.reply)
     ack = _awaitable(native.Bus.ack)
@@ -149,6 +150,23 @@ class Bus:
         accept = partial(self._bus._accept_reply, ask, reply)
         self._portal.start(accept, trio.CancelScope(), lambda _: None, confirms=True)
         return self._own(reply)
+
+    async def gather(
+        self,
+        topic: str,
+        text: str,
+        wait_s: float = math.inf,
+        *,
+        node: str = "",
+        colleagues: bool = False,
+        key: str | None = None,
+        expires_s: float | None = None,
+        hold: bool = True,
+    ) -> native.Outcomes:
+        """Ask all who have a topic, and wait up to ``wait_s`` for their replies. See :meth:`sotbus.Bus.gather`."""
+        gather = partial(self._bus.gather, topic, text, wait_s, node=node, colleagues=colleagues)
+        outcomes = await self._call(partial(gather, key=key, expires_s=expires_s, hold=hold))
+        return [replace(outcome, reply=outcome.reply and self._own(outcome.reply)) for outcome in outcomes]
 
     @asynccontextmanager
     async def poll(self, wait_s: float = 0) -> AsyncIterator[Sequence[Message]]:

@@ -9,6 +9,7 @@ import weakref
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, contextmanager
+from dataclasses import replace
 from functools import partial, wraps
 from queue import SimpleQueue
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar, cast
@@ -93,6 +94,7 @@ class Bus:
         self._portal.thread.join()
 
     send = _blocking(native.Bus.send)
+    publish = _blocking(native.Bus.publish)
     broadcast = _blocking(native.Bus.broadcast)
     reply = _blocking(native.Bus.reply)
     ack = _blocking(native.Bus.ack)
@@ -115,6 +117,23 @@ class Bus:
         """Send a message and return the first reply, or None after ``wait_s`` seconds. See :meth:`sotbus.Bus.ask`."""
         reply = self._call(partial(self._bus.ask, address, text, wait_s, key=key, expires_s=expires_s, hold=hold))
         return None if reply is None else self._own(reply)
+
+    def gather(
+        self,
+        topic: str,
+        text: str,
+        wait_s: float = math.inf,
+        *,
+        node: str = "",
+        colleagues: bool = False,
+        key: str | None = None,
+        expires_s: float | None = None,
+        hold: bool = True,
+    ) -> native.Outcomes:
+        """Ask all who have a topic, and wait up to ``wait_s`` for their replies. See :meth:`sotbus.Bus.gather`."""
+        gather = partial(self._bus.gather, topic, text, wait_s, node=node, colleagues=colleagues)
+        outcomes = self._call(partial(gather, key=key, expires_s=expires_s, hold=hold))
+        return [replace(outcome, reply=outcome.reply and self._own(outcome.reply)) for outcome in outcomes]
 
     @contextmanager
     def poll(self, wait_s: float = 0) -> Iterator[Sequence[Message]]:

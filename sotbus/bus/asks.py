@@ -6,7 +6,7 @@ A reply reaches the mailbox before ``ask`` can mark it there. A reader of the sa
 from __future__ import annotations
 
 from collections import deque
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
 import trio
@@ -23,9 +23,13 @@ RETURNED_KEPT = 1024
 
 @dataclass(eq=False)
 class Ask:
-    """A call of ``ask`` in progress. Its question's ID is empty until the node has answered."""
+    """A call of ``ask`` or ``gather`` in progress, with the IDs of the questions whose replies it waits for.
 
-    question_id: str = ""
+    While ``is_sending``, it has questions whose IDs the node has not yet reported.
+    """
+
+    question_ids: set[str] = field(default_factory=set)
+    is_sending: bool = True
 
 
 class Asks:
@@ -48,8 +52,18 @@ class Asks:
         self._changed.unpark_all()
 
     def note_sent(self, ask: Ask, question_id: str) -> None:
-        """Record the ID that the node has given a question."""
-        ask.question_id = question_id
+        """Record the ID that the node has given a call's only question."""
+        ask.question_ids.add(question_id)
+        self.note_all_sent(ask)
+
+    def note_all_sent(self, ask: Ask) -> None:
+        ask.is_sending = False
+        self._changed.unpark_all()
+
+    def note_answered(self, ask: Ask, reply: Message) -> None:
+        """Record a reply that a call will return, once its other questions are answered too."""
+        ask.question_ids.discard(reply.re)
+        self._returned.appendleft(reply.id)
         self._changed.unpark_all()
 
     async def settle(self, message: Message) -> Message:
@@ -67,4 +81,4 @@ class Asks:
 
 def _may_await(asks: set[Ask], reply: Message) -> bool:
     """Check whether a reply may be for one of these calls. It can arrive before the call knows its question's ID."""
-    return any(ask.question_id in ("", reply.re) for ask in asks)
+    return any(ask.is_sending or reply.re in ask.question_ids for ask in asks)

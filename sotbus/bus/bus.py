@@ -33,12 +33,15 @@ from sotbus.bus.values import (
     JobInfo,
     Message,
     MessageReceipt,
+    Outcome,
     Recipient,
     Replier,
     Sent,
     make_agent,
+    make_outcome,
     parse_message,
 )
+from sotbus.client.fan_out import gather_replies, send_copies
 from sotbus.client.kept import KeptConnections, ReplyWaits
 from sotbus.client.waiting import no_reply_note
 from sotbus.comm.session import join as membership
@@ -51,6 +54,8 @@ from sotbus.errors import BadRequest, FolderError, MountHung, Refused, SotbusErr
 from sotbus.runtime.threads import DISK_S, Worker, mount_limiter, run_in_thread
 from sotbus.runtime.watch import MailWatch
 from sotbus.times import MAX_WHOLE_S
+from sotbus.wire.fan_out import SendManyRequest
+from sotbus.wire.listing import check_topic
 from sotbus.wire.message import check_text, stamp, to_valid_unicode, wrong_type
 from sotbus.wire.operations import AckRequest, FileRequest, MessageRequest, SendRequest, TrackRequest
 
@@ -58,12 +63,17 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
     from contextlib import AbstractAsyncContextManager
 
+    from sotbus.client.fan_out import Response
     from sotbus.comm.session.client import Client
     from sotbus.comm.session.mail import Mailbox
+    from sotbus.wire.fan_out import Copies, CopyResult
+    from sotbus.wire.fields import Request
     from sotbus.wire.results import SendResult
 
     Filings = list[tuple[str, SotbusError | None]]
     Agents = list[Agent]
+
+Outcomes = list[Outcome]
 
 R = TypeVar("R", bound=MailboxReader)
 
@@ -104,7 +114,7 @@ def open_bus(
     :param comm_home: the comm folder; default ``$SOT_COMM_HOME``, the config's, or ``~/.sot-comm``.
     :param config: the configuration file; default ``$SOTBUS_CONFIG`` or the usual paths.
     :param project: a folder in the project to act for; default the working directory.
-    :param expertise: what this program knows about, for the registry.
+    :param expertise: with a name, the topics at which :meth:`Bus.publish` reaches this program.
     :param notify: receives notes and warnings for the user; may be called from any thread.
 
     The handle is live while the block runs, and for ten minutes more. The program keeps it after the block, so that
@@ -211,6 +221,8 @@ def _enter(client: Client, join: str | None, expertise: Sequence[str]) -> str:
     client.ensure()
     if join is not None:
         asked = partial(register.held_by_row, client)
+        if isinstance(expertise, str):
+            expertise = register.parse_expertise(expertise)
         handle = membership.join(client, name=join, expertise=expertise, ask=asked).handle
         register.register(client, handle)
         return handle
@@ -385,12 +397,110 @@ class Bus(Replier):
         return reply
 
     async def _accept_reply(self, ask: Ask, reply: Message) -> None:
-        """Mark a reply as returned. If that fails, it stays unread. This cannot be cancelled."""
+        """Mark a reply as returned, and end its call."""
         try:
-            with suppress(SotbusError), trio.CancelScope(shield=True):
-                await self._read_worker.run(partial(mark_shown, self._boxes, reply))
+            await self._mark_returned(reply)
         finally:
             self._asks.end(ask, reply)
+
+    async def _mark_returned(self, reply: Message) -> None:
+        """Mark a reply in its mailbox. If that fails, it stays unread. This cannot be cancelled."""
+        with suppress(SotbusError), trio.CancelScope(shield=True):
+            await self._read_worker.run(partial(mark_shown, self._boxes, reply))
+
+    async def publish(
+        self,
+        topic: str,
+        text: str,
+        *,
+        node: str = "",
+        colleagues: bool = False,
+        key: str | None = None,
+        expires_s: float | None = None,
+        quiet: bool = False,
+        expect_s: float | None = None,
+        hold: bool = True,
+    ) -> Outcomes:
+        """Send a copy to every other running session and service with a topic. Nothing is kept for later ones.
+
+        Return an entry for each recipient and for each box that could not be asked; none if nobody listens. The other
+        options are those of :meth:`send`, and apply to each copy.
+
+        :param node: only on this node, given by name, nickname or host.
+        :param colleagues: also on other people's boxes.
+
+        *Errors*: BadRequest, TooLarge; NeedsNode; Refused. Nothing was sent, unless the error has ``outcome_unknown``.
+        *Cancellation*: a send that has begun goes on in the node.
+        """
+        options = _request("", text, None, key, expires_s, quiet, expect_s)
+        request = self._request_for_many(topic, node, colleagues, options, hold)
+        ts = stamp(self._reading.clock())
+        copies: list[CopyResult] = []
+        await send_copies(self._kept.call, request, copies.append)
+        return [make_outcome(copy, ts) for copy in copies]
+
+    async def gather(
+        self,
+        topic: str,
+        text: str,
+        wait_s: float = math.inf,
+        *,
+        node: str = "",
+        colleagues: bool = False,
+        key: str | None = None,
+        expires_s: float | None = None,
+        hold: bool = True,
+    ) -> Outcomes:
+        """Ask every other running session and service with a topic, and wait until all have replied, or for ``wait_s``.
+
+        The entries are those of :meth:`publish`, with the replies, in the order of arrival. As with :meth:`ask`, a
+        reply no longer counts as unread.
+
+        *Errors*: as :meth:`publish`.
+        *Cancellation*: the copies stay sent, and their replies arrive in the mailbox.
+        """
+        _check_wait(wait_s)
+        options = _request("", text, None, key, expires_s, False, None)
+        options.wait_s = float(min(wait_s, MAX_WHOLE_S))
+        request = self._request_for_many(topic, node, colleagues, options, hold)
+        ts = stamp(self._reading.clock())
+        outcomes: Outcomes = []
+        ask = Ask()
+
+        async def call(request: Request[Copies]) -> Copies:
+            page = await self._kept.call(request)
+            ask.question_ids.update(copy.sent.id for copy in page.results if copy.sent)
+            if not page.run:
+                self._asks.note_all_sent(ask)
+            return page
+
+        async def take(response: Response) -> None:
+            reply = parse_message(response.line.encode(), "") if response.line else None
+            if reply is not None:
+                await self._mark_returned(reply)
+                self._asks.note_answered(ask, reply)
+                reply = replace(reply, bus=self)
+            outcomes.append(replace(make_outcome(response.copy, ts), reply=reply, error=response.error))
+
+        self._asks.begin(ask)
+        try:
+            await gather_replies(call, self._replies, request, wait_s, take)
+        finally:
+            self._asks.end(ask)
+        return outcomes
+
+    def _request_for_many(
+        self, topic: str, node: str, colleagues: bool, options: SendRequest, hold: bool
+    ) -> SendManyRequest:
+        self._check_open()
+        _check_texts(topic=topic, node=node)
+        for name, flag in (("colleagues", colleagues), ("hold", hold)):
+            if not isinstance(flag, bool):
+                raise wrong_type(name, flag, "bool")
+        check_topic(topic)
+        check_text(options.text, self._reading.settings.max_text_bytes)
+        self._used.set()
+        return SendManyRequest(options.replace(hold=hold).payload(), topic, node, colleagues)
 
     async def reply(self, message: Message, text: str, *, expect_s: float | None = None, hold: bool = True) -> Sent:
         """Reply to the session that sent a message, or to the sender's handle if the message has no ID.
@@ -448,18 +558,21 @@ class Bus(Replier):
         found = await self._kept.call(request)
         return JobInfo(found.id, found.name, found.source, found.state, found.outcome, found.log)
 
-    async def recipients(self, *, status: str = "", name: str = "") -> tuple[Recipient, ...]:
+    async def recipients(self, *, status: str = "", name: str = "", topic: str = "") -> tuple[Recipient, ...]:
         """Return the recipients of this node and of the peers that answered, live ones first.
 
         :param status: only those that are ``live``, ``busy``, ``parked`` or ``idle``.
         :param name: only those whose name, handle, label or ID contains this text, in any case.
+        :param topic: only those with this topic, in any case.
 
         *Errors*: NeedsNode; Refused; BadRequest for an unknown status.
         """
         self._check_open()
-        _check_texts(status=status, name=name)
-        listed = await self._read_worker.run(lambda: self._node.recipients("", status, name))
-        return tuple(Recipient(row.kind, row.address, row.live, row.label, row.state) for row in listed)
+        _check_texts(status=status, name=name, topic=topic)
+        listed = await self._read_worker.run(lambda: self._node.recipients("", status, name, topic))
+        return tuple(
+            Recipient(row.kind, row.address, row.live, row.label, row.state, tuple(row.topics)) for row in listed
+        )
 
     async def resolve(self, address: str) -> Recipient:
         """Return the recipient that an address or ``@handle`` names, without sending anything.

@@ -7,11 +7,13 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Protocol
 
 from sotbus.comm.registry.entry import Entry, age_s
-from sotbus.errors import BadRequest
+from sotbus.errors import BadRequest, SotbusError
 from sotbus.wire import message
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
+
+    from sotbus.wire.fan_out import CopyResult
 
 
 @dataclass(frozen=True)
@@ -41,7 +43,7 @@ class Recipient:
     now, so that mail for it is queued until it is resumed.
 
     In a listing, ``state`` is what the recipient is doing. That of a service is ``up`` or ``down``. One that is down
-    accepts requests only while it is ``live``. Comparisons ignore ``state``.
+    accepts requests only while it is ``live``. Comparisons ignore ``state`` and ``topics``.
     """
 
     kind: str
@@ -49,6 +51,7 @@ class Recipient:
     live: bool
     label: str = ""
     state: str = field(default="", compare=False)
+    topics: tuple[str, ...] = field(default=(), compare=False)
 
 
 class Replier(Protocol):
@@ -111,6 +114,17 @@ class Message:
         return isinstance(more, dict) and more.get("error") is True
 
     @property
+    def many(self) -> bool:
+        """Whether this is a copy of a message to all agents or to a topic."""
+        return bool(message.audience(self.raw))
+
+    @property
+    def topic(self) -> str:
+        """The topic to which this message was sent, as its sender spelled it; otherwise ``""``."""
+        found = self.raw["sotbus"].get(message.TOPIC) if self.many else None
+        return found if isinstance(found, str) else ""
+
+    @property
     def written(self) -> str:
         """When the message was written, if it was then held on its sender's node until ``ts``; otherwise ``""``."""
         return message.written(self.raw)
@@ -127,6 +141,24 @@ class Message:
         if self.bus is None:
             raise BadRequest("this message is not attached to a bus; use bus.reply(message, text)")
         return await self.bus.reply(self, text, expect_s=expect_s, hold=hold)
+
+
+@dataclass(frozen=True)
+class Outcome:
+    """The result of :meth:`Bus.publish` or :meth:`Bus.gather` for the recipient at the address ``to``.
+
+    ``sent`` is the result of its copy, or None if ``error`` kept that from being sent. After ``gather``, ``reply`` is
+    its first reply, ``error`` may also say why none can come, and a recipient with neither has been silent.
+
+    For a box that could not be asked, ``to`` is its node's name and ``error`` has the code ``unasked``. ``roams`` then
+    says whether it is often offline.
+    """
+
+    to: str
+    sent: Sent | None = None
+    reply: Message | None = None
+    error: SotbusError | None = None
+    roams: bool = False
 
 
 @dataclass(frozen=True)
@@ -217,7 +249,16 @@ def as_data(mail: Message, now: str, nickname: Callable[[str], str] = str) -> di
     found |= {name: more[name] for name in ("thread", "re") if isinstance(more.get(name), str)}
     found |= {"written": mail.written} if mail.written else {}
     found |= {"error": True} if mail.error else {}
+    found |= {"many": True} if mail.many else {}
+    found |= {"topic": mail.topic} if mail.topic else {}
     return found | ({"expired": True} if message.is_expired(dict(mail.raw), now) else {})
+
+
+def make_outcome(copy: CopyResult, ts: str) -> Outcome:
+    """Convert the node's result for one copy of a message that was sent at the timestamp ``ts``."""
+    if copy.sent is None:
+        return Outcome(copy.to, error=copy.refusal(), roams=copy.roams)
+    return Outcome(copy.to, Sent(copy.sent.to.address, ts, copy.sent.outcome, copy.sent.id))
 
 
 def make_agent(handle: str, agents: Mapping[str, Any], now_s: float) -> Agent:

@@ -111,14 +111,14 @@ def _exec(command: list[str], environ: Mapping[str, str]) -> int:
 
 def run_recipients(given: Namespace) -> int:
     client, status = make_node_client(open_client()), given.status or (ALL if given.json else LIVE)
-    listing = client.listing(given.node, status, given.name, down=not given.status)
+    listing = client.listing(given.node, status, given.name, down=not given.status, topic=given.topic)
     if not given.status and 0 < listing.omitted <= layout.FEW:
-        listing = client.listing(given.node, ALL, given.name)
+        listing = client.listing(given.node, ALL, given.name, topic=given.topic)
     for line in map(dumps, listing.recipients) if given.json else _rows(listing.recipients):
         output.out(output.shown(line))
     if listing.omitted and not given.json:
         output.out(layout.omitted_note(listing.omitted, status))
-    elif given.name and not (listing.recipients or given.json):
+    elif (given.name or given.topic) and not (listing.recipients or given.json):
         output.out("(none)")
     for node in listing.nodes:
         if node.status != "ok":
@@ -165,12 +165,14 @@ def _typed(address: str) -> str:
 
 
 def _remarks(item: Listed, held: list[Listed]) -> str:
-    """Return, in parentheses, what a row's columns leave out: the kind of recipient, other names and unread mail."""
+    """Return, in parentheses, what a row's columns leave out: the kind of recipient, other names, topics and mail."""
     typed, handles = item.to.partition("@")[0].rpartition("/")[2], [_name(handle) for handle in held]
     remarks = [kind] if (kind := _describe_kind(item)) else []
     remarks += [item.label] if item.label not in ("", typed, *handles) else []
     remarks += [f"was {item.was}"] if item.was not in ("", typed, item.label, *handles) else []
     remarks += (f"@{handle}" for handle in handles if handle != typed)
+    if item.topics:
+        remarks.append(f"topics: {' / '.join(item.topics)}")
     if item.status is not None and item.status.obstacle not in (item.state, CLOSED, ENDED):  # the state says as much
         remarks.append(output.shown(item.status.text))
     if waiting := [box for box in (item, *held) if box.unread]:

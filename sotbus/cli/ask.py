@@ -45,8 +45,12 @@ class Notes:
 
 
 def run_ask(given: Namespace) -> int:
+    if given.is_for_many:
+        from sotbus.cli.fan_out import run_ask_many
+
+        return run_ask_many(given)
     notes = Notes(given)
-    wait_s = min(given.wait or MAX_WHOLE_S, MAX_WHOLE_S)
+    wait_s = wait_time(given)
     try:
         client = open_client()
         choose_sender(client, given)
@@ -68,7 +72,7 @@ def run_ask(given: Namespace) -> int:
             output.json_error(error, id=sent.id)
         return error.exit_status
     if given.body:
-        status = _print_text(client, given, line)
+        status = print_text(client, given, line)
         may_be_shortened = False
     else:
         status = 0
@@ -76,8 +80,14 @@ def run_ask(given: Namespace) -> int:
     output.flush()
     has_mailbox = given.sender is None
     if has_mailbox and not may_be_shortened and foreground.is_watched():  # otherwise the reply wakes the agent
-        _mark_read(client, given, line, notes)
+        mark_read(client, given, line, notes)
     return status
+
+
+def wait_time(given: Namespace) -> float:
+    """Return the seconds for which the command waits for a reply."""
+    wait_s: float = min(given.wait or MAX_WHOLE_S, MAX_WHOLE_S)
+    return wait_s
 
 
 def _send(client: Client, given: Namespace, text: str, wait_s: float, notes: Notes) -> SendResult:
@@ -118,7 +128,7 @@ def _wait_for_reply(client: Client, given: Namespace, sent: SendResult, wait_s: 
     watchdog.stop()  # the watchdog would treat the wait for a reply as a hung file system
     pin_code()
     try:
-        line = waiting.reply_to(make_node_client(client), sent.id, wait_s, _is_agent(client, given), given.sender)
+        line = waiting.reply_to(make_node_client(client), sent.id, wait_s, is_agent(client, given), given.sender)
     except SotbusError as error:
         if error.code == MUTUAL_ASK:
             _try_again(error)
@@ -136,7 +146,7 @@ def _try_again(error: SotbusError) -> SotbusError:
     return error
 
 
-def _is_agent(client: Client, given: Namespace) -> bool:
+def is_agent(client: Client, given: Namespace) -> bool:
     """Return whether the question is from an agent's own session."""
     return given.sender is None and bool(client.session.harness)
 
@@ -144,7 +154,7 @@ def _is_agent(client: Client, given: Namespace) -> bool:
 def _print_message(client: Client, given: Namespace, line: str) -> bool:
     """Print the reply as ``poll`` does. Return whether an agent program may show only a part of it."""
     shown = format_lines([line], given, client)
-    may_be_shortened = _is_agent(client, given) and not given.json and not all(map(poll_page.fits, shown))
+    may_be_shortened = is_agent(client, given) and not given.json and not all(map(poll_page.fits, shown))
     if may_be_shortened:  # first, because an agent program keeps the start of long output
         output.err("note: this reply is long, so it also stays unread; 'sotbus poll' shows it in parts")
     for text in shown:
@@ -152,7 +162,7 @@ def _print_message(client: Client, given: Namespace, line: str) -> bool:
     return may_be_shortened
 
 
-def _print_text(client: Client, given: Namespace, line: str) -> int:
+def print_text(client: Client, given: Namespace, line: str) -> int:
     """Print the reply's text, and return the exit status. Only a value goes to standard output.
 
     *Errors*: SotbusError if the text is not available.
@@ -172,7 +182,7 @@ def _print_text(client: Client, given: Namespace, line: str) -> int:
     return 0
 
 
-def _mark_read(client: Client, given: Namespace, line: str, notes: Notes) -> None:
+def mark_read(client: Client, given: Namespace, line: str, notes: Notes) -> None:
     from sotbus.bus.blocking import pass_over
 
     try:

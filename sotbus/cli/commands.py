@@ -199,6 +199,8 @@ def _unknown(name: str, program: str, names: list[str]) -> UsageError:
 
 # Values and shared options
 
+ALL_HELP = "send a copy to each running agent on your boxes, instead of to a target"
+
 TARGET_HELP = "a name from 'sotbus recipients', NAME@NODE, or @handle"
 
 NAMED_HELP = "another session's name, or @handle for only that inbox (default: this session)"
@@ -212,6 +214,10 @@ FEED_OPTIONS = {
     "--follow": "follow",
 }
 """The options of ``human`` that only ``feed`` takes, each with its attribute."""
+
+
+MANY_OPTIONS = ("--all", "--topic", "--node", "--colleagues")
+"""The options that select the recipients of a message to many."""
 
 
 def _checked(read: Callable[[str], object]) -> Callable[[str], object]:
@@ -314,7 +320,7 @@ def _add_wait(parser: Parser) -> None:
 def _add_message(parser: Parser, target: str, about: str, complete: str = "") -> None:
     parser.usage = f"%(prog)s [OPTION ...] {target} TEXT ..."
     parser.usage_status, parser.read = EX_FAILED, _read_message
-    parser.set_defaults(sender=None, expect=None, body=False)
+    parser.set_defaults(sender=None, expect=None, body=False, is_for_many=False)
     parser.add("--id", "use this message ID; a retry with the same ID is filed only once")
     parser.add("--key", "idempotency key; a retry with the same key and recipient is filed only once")
     parser.add("--as", "send as one of your subagents, given by name or ID", dest="child", metavar="CHILD")
@@ -330,6 +336,14 @@ def _add_message(parser: Parser, target: str, about: str, complete: str = "") ->
         default=[],
         metavar="TEXT",
     )
+
+
+def _add_audience(parser: Parser, scope: str = "") -> None:
+    """Declare the options of a message to many, except ``--all``."""
+    about = f"{scope}send a copy to each running session or service with this topic, instead of to a target"
+    parser.add("--topic", about, metavar="TOPIC")
+    parser.add("--node", "with --all or --topic: only on this node, given by name, nickname or host", metavar="NODE")
+    parser.flag("--colleagues", "with --all or --topic: also on other people's boxes")
 
 
 def _add_expect(parser: Parser) -> None:
@@ -352,11 +366,42 @@ MESSAGE_FORMS = {
 def _read_message(parser: Parser, words: list[str]) -> Namespace:
     """Parse ``[OPTION ...] TARGET TEXT ...``, for ``ask`` and ``reply``."""
     options, rest = parser.split_options(parser.config_first(words))
+    if _selects_many(parser, options):
+        return _read_many(parser, options, rest)
     _check_target_first(parser, rest)
     if not rest or rest[0].startswith("-") or _is_quoted_text(rest):
         given = parser.parse(words)  # prints the help, or names an unknown option or the missing target
         raise _not_sent(parser, "give a target and a text", MESSAGE_FORMS[given.subcommand])
     return _with_text(parser, options, rest[:1], rest[1:], strict=True)
+
+
+def _selects_many(parser: Parser, options: list[str]) -> bool:
+    return any(parser.option(word) in MANY_OPTIONS for word in options)
+
+
+def _read_many(parser: Parser, options: list[str], text: list[str]) -> Namespace:
+    """Parse the options and the text of a message to many. In the result, ``targets`` has the option that selects."""
+    given = parser.parse_with_text([*options, LITERAL], text)
+    if given.all == (given.topic is not None):
+        raise _not_sent(parser, "give either --all or --topic" if given.all else "give --all or --topic too")
+    selection = "--all" if given.all else f"--topic {given.topic}"
+    command = "sotbus human send" if given.subcommand == "human" else parser.prog
+    if given.id is not None:
+        raise _not_sent(parser, "--id cannot be used, since each copy has its own", "for a safe retry, use --key KEY")
+    if given.node == "":
+        raise _not_sent(parser, "--node is empty")
+    if not given.text:
+        raise _not_sent(parser, "missing message text", f"run '{command} {selection} TEXT'")
+    if may_be_option(text[0]):
+        hint = f"run '{command} --help' for usage; to send a text that begins with an option, put -- before it"
+        raise _not_sent(parser, f"{text[0].partition('=')[0]} is not an option of a message to many", hint)
+    if text[0].startswith("@") and " " not in text[0]:
+        raise _not_sent(parser, f"give a target or {selection}, not both; put -- before a text that begins with @")
+    _note_unknown_option(parser, given.subcommand, text)
+    given.is_for_many = True
+    given.targets = [selection]
+    given.text = None if given.text == text[:1] == ["-"] else " ".join(given.text)
+    return given
 
 
 def _read_ask(parser: Parser, words: list[str]) -> Namespace:
@@ -385,6 +430,12 @@ def _read_send(parser: Parser, words: list[str], *, script: bool = False) -> Nam
         because :func:`_read_comm_send` inserted it, not the user.
     """
     options, rest = parser.split_options(words, until="--broadcast")
+    if _selects_many(parser, options):
+        given = _read_many(parser, options, rest)
+        if given.broadcast:
+            raise _not_sent(parser, "--broadcast can only be combined with --json")
+        _check_one_sender(parser, given)
+        return given
     to, first = [*rest, "", ""][:2]
     if not script:
         _check_target_first(parser, rest)
@@ -501,11 +552,22 @@ def _read_note(parser: Parser, words: list[str]) -> Namespace:
     """
     before, rest = parser.split_options(parser.config_first(words))
     between, text = parser.split_options(rest[1:])
-    mentions_help = any(map(is_help, text[: [*text, "--"].index("--")]))  # --help counts as text here, as in a message
-    if not mentions_help and (given := parser.try_parse(words)):
+    if any(parser.option(word) in parser.leading_options for word in between):
+        between, text = [], rest[1:]
+    words_of_text = text[: [*text, "--"].index("--")]
+    # As in a message, --help counts as text here.
+    mentions_option = any(is_help(word) or parser.option(word) in parser.leading_options for word in words_of_text)
+    if not mentions_option and (given := parser.try_parse(words)):
         return given
     parser.parse([*before, *rest[:1], *between])  # reports an error that is not about the text
     return parser.parse_with_text([*before, *between, *rest[:1]], text)
+
+
+def _read_status(parser: Parser, words: list[str]) -> Namespace:
+    given = _read_note(parser, words)
+    if given.state is None and given.topics is None:
+        parser.error("the following arguments are required: state")
+    return given
 
 
 def _read_run(parser: Parser, words: list[str]) -> Namespace:
@@ -526,7 +588,9 @@ def _read_human(parser: Parser, words: list[str]) -> Namespace:
     between, after = parser.split_options(rest[1:])
     if rest[:1] == ["feed"]:
         return _read_feed(parser, words)
-    if rest[:1] not in (["send"], ["reply"]):
+    if rest[:1] == ["send"] and _selects_many(parser, [*before, *between]):
+        given = _read_many(parser, [*before, *between, "send"], after)
+    elif rest[:1] not in (["send"], ["reply"]):
         given = parser.parse([*before, *between, *rest[:1], *after] if rest[:1] == ["dismiss"] else words)
         if given.action == "dismiss" and given.target is None:
             raise UsageError("sotbus human dismiss: missing name", hint="run 'sotbus top --once' to see the commands")
@@ -547,16 +611,25 @@ def _read_human(parser: Parser, words: list[str]) -> Namespace:
         given.text = None if given.text == after[1:2] == ["-"] else " ".join(given.text)
     if given.n is not None and given.action != "log":
         raise UsageError("sotbus human: -n works only with log and feed", hint="run 'sotbus human log -n COUNT'")
+    _check_only_for_many(given)
     for option, name in FEED_OPTIONS.items():
-        if getattr(given, name) not in (None, False):
+        if getattr(given, name) not in (None, False) and not (given.is_for_many and option == "--all"):
             raise UsageError(f"sotbus human: {option} works only with feed", hint=f"run 'sotbus human feed {option}'")
     if given.action == "reply":
         given.target = _read_message_number(parser, given.target)
     return given
 
 
+def _check_only_for_many(given: Namespace) -> None:
+    has_option = given.topic is not None or given.node is not None or given.colleagues
+    if has_option and not given.is_for_many:
+        hint = "run 'sotbus human send --topic TOPIC TEXT'; 'sotbus on BOX human feed' shows another box's mail"
+        raise UsageError("sotbus human: --topic, --node and --colleagues work only with send", hint=hint)
+
+
 def _read_feed(parser: Parser, words: list[str]) -> Namespace:
     given = parser.parse_intermixed(words)
+    _check_only_for_many(given)
     if given.text:
         hint = "give one name; to search the texts, use --grep PATTERN"
         raise UsageError(f"sotbus human feed: unexpected argument {given.text[0]!r}", hint=hint)
@@ -698,7 +771,7 @@ def _join(parser: Parser) -> None:
     about = "the handle to take: 1 to 64 characters from A-Za-z0-9._-"
     parser.add("handle", about, "handle", nargs="?", metavar="NAME", group=name)
     parser.add("--name", "the same as NAME", group=name)
-    parser.add("--expertise", "comma-separated topics that this session knows about", metavar="LIST")
+    parser.add("--expertise", "comma-separated topics; 'sotbus send --topic' then reaches this session", metavar="LIST")
     parser.flag("--repin", "take the handle or self file even if another session holds it")
     parser.flag("--fresh", "mark the mail that is already in the mailbox as read")
     parser.add("--pid", "tie the session's lifetime to this process (default: detected)", type=int)
@@ -708,7 +781,7 @@ def _join(parser: Parser) -> None:
 def _recipients(parser: Parser) -> None:
     parser.describe(
         "List the services, sessions and subagents of this node, and of the linked nodes that allow it. Each row has "
-        "the shortest address to send to, the project, the state and the summary. "
+        "the shortest address to send to, the project, the state, the topics and the summary. "
         "A subagent is idle between turns, and its mail then goes to its session. Nodes "
         "that could not be listed are reported on standard error.\n\n"
         "Live recipients come first. Services are always listed. If more than ten others are not live, they are "
@@ -724,6 +797,7 @@ def _recipients(parser: Parser) -> None:
     parser.add(
         "--name", "list only recipients whose name, handle, label or ID contains TEXT", metavar="TEXT", default=""
     )
+    parser.add("--topic", "list only recipients with this topic", metavar="TOPIC", default="")
     parser.flag("--json", "print one JSON object per recipient")
 
 
@@ -733,16 +807,22 @@ def _ask(parser: Parser) -> None:
         "Send a message, wait for the first reply, and print it. A reply that arrives after the timeout is delivered "
         "as ordinary mail. In a coding agent's session, it also stops waiting if the recipient is waiting for that "
         "agent's reply; 'sotbus send --expect' does not wait at all. A script can ask without joining, and is then "
-        "anonymous. --body and --from must come before the target.",
+        "anonymous. --body and --from must come before the target.\n\n"
+        "With --all or --topic in place of the target, it prints each recipient's reply as it comes, and at the "
+        "timeout names those that have not answered.",
         "  sotbus ask --wait 10m guard 'may I deploy?'\n"
+        "  sotbus ask --all --wait 5m 'which files are you changing?'\n"
         "  position=$(sotbus ask --body --wait 10s stage@rig where)\n\n"
-        "exit status: 0 reply received, 1 failure, 75 no reply yet, or none can return",
+        "exit status: 0 every reply received, 1 failure, 75 no reply yet, or none can return",
     )
     parser.add("--wait", "give up after this time, such as 10m (default: no limit)", type=seconds, metavar="DURATION")
     _add_message(parser, "TARGET", TARGET_HELP, "handle")
     parser.flag("--body", "print only the reply's text; if it reports a failure, print it on standard error and exit 1")
     parser.add("--from", "ask anonymously under this name, without joining", dest="sender", metavar="NAME")
-    parser.leading_options = ("--body", "--from")
+    parser.flag("--all", ALL_HELP)
+    _add_audience(parser)
+    parser.usage = "%(prog)s [OPTION ...] TARGET TEXT ...\n       %(prog)s [OPTION ...] --all|--topic TOPIC TEXT ..."
+    parser.leading_options = ("--body", "--from", *MANY_OPTIONS)
     parser.read = _read_ask
 
 
@@ -770,18 +850,23 @@ def _send(parser: Parser) -> None:
         "  sotbus send api-vm 'the build is red'\n"
         "  sotbus send --expect 10m guard@gpu 'may I deploy?'\n"
         "  sotbus send guard api-vm -- 'the build is green again'\n"
+        "  sotbus send --all 'stop and commit'\n"
+        "  sotbus send --topic cryostat 'above 4 K'\n"
         "  git diff | sotbus send review-vm -\n"
-        "  sotbus send --from cron @api-vm 'the backup is done'\n"
-        "  sotbus send --broadcast 'rebooting in five minutes'\n\n"
+        "  sotbus send --from cron @api-vm 'the backup is done'\n\n"
         "exit status: 0 on disk for every recipient, 1 failure, 2 --id with --broadcast, 75 try again",
     )
     _add_message(parser, "TARGET", TARGET_HELP, "handle")
     _add_expect(parser)
     parser.add("--from", "send anonymously under this name, without joining", dest="sender", metavar="NAME")
-    parser.flag("--broadcast", "send a copy to every other live handle in this comm folder; copies are not unread mail")
+    parser.flag("--all", ALL_HELP)
+    _add_audience(parser)
+    parser.flag("--broadcast", "send a copy to every other live handle in this comm folder; it wakes nobody")
+    parser.leading_options = MANY_OPTIONS
     parser.usage = (
         "%(prog)s [OPTION ...] TARGET TEXT ...\n"
         "       %(prog)s [OPTION ...] ADDRESS TARGET ... -- TEXT ...\n"
+        "       %(prog)s [OPTION ...] --all|--topic TOPIC TEXT ...\n"
         "       %(prog)s [--json] --broadcast TEXT ..."
     )
     parser.read = _read_send
@@ -814,6 +899,7 @@ def _human(parser: Parser) -> None:
         "  sotbus human                            read what is new\n"
         "  sotbus human reply 3 'yes, go ahead'    answer the message #3\n"
         "  sotbus human send api-vm 'stop at six'  write to an agent\n"
+        "  sotbus human send --all 'stop now'      write to all your agents, on every box\n"
         "  sotbus human dismiss train              take an ended agent off the list in 'top'; its mail stays\n"
         "  sotbus human log                        show the last 20 messages; '*' marks unread ones\n"
         "  sotbus human feed --since 8h            see who said what to whom\n"
@@ -826,18 +912,21 @@ def _human(parser: Parser) -> None:
         "%(prog)s [--json] [log [-n COUNT]]\n"
         "       %(prog)s [--json] feed [NAME] [OPTION ...]\n"
         "       %(prog)s [--json] reply NUMBER|ID TEXT ...\n"
-        "       %(prog)s [--json] send TARGET TEXT ...\n"
+        "       %(prog)s [--json] send TARGET|--all|--topic TOPIC TEXT ...\n"
         "       %(prog)s [--json] dismiss NAME ..."
     )
     parser.read = _read_human
-    parser.leading_options = tuple(FEED_OPTIONS)
+    parser.leading_options = (*FEED_OPTIONS, *MANY_OPTIONS)
+    parser.set_defaults(is_for_many=False, id=None, key=None, child=None, expires=None, expect=None)
+    parser.set_defaults(quiet=False, no_hold=False, body=False)
     actions = ("reply", "send", "log", "dismiss", "feed")
     parser.add("action", "the action (default: read new mail)", nargs="?", choices=actions)
     parser.add("target", "a message's number or ID, or a name", "handle", nargs="?", metavar="NUMBER|NAME")
     parser.add("text", "the message; '-' reads standard input", nargs="*", default=[], metavar="TEXT")
     about = "log, feed: show the last COUNT messages (default: 20, or all with --since or --thread)"
     parser.add("-n", about, type=_count, metavar="COUNT")
-    parser.flag("--all", "feed: show all stored messages")
+    parser.flag("--all", "send: to each running agent on your boxes; feed: show all stored messages")
+    _add_audience(parser, "send: ")
     _add_filters(parser, "feed: ")
     parser.add("--thread", "feed: show only the thread of this message", metavar="ID")
     parser.flag("--follow", "feed: then print each new message")
@@ -1144,23 +1233,27 @@ def _whoami(parser: Parser) -> None:
     parser.flag("--json", "print one JSON object")
 
 
-@command(SESSIONS, "status", "set this session's work state")
+@command(SESSIONS, "status", "set this session's work state or topics")
 def _status(parser: Parser) -> None:
     from sotbus.comm.session import work_state
 
     parser.describe(
         "Set this session's work state, which 'sotbus recipients' shows. The summary is one line of at most "
         f"{work_state.MAX_SUMMARY_CHARACTERS} characters; its words are joined by spaces. Omitting it clears the "
-        "previous summary.",
+        "previous summary. --topics must come first, and needs no state.",
         "  sotbus status working 'moving the parser to its own crate'\n"
         "  sotbus status blocked 'which database? see my mail'\n"
-        "  sotbus status idle\n\n"
+        "  sotbus status idle\n"
+        "  sotbus status --topics 'parser, gpu'\n\n"
         "exit status: 0 success, 1 failure or not joined, 2 usage error",
     )
-    parser.add("state", "the new state", choices=work_state.STATES)
+    parser.add("state", "the new state", nargs="?", choices=work_state.STATES)
     parser.add("summary", "a short description of the work", nargs="*", default=(), metavar="SUMMARY")
+    about = "replace this session's topics, at which 'sotbus send --topic' reaches it; '' removes them"
+    parser.add("--topics", about, metavar="LIST")
     parser.flag("--json", "print the new state as one JSON object")
-    parser.read = _read_note
+    parser.leading_options = ("--topics",)
+    parser.read = _read_status
 
 
 @command(SESSIONS, "spawn", "start a session with a name and a task, or resume one")

@@ -8,7 +8,7 @@ MESSAGE = "send|ask|reply|human"
 
 NODE_LOG = "the node logs to 'journalctl --user -t sotbus', or to node.log in its state folder (~/.local/state/sotbus)"
 
-BROADCAST = "run 'sotbus send --broadcast TEXT'; it leaves out linked boxes, which need 'sotbus send NAME NAME -- TEXT'"
+TO_MANY = "run 'sotbus send --all TEXT' for every agent on your boxes, or 'sotbus send --topic TOPIC TEXT'"
 
 AT_BOOT = (
     "to start the node at boot, run 'sotbus setup' and 'loginctl enable-linger'; without systemd, add "
@@ -50,7 +50,8 @@ HINTS = {
     "show|view|cat|receipt": "run 'sotbus thread ID' to read a message, or 'sotbus message ID' for its status",
     "sent|outbox": "run 'sotbus human feed --from NAME'; 'sotbus held' lists what waits",
     "tell|say|msg|dm|post|write|wake|chat": "run 'sotbus send NAME TEXT'; mail wakes an idle agent",
-    "broadcast|publish|announce|wall": BROADCAST,
+    "broadcast|publish|announce|wall": TO_MANY,
+    "topic|topics|channels": "run 'sotbus recipients' to see the topics, or 'sotbus status --topics LIST' to set yours",
     "request|call|query": "run 'sotbus ask NAME TEXT'",
     "answer|respond": "run 'sotbus reply ID TEXT', with the ID that 'sotbus poll' shows",
     "ping": "run 'sotbus resolve NAME' to look up a recipient, or 'sotbus peers' to test the links",
@@ -67,6 +68,7 @@ HINTS = {
     "ssh": "run 'sotbus on BOX COMMAND'",
     "remote": "run 'sotbus link HOST' to add a box, 'sotbus peers' to list them, or 'sotbus on BOX COMMAND'",
     # Commands that mean something else
+    "status --topic|--expertise": "run 'sotbus status --topics LIST'",
     "status busy|away": "run 'sotbus status working TEXT' or 'sotbus status idle'",
     "status": "this sets a session's work state; run 'sotbus top' to see all sessions, or 'sotbus node' for the node",
     "inbox": "this reads a subagent's mail; run 'sotbus poll' for this session's, or 'sotbus human' for your own inbox",
@@ -100,7 +102,8 @@ HINTS = {
     f"{MESSAGE} -m|--message|--msg|--text|--body": "the text needs no option",
     "send|ask -s|--subject": "a message has only a text: run 'sotbus {command} NAME TEXT'",
     "send|ask --to": "run 'sotbus {command} NAME TEXT'",
-    "send --all": BROADCAST,
+    "send|ask|human --topics|--tag|--channel|--group|--everyone": TO_MANY,
+    "join --topic|--topics": "run 'sotbus join NAME --expertise LIST'",
     "send --wait|--timeout": "to wait for the reply, run 'sotbus ask --wait 10m NAME TEXT'",
     "send|reply --reply-to|--reply|--last": "run 'sotbus reply ID TEXT'; 'sotbus log' shows the IDs",
     "ask --timeout|-t|-w": "to limit the wait, run 'sotbus ask --wait 10m NAME TEXT'",
@@ -128,7 +131,7 @@ separates alternatives, and ``*`` stands for any text in the first argument.
 
 UNKNOWN_NAMES = {
     "send *,*": "to send to several recipients, run 'sotbus send NAME NAME -- TEXT'",
-    "send all|everyone|everybody": BROADCAST,
+    "send all|everyone|everybody": TO_MANY,
     "send|ask *:*": "to reach another box, run 'sotbus {command} NAME@BOX TEXT'",
     "reply [1-9]|[1-9][0-9]|#*": "to answer a message in your own inbox, run 'sotbus human reply NUMBER TEXT'",
     "reply [a-z]*": "run 'sotbus reply ID TEXT' with an ID from 'sotbus log', or 'sotbus send NAME TEXT'",

@@ -9,7 +9,7 @@ from sotbus.cli import other_boxes, output
 from sotbus.cli.context import open_client
 from sotbus.cli.message_ids import whole_id
 from sotbus.cli.messages import CONTINUATION, Ages, as_json
-from sotbus.cli.send import read_text
+from sotbus.cli.send import format_result, read_text
 from sotbus.cli.watchdog import watchdog
 from sotbus.client.inbox import InboxClient
 from sotbus.comm.session.autostart import make_node_client
@@ -22,13 +22,17 @@ from sotbus.wire.operations import DismissRequest
 
 if TYPE_CHECKING:
     from sotbus.client.node import NodeClient
-    from sotbus.wire.results import InboxMessage, SendResult
+    from sotbus.wire.results import InboxMessage
 
 LOG_COUNT = 20
 """Number of messages that ``sotbus human log`` shows by default."""
 
 
 def run_human(given: Namespace) -> int:
+    if given.is_for_many:
+        from sotbus.cli.fan_out import run_send_many
+
+        return run_send_many(given)
     client = open_client()
     if given.action == "feed":
         from sotbus.cli.feed import run_feed  # slow to import
@@ -48,7 +52,7 @@ def run_human(given: Namespace) -> int:
             sent = inbox.reply(given.target, text)
         else:
             sent = inbox.reply(whole_id(client, given.target, as_person=True), text)
-        output.answer(dumps(sent) if given.json else _result_line(sent))
+        output.answer(dumps(sent) if given.json else format_result(sent))
         if sent.recipient is not None and not given.json:
             output.err(output.shown(f"note: {sent.recipient.note}"))
     elif given.action == "log":
@@ -112,7 +116,3 @@ def _show(message: InboxMessage, inbox: str, ages: Ages, given: Namespace, mark:
     if message.cut:
         text += f"\n(cut: {message.cut})"
     output.out(CONTINUATION + text.replace("\n", f"\n{CONTINUATION}"))
-
-
-def _result_line(sent: SendResult) -> str:
-    return output.shown(f"{sent.outcome} -> {sent.to.address}" + (f": {sent.waits}" if sent.waits else ""))

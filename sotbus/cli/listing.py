@@ -49,18 +49,20 @@ def run_list(given: Namespace) -> int:
     if omitted:
         output.out(layout.omitted_note(omitted, status))
     if not given.script:
-        note_linked_boxes(client, "this lists only one comm folder")
+        _note_linked_boxes(client)
     return 0
 
 
-def note_linked_boxes(client: Client, limit: str) -> None:
-    """Tell a person at a terminal, if this box has links, that a command left the linked boxes out."""
+def _note_linked_boxes(client: Client) -> None:
+    """Tell a person at a terminal, if this box has links, that the list leaves the linked boxes out."""
     try:
         is_needed = os.isatty(1) and bool(client.settings.peer_roles())
     except SotbusError:  # a faulty peers file must not fail a command that needs no node
         return
     if is_needed:
-        output.err(f"note: {limit}; run 'sotbus recipients' to see the sessions of your linked boxes")
+        output.err(
+            "note: this lists only one comm folder; run 'sotbus recipients' to see the sessions of your linked boxes"
+        )
 
 
 def _me(client: Client, agents: dict[str, Any]) -> str:

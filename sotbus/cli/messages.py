@@ -135,6 +135,8 @@ def as_text(value: dict[str, Any], raw: bool, ages: Ages | None = None, nickname
         head[0] += ages.of(value.get("ts")) + (", expired" if message.is_expired(value, ages.now) else "")
     if written := message.written(value):
         head[0] += f", written {written}{ages.of(written) if ages is not None else ''}"
+    if audience := message.audience(value):
+        head[0] += f", to {audience}"
     head[0] += "".join(f", id {message_id}" for message_id in attested_ids(value) if message.is_token(message_id))
     return f"[{head[0]}] [{sender or f'{head[1]}:{head[2]}'}] {text}"
 

@@ -26,12 +26,17 @@ if TYPE_CHECKING:
 
     from sotbus.comm.session.client import Client
     from sotbus.comm.session.outbox import Outbox
+    from sotbus.wire.operations import SendRequest
     from sotbus.wire.results import RecipientNote, SendResult
 
 UNKNOWN = "the outcome is unknown"
 """The phrase that an error uses if a message was submitted, but no result came back."""
 
 NOTHING_SENT = "nothing was sent"
+
+BROADCAST_NOTE = (
+    "note: a broadcast wakes nobody, and stays in this comm folder; to wake every agent on your boxes, use --all"
+)
 
 SLOW_INPUT_S = 0.1
 """Seconds of input after which the command pins its code, since a pipe may stay open until after an upgrade."""
@@ -58,6 +63,10 @@ def run_send(given: Namespace) -> int:
 
     Nothing that happens after the results are printed changes the exit status.
     """
+    if given.is_for_many:
+        from sotbus.cli.fan_out import run_send_many
+
+        return run_send_many(given)
     with Results(given) as results:
         client = open_client()
         if given.subcommand == "reply" or not given.broadcast:
@@ -84,13 +93,11 @@ def run_send(given: Namespace) -> int:
         if outbox and given.broadcast:
             _broadcast(outbox, results, send, as_json=given.json)
             if not given.script:
-                from sotbus.cli.listing import note_linked_boxes
-
-                note_linked_boxes(client, "a broadcast reaches only one comm folder")
+                output.err(BROADCAST_NOTE)
         else:
             results.attempt(given.targets, send)
         if outbox and _takes_notes(given):
-            notes += _handle_notes(outbox, appended, only_unwakeable=not _wants_state(client, given))
+            notes += _handle_notes(outbox, appended, only_unwakeable=not wants_state(client, given))
         for note in notes:
             output.err(output.shown(f"note: {note}"))
         if results.filed and _may_have_meant_several(given):
@@ -133,7 +140,7 @@ def _may_have_meant_several(given: Namespace) -> bool:
     return given.subcommand == "send" and _takes_notes(given) and not given.has_separator
 
 
-def _wants_state(client: Client, given: Namespace) -> bool:
+def wants_state(client: Client, given: Namespace) -> bool:
     """Return whether to tell the sender what the recipient is doing.
 
     Agents and terminals are told. Programs are told only if nothing can wake the recipient, or it is down.
@@ -240,6 +247,11 @@ def _through_node(client: Client, given: Namespace, to: str, text: str, notes: l
         return f"filed -> {to}"
     if sent.unreachable:
         output.err(output.shown(f"note: {', '.join(sent.unreachable)} could not be asked, and may also have this ID"))
+    return format_result(sent)
+
+
+def format_result(sent: SendResult) -> str:
+    """Return the result line of a message to an address."""
     return output.shown(f"{sent.outcome} -> {sent.to.address}" + (f": {sent.waits}" if sent.waits else ""))
 
 
@@ -277,20 +289,11 @@ def _hint_without_node(client: Client, given: Namespace, to: str, start_hint: st
     return f"{start_hint}; {direct}" if is_here or os.path.exists(client.settings.setup_record or "") else direct
 
 
-def send_request(
-    client: Client, given: Namespace, to: str, text: str, sender: str | None = None, *, wait_s: float = 0
-) -> SendResult:
-    """Ask the node to send a message or a reply, and return the node's result.
-
-    :param sender: send anonymously under this name, as with ``--from``.
-    :param wait_s: how long the caller will wait for the reply, in seconds.
-
-    *Errors*: SotbusError. Nothing was sent, unless the error's ``outcome_unknown`` is set.
-    """
-    from sotbus.comm.session.autostart import make_node_client
+def build_request(given: Namespace, to: str, text: str, sender: str | None = None, *, wait_s: float = 0) -> SendRequest:
+    """Build the request for a message with the command's options. See :func:`send_request` for the parameters."""
     from sotbus.wire.operations import SendRequest
 
-    request = SendRequest(
+    return SendRequest(
         to,
         text,
         given.id,
@@ -304,6 +307,21 @@ def send_request(
         hold=not given.no_hold,
         wait_s=wait_s,
     )
+
+
+def send_request(
+    client: Client, given: Namespace, to: str, text: str, sender: str | None = None, *, wait_s: float = 0
+) -> SendResult:
+    """Ask the node to send a message or a reply, and return the node's result.
+
+    :param sender: send anonymously under this name, as with ``--from``.
+    :param wait_s: how long the caller will wait for the reply, in seconds.
+
+    *Errors*: SotbusError. Nothing was sent, unless the error's ``outcome_unknown`` is set.
+    """
+    from sotbus.comm.session.autostart import make_node_client
+
+    request = build_request(given, to, text, sender, wait_s=wait_s)
     try:
         if given.subcommand == "reply":
             from sotbus.cli.message_ids import whole_id
@@ -318,12 +336,12 @@ def send_request(
             error.hint = hints.find(given.subcommand, [to], hints.UNKNOWN_NAMES) or error.hint
         explain(client, to, error)
         raise
-    if sent.recipient is not None and not (_is_out_of_reach(sent.recipient) or _wants_state(client, given)):
+    if sent.recipient is not None and not (is_out_of_reach(sent.recipient) or wants_state(client, given)):
         del sent["recipient"]
     return sent
 
 
-def _is_out_of_reach(recipient: RecipientNote) -> bool:
+def is_out_of_reach(recipient: RecipientNote) -> bool:
     from sotbus.wire.listing import DOWN
 
     return bool(recipient.unwakeable) or recipient.state == DOWN
@@ -528,7 +546,7 @@ class Results:
         return True
 
     def attempt(self, recipients: Sequence[str], send: Callable[[str], str]) -> None:
-        """Send to each recipient, and print what ``send`` returns or raises. *Errors*: KeyboardInterrupt."""
+        """Send to each recipient, and print any line or error from ``send``. *Errors*: KeyboardInterrupt."""
         self._open = list(recipients)
         self._expect()
         while self._open:
@@ -544,7 +562,8 @@ class Results:
                 with watchdog:
                     self._next()
                     self.filed += 1
-                    output.answer(line)
+                    if line:
+                        output.answer(line)
             interrupts.allow()
 
     def fail(self, error: SotbusError | OSError) -> int:
@@ -561,26 +580,33 @@ class Results:
         with watchdog:
             status = EX_FAILED if _is_direct(self._given, self._open[0]) else error.exit_status
             self.status = max(self.status, status)
-            to = self._next()
-            hint = "; ".join(filter(None, (error.hint, self._retry_hint() if error.outcome_unknown else "")))
-            if self._given.json:
-                output.json_error(error, target=to, **({"hint": hint} if hint else {}))
-                return status
-            write = output.err if self._given.body or _is_for_handle(self._given, to) else output.answer
-            write(output.shown(f"FAILED -> {to}: {str(error).removeprefix('FAILED: ')}"))
-            if hint not in self._hints:
-                self._hints.add(hint)
-                output.err(f"hint: {output.shown(hint)}")
+            self._print_failure(self._next(), error)
         return status
+
+    def add_failure(self, to: str, error: SotbusError) -> None:
+        """Print a failure for one of the recipients or boxes that ``--all`` or ``--topic`` stands for."""
+        self.status = max(self.status, error.exit_status)
+        self._print_failure(to, error)
+
+    def _print_failure(self, to: str, error: SotbusError) -> None:
+        hint = "; ".join(filter(None, (error.hint, self._retry_hint() if error.outcome_unknown else "")))
+        if self._given.json:
+            output.json_error(error, target=to, **({"hint": hint} if hint else {}))
+            return
+        write = output.err if self._given.body or _is_for_handle(self._given, to) else output.answer
+        write(output.shown(f"FAILED -> {to}: {str(error).removeprefix('FAILED: ')}"))
+        if hint not in self._hints:
+            self._hints.add(hint)
+            output.err(f"hint: {output.shown(hint)}")
 
     def _retry_hint(self) -> str:
         """Return advice on how to retry a send whose outcome is unknown.
 
-        Return ``""`` for a broadcast, which cannot use ``--key`` to make a retry safe.
+        Return ``""`` for a broadcast or the person, who cannot use ``--key`` to make a retry safe.
         """
         if self._given.id is not None or self._given.key is not None:
             return "it is safe to run the same command again: the message is filed only once"
-        if getattr(self._given, "broadcast", False):
+        if getattr(self._given, "broadcast", False) or self._given.subcommand == "human":
             return ""
         return "sending again may file a second copy; to make a retry safe, pass --key KEY on the first attempt"
 

@@ -133,6 +133,9 @@ class LeanParser(BaseParser):
     def format_usage(self) -> NoReturn:
         raise NeedsArgparse
 
+    def error(self, message: str) -> NoReturn:
+        raise NeedsArgparse(message)
+
     def note(self, text: str) -> None:
         raise NeedsArgparse(text)
 
@@ -169,7 +172,7 @@ class LeanParser(BaseParser):
         end = next((at for at, word in enumerate(rest) if word.startswith("-")), len(rest))
         found: list[tuple[LeanArgument, object]] = []
         for at, argument in enumerate(self._positionals[:end]):
-            if argument.nargs and any(later.nargs != "?" for later in self._positionals[at + 1 :]):
+            if argument.nargs and any(later.nargs is None for later in self._positionals[at + 1 :]):
                 raise NeedsArgparse  # argparse would reserve words for the later positional arguments
             values = [argument.convert(rest.pop(0)) for _ in range(end - at if argument.nargs == "*" else 1)]
             found.append((argument, values if argument.nargs == "*" else values[0]))

@@ -1,4 +1,4 @@
-"""``sotbus status``: declaring what this session is doing."""
+"""``sotbus status``: declaring what this session is doing, and its topics."""
 
 from __future__ import annotations
 
@@ -13,10 +13,21 @@ if TYPE_CHECKING:
 
 
 def run_status(given: Namespace) -> int:
-    state = work_state.declare(open_client(), given.state, " ".join(given.summary))
+    client = open_client()
+    summary = work_state.check_summary(" ".join(given.summary))
+    changed: dict[str, object] = {}
+    if given.topics is not None:
+        from sotbus.comm.session.topics import set_topics
+
+        handle, topics = set_topics(client, given.topics)
+        changed.update(handle=handle, topics=topics)
+        if not given.json:
+            output.answer(output.shown(f"@{handle} topics: {', '.join(topics) or 'none'}"))
+    if given.state is not None:
+        state = work_state.declare(client, given.state, summary)
+        changed.update(state)
+        if not given.json:
+            output.answer(output.shown(f"@{state['handle']} [{state['state']}] {summary}".rstrip()))
     if given.json:
-        output.answer(dumps(state))
-    else:
-        summary = f" {output.shown(state['summary'])}" if state["summary"] else ""
-        output.answer(f"@{state['handle']} [{state['state']}]{summary}")
+        output.answer(dumps(changed))
     return 0

@@ -135,19 +135,22 @@ class ReplyWaits:
         self._spare: Multiplexer | None = None
         self._closed = False
 
-    async def first(self, message_id: str, wait_s: float, yields: bool = False) -> str | None:
+    async def first(
+        self, message_id: str, wait_s: float, yields: bool = False, sender: str | None = None
+    ) -> str | None:
         """Wait for the first reply to a message, and return the reply as it is stored: one line of JSON.
 
         Return None after ``wait_s`` seconds. This is the trio version of :func:`sotbus.client.waiting.reply_to`.
         """
-        with AfterSend(message_id):
-            return await self._first(message_id, wait_s, yields)
+        with AfterSend(message_id, is_anonymous=sender is not None):
+            return await self._first(message_id, wait_s, yields, sender)
 
-    async def _first(self, message_id: str, wait_s: float, yields: bool) -> str | None:
+    async def _first(self, message_id: str, wait_s: float, yields: bool, sender: str | None) -> str | None:
         receipt, hold_s = None, min(LONG_POLL_S, wait_s)
         with trio.move_on_after(wait_s):
             try:
-                found = await self._ask(FirstReplyRequest(message_id, hold_s, yields), hold_s + RESPONSE_WAIT_S)
+                poll = FirstReplyRequest(message_id, hold_s, yields, sender)
+                found = await self._ask(poll, hold_s + RESPONSE_WAIT_S)
                 if found.line:
                     return found.line
             except SotbusError as error:  # an older or restarting node: poll the receipt instead
@@ -158,10 +161,10 @@ class ReplyWaits:
                 try:
                     return await self._ask(request, timeout_s)
                 except NoDaemonError:  # this starts the node again
-                    return await self._in_thread(partial(self._node.call, MessageRequest(message_id)))
+                    return await self._in_thread(partial(self._node.call, MessageRequest(message_id, sender)))
 
-            receipt = await until_state(call, trio.sleep, message_id, "replied", wait_s, yields)
-        return None if receipt is None else await self._in_thread(partial(first_reply, self._node, receipt))
+            receipt = await until_state(call, trio.sleep, message_id, "replied", wait_s, yields, sender)
+        return None if receipt is None else await self._in_thread(partial(first_reply, self._node, receipt, sender))
 
     def close(self) -> None:
         self._closed = True

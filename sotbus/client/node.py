@@ -246,11 +246,13 @@ class NodeClient:
                 raise
         return self.send(older)
 
-    def recipients(self, node: str = "", status: str = "", name: str = "") -> list[Listed]:
+    def recipients(self, node: str = "", status: str = "", name: str = "", topic: str = "") -> list[Listed]:
         """Return the recipients that match the filters, without the other fields of :meth:`listing`."""
-        return self.listing(node, status, name).recipients
+        return self.listing(node, status, name, topic=topic).recipients
 
-    def listing(self, node: str = "", status: str = "", name: str = "", *, down: bool = False) -> Recipients:
+    def listing(
+        self, node: str = "", status: str = "", name: str = "", *, down: bool = False, topic: str = ""
+    ) -> Recipients:
         """List the recipients, joining all pages of :class:`RecipientsRequest`. *Errors*: as :meth:`call`."""
         from sotbus.wire.listing import Filter
         from sotbus.wire.operations import RecipientsRequest
@@ -260,10 +262,12 @@ class NodeClient:
         request = RecipientsRequest(0, node, wanted.status, name)
         if down:  # an MCP server of 0.3.0 may run this with its own RecipientsRequest
             request.down = True
+        if topic:
+            request.topic = topic
         try:
             pages = [self.call(request)]
         except SotbusError as error:
-            if error.code != BadRequest.code or not (wanted.status or name or down):
+            if error.code != BadRequest.code or topic or not (wanted.status or name or down):
                 raise
             if down:  # a node of 0.5.0 or older
                 return self.listing(node, status, name)

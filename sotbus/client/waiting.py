@@ -172,16 +172,18 @@ def reply_to(
         receipt = wait_for(node, message_id, "replied", end - time.monotonic(), yields, sender)
         if receipt is None:
             return None
-        if sender is None:
-            return first_reply(node, receipt)
-        return _fetch(lambda: node.call(FirstReplyRequest(message_id, sender=sender))).line
+        return first_reply(node, receipt, sender)
 
 
-def first_reply(node: NodeClient, receipt: Receipt) -> str:
+def first_reply(node: NodeClient, receipt: Receipt, sender: str | None = None) -> str:
     """Fetch the first reply to a message whose receipt shows that it was answered.
 
     Return the reply as a stored line of JSON, or ``""`` if it has been pruned. *Errors*: NeedsNode, Refused.
+
+    :param sender: see :class:`FirstReplyRequest`.
     """
+    if sender is not None:
+        return _fetch(lambda: node.call(FirstReplyRequest(receipt.id, sender=sender))).line
     by = next(fact.by for fact in receipt.facts if fact.state == "replied")
     for line in _fetch(lambda: node.thread(receipt.id)):
         if (message.parse(line.encode()) or {}).get("sotbus", {}).get("id") == by.partition(", kept here")[0]:

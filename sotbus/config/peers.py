@@ -226,6 +226,15 @@ class Peer:
         return self.is_federated and self.view
 
     @property
+    def roams(self) -> bool:
+        """Whether the peer is expected to be offline often, as a laptop or a host of a login pool is.
+
+        Such a peer is outside the view. So is a laptop's hub, and usually a colleague that this node connects to.
+        """
+        is_server = self.role == HUB or (self.is_colleague and self.address is not None)
+        return not (self.view or is_server)
+
+    @property
     def hold_s(self) -> float:
         """The seconds for which this node holds mail that cannot reach the peer; 0 if such mail fails at once."""
         return 0.0 if self.hold in (None, NO_HOLD) else duration_s(str(self.hold))

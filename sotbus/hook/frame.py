@@ -91,13 +91,15 @@ def framed(
     if not all(message.is_from_node(value["sotbus"]) for value in values):
         tool = "" if is_shell_only else " or the sotbus tool 'reply'"
         lines[0] += f" If a message needs an answer, use sotbus reply ID 'TEXT'{tool}."
+    if any(map(message.audience, values)):
+        lines[0] += " A message with 'to' went to others too: answer only if it asks you a question, and never to all."
     if any({message.PASSED, "re"} <= value["sotbus"].keys() for value in values):
         lines[0] += " A reply may answer what you asked before your context was cleared; sotbus thread ID shows it."
     for value, text in zip(values, texts, strict=True):
         sender = message.attested_sender(value, nickname).replace("<", "&lt;").replace('"', "&quot;")
         takes_reply = not message.is_from_node(value["sotbus"])
         ids = _id(value, "id", "id") + _id(value, "re", "reply-to") if takes_reply else ""
-        lines.append(f'<{TAG} from="{sender}"{ids}{_written(value)}>')
+        lines.append(f'<{TAG} from="{sender}"{_audience(value)}{ids}{_written(value)}>')
         lines += [f"  {line}" for line in text.split("\n")]
         lines.append(f"</{TAG}>")
     return "\n".join(lines)
@@ -106,6 +108,11 @@ def framed(
 def _id(value: Mapping[str, Any], field: str, attribute: str) -> str:
     found = value["sotbus"].get(field)
     return f' {attribute}="{found}"' if isinstance(found, str) and message.is_token(found) else ""
+
+
+def _audience(value: Mapping[str, Any]) -> str:
+    audience = message.audience(value)
+    return f' to="{audience}"' if audience else ""
 
 
 def _written(value: Mapping[str, Any]) -> str:

@@ -409,7 +409,7 @@ def _join(client: Client) -> str:
     """
     from sotbus.comm.session import register
 
-    expertise = register.parse_expertise(client.environ.get("SOT_COMM_EXPERTISE", ""))
+    expertise = register.parse_expertise(client.environ.get("SOT_COMM_EXPERTISE", "")) or register.last_topics(client)
     try:
         return register.join(client, expertise=expertise).handle
     except SlotTaken as error:

@@ -3,21 +3,24 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any
 
 from sotbus.bus.blocking import pass_over
+from sotbus.client.fan_out import no_recipient, send_copies_blocking
 from sotbus.comm.session import advice
 from sotbus.comm.session.autostart import make_node_client
 from sotbus.comm.session.outbox import Outbox, touch
 from sotbus.comm.session.record import load_own_record
 from sotbus.comm.session.relay import Relay, explain
-from sotbus.errors import Refused
+from sotbus.comm.session.topics import set_topics
+from sotbus.errors import BadRequest, Refused
 from sotbus.machine import system
 from sotbus.mcp import mail
+from sotbus.wire.fan_out import CopyResult, SendManyRequest
 from sotbus.wire.operations import AckRequest, MessageRequest, NodeRequest, ResolveRequest, SendRequest, TrackRequest
 from sotbus.wire.results import Addressed, SendResult
-from sotbus.wire.surface import OPERATIONS
+from sotbus.wire.surface import FLAG, OPERATIONS, SENT, Argument, json_schema
 
 if TYPE_CHECKING:
     from sotbus.client.node import NodeClient
@@ -72,14 +75,25 @@ class Call:
             outbox.send(to[1:], self.given["text"])
             touch(self.client, outbox.sender.handle)
             return SendResult(outcome="delivered", id="", to=Addressed(kind="handle", address=to, live=True))
-        if self.thread and not self.tool:  # with a tool use's ID, the node finds the subagent itself
-            self.given["child"] = self.child
-        request = SendRequest(self.given.pop("to", ""), tool=self.tool, describe=True, wait_s=self.wait_s, **self.given)
         try:
-            return self.node.send(request)
+            return self.node.send(self._request())
         except Refused as error:
             explain(self.client, to, error)
             raise
+
+    def send_to_many(self, topic: str | None) -> dict[str, Any]:
+        """Send the message to a topic, or with None to all agents. *Errors*: SotbusError, also if nobody is found."""
+        request = SendManyRequest(self._request().payload(), topic)
+        copies: list[CopyResult] = []
+        send_copies_blocking(self.node.call, request, copies.append)
+        if not copies:
+            raise no_recipient(request)
+        return {"results": copies}
+
+    def _request(self) -> SendRequest:
+        if self.thread and not self.tool:  # with a tool use's ID, the node finds the subagent itself
+            self.given["child"] = self.child
+        return SendRequest(self.given.pop("to", ""), tool=self.tool, describe=True, wait_s=self.wait_s, **self.given)
 
 
 @dataclass(frozen=True)
@@ -103,7 +117,15 @@ def _list(call: Call) -> dict[str, Any]:
 
 
 def _send(call: Call) -> dict[str, Any]:
-    sent = call.send()
+    """Send to the one kind of target that the call names. Some models fill in unused arguments with empty values."""
+    to_all = call.given.pop("all", False)
+    topic = call.given.pop("topic", "")
+    if [bool(call.given.get("to")), to_all, bool(topic)].count(True) != 1:
+        raise BadRequest("send: give exactly one of 'to', 'all' and 'topic'; nothing was sent")
+    return _with_advice(call, call.send_to_many(topic or None) if to_all or topic else call.send())
+
+
+def _with_advice(call: Call, sent: dict[str, Any]) -> dict[str, Any]:
     if not call.given.get("expect_s"):
         return sent
     return {**sent, "note": advice.for_answer(call.client, is_subagent=bool(call.child))}
@@ -147,15 +169,32 @@ def _ack(call: Call) -> dict[str, Any]:
     return {"acknowledged": (call.node.call(request).ids or request.ids)[0]}
 
 
+SEND = replace(
+    OPERATIONS["send"],
+    arguments={
+        **OPERATIONS["send"].arguments,
+        "all": Argument("instead of 'to': send a copy to every other running agent on your user's boxes", FLAG),
+        "topic": Argument("instead of 'to': send a copy to every running session or service with this topic"),
+    },
+    needs=("text",),
+    result={
+        "type": "object",
+        "properties": {**SENT["properties"], "results": json_schema(list[CopyResult])},
+        "anyOf": [{"required": SENT["required"]}, {"required": ["results"]}],
+    },
+)
+"""The tool ``send``, which unlike the HTTP route can send to many. It then has an entry in ``results`` for each."""
+
 TOOLS = (
     Tool(OPERATIONS["list"], _list),
     Tool(OPERATIONS["inbox"], _inbox, has_mail=True),
-    Tool(OPERATIONS["send"], _send),
+    Tool(SEND, _send),
     Tool(OPERATIONS["ask"], _ask, has_mail=True),
-    Tool(OPERATIONS["reply"], _send),
+    Tool(OPERATIONS["reply"], lambda call: _with_advice(call, call.send())),
     Tool(OPERATIONS["ack"], _ack),
     Tool(OPERATIONS["message"], lambda call: call.node.call(MessageRequest(**call.given))),
     Tool(OPERATIONS["track"], _track),
+    Tool(OPERATIONS["topics"], lambda call: {"topics": set_topics(call.client, call.given["topics"])[1]}),
     Tool(OPERATIONS["resolve"], lambda call: call.node.call(ResolveRequest(**call.given))),
     Tool(OPERATIONS["node"], lambda call: call.node.call(NodeRequest())),
 )

@@ -369,6 +369,7 @@ class Outgoing:
     :param written_at: when a message that has waited on this node was written, in seconds since the epoch; else 0.
     :param peer_charge: see :class:`Caller`.
     :param wait_s: how long the sender will wait for the first reply, in seconds.
+    :param retry_to: the recipient to which ``key`` applies, if a retry may use another address than ``to``.
     """
 
     sender: Sender
@@ -389,6 +390,7 @@ class Outgoing:
     written_at: float = 0.0
     peer_charge: RateCharge | None = None
     wait_s: float = 0.0
+    retry_to: str = ""
 
     @property
     def is_repeatable(self) -> bool:

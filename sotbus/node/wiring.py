@@ -24,6 +24,7 @@ from sotbus.node.handlers.agents import AgentService
 from sotbus.node.handlers.authentication import Authenticator, Callers
 from sotbus.node.handlers.boxes import BoxService
 from sotbus.node.handlers.dismissals import DismissalService
+from sotbus.node.handlers.fan_out import FanOutService
 from sotbus.node.handlers.feed import FeedService
 from sotbus.node.handlers.held import HeldService
 from sotbus.node.handlers.inbox import InboxService
@@ -167,6 +168,7 @@ class Parts:
             self.supervision.expectations.run,
             self.supervision.stalls.run,
             self.notes.run,
+            self.handlers.fan_out.run,
             self.supervision.notifications.run,
             self.state.jobs.local.run,
             self.state.jobs.scheduled.run,
@@ -590,20 +592,22 @@ def _build_handlers(state: State, bus: Bus, supervision: Supervision, notes: Rec
     overview, boxes = _build_overview(state, bus, supervision.stalls, listed)
     moved = MovedService(auth=auth, router=router, moves=state.moves, forwarder=bus.forwarder)
     hints = NameHints(router=router, endings=state.endings, store=state.store)
+    agents = AgentService(
+        auth=auth,
+        pipeline=bus.pipeline,
+        messages=messages,
+        waiters=bus.waiters,
+        expectations=supervision.expectations,
+        asks=supervision.asks,
+        roster=roster,
+        overview=overview,
+        notes=notes,
+        moved=moved,
+        hints=hints,
+    )
+    inbox = InboxService(auth=auth, person=state.sessions.recipients.person, client=clients[SERVICE])
     return Handlers(
-        agents=AgentService(
-            auth=auth,
-            pipeline=bus.pipeline,
-            messages=messages,
-            waiters=bus.waiters,
-            expectations=supervision.expectations,
-            asks=supervision.asks,
-            roster=roster,
-            overview=overview,
-            notes=notes,
-            moved=moved,
-            hints=hints,
-        ),
+        agents=agents,
         peers=PeerService(
             pipeline=bus.pipeline,
             messages=messages,
@@ -616,7 +620,8 @@ def _build_handlers(state: State, bus: Bus, supervision: Supervision, notes: Rec
         ),
         sessions=_build_session_service(state, bus, auth, notes),
         jobs=_build_job_service(state, bus, auth, supervision.stalls),
-        inbox=InboxService(auth=auth, person=state.sessions.recipients.person, client=clients[SERVICE]),
+        inbox=inbox,
+        fan_out=FanOutService(agents=agents, inbox=inbox, router=router, roster=roster),
         names=ServiceNames(auth=auth, router=router, client=state.setup.make_client()),
         dismissals=DismissalService(auth=auth, router=router, stalls=supervision.stalls),
         held=HeldService(auth=auth, held=bus.held, receipts=state.receipts, returns=bus.returns, nodes=router.nodes),

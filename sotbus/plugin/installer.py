@@ -90,7 +90,7 @@ class Installer:
     and ``top``, which read the person's inbox and send as the person, or ``pause`` and ``resume``.
     """
 
-    MAIL_TOOLS = ("inbox", "send", "ask", "reply", "ack", "list", "message", "track", "resolve", "node")
+    MAIL_TOOLS = ("inbox", "send", "ask", "reply", "ack", "list", "message", "track", "topics", "resolve", "node")
     """The MCP tools that an agent's permission rules may allow.
 
     They are listed by name, so that a new tool is not allowed by accident.

@@ -8,6 +8,8 @@ from sotbus.wire.message import shown, to_valid_unicode
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from sotbus.wire.results import Listed
 
 LIVE, BUSY, PARKED, IDLE, ALL = STATUSES = ("live", "busy", "parked", "idle", "all")
@@ -28,6 +30,27 @@ MAX_SUMMARY = 200
 
 MAX_PROJECT = 64
 """Maximum length of a project's name in a list of recipients, in characters."""
+
+
+MAX_TOPICS, MAX_TOPIC = 100, 100
+"""Maximum number of a session's topics, and their maximum length in characters. A list of recipients omits others."""
+
+
+def is_topic(text: str) -> bool:
+    """Check that a text can be a topic: short, printable and without surrounding spaces."""
+    return 0 < len(text) <= MAX_TOPIC and text == text.strip() and shown(text) == text
+
+
+def check_topic(text: str) -> None:
+    """Check a topic that a caller has given. *Errors*: BadRequest."""
+    if not is_topic(text):
+        hint = f"a topic has 1 to {MAX_TOPIC} printable characters, and no space at either end"
+        raise BadRequest(f"{quoted(text)} is not a valid topic", hint=hint)
+
+
+def listed_topics(words: Iterable[str]) -> list[str]:
+    """Return the topics that a list of recipients shows, given the words in a registry entry or a peer's row."""
+    return [topic for word in words if is_topic(topic := word.strip())][:MAX_TOPICS]
 
 
 def project_name(folder: str) -> str:
@@ -53,13 +76,17 @@ class Filter:
     An empty string matches every recipient.
 
     :param down: let services that are down pass, whatever ``status`` is.
+    :param topic: a topic that the recipient must have, in any case.
 
-    *Errors*: BadRequest for an unknown status.
+    *Errors*: BadRequest for an unknown status or an invalid topic.
     """
 
-    def __init__(self, status: str = "", name: str = "", *, down: bool = False) -> None:
+    def __init__(self, status: str = "", name: str = "", *, down: bool = False, topic: str = "") -> None:
         if status and status not in STATUSES:
             raise BadRequest(f"unknown status {quoted(status)}", hint=f"use one of: {', '.join(STATUSES)}")
+        if topic:
+            check_topic(topic)
+        self.topic = topic
         self.status = "" if status == ALL else status
         self.name = name
         self.down = down
@@ -67,11 +94,13 @@ class Filter:
     def apply(self, rows: list[Listed]) -> tuple[list[Listed], int]:
         """Return the entries that pass the filter, live ones first, and the number of omitted recipients.
 
-        Only recipients that pass the name filter but fail the status filter count as omitted.
+        Only recipients that pass the other filters but fail the status filter count as omitted.
 
         A session and its handle have separate entries, but are counted as one recipient. If either entry passes the
         name filter, both do.
         """
+        if self.topic:
+            rows = [row for row in rows if self.topic.casefold() in map(str.casefold, row.topics)]
         if self.name:
             wanted = self.name.removeprefix("@").casefold()
             named = {_owner(row) for row in rows if _is_named(row, wanted)}

@@ -246,6 +246,29 @@ def written(value: Mapping[str, Any]) -> str:
         return ""
 
 
+MANY, TOPIC = "many", "topic"
+"""The fields of a copy of a message to many: that others got it too, and the topic, unless it went to all agents."""
+
+
+def _topic(given: object) -> str:
+    from sotbus.wire.listing import is_topic
+
+    if not isinstance(given, str) or not is_topic(given):
+        raise BadRequest(f"'sotbus.{TOPIC}' is not a valid topic: {quoted(given)}; nothing was filed")
+    return given
+
+
+def audience(value: Mapping[str, Any]) -> str:
+    """Say in safe words who got a stored message, such as ``all agents``; or return ``""`` if it went to one."""
+    more = value.get("sotbus")
+    if not isinstance(more, dict) or more.get(MANY) is not True:
+        return ""
+    topic = more.get(TOPIC)
+    if not isinstance(topic, str):
+        return "all agents"
+    return f"topic {topic}" if is_token(topic) else "a topic"
+
+
 FIELDS: Mapping[str, Callable[[object], object]] = {
     "id": _message_id,
     "thread": _message_id,
@@ -258,6 +281,8 @@ FIELDS: Mapping[str, Callable[[object], object]] = {
     "same_user": _is_true,
     NOTIFIED: _is_true,
     HELD_FOR: _held_for,
+    MANY: _is_true,
+    TOPIC: _topic,
 }
 """The optional fields of a message, which are stored in its ``sotbus`` object, each with its validator.
 

@@ -382,8 +382,8 @@ class CancelHeldRequest(Request[results.HeldPage], op="cancel_held"):
 class RecipientsRequest(Request[results.Recipients], op="recipients"):
     """A request to list recipients, omitting the first ``skip`` of them.
 
-    If ``node`` is given, only the recipients on the matching nodes are listed. ``status``, ``name`` and ``down`` filter
-    the list, as described in :class:`sotbus.wire.listing.Filter`.
+    If ``node`` is given, only the recipients on the matching nodes are listed. The other fields filter the list, as
+    described in :class:`sotbus.wire.listing.Filter`.
     """
 
     skip: int = 0
@@ -391,6 +391,7 @@ class RecipientsRequest(Request[results.Recipients], op="recipients"):
     status: str = ""
     name: str = ""
     down: bool = False
+    topic: str = ""
 
     def may_cross(self) -> bool:
         return True

@@ -120,9 +120,9 @@ class PeerRecipients(Request[results.Recipients], op="recipients", for_agents=Fa
     If ``to`` is given, only the recipients with that name or ID are listed. A guest leaves its comm folder's handles to
     the folder's owner, unless ``named`` says that the address names this node.
 
-    ``status``, ``name`` and ``down`` filter the list, as described in :class:`sotbus.wire.listing.Filter`. If
+    ``status``, ``name``, ``down`` and ``topic`` filter the list; see :class:`sotbus.wire.listing.Filter`. If
     ``states`` is true, each entry includes its ``harness`` and ``state``, and ``to`` if its label resolves to it.
-    Another node of the same user also gets ``project`` and ``summary``. Older nodes ignore these four fields. The entry
+    Another node of the same user also gets ``project`` and ``summary``. Older nodes ignore these fields. The entry
     of a service always has its ``state``.
 
     With ``node``, a hub lists that spoke's recipients instead of its own. It is a name from :class:`PeerSpokes`.
@@ -136,6 +136,7 @@ class PeerRecipients(Request[results.Recipients], op="recipients", for_agents=Fa
     node: str = ""
     named: bool = False
     down: bool = False
+    topic: str = ""
 
 
 class PeerAllRecipients(Request[results.Recipients], op="all_recipients", for_agents=False):
@@ -151,6 +152,7 @@ class PeerAllRecipients(Request[results.Recipients], op="all_recipients", for_ag
     name: str = ""
     skip: int = 0
     down: bool = False
+    topic: str = ""
 
 
 class PeerSpokes(Request[results.Spokes], op="spokes", for_agents=False):

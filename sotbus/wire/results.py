@@ -403,6 +403,9 @@ class Listed(Addressed):
 
     ``to`` is the shortest address that resolves to the recipient, and is the same for a session and its handles.
     ``harness`` is the agent program, ``state`` what the session is doing, and ``summary`` its own description of that.
+
+    ``topics`` are those of a running session or of a service. A handle has ``host`` if its session is on another host
+    of the comm folder. A session has ``handle`` if its node is a guest, which lists no handles.
     """
 
     to: str = ""
@@ -419,17 +422,30 @@ class Listed(Addressed):
     state: str = ""
     status: SessionStatus | None = None
     summary: str = ""
+    topics: list[str] = []
+    host: str = ""
+    handle: str = ""
 
 
 class NodeAnswer(Result):
     """The outcome of querying one node. ``status`` is ``ok``, or ``unreachable`` or ``timeout`` with a ``detail``.
 
-    A hub that is ``ok`` has a ``detail`` if its other spokes are missing.
+    A hub that is ``ok`` has a ``detail`` if its other spokes are missing. ``roams`` is true for a box that is often
+    offline, and ``colleague`` for another user's.
     """
 
     node: str
     status: str
     detail: str = ""
+    roams: bool = False
+    colleague: bool = False
+
+    def mark(self, *, roams: bool = False, colleague: bool = False) -> None:
+        """Set those of these flags that are true."""
+        if roams:
+            self["roams"] = True
+        if colleague:
+            self["colleague"] = True
 
 
 class Spoke(Result):
@@ -437,25 +453,32 @@ class Spoke(Result):
 
     node: str
     selector: str
+    roams: bool = False
 
 
 class Spokes(Result):
-    """A hub's other spokes. ``colleagues`` names the hubs with which it has linked all boxes."""
+    """A hub's other spokes. ``colleagues`` names the hubs with which it has linked all boxes.
+
+    ``roaming`` names those of the colleagues' hubs that are often offline.
+    """
 
     spokes: list[Spoke]
     colleagues: list[str] = []
+    roaming: list[str] = []
 
 
 class Recipients(Result):
     """One page of a list of recipients. If there are linked nodes, ``nodes`` says which of them answered.
 
     ``omitted`` is the number of recipients that were left out because they do not have the requested status.
+    ``topic`` repeats a peer's filter, which shows that no node on the way was too old for it.
     """
 
     recipients: list[Listed]
     more: bool = False
     omitted: int = 0
     nodes: list[NodeAnswer] = []
+    topic: str = ""
 
     @classmethod
     def joined(cls, pages: "list[Recipients]") -> "Recipients":
@@ -575,6 +598,8 @@ class Message(Result):
     written: str = ""
     expired: bool = False
     error: bool = False
+    many: bool = False
+    topic: str = ""
     cut: str = ""
 
 

@@ -115,6 +115,7 @@ _DETAILS: dict[str, Schema] = {
     "kind": {"enum": ["instance", "service", "handle", "subagent", "anonymous", "remote"]},
     "outcome": {"enum": ["delivered", "queued", "held"]},
     "waits": {"description": "why the message was queued or held"},
+    "many": {"description": "the message went to all agents, or to 'topic', and seldom needs an answer"},
     "written": {"description": "when a message was written, if it was then held on its sender's node"},
     "omitted": {"description": "number of recipients that the status filter excluded"},
     "unreachable": {"description": "your own nodes that could not be queried for this ID"},
@@ -146,7 +147,7 @@ _OWN_DETAILS = {
 }  # fmt: skip
 """Replacements of ``_DETAILS``, by result class, for the fields that have another meaning in a message."""
 
-_BETWEEN_NODES = {(results.Receipt, "recipient")}
+_BETWEEN_NODES = {(results.Receipt, "recipient"), (results.Recipients, "topic")}
 """Fields that only nodes exchange, and that clients never receive."""
 
 
@@ -202,7 +203,7 @@ OPERATIONS: dict[str, PublishedOperation] = {
     for operation in (
         PublishedOperation(
             "list",
-            "List the recipients, with their project, state and summary. Send to the address in 'to'. "
+            "List the recipients, with their project, state, topics and summary. Send to the address in 'to'. "
             "Pass status 'live': without a filter, the result includes "
             "every parked conversation and can be very long. 'omitted' counts the others; use 'name' to find one of "
             "them. 'nodes' says which linked nodes answered; the list is partial unless all are 'ok'.",
@@ -211,6 +212,7 @@ OPERATIONS: dict[str, PublishedOperation] = {
                 "status": Argument("live (recommended), busy, parked, idle (subagents without a turn) or all"),
                 "name": Argument("only recipients whose name, handle, label or ID contains this text"),
                 "node": Argument("only recipients on this node (name, nickname or host)"),
+                "topic": Argument("only recipients with this topic"),
             },
             (),
             json_schema(results.Recipients),
@@ -308,6 +310,14 @@ OPERATIONS: dict[str, PublishedOperation] = {
             ("job",),
             json_schema(results.Job),
             begins=True,
+        ),
+        PublishedOperation(
+            "topics",
+            "Replace your topics. You then get the messages that others send to them.",
+            "",
+            {"topics": Argument("a comma-separated list; empty for none")},
+            ("topics",),
+            {"type": "object", "properties": {"topics": json_schema(list[str])}, "required": ["topics"]},
         ),
         PublishedOperation(
             "resolve",

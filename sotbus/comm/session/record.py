@@ -92,6 +92,8 @@ class Record:
         self.label = ""
         self.given_name = ""
         """The last name that the user gave the conversation through the agent; see :mod:`.given_name`."""
+        self.topics = ""
+        """The session's topics, with commas. A resumed conversation gets them back."""
         self.handle = ""
         """The handle that the session joined under most recently."""
         self.handles: dict[str, str] = {}

@@ -31,7 +31,7 @@ from sotbus.comm.session.record import (
     paths_in,
     read,
 )
-from sotbus.errors import GateRefused, NeedsNode, NotJoined, SotbusError
+from sotbus.errors import GateRefused, NeedsNode, NotJoined, RegistryUnreadable, SotbusError
 from sotbus.machine.runtime_folder import find_node_sockets, socket_path
 from sotbus.wire.message import shown
 
@@ -248,18 +248,33 @@ def _store_id(client: Client, record: Record, instance: str, handle: str, conver
         return bool(outdated)
 
     was_pending, record.pending = record.pending, True
-    if change({"agents": client.registry.agents()}):
+    agents = client.registry.agents()
+    record.topics = ",".join(Entry.find_or_empty(agents, handle).expertise)
+    if change({"agents": agents}):
         client.registry.update(change, client.settings.lock_wait_s)
     record.pending = was_pending
 
 
 def _restore_label(client: Client, record: Record, instance: str) -> None:
     """Give ``record`` the label that the conversation ``instance`` had in its last run; none if it is new."""
-    records = Records(client.folder, client.box)
-    kept = read(records.path_of_id(instance))
-    last = (kept and records.last(instance, kept.process)) or Record()  # a killed run has not updated the copy
+    last = _read_last_run(client, instance)
     record.label = last.label
     record.given_name = last.given_name
+
+
+def last_topics(client: Client) -> list[str]:
+    """Return the topics that the caller's conversation had in its last run; none if it is new."""
+    try:
+        instance = choose_id(client, client.registry.agents())
+    except RegistryUnreadable:  # the join reports it
+        return []
+    return parse_expertise(_read_last_run(client, instance).topics)
+
+
+def _read_last_run(client: Client, instance: str) -> Record:
+    records = Records(client.folder, client.box)
+    kept = read(records.path_of_id(instance))
+    return (kept and records.last(instance, kept.process)) or Record()  # a killed run has not updated the copy
 
 
 def _predecessors(client: Client, record: Record, instance: str) -> str:

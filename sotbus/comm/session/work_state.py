@@ -8,6 +8,8 @@ from sotbus.wire import message
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from sotbus.comm.session.client import Client
 
 STATES = ("working", "blocked", "idle", "done")
@@ -60,21 +62,31 @@ def declare(client: Client, state: str, summary: str = "") -> dict[str, str]:
             f"{state!r} is not a valid work state; expected one of {', '.join(STATES)}; nothing was written"
         )
     text = check_summary(summary)
-    me = client.identity(adopt=True)
     now = message.stamp(client.clock())
 
-    def change(entry: Entry) -> bool:
+    def change(entry: Entry) -> None:
+        entry.set_state(state, now)
+        entry.summary = text
+
+    return {"handle": edit_own_entry(client, change), "state": state, "summary": text, "status_at": now}
+
+
+def edit_own_entry(client: Client, change: Callable[[Entry], None]) -> str:
+    """Change this session's registry entry, and return its handle. *Errors*: see :func:`declare`."""
+    me = client.identity(adopt=True)
+
+    def change_if_own(entry: Entry) -> bool:
         if entry.root not in ("", me.root) or client.session.taken_by_another(entry):
             raise NotJoined(
                 f"@{me.handle} has been taken by another session; nothing was written",
                 hint="run 'sotbus join' to take another handle",
             )
-        entry.state, entry.summary, entry.status_at, entry.last_seen = state, text, now, now
+        change(entry)
         return True
 
-    if not client.registry.edit(me.handle, change, client.settings.lock_wait_s):
+    if not client.registry.edit(me.handle, change_if_own, client.settings.lock_wait_s):
         raise NotJoined(
             f"your identity @{me.handle} has no registry row; nothing was written",
             hint=f"run 'sotbus join --name {me.handle}'",
         )
-    return {"handle": me.handle, "state": state, "summary": text, "status_at": now}
+    return me.handle

@@ -95,29 +95,33 @@ class AgentService:
         deadline = trio.current_time() + bound_s
         with trio.move_on_at(deadline + GRACE_S):
             try:
-                new = await self._outgoing(request, caller, bound_s, deadline)
+                new = await self.outgoing(request, caller, bound_s, deadline)
             except SotbusError as error:  # the pipeline reports its own failures
                 if request.re and (far := await self._moved.ask_former_nodes(request, caller, error, deadline)):
                     return far
                 if not (is_probe(caller.name) or isinstance(error, NoSession)):  # a script tries again anonymously
                     self._overview.events.refused(caller.name, request.to or f"re:{request.re}", error)
                 raise
-            new.describe = request.describe
-            new.wait_s = min(request.wait_s, MAX_WHOLE_S)
-            new = self._expectations.unquiet_answer(new)
-            try:
-                sent = await self._send(new, request.expect_s)
-            except SotbusError as error:
-                await self._advise(error, new)
-                raise
-            result = sent.result(sent.unreachable)
-            takes_reply = new.sender.kind != ANONYMOUS or new.wait_s > 0
-            if takes_reply and (why := why_no_reply(self._router, new, sent)):
-                result["no_reply"] = why
-            if new.describe:
-                await self._notes.add_to(result, new, sent)
-            return result
+            return await self.submit(new, request)
         raise hung(bound_s)
+
+    async def submit(self, new: Outgoing, request: ops.SendRequest) -> results.SendResult:
+        """Send a message that :meth:`outgoing` has built from ``request``, and return the result."""
+        new.describe = request.describe
+        new.wait_s = min(request.wait_s, MAX_WHOLE_S)
+        new = self._expectations.unquiet_answer(new)
+        try:
+            sent = await self._send(new, request.expect_s)
+        except SotbusError as error:
+            await self._advise(error, new)
+            raise
+        result = sent.result(sent.unreachable)
+        takes_reply = new.sender.kind != ANONYMOUS or new.wait_s > 0
+        if takes_reply and (why := why_no_reply(self._router, new, sent)):
+            result["no_reply"] = why
+        if new.describe:
+            await self._notes.add_to(result, new, sent)
+        return result
 
     async def _advise(self, error: SotbusError, new: Outgoing) -> None:
         """Add what this node knows about the recipient's name to the error of this user's own send."""
@@ -149,7 +153,8 @@ class AgentService:
         self._expectations.note_sent(new)
         return sent
 
-    async def _outgoing(self, request: ops.SendRequest, caller: Caller, bound_s: float, deadline: float) -> Outgoing:
+    async def outgoing(self, request: ops.SendRequest, caller: Caller, bound_s: float, deadline: float) -> Outgoing:
+        """Identify the sender of a request, and build its message."""
         if not request.wait_s >= 0:
             raise BadRequest("send: 'wait_s' must not be negative")
         if request.sender is not None:
@@ -192,7 +197,7 @@ class AgentService:
 
     async def recipients(self, request: ops.RecipientsRequest, caller: Caller, bound_s: float) -> results.Recipients:
         """Return one page of the recipient list. ``more`` is true if another page follows."""
-        wanted = Filter(request.status, request.name, down=request.down)
+        wanted = Filter(request.status, request.name, down=request.down, topic=request.topic)
         page = await self._roster.for_agent(request.node, request.skip, trio.current_time() + bound_s, wanted)
         if not _is_own(caller):
             for row in page.recipients:

@@ -9,7 +9,7 @@ import trio
 from sotbus.config.all_boxes import why_not_covered
 from sotbus.config.peers import FORWARD, LIST
 from sotbus.errors import Refused, SotbusError
-from sotbus.node.handlers.recipients import fitted_page
+from sotbus.node.handlers.recipients import confirm_topic, fitted_page
 from sotbus.node.peers import public, rights
 from sotbus.node.peers.colleague_listing import fetch_page
 from sotbus.node.peers.colleagues import covered_spokes, missing_grant
@@ -62,7 +62,7 @@ class AllRecipients:
 
     async def _list_boxes(self, request: PeerAllRecipients, colleague: Peer, deadline: float) -> Recipients:
         here = self._links.here
-        wanted = Filter(request.status, request.name, down=request.down)
+        wanted = Filter(request.status, request.name, down=request.down, topic=request.topic)
         spokes = {}
         if colleague.targets is None:
             spokes = {spoke.name: spoke for spoke in covered_spokes(self._links, self._user)}
@@ -84,7 +84,9 @@ class AllRecipients:
         rows = [row for node in nodes for row in found[node].rows]
         page = fitted_page(rows, request.skip, sum(listing.omitted for listing in found.values()))
         page["nodes"] = [found[node].answer for node in nodes]
-        return page
+        for answer in page.nodes:
+            answer.mark(roams=answer.node in spokes and spokes[answer.node].roams)
+        return confirm_topic(page, wanted)
 
     async def _list_spoke(self, spoke: Peer, deadline: float, wanted: Filter) -> Listing:
         whole = await list_spoke(self._links, spoke, deadline, public.widen_filter(wanted), states=True)

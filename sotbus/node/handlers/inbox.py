@@ -82,12 +82,16 @@ class InboxService:
         """Send a message or a reply from the inbox, by passing it to the ordinary handler ``send``."""
         if [bool(request.to), bool(request.re), bool(request.number)].count(True) != 1:
             raise BadRequest("inbox_send: give exactly one of 'to', 're' and 'number'")
-        sender = await in_thread(partial(self._authenticate, caller), bound_s, self._thread)
+        person = await self.as_person(caller, bound_s)
         re = request.re
         if request.number:
             re = await in_thread(partial(self._message_id, request.number), bound_s, self._thread)
         ordinary = SendRequest(request.to, request.text, re=re, describe=True)
-        return await send(ordinary, replace(caller, sender=sender), bound_s)
+        return await send(ordinary, person, bound_s)
+
+    async def as_person(self, caller: Caller, bound_s: float) -> Caller:
+        """Return the caller with the inbox as its identity."""
+        return replace(caller, sender=await in_thread(partial(self._authenticate, caller), bound_s, self._thread))
 
     def _authenticate(self, caller: Caller) -> Sender:
         self._auth.check_on_host(caller)

@@ -16,7 +16,7 @@ from sotbus.config.peers import FORWARD, LIST, RELAYED, REPLY, SEND
 from sotbus.errors import BadRequest, Conflict, Refused, SotbusError
 from sotbus.node.expect.asks import CHECK_S
 from sotbus.node.handlers.all_recipients import AllRecipients
-from sotbus.node.handlers.recipients import fitted_page
+from sotbus.node.handlers.recipients import confirm_topic, fitted_page
 from sotbus.node.messages.lines import is_made_by
 from sotbus.node.messages.messages import unknown
 from sotbus.node.messages.receipts import ACKED, EXPIRED, MUTED
@@ -30,7 +30,7 @@ from sotbus.resolve.local import HANDLE, REMOTE
 from sotbus.text import bounded
 from sotbus.wire import results
 from sotbus.wire.listing import Filter
-from sotbus.wire.message import HELD_FOR, NOTIFIED, check_fields, check_sender, stamp
+from sotbus.wire.message import HELD_FOR, MANY, NOTIFIED, TOPIC, check_fields, check_sender, stamp
 
 if TYPE_CHECKING:
     from sotbus.config.peers import Peer
@@ -98,11 +98,13 @@ class PeerService:
         peer, deadline = self._links.peers[caller.name], trio.current_time() + bound_s
         rights.require(peer, LIST)
         if not request.to:
-            selected = Filter(request.status, request.name, down=request.down)
+            selected = Filter(request.status, request.name, down=request.down, topic=request.topic)
             if request.node:
                 far = await self._relay.recipients(peer, request.node, deadline, selected, states=request.states)
-                return fitted_page(far.rows, request.skip, far.omitted)
-            return await self._roster.for_peer(peer, request.skip, deadline, selected, states=request.states)
+                page = fitted_page(far.rows, request.skip, far.omitted)
+            else:
+                page = await self._roster.for_peer(peer, request.skip, deadline, selected, states=request.states)
+            return confirm_topic(page, selected)
         wanted = parse(request.to).recipient
         if isinstance(wanted, Subagent):
             raise BadRequest("recipients: 'to' must be a name or an ID")
@@ -136,7 +138,7 @@ class PeerService:
                 )
             if not request.once and message_id in self._receipts.recent:
                 raise Conflict.of(message_id)
-            kept = ("exp", "quiet", "error", "notice", "same_user", HELD_FOR, NOTIFIED)
+            kept = ("exp", "quiet", "error", "notice", "same_user", HELD_FOR, NOTIFIED, MANY, TOPIC)
             options = {key: given[key] for key in kept if key in given}
             fields = Outgoing.fields_of(sender, replied_to) | options
             hop = Hop(peer.name, forwarded=sender.node != peer.name, live_only=request.live_only, all_boxes=all_boxes)

@@ -16,7 +16,7 @@ from sotbus.address import Address, Name
 from sotbus.comm.mailbox import reader
 from sotbus.errors import BadRequest, SotbusError
 from sotbus.node.peers import public
-from sotbus.node.peers.listing import OK, list_nodes
+from sotbus.node.peers.listing import OK, Listing, list_nodes
 from sotbus.node.sessions.shortest import ShortestAddresses
 from sotbus.node.values import in_thread
 from sotbus.resolve.local import HANDLE, claims_on, rank
@@ -80,7 +80,7 @@ class Roster:
         own_rows = list(rows)
         rows += (row for node in nodes if node != here for row in found[node].rows)
         page = _page(live_first(rows), skip, omitted + sum(listed.omitted for listed in found.values()))
-        is_whole = here in nodes and not wanted.name and wanted.status in ("", LIVE)
+        is_whole = here in nodes and not (wanted.name or wanted.topic) and wanted.status in ("", LIVE)
         is_whole &= all(node in found and found[node].answer.status == OK for node in links.in_view)
         selectors = {node: view.selector(node) for node in nodes}
         host = (snapshot.guest and links.hub) or ""
@@ -100,6 +100,8 @@ class Roster:
 
         await self._sessions.ask_wakers()
         await in_thread(add_details, deadline - trio.current_time(), self._threads)
+        for listing in found.values():
+            view.spokes.mark(listing)
         if links.federated:
             page["nodes"] = [found[node].answer if node != here else NodeAnswer(node=here, status=OK) for node in nodes]
         return page
@@ -117,7 +119,8 @@ class Roster:
         rows, omitted = await self._own(snapshot, deadline, EVERYBODY if is_limited else fetched)
         if not peer.same_user:
             rows = [public.filter_row(row) for row in rows]
-        rows = [row for row in rows if _is_own(row.kind, snapshot)]
+        if snapshot.guest:
+            rows = _without_handles(rows)
         rows, more_omitted = wanted.apply(self._visible(peer, rows, snapshot))
         page = _page(rows, skip, omitted + more_omitted)
 
@@ -130,6 +133,15 @@ class Roster:
             await self._sessions.ask_wakers()
             await in_thread(add_details, deadline - trio.current_time(), self._threads)
         return page
+
+    async def list_here(self, deadline: float, wanted: Filter, *, states: bool) -> Listing:
+        """List this node's own recipients, with all handles of its comm folder. *Errors*: SotbusError."""
+        snapshot = await self._router.snapshot(deadline, since=trio.current_time())
+        rows, omitted = await self._own(snapshot, deadline, wanted)
+        if states:
+            add_states = partial(self._sessions.with_states, rows, snapshot.agents, private=False)
+            await in_thread(add_states, deadline - trio.current_time(), self._threads)
+        return Listing(NodeAnswer(node=self._recipients.node, status=OK), rows, omitted)
 
     async def matches(self, peer: Peer, wanted: Instance | Name, deadline: float, *, named: bool = False) -> Recipients:
         """Return the local recipients that best match a name or an ID, limited to those that ``peer`` may send to.
@@ -180,6 +192,23 @@ def _describe_claim(claim: Claim) -> Listed:
 def _is_own(kind: str, snapshot: RegistrySnapshot) -> bool:
     """Check whether this node lists a kind of recipient to its peers. A comm folder's owner lists its handles."""
     return kind != HANDLE or not snapshot.guest
+
+
+def _without_handles(rows: list[Listed]) -> list[Listed]:
+    """Return a guest's rows for a peer. The comm folder's owner lists the handles, so each session names its own."""
+    handles = {row.instance: row.address.partition("@")[0] for row in rows if row.kind == HANDLE}
+    others = [row for row in rows if row.kind != HANDLE]
+    for row in others:
+        if row.live and (handle := handles.get(row.address.partition("@")[0])):
+            row["handle"] = handle
+    return others
+
+
+def confirm_topic(page: Recipients, wanted: Filter) -> Recipients:
+    """Repeat a peer's topic in the response, since an older node would ignore it."""
+    if wanted.topic:
+        page["topic"] = wanted.topic
+    return page
 
 
 def fitted_page(rows: list[Listed], skip: int, omitted: int) -> Recipients:

@@ -49,6 +49,7 @@ from sotbus.wire import history, results
 from sotbus.wire import operations as ops
 from sotbus.wire import peer_operations as peer_ops
 from sotbus.wire.boxes import BoxesRequest, Needs, NeedsRequest, PeerBox, PeerSpokeBoxes
+from sotbus.wire.fan_out import CopiesRequest, SendManyRequest
 from sotbus.wire.fields import Request
 from sotbus.wire.response import refusal_payload
 
@@ -56,6 +57,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from sotbus.node.handlers.dismissals import DismissalService
+    from sotbus.node.handlers.fan_out import FanOutService
     from sotbus.node.handlers.held import HeldService
     from sotbus.node.handlers.inbox import InboxService
     from sotbus.node.handlers.moved import MovedService
@@ -96,6 +98,7 @@ class Handlers:
     peers: PeerService
     jobs: JobService
     inbox: InboxService
+    fan_out: FanOutService
     dismissals: DismissalService
     names: ServiceNames
     held: HeldService
@@ -406,6 +409,8 @@ OPERATIONS: dict[str, Operation[NodeService, Any]] = {
         _own(history.BearersRequest, AGENTS, lambda service, *arguments: service.handlers.hints.bearers(*arguments)),
         _of_agents(ops.MuteRequest, AGENTS, AgentService.mute),
         _of_agents(ops.SendRequest, AGENTS | {HTTP}, AgentService.send),
+        _own(SendManyRequest, AGENTS, lambda service, *arguments: service.handlers.fan_out.begin(*arguments)),
+        _own(CopiesRequest, AGENTS, lambda service, *arguments: service.handlers.fan_out.report(*arguments), math.inf),
         _of_agents(ops.RecipientsRequest, AGENTS | {HTTP}, AgentService.recipients),
         _of_agents(ops.ResolveRequest, AGENTS | {HTTP}, AgentService.resolve),
         _of_agents(ops.MessageRequest, AGENTS | {HTTP}, AgentService.message),

@@ -15,7 +15,18 @@ from sotbus.errors import Refused, SotbusError
 from sotbus.node.peers import rights
 from sotbus.node.peers.colleagues import too_old
 from sotbus.node.peers.links import LIST_S, read_result
-from sotbus.node.peers.listing import MAX_DETAIL, MAX_ROWS, OK, UNREACHABLE, Listing, checked_row, failed, timed_out
+from sotbus.node.peers.listing import (
+    HUB_TOO_OLD_FOR_TOPICS,
+    MAX_DETAIL,
+    MAX_ROWS,
+    OK,
+    UNREACHABLE,
+    Listing,
+    checked_row,
+    failed,
+    timed_out,
+)
+from sotbus.resolve.errors import Unavailable
 from sotbus.wire.peer_operations import PeerAllRecipients
 from sotbus.wire.results import NodeAnswer, Recipients
 
@@ -24,38 +35,33 @@ if TYPE_CHECKING:
 
     from sotbus.config.peers import Peer
     from sotbus.node.peers.links import Links
-    from sotbus.wire.listing import Filter
+    from sotbus.node.peers.listing import BoxQuery
     from sotbus.wire.results import Listed
 
 MAX_NODES = 1000
 """Maximum number of nodes accepted from one colleague."""
 
 
-async def list_colleagues(
-    links: Links, hubs: Sequence[str], node: str, deadline: float, wanted: Filter
-) -> dict[str, Listing]:
-    """List the boxes of these colleagues' hubs concurrently, sorted by node. A spoke asks through its own hub.
+async def list_colleagues(links: Links, hubs: Sequence[str], query: BoxQuery) -> None:
+    """List the boxes of these colleagues' hubs concurrently. A spoke asks through its own hub.
 
-    Of a colleague who does not answer, only the hub is named.
-
-    :param node: the full name of the only node to list, or ``""`` for all.
+    Of a colleague who does not answer, only the hub is named. The query's selector must be a node's full name.
     """
-    found: dict[str, Listing] = {}
-    deadline = min(deadline, trio.current_time() + LIST_S)
+    node = query.selector
+    wanted = query.wanted
+    deadline = min(query.deadline, trio.current_time() + LIST_S)
 
     async def ask(hub: str) -> None:
-        request = PeerAllRecipients(hub, node, wanted.status, wanted.name, down=wanted.down)
+        request = PeerAllRecipients(hub, node, wanted.status, wanted.name, down=wanted.down, topic=wanted.topic)
         try:
             listings = _split_by_node(await _fetch_pages(links, request, deadline))
         except SotbusError as error:
             listings = [timed_out(hub) if trio.current_time() >= deadline else failed(hub, error, links.hub or "")]
-        for listing in listings:
-            found[listing.answer.node] = listing._replace(colleague=hub)
+        query.take([listing._replace(colleague=hub) for listing in listings])
 
     async with trio.open_nursery() as nursery:
         for hub in _find_hubs(hubs, node) if node else hubs:
             nursery.start_soon(ask, hub)
-    return dict(sorted(found.items()))
 
 
 def _find_hubs(hubs: Sequence[str], node: str) -> list[str]:
@@ -84,6 +90,8 @@ async def _fetch_pages(links: Links, request: PeerAllRecipients, deadline: float
             page = await fetch_page(links, hub, request, bound_s)
         else:
             page = await links.call(links.hub or "", request, bound_s)
+        if page.topic != request.topic:
+            raise Unavailable(HUB_TOO_OLD_FOR_TOPICS)
         pages.append(page)
         request = request.replace(skip=request.skip + len(page.recipients))
         if request.skip > MAX_ROWS or (page.more and not page.recipients):
@@ -105,9 +113,12 @@ def _split_by_node(whole: Recipients) -> list[Listing]:
         if not rights.is_node_name(answer.node):
             continue
         if answer.status == OK:
-            listings.append(Listing(NodeAnswer(node=answer.node, status=OK), rows[answer.node], omitted))
+            answered = NodeAnswer(node=answer.node, status=OK)
+            answered.mark(roams=answer.roams)
+            listings.append(Listing(answered, rows[answer.node], omitted))
             omitted = 0  # the number is for all nodes together
         else:
             missing = NodeAnswer(node=answer.node, status=UNREACHABLE, detail=answer.detail[:MAX_DETAIL])
+            missing.mark(roams=answer.roams)
             listings.append(Listing(missing, []))
     return listings

@@ -11,15 +11,18 @@ from typing import TYPE_CHECKING, NamedTuple
 import trio
 
 from sotbus.address import Address, Instance, Name, Subagent, is_service, parse
+from sotbus.comm.registry.handles import is_handle
+from sotbus.config.key import is_dotted
 from sotbus.errors import BadRequest, Refused, SotbusError
 from sotbus.label import clean
 from sotbus.node.peers.links import LIST_S
 from sotbus.node.sessions.shortest import by_label, is_typable
 from sotbus.node.status_fields import add_status, read_status
 from sotbus.resolve.directory import Claim
+from sotbus.resolve.errors import Unavailable
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
 from sotbus.text import seconds
-from sotbus.wire.listing import EVERYBODY, MAX_SUMMARY, SERVICE_STATES, UP, Filter, project_name
+from sotbus.wire.listing import EVERYBODY, MAX_SUMMARY, SERVICE_STATES, UP, Filter, listed_topics, project_name
 from sotbus.wire.message import to_valid_unicode
 from sotbus.wire.peer_operations import PeerRecipients
 from sotbus.wire.results import Listed, NodeAnswer
@@ -30,6 +33,8 @@ if TYPE_CHECKING:
     from sotbus.address import Recipient
     from sotbus.node.peers.links import Links
 
+    TakeListings = Callable[[list["Listing"]], object]
+
 OK, UNREACHABLE, TIMEOUT = "ok", "unreachable", "timeout"
 
 MAX_ROWS = 10_000
@@ -37,6 +42,10 @@ MAX_ROWS = 10_000
 
 MAX_MATCHES = 100
 """Maximum number of recipients accepted from one node when looking up a single name."""
+
+TOO_OLD_FOR_TOPICS = "its sotbus is too old for topics; upgrade it"
+
+HUB_TOO_OLD_FOR_TOPICS = "the sotbus of a hub on the way is too old for topics; upgrade it"
 
 MAX_DETAIL = 200
 """Maximum length of a node's failure text, in characters. It is short because one error may quote many nodes."""
@@ -60,6 +69,23 @@ class Listing(NamedTuple):
     def _claim(self, listed: Listed, recipient: Instance | Name) -> Claim:
         is_up = listed.state == UP if listed.state in SERVICE_STATES else None
         return Claim(listed.kind, recipient, self.answer.node, listed.live, listed.parked, listed.label, is_up=is_up)
+
+
+class BoxQuery(NamedTuple):
+    """A query of the nodes behind a hub. ``deadline`` is on trio's clock.
+
+    :param selector: the text after an ``@`` that the nodes must match, or ``""`` for all.
+    :param take: gets the listings that have just arrived. It must not block.
+    :param states: see :class:`PeerRecipients`.
+    :param colleagues: also ask for colleagues' boxes.
+    """
+
+    selector: str
+    deadline: float
+    wanted: Filter
+    take: TakeListings
+    states: bool = True
+    colleagues: bool = True
 
 
 async def list_nodes(
@@ -110,9 +136,11 @@ async def list_node(
     try:
         while True:
             request = PeerRecipients(
-                taken, to, wanted.status, wanted.name, states, node if via else "", named, wanted.down
+                taken, to, wanted.status, wanted.name, states, node if via else "", named, wanted.down, wanted.topic
             )
             page = await links.call(via or node, request, deadline - trio.current_time())
+            if page.topic != wanted.topic:
+                raise Unavailable(HUB_TOO_OLD_FOR_TOPICS if via else TOO_OLD_FOR_TOPICS)
             taken += len(page.recipients)
             if taken > most or (page.more and (to or not page.recipients)):
                 raise Refused(f"it lists more than {most} recipients", "too_large")
@@ -156,6 +184,12 @@ def checked_row(listed: Listed, node: str, states: bool) -> Listed | None:
     )
     if listed.kind == HANDLE and 0 < len(listed.instance) <= MAX_DETAIL:
         row["instance"] = listed.instance
+    if listed.kind == HANDLE and is_dotted(listed.host) and len(listed.host) <= MAX_DETAIL:
+        row["host"] = listed.host
+    if listed.kind == INSTANCE and is_handle(listed.handle):
+        row["handle"] = listed.handle
+    if topics := listed_topics(listed.topics):
+        row["topics"] = topics
     if listed.state in SERVICE_STATES:
         row["state"] = listed.state
     if (row.parked or states) and (project := project_name(listed.project)):

@@ -12,14 +12,17 @@ from sotbus.comm.session.record import BLOCKED
 from sotbus.comm.session.status import CLEARED, ENDED, PAUSED, SUSPENDED, Status
 from sotbus.errors import Refused
 from sotbus.resolve.local import LIST_HINT
-from sotbus.wire.listing import EVERYBODY, Filter
+from sotbus.wire.listing import Filter
 from sotbus.wire.operations import EXPIRED
 from sotbus.wire.results import Listed, RecipientState
 
 if TYPE_CHECKING:
     from sotbus.errors import SotbusError
 
-ROW_FIELDS = ("kind", "address", "live", "to", "label", "parked", "since", "busy", "instance", "harness", "state")
+ROW_FIELDS = (
+    *("kind", "address", "live", "to", "label", "parked", "since", "busy", "instance", "harness", "state"),
+    *("topics", "host", "handle"),
+)
 
 STATE_FIELDS = ("id", "handle", "state", "successor", "offered")
 
@@ -57,7 +60,7 @@ def filter_row(row: Listed) -> Listed:
 
 def widen_filter(wanted: Filter) -> Filter:
     """Return the filter for rows that still have private fields, whose content a search by name would reveal."""
-    return EVERYBODY if wanted.name else wanted
+    return Filter(topic=wanted.topic) if wanted.name else wanted
 
 
 def filter_state(state: RecipientState) -> RecipientState:

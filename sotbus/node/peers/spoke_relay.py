@@ -44,15 +44,18 @@ class SpokeRelay:
 
     def names(self, caller: Peer) -> Spokes:
         """Return the spokes that ``caller`` may list, and the colleagues' hubs."""
-        found = Spokes(
-            spokes=[
-                Spoke(node=name, selector=peer.host if self._select(peer.host) == [name] else name)
-                for name, peer in other_spokes(self._links, caller).items()
-            ]
-        )
+        found = Spokes(spokes=list(map(self._describe, other_spokes(self._links, caller).values())))
         if self._links.colleagues and caller.same_user and caller.targets is None:
             found["colleagues"] = sorted(hub.name for hub in self._links.colleagues.values())
+            if roaming := [name for name in found.colleagues if self._links.peers[name].roams]:
+                found["roaming"] = roaming
         return found
+
+    def _describe(self, peer: Peer) -> Spoke:
+        spoke = Spoke(node=peer.name, selector=peer.host if self._select(peer.host) == [peer.name] else peer.name)
+        if peer.roams:
+            spoke["roams"] = True
+        return spoke
 
     async def recipients(self, caller: Peer, node: str, deadline: float, wanted: Filter, *, states: bool) -> Listing:
         """Return the recipients of one spoke that ``caller`` may see and send to.

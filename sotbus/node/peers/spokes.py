@@ -15,7 +15,7 @@ from sotbus.errors import SotbusError
 from sotbus.node.peers import rights
 from sotbus.node.peers.colleague_listing import list_colleagues
 from sotbus.node.peers.links import LIST_S
-from sotbus.node.peers.listing import OK, UNREACHABLE, Listing, failed, list_node, list_nodes
+from sotbus.node.peers.listing import OK, UNREACHABLE, BoxQuery, Listing, failed, list_node, list_nodes
 from sotbus.node.peers.spoke_relay import lacking_options
 from sotbus.resolve.errors import UnknownNode
 from sotbus.resolve.nodes import may_select
@@ -26,6 +26,7 @@ from sotbus.wire.results import NodeAnswer, Spokes
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
+    from sotbus.config.peers import Peer
     from sotbus.node.peers.links import Links
     from sotbus.wire.listing import Filter
 
@@ -54,6 +55,7 @@ class OtherSpokes:
         self._user = user
         self._select = select
         self._colleagues: list[str] = []
+        self._roaming: set[str] = set()
         self._is_denied = False
         self._outdated = trio.Event()
 
@@ -93,6 +95,14 @@ class OtherSpokes:
             users.append(self._links.peers[self.hub].user)
         return node.lower() in map(str.lower, self._known) or any(is_named_for(node, user) for user in users)
 
+    def may_be_colleagues(self, node: str) -> bool:
+        """Check whether a node's full name is that of a box behind a colleague's hub, judging by the hubs' names."""
+        user = node.rpartition(".")[0]
+        return bool(user) and any(hub.startswith(f"{user}.") for hub in self._list_colleagues_hubs())
+
+    def _list_colleagues_hubs(self) -> list[str]:
+        return self._colleagues if self.hub else [hub.name for hub in self._links.colleagues.values()]
+
     def is_same(self, selector: str, other: str) -> bool:
         """Check whether two selectors may name one node behind a hub. An own spoke's host names no other node."""
         host, node = sorted((selector.lower(), other.lower()), key=len)
@@ -128,7 +138,23 @@ class OtherSpokes:
         if not (hub := self.hub):
             return []
         await self._learn_names(hub, deadline)
+        return self.known_names()
+
+    def known_names(self) -> list[str]:
+        """Return the other spokes in the hub's last list, except those to which this node has a link."""
         return [node for node in sorted(self._known) if not self._select(node)]
+
+    def mark(self, listing: Listing) -> None:
+        """Add to a node's answer whether it roams, and whether it is a colleague's."""
+        node = listing.answer.node
+        peer = self._links.peers.get(node)
+        roams = peer.roams if peer else node in self._roaming
+        is_colleague = self.is_colleague(peer) if peer else bool(listing.colleague)
+        listing.answer.mark(roams=roams, colleague=is_colleague)
+
+    def is_colleague(self, peer: Peer) -> bool:
+        """Check whether a peer is another user's. A hub or a spoke with this user's name is not, even if unmarked."""
+        return peer.is_colleague or not (peer.same_user or peer.user == self._user)
 
     async def with_peers(self, peers: Sequence[str], deadline: float, wanted: Filter) -> dict[str, Listing]:
         """List these peers, the other spokes and colleagues' boxes concurrently, with details. The peers come first.
@@ -140,74 +166,87 @@ class OtherSpokes:
         async def list_peers() -> None:
             found.update(await list_nodes(self._links, peers, deadline, wanted=wanted, states=True))
 
-        hub, remedy, problem = self._links.hub or "", self.remedy, ""
-        spokes: dict[str, Listing] = {}
         async with trio.open_nursery() as nursery:
             nursery.start_soon(list_peers)
-            if self.hub in peers:
-                spokes, problem = await self._list(hub, "", deadline, wanted)
-            elif remedy and hub in peers:
-                listed, problem = await self._ask_names(hub, min(deadline, trio.current_time() + LIST_S))
-                if problem or (listed and (listed.spokes or listed.colleagues)):
-                    problem = "; also, ".join(filter(None, (remedy, problem)))
-            else:
-                spokes = await self._list_colleagues("", deadline, wanted)
+            behind, problem = await self._collect("", deadline, wanted)
         if problem:
-            answer = found[hub].answer
-            answer["detail"] = (
-                f"{answer.detail}; {ALSO_MISSING}"
-                if answer.status != OK
-                else f"its other spokes are not listed: {problem}"
-            )
+            answer = found[self._links.hub or ""].answer
+            answer["detail"] = describe_missing_spokes(answer, problem)
         merged = {node: found[node] for node in peers}
-        for node, listing in spokes.items():
+        for node, listing in behind.items():
             merged[node] = _prefer_direct(merged[node], listing) if node in merged else listing
         return merged
 
     async def selected(self, selector: str, deadline: float, wanted: Filter) -> dict[str, Listing]:
         """List the nodes behind a hub that match a selector. *Errors*: UnknownNode if this node's hub names none."""
-        if not (hub := self.hub):
-            return await self._list_colleagues(selector, deadline, wanted)
-        found, problem = await self._list(hub, selector, deadline, wanted)
+        found, problem = await self._collect(selector, deadline, wanted)
         if problem and not found:
-            hint = f"the spokes of {hub} cannot be listed: {problem}"
-            raise UnknownNode(f"unknown node {bounded(selector)}", hint=hint)
+            raise self.not_listed(selector, problem)
         return found
 
-    async def _list(self, hub: str, selector: str, deadline: float, wanted: Filter) -> tuple[dict[str, Listing], str]:
-        """Return the listing of each node behind the hub, and why the hub did not name them, or ``""``."""
-        deadline = min(deadline, trio.current_time() + LIST_S)
-        problem = await self._learn_names(hub, deadline)
-        nodes = [node for node in sorted(self._known) if not self._select(node)]
-        nodes = [node for node in nodes if not selector or may_select(selector, node)]
-        missing = f"its hub {hub} cannot list it: {problem}"
-        found = {node: Listing(NodeAnswer(node=node, status=UNREACHABLE, detail=missing), []) for node in nodes}
+    def not_listed(self, selector: str, problem: str) -> UnknownNode:
+        """Build the error for a node that may be one of the spokes that the hub did not name."""
+        hint = f"the spokes of {self.hub} cannot be listed: {problem}"
+        return UnknownNode(f"unknown node {bounded(selector)}", hint=hint)
+
+    async def _collect(self, selector: str, deadline: float, wanted: Filter) -> tuple[dict[str, Listing], str]:
+        """Return the listing of each node behind a hub, own ones first, and the result of :meth:`ask`."""
+        listings: list[Listing] = []
+        problem = await self.ask(BoxQuery(selector, deadline, wanted, listings.extend))
+        listings.sort(key=lambda listing: (bool(listing.colleague), listing.answer.node))
+        return {listing.answer.node: listing for listing in listings}, problem
+
+    async def ask(self, query: BoxQuery) -> str:
+        """List the nodes behind hubs concurrently. Return why the hub did not name its spokes, or ``""``."""
+        query = query._replace(deadline=min(query.deadline, trio.current_time() + LIST_S))
+        hub = self._links.hub or ""
+        if self.hub:
+            return await self._ask_through_hub(query)
+        if (remedy := self.remedy) and not query.selector:
+            listed, problem = await self._ask_names(hub, query.deadline)
+            is_missing_any = problem or (listed and (listed.spokes or listed.colleagues))
+            return "; also, ".join(filter(None, (remedy, problem))) if is_missing_any else ""
+        await self._ask_colleagues(query)
+        return ""
+
+    async def _ask_through_hub(self, query: BoxQuery) -> str:
+        hub = self.hub
+        problem = await self._learn_names(hub, query.deadline)
+        nodes = [node for node in self.known_names() if not query.selector or may_select(query.selector, node)]
+        if problem:
+            missing = f"its hub {hub} cannot list it: {problem}"
+            query.take([Listing(NodeAnswer(node=node, status=UNREACHABLE, detail=missing), []) for node in nodes])
+            return problem
         room = trio.CapacityLimiter(AT_ONCE)
 
         async def ask(node: str) -> None:
             async with room:
-                found[node] = await list_node(self._links, node, deadline, wanted=wanted, states=True, via=hub)
+                listing = await list_node(self._links, node, query.deadline, "", query.wanted, query.states, via=hub)
+            query.take([listing])
 
         async with trio.open_nursery() as nursery:
-            for node in () if problem else nodes:
+            for node in nodes:
                 nursery.start_soon(ask, node)
-            if not problem:
-                found.update(await self._list_colleagues(selector, deadline, wanted))
-        return found, problem
+            await self._ask_colleagues(query)
+        return ""
 
-    async def _list_colleagues(self, selector: str, deadline: float, wanted: Filter) -> dict[str, Listing]:
+    async def _ask_colleagues(self, query: BoxQuery) -> None:
         """List colleagues' boxes, except any whose name selects another node on this box."""
-        if self.is_own(selector):
-            return {}
-        hubs = self._colleagues if self.hub else [hub.name for hub in self._links.colleagues.values()]
-        found = await list_colleagues(self._links, hubs, selector, deadline, wanted)
-        return {node: listing for node, listing in found.items() if self._select(node) in ([], [node])}
+        if not query.colleagues or self.is_own(query.selector):
+            return
+
+        def take(listings: list[Listing]) -> None:
+            query.take([found for found in listings if self._select(found.answer.node) in ([], [found.answer.node])])
+
+        await list_colleagues(self._links, self._list_colleagues_hubs(), query._replace(take=take))
 
     async def _learn_names(self, hub: str, deadline: float) -> str:
         """Ask the hub for its other spokes, and remember them. Return why that failed, or ``""``."""
         listed, problem = await self._ask_names(hub, deadline)
         if listed is not None:
             self._colleagues = list(filter(rights.is_node_name, listed.colleagues[:MAX_SPOKES]))
+            self._roaming = {spoke.node for spoke in listed.spokes[:MAX_SPOKES] if spoke.roams}
+            self._roaming.update(listed.roaming[:MAX_SPOKES])
             await self._links.known_spokes.replace(hub, _read_selectors(listed), deadline)
         return problem
 
@@ -225,6 +264,13 @@ class OtherSpokes:
         except ValueError:
             return None, "it sent an invalid response"
         return listed, f"it has more than {MAX_SPOKES} spokes" if len(listed.spokes) > MAX_SPOKES else ""
+
+
+def describe_missing_spokes(hub: NodeAnswer, problem: str) -> str:
+    """Return the ``detail`` for the answer of a hub that did not name its spokes, for the reason ``problem``."""
+    if hub.status != OK:
+        return f"{hub.detail}; {ALSO_MISSING}"
+    return f"its other spokes are not listed: {problem}"
 
 
 def _read_selectors(listed: Spokes) -> dict[str, str]:

@@ -78,9 +78,8 @@ class IdempotencyKey:
             check_message_id(new.id)
         if new.key is not None and not (new.key.isprintable() and 0 < len(new.key) <= MAX_KEY):
             raise BadRequest(f"the key must be 1 to {MAX_KEY} printable characters; nothing was sent")
-        return cls(
-            sender.retry_owner, new.to, hashlib.sha256(new.text.encode()).digest(), new.key, new.id, new.is_first
-        )
+        text_hash = hashlib.sha256(new.text.encode()).digest()
+        return cls(sender.retry_owner, new.retry_to or new.to, text_hash, new.key, new.id, new.is_first)
 
 
 class Repeats:

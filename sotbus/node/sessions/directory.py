@@ -18,7 +18,7 @@ from sotbus.node.sessions.shortest import by_label, is_typable
 from sotbus.resolve.directory import Claim, Directory, ServiceStatus
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT, ResolvedTarget, resolve
 from sotbus.resolve.nodes import KnownNode
-from sotbus.wire.listing import PARKED, Filter, project_name, service_state
+from sotbus.wire.listing import PARKED, Filter, listed_topics, project_name, service_state
 from sotbus.wire.results import Listed
 
 if TYPE_CHECKING:
@@ -114,6 +114,11 @@ def _listed(
     """
     parked = waits and kind != SUBAGENT
     return Listed(kind=kind, address=str(address), label=label, live=not waits, parked=parked, since=since, busy=busy)
+
+
+def _add_topics(row: Listed, entry: Entry) -> None:
+    if topics := listed_topics(entry.expertise):
+        row["topics"] = topics
 
 
 class LocalRecipients:
@@ -217,6 +222,10 @@ class LocalRecipients:
                 row["busy"] = busy.get((process and process.pid, entry.instance.partition("~")[0]))
                 if entry.instance:
                     row["instance"] = entry.instance
+                if not entry.is_on(self.instances.processes.host):
+                    row["host"] = entry.host
+                if entry.expertise and (entry.is_service or (row.live and not self._has_exited(entry))):
+                    _add_topics(row, entry)
                 found.append(row)
         sessions: dict[Instance, RegisteredSession] = {}
         for recipient in self.instances if parked else self.instances.running():  # one ID may be known in two harnesses
@@ -233,12 +242,18 @@ class LocalRecipients:
                     else None
                 )
                 found.append(_listed(INSTANCE, outcome.address, label, waits, recipient.since, works))
+                if not waits and (held := own_entry(recipient, agents)) is not None:
+                    _add_topics(found[-1], held)
                 if waits and (project := project_name(os.path.basename(recipient.cwd))):
                     found[-1]["project"] = project
                 if waits and recipient.handle:
                     found[-1]["was"] = recipient.handle
                 found += map(self._listed_child, self.children.get(recipient.instance, ()) if not waits else ())
         return [recipient for recipient in found if parked or not recipient.parked]
+
+    def _has_exited(self, entry: Entry) -> bool:
+        """Check whether a handle's process has certainly ended. The handle stays live for some minutes after that."""
+        return entry.is_alive(self.instances.processes) is False
 
     def list_services(self, agents: Mapping[str, Any]) -> list[ServiceStatus]:
         """List the registered services, and the marked handles that none of those hides. This blocks."""

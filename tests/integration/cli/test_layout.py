@@ -101,7 +101,6 @@ def test_list_names_recipients_only_to_a_person_with_linked_boxes(world: World) 
     assert not is_noted("list")
     assert world.sotbus("a", "keys", "trust", "ann.gpu", "A" * 40).returncode == 0
     assert is_noted("list")
-    assert is_noted("send", "--broadcast", "hello")
     assert not is_noted("comm", "list")
     assert world.sotbus("a", "list").stderr == ""
 

@@ -1,0 +1,263 @@
+"""``--all`` and ``--topic`` of ``send``, ``ask`` and ``human send`` (docs/conversations.md)."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from sotbus.cli import output
+from sotbus.cli.context import open_client
+from sotbus.cli.send import (
+    Results,
+    build_request,
+    choose_sender,
+    format_result,
+    is_out_of_reach,
+    read_text,
+    wants_state,
+)
+from sotbus.client.fan_out import gather_replies, no_recipient, send_copies_blocking
+from sotbus.client.waiting import no_reply_note
+from sotbus.comm.session.autostart import make_node_client
+from sotbus.errors import EX_TRY_AGAIN, Refused, SotbusError
+from sotbus.lean_json import dumps
+from sotbus.wire.fan_out import UNASKED, SendManyRequest
+from sotbus.wire.results import HELD
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from argparse import Namespace
+    from collections.abc import Callable
+
+    from sotbus.client.fan_out import Response
+    from sotbus.comm.session.client import Client
+    from sotbus.wire.fan_out import Copies, CopyResult
+    from sotbus.wire.fields import Request
+    from sotbus.wire.results import SendResult
+
+
+class Report:
+    """The printer of one command's results. ``recipients`` counts those that were found."""
+
+    def __init__(self, client: Client, given: Namespace, results: Results) -> None:
+        self._client = client
+        self._given = given
+        self._results = results
+        self.recipients = 0
+
+    def add(self, copy: CopyResult) -> None:
+        """Print the result line of a send."""
+        if copy.sent is None:
+            self.add_failure(copy)
+            return
+        if self._given.json:
+            output.answer(dumps({name: value for name, value in copy.sent.items() if name != "recipient"}))
+        else:
+            output.answer(format_result(copy.sent))
+        self.add_notes(copy)
+        if self._given.expect and copy.sent.no_reply:
+            output.err(output.shown(f"note: {copy.to}: {no_reply_note(copy.sent)}"))
+
+    def add_failure(self, copy: CopyResult) -> None:
+        """Print why a copy was not sent, or a box not asked. A box that roams is no failure."""
+        if copy.error != UNASKED:
+            self.recipients += 1
+        if not copy.roams:
+            self._results.add_failure(copy.to, copy.refusal())
+        elif self._given.json:
+            output.json_error(copy.refusal(), target=copy.to, roams=True)
+        else:
+            output.err(output.shown(f"note: skipped {copy.to}, which is often offline; {copy.detail}"))
+
+    def add_notes(self, copy: CopyResult) -> None:
+        """Count a copy that was sent, and say what keeps its recipient from reading it, if anything does."""
+        self.recipients += 1
+        recipient = copy.sent and copy.sent.recipient
+        if not recipient:
+            return
+        has_obstacle = recipient.status is not None or bool(recipient.paused)
+        is_told = self._given.subcommand == "human" or wants_state(self._client, self._given)
+        if is_out_of_reach(recipient) or (has_obstacle and is_told):
+            output.err(output.shown(f"note: {recipient.note}"))
+
+
+def run_send_many(given: Namespace) -> int:
+    """Send a copy to each recipient, and print its result as it comes."""
+    with Results(given) as results:
+        client = open_client()
+        if given.subcommand != "human":
+            choose_sender(client, given)
+        text = read_text(client, given)
+        report = Report(client, given, results)
+        send = partial(send_copies_blocking, make_node_client(client).call, take=report.add)
+
+        def attempt(_: str) -> str:
+            _run_as_caller(client, given, text, send, report)
+            return ""
+
+        results.attempt(given.targets, attempt)
+        if given.expect and results.filed and not given.json:
+            from sotbus.comm.session import advice
+
+            output.err(f"note: for each recipient, {advice.for_answer(client, is_subagent=bool(given.child))}")
+    return results.status
+
+
+def _run_as_caller(
+    client: Client,
+    given: Namespace,
+    text: str,
+    run: Callable[[SendManyRequest], None],
+    report: Report,
+    wait_s: float = 0,
+) -> None:
+    """Run the send as the caller's session, or anonymously if it is in none. *Errors*: SotbusError, also for nobody."""
+    message = build_request(given, "", text, wait_s=wait_s)
+    request = SendManyRequest(message.payload(), given.topic, given.node or "", given.colleagues)
+    request.as_person = given.subcommand == "human"
+    try:
+        run(request)
+    except Refused as error:
+        if not error.no_session or request.as_person or given.sender is not None or given.child or given.expect:
+            raise
+        from sotbus.comm.session.anonymous import default_name
+
+        given.sender = default_name(client)
+        if not given.body:
+            _note_anonymous(client, given)
+        run(request.replace(message=message.replace(sender=given.sender).payload()))
+    if not report.recipients:
+        raise no_recipient(request)
+
+
+def _note_anonymous(client: Client, given: Namespace) -> None:
+    note = (
+        f"note: this command is in no session, so it sends anonymously as '{given.sender}'; --from NAME sets the name"
+    )
+    if not client.session.harness and given.subcommand == "send":  # an agent must not write as the person
+        note += f". To write as yourself, run 'sotbus human send {given.targets[0]} TEXT'"
+    output.err(output.shown(note))
+
+
+class Answers:
+    """The printer of the replies to one ``ask``. ``status`` is the exit status that they call for."""
+
+    def __init__(self, client: Client, given: Namespace, report: Report) -> None:
+        self._client = client
+        self._given = given
+        self._report = report
+        self._printed_bytes = 0
+        self._silent: list[SendResult] = []
+        self.seen: list[str] = []
+        self.status = 0
+
+    def note_sent(self, copy: CopyResult) -> None:
+        self._report.add_notes(copy)
+        if copy.sent is not None and copy.sent.outcome == HELD:
+            output.err(output.shown(f"note: the copy for {copy.to} is held: {copy.sent.waits}"))
+
+    async def add(self, response: Response) -> None:
+        """Print a reply, or the reason why none will come. Silence is printed by :meth:`finish`."""
+        copy = response.copy
+        if copy.sent is None:
+            self._report.add_failure(copy)
+        elif response.error is not None:
+            self._print_no_reply(copy.sent, response.error)
+        elif response.line is None:
+            self._silent.append(copy.sent)
+        else:
+            self._print_reply(copy.sent, response.line)
+
+    def finish(self) -> None:
+        """Name the recipients that have not answered."""
+        from sotbus.client.waiting import LATER_IN_FEED
+
+        for sent in sorted(self._silent, key=lambda sent: sent.to.address):
+            self._print_no_reply(sent, Refused(f"no reply yet to {sent.id}", "timeout"))
+        if self._silent and not self._given.json:
+            later = "a later reply will arrive as mail" if self._given.sender is None else LATER_IN_FEED
+            output.err(f"hint: do not ask again; {later}")
+
+    def _print_reply(self, sent: SendResult, line: str) -> None:
+        from sotbus.cli import ask, poll_page
+        from sotbus.cli.conversations import format_lines
+
+        if self._given.body:
+            try:
+                self.status = max(self.status, ask.print_text(self._client, self._given, line))
+            except SotbusError as error:
+                self.status = max(self.status, output.report(error, f"{sent.to.address}: "))
+                return
+            self.seen.append(line)
+        else:
+            (text,) = format_lines([line], self._given, self._client) or [""]
+            size = len(text.encode(errors="replace"))
+            is_limited = ask.is_agent(self._client, self._given) and not self._given.json
+            if is_limited and self._printed_bytes + size > poll_page.MESSAGE_BYTES:
+                output.out(output.shown(f"{sent.to.address} has replied at length; run 'sotbus poll' to read it"))
+            else:
+                output.out(text)
+                self._printed_bytes += size
+                self.seen.append(line)
+        output.flush()
+
+    def _print_no_reply(self, sent: SendResult, error: SotbusError) -> None:
+        self.status = max(self.status, error.exit_status if error.code == "returned" else EX_TRY_AGAIN)
+        if self._given.json:
+            output.json_error(error, target=sent.to.address, id=sent.id)
+        else:
+            output.report(error, f"{sent.to.address}: ")
+
+
+def run_ask_many(given: Namespace) -> int:
+    """Ask each recipient, and print each reply as it comes."""
+    from sotbus.cli import ask
+    from sotbus.comm.session.foreground import Foreground
+
+    results = Results(given)
+    try:
+        client = open_client()
+        choose_sender(client, given)
+        text = read_text(client, given)
+        foreground = Foreground(client)
+        report = Report(client, given, results)
+        answers = Answers(client, given, report)
+        _run_as_caller(client, given, text, partial(_gather, client, given, answers), report, ask.wait_time(given))
+    except BrokenPipeError:
+        raise
+    except (SotbusError, OSError) as error:
+        return max(results.fail(error), results.status)
+    if given.sender is None and foreground.is_watched():  # otherwise the replies wake the agent
+        notes = ask.Notes(given)
+        for line in answers.seen:
+            ask.mark_read(client, given, line, notes)
+    return max(results.status, answers.status)
+
+
+def _gather(client: Client, given: Namespace, answers: Answers, request: SendManyRequest) -> None:
+    from contextlib import closing
+
+    import trio
+
+    from sotbus.cli import ask
+    from sotbus.cli.watchdog import watchdog
+    from sotbus.client.kept import ReplyWaits
+    from sotbus.machine.pinned_code import pin_code
+
+    node = make_node_client(client)
+    in_thread = partial(trio.to_thread.run_sync, abandon_on_cancel=True)
+
+    async def call(request: Request[Copies]) -> Copies:
+        return await in_thread(node.call, request)
+
+    async def gather() -> None:
+        with closing(ReplyWaits(node, in_thread)) as replies:
+            yields = ask.is_agent(client, given)
+            wait_s = ask.wait_time(given)
+            await gather_replies(call, replies, request, wait_s, answers.add, answers.note_sent, yields=yields)
+
+    watchdog.stop()  # the watchdog would treat the wait for replies as a hung file system
+    pin_code()
+    try:
+        trio.run(gather)
+    finally:
+        answers.finish()

@@ -1,0 +1,135 @@
+"""The caller's side of a message to many. The command line, MCP and Python share it."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, NamedTuple
+
+from sotbus.client.waiting import is_temporary, no_reply_note
+from sotbus.errors import Refused, SotbusError
+from sotbus.wire.fan_out import CopiesRequest
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from sotbus.client.kept import ReplyWaits
+    from sotbus.wire.fan_out import Copies, CopyResult, SendManyRequest
+    from sotbus.wire.fields import Request
+
+    CallNode = Callable[[Request[Copies]], Awaitable[Copies]]
+
+NO_REPLY = "no_reply"
+"""The error code for a question whose reply no link can carry."""
+
+LAST_LOOK_S = 0.2
+"""Minimum seconds to wait for each reply, which may be there already although the result of its copy came late."""
+
+
+def no_recipient(request: SendManyRequest) -> Refused:
+    """Build the error for a message that has found nobody, for the interfaces on which that is a failure."""
+    where = f" on {request.node}" if request.node else "" if request.colleagues else " on your boxes"
+    if request.topic is None:
+        why = f"no {'' if request.as_person else 'other '}running agent was found{where}"
+        hint = "run 'sotbus recipients' to see who is there"
+    else:
+        why = f"no {'' if request.as_person else 'other '}running session with this topic was found{where}"
+        hint = "'sotbus recipients' shows the topics; a session sets its own with 'sotbus status --topics LIST'"
+    return Refused(f"{why}; nothing was sent", "not_found", hint=hint)
+
+
+async def send_copies(call: CallNode, request: SendManyRequest, take: Callable[[CopyResult], object]) -> None:
+    """Send a message to many, and pass the result for each recipient and each unasked box to ``take`` as it comes.
+
+    *Errors*: SotbusError. Nothing was sent, unless it has ``outcome_unknown``.
+    *Cancellation*: the node goes on sending.
+    """
+    page = await call(request)
+    taken = 0
+    while True:
+        for result in page.results:
+            take(result)
+        taken += len(page.results)
+        if not page.run:
+            return
+        try:
+            page = await call(CopiesRequest(page.run, taken))
+        except SotbusError as error:
+            if not (taken or is_temporary(error)):
+                raise
+            why = "the node stopped answering; the outcome is unknown for any further recipients"
+            raise Refused(why, error.code, outcome_unknown=True) from error
+
+
+def send_copies_blocking(
+    call: Callable[[Request[Copies]], Copies], request: SendManyRequest, take: Callable[[CopyResult], object]
+) -> None:
+    """Run :func:`send_copies` with blocking calls."""
+
+    async def call_now(request: Request[Copies]) -> Copies:
+        return call(request)
+
+    with suppress(StopIteration):  # nothing suspends, so the first step runs to the end
+        send_copies(call_now, request, take).send(None)
+
+
+class Response(NamedTuple):
+    """The end of the wait for one recipient: its reply as a stored line, an error, or neither if it was silent."""
+
+    copy: CopyResult
+    line: str | None = None
+    error: SotbusError | None = None
+
+
+async def gather_replies(
+    call: CallNode,
+    replies: ReplyWaits,
+    request: SendManyRequest,
+    wait_s: float,
+    take: Callable[[Response], Awaitable[object]],
+    on_sent: Callable[[CopyResult], object] = lambda _: None,
+    *,
+    yields: bool = False,
+) -> None:
+    """Ask many, and pass the response of each recipient and each unasked box to ``take`` as it comes.
+
+    :param wait_s: the seconds from now after which a recipient counts as silent.
+    :param on_sent: gets each copy that was sent, before the wait for its reply.
+    :param yields: see :class:`FirstReplyRequest`.
+
+    *Errors*: those of :func:`send_copies`, once the known recipients have been waited for; those of ``take``.
+    """
+    import trio  # slow, and a command that only sends does without it
+
+    end = trio.current_time() + wait_s
+    sender = request.message.get("sender")
+
+    async def wait_for_reply(copy: CopyResult) -> Response:
+        if copy.sent is None:
+            return Response(copy, error=copy.refusal())
+        if note := no_reply_note(copy.sent, is_anonymous=sender is not None):
+            return Response(copy, error=Refused(note, NO_REPLY))
+        left_s = max(LAST_LOOK_S, end - trio.current_time())
+        try:
+            return Response(copy, await replies.first(copy.sent.id, left_s, yields, sender))
+        except SotbusError as error:
+            return Response(copy, error=error)
+
+    async def follow(copy: CopyResult) -> None:
+        await take(await wait_for_reply(copy))
+
+    def begin(copy: CopyResult) -> None:
+        if copy.sent is not None:
+            on_sent(copy)
+        nursery.start_soon(follow, copy)
+
+    failure = None
+    try:
+        async with trio.open_nursery() as nursery:
+            try:
+                await send_copies(call, request, begin)
+            except SotbusError as error:
+                failure = error
+    except BaseExceptionGroup as group:  # callers expect Ctrl-C or a broken pipe as it is
+        raise group.exceptions[0] from None
+    if failure is not None:
+        raise failure

@@ -1,0 +1,36 @@
+"""The change of a running session's topics, which are the ``expertise`` of its registry entry."""
+
+from __future__ import annotations
+
+from sotbus.comm.session.record import OwnRecordEditor, load_own_record
+from sotbus.comm.session.register import parse_expertise
+from sotbus.comm.session.work_state import edit_own_entry
+from sotbus.errors import TooLarge
+from sotbus.wire.listing import MAX_TOPICS, check_topic
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from sotbus.comm.registry.entry import Entry
+    from sotbus.comm.session.client import Client
+
+
+def set_topics(client: Client, listed: str) -> tuple[str, list[str]]:
+    """Replace this session's topics with those in a comma-separated list. Return its handle and the topics.
+
+    *Durability*: on disk when this returns.
+    *Errors*: BadRequest or TooLarge for the list; those of :func:`edit_own_entry`.
+    """
+    topics = list({topic.casefold(): topic for topic in parse_expertise(listed)}.values())
+    for topic in topics:
+        check_topic(topic)
+    if len(topics) > MAX_TOPICS:
+        raise TooLarge(f"the list has {len(topics)} topics and the limit is {MAX_TOPICS}; nothing was written")
+
+    def change(entry: Entry) -> None:
+        entry.fields["expertise"] = topics
+
+    handle = edit_own_entry(client, change)
+    if load_own_record(client).instance:
+        with OwnRecordEditor(client) as record:
+            record.topics = ",".join(topics)
+    return handle, topics
