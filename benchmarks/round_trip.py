@@ -6,7 +6,8 @@ import socket
 import statistics
 import sys
 import tempfile
-from collections.abc import Callable, Mapping
+import time
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, closing
 from functools import partial
 from pathlib import Path
@@ -34,6 +35,12 @@ LIMITS = {
 BLOCKS = sized(20, 1)
 REQUESTS = sized(50, 2)
 """Number of requests in a block."""
+
+PER_S = 5
+PACED_REQUESTS = sized(200, 2)
+PACED_WARM_UP = sized(30, 1)
+"""Number of uncounted requests. They outlast the node's extra work on sessions that have just joined."""
+PACED_TARGET = 0.9
 
 BLOCK_S = 120.0
 """Seconds that a program may take to start, or to finish a block."""
@@ -66,15 +73,33 @@ class Contender:
 
     def measure(self) -> Cost:
         """Run one block of requests. The background work that they cause is counted too."""
-        before = {role: cpu_s(pid) for role, pid in self.pids.items()}
-        self._controls["client"].sendall(b"%d\n" % REQUESTS)
-        self._wait_for("client")
+        before = self.read_clocks()
+        self.ask(REQUESTS)
         until_idle(*self.pids.values())
-        return {role: (cpu_s(pid) - before[role]) * 1000 / REQUESTS for role, pid in self.pids.items()}
+        return self.cost_since(before, REQUESTS)
+
+    def ask(self, requests: int) -> None:
+        """Make this many requests, one at a time."""
+        self._controls["client"].sendall(b"%d\n" % requests)
+        self._wait_for("client")
+
+    def read_clocks(self) -> dict[str, float]:
+        """Return the CPU time of each process so far, in seconds."""
+        return {role: cpu_s(pid) for role, pid in self.pids.items()}
+
+    def cost_since(self, before: Mapping[str, float], requests: int) -> Cost:
+        return {role: (used_s - before[role]) * 1000 / requests for role, used_s in self.read_clocks().items()}
 
     def _wait_for(self, role: str) -> None:
         if not self._controls[role].recv(1):
             raise RuntimeError(f"the {role} has exited: {self._log.read_text()[-2000:]}")
+
+
+def install_baseline(base: Path) -> str | None:
+    """Install ``BASELINE``, and return its interpreter. Return None in a tiny run, or without git history."""
+    if sized(True, False) and (ROOT / ".git").exists():
+        return str(install(BASELINE, Path(tempfile.mkdtemp(dir=base))).python)
+    return None
 
 
 def start_sotbus(stack: ExitStack, base: Path, python: str, service: str) -> Contender:
@@ -101,9 +126,8 @@ def cpu(base: Path) -> None:
         sides: dict[str, Callable[[], Cost | None]] = {}
         sides[MESSAGES] = start_sotbus(stack, base, sys.executable, "messages").measure
         sides[SERVE] = start_sotbus(stack, base, sys.executable, "serve").measure
-        if sized(True, False) and (ROOT / ".git").exists():
-            release = install(BASELINE, Path(tempfile.mkdtemp(dir=base)))
-            sides[BASELINE_SERVE] = start_sotbus(stack, base, str(release.python), "serve").measure
+        if python := install_baseline(base):
+            sides[BASELINE_SERVE] = start_sotbus(stack, base, python, "serve").measure
         rival = stack.enter_context(closing(Rival(REDIS, base / "server.log")))
         program = brokers.redis_server()
         if program is None:
@@ -127,9 +151,39 @@ def alternate(sides: Mapping[str, Callable[[], Cost | None]]) -> dict[str, float
         if len(costs) == BLOCKS:
             means = {role: statistics.mean(cost[role] for cost in costs) for role in costs[0]}
             totals[name] = sum(means.values())
-            parts = ", ".join(f"{role} {mean:.2f}" for role, mean in means.items())
-            print(f"{name}: {totals[name]:.2f} ms of CPU time for a round trip ({parts})")
+            print_cost(name, means)
     return totals
 
 
-BENCHMARKS = (cpu,)
+def paced(base: Path) -> None:
+    """One client asks one service five times a second. All CPU time counts, also that between the requests."""
+    with ExitStack() as stack:
+        sides = {SERVE: start_sotbus(stack, base, sys.executable, "serve")}
+        if python := install_baseline(base):
+            sides[BASELINE_SERVE] = start_sotbus(stack, base, python, "serve")
+        ask_in_turns([*sides.values()], PACED_WARM_UP)
+        before = {name: side.read_clocks() for name, side in sides.items()}
+        ask_in_turns([*sides.values()], PACED_REQUESTS)
+        costs = {name: side.cost_since(before[name], PACED_REQUESTS) for name, side in sides.items()}
+    for name, cost in costs.items():
+        print_cost(name, cost)
+    if BASELINE_SERVE in costs:
+        share = sum(costs[SERVE].values()) / sum(costs[BASELINE_SERVE].values())
+        at_most(f"CPU time at {PER_S} a second with {SERVE} / {BASELINE_SERVE}", share, PACED_TARGET)
+
+
+def ask_in_turns(sides: Sequence[Contender], requests: int) -> None:
+    """Make ``PER_S`` requests a second on each side. The sides' turns are evenly spaced."""
+    due = time.monotonic()
+    for side in [*sides] * requests:
+        side.ask(1)
+        due += 1 / (PER_S * len(sides))
+        time.sleep(max(0.0, due - time.monotonic()))
+
+
+def print_cost(name: str, cost: Cost) -> None:
+    parts = ", ".join(f"{role} {used_ms:.2f}" for role, used_ms in cost.items())
+    print(f"{name}: {sum(cost.values()):.2f} ms of CPU time for a round trip ({parts})")
+
+
+BENCHMARKS = (cpu, paced)
