@@ -7,13 +7,14 @@ from collections import deque
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from weakref import WeakValueDictionary
 
 import trio
 
 from sotbus.runtime.threads import run_in_thread
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Hashable
 
 T = TypeVar("T")
 
@@ -22,14 +23,17 @@ SLOW_S = 0.05
 
 
 class Job(Generic[T]):
-    """One blocking call, and its result."""
+    """One blocking call, and its result. ``callers`` counts the calls of :meth:`SharedThread.run` that wait for it."""
 
     def __init__(self, work: Callable[[], T]) -> None:
         self.over = trio.Event()
+        self.callers = 0
+        self.has_begun = False
         self._work = work
         self._error: Exception | None = None
 
     def run(self) -> None:
+        self.has_begun = True
         try:
             self._value = self._work()
         except Exception as error:
@@ -55,6 +59,7 @@ class SharedThread:
         self._threads = threads
         self._waiting: deque[Job[Any]] = deque()
         self._finished: deque[Job[Any]] = deque()
+        self._by_key: WeakValueDictionary[Hashable, Job[Any]] = WeakValueDictionary()
         self._wanted = trio.Event()
 
     def add(self, work: Callable[[], T]) -> Job[T]:
@@ -66,19 +71,31 @@ class SharedThread:
         """Start a hop for the queued jobs."""
         self._wanted.set()
 
-    async def run(self, work: Callable[[], T]) -> T:
+    async def run(self, work: Callable[[], T], key: Hashable = None) -> T:
         """Run a job after those that are queued, and return its result.
 
-        *Cancellation*: a job that has not begun never runs.
+        :param key: calls with equal keys share one job until it begins, so no result is older than its call.
+
+        *Cancellation*: a job that has not begun never runs, unless another call shares it.
         """
-        job = self.add(work)
+        job = self.add(work) if key is None else self._find_or_add(work, key)
+        job.callers += 1
         self.start()
         try:
             return await job.result()
         except trio.Cancelled:
-            with suppress(ValueError):  # it has begun
-                self._waiting.remove(job)
+            job.callers -= 1
+            if not job.callers:
+                with suppress(ValueError):  # it has begun
+                    self._waiting.remove(job)
             raise
+
+    def _find_or_add(self, work: Callable[[], T], key: Hashable) -> Job[T]:
+        job = self._by_key.get(key)
+        if job is None or job.has_begun or not job.callers:  # without callers, it was withdrawn
+            job = self.add(work)
+            self._by_key[key] = job
+        return job
 
     async def serve(self) -> None:
         """Run the jobs until cancelled. *Errors*: NoThread."""

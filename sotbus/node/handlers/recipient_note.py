@@ -183,9 +183,11 @@ class RecipientNotes:
     async def _describe(self, name: str, session: RegisteredSession, agents: Mapping[str, Any]) -> _Recipient:
         with trio.move_on_after(LOOK_S / 2):  # the rest is worth telling without their answer
             await self._statuses.ask_wakers([session])
+        # The messages of one batch share a look. The registry's entries are replaced, never changed.
+        same_look = (session, id(agents))
         with trio.move_on_after(LOOK_S):
-            facts = await self._jobs.run(partial(self._statuses.facts, session, agents))
-            return _Recipient(name, judge(facts, time.time()))
+            status = await self._jobs.run(partial(self._statuses.status, session, agents), key=same_look)
+            return _Recipient(name, status)
         raise hung(LOOK_S)
 
 

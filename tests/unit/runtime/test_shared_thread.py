@@ -4,6 +4,7 @@ import threading
 
 import pytest
 import trio
+import trio.testing
 
 from sotbus.runtime import shared_thread
 from sotbus.runtime.shared_thread import SharedThread
@@ -57,3 +58,45 @@ async def test_a_job_that_is_cancelled_before_it_begins_never_runs(nursery):
     nursery.start_soon(jobs.serve)
     await jobs.run(lambda: ran.append("awaited"))
     assert ran == ["awaited"]
+
+
+async def test_calls_with_one_key_share_a_job_only_until_it_begins(jobs):
+    begun, mount, state, results = threading.Event(), threading.Event(), ["old"], []
+
+    def look():
+        seen = [*state]
+        begun.set()
+        mount.wait()
+        return seen
+
+    async def call():
+        results.append(await jobs.run(look, key="same"))
+
+    async with trio.open_nursery() as callers:
+        callers.start_soon(call)
+        callers.start_soon(call)
+        await trio.to_thread.run_sync(begun.wait)
+        state[0] = "new"
+        callers.start_soon(call)
+        await trio.testing.wait_all_tasks_blocked()
+        mount.set()
+    new, old, also_old = sorted(results)
+    assert (new, old) == (["new"], ["old"])
+    assert old is also_old
+
+
+async def test_a_shared_job_runs_unless_all_its_callers_are_cancelled(nursery):
+    jobs, ran = SharedThread(trio.CapacityLimiter(1)), []
+
+    async def give_up(key):
+        with trio.move_on_after(0):
+            await jobs.run(lambda: ran.append(f"cancelled {key}"), key)
+
+    async with trio.open_nursery() as callers:
+        callers.start_soon(jobs.run, lambda: ran.append("first"), "first")
+        await trio.testing.wait_all_tasks_blocked()
+        await give_up("first")
+        await give_up("second")
+        nursery.start_soon(jobs.serve)
+        await jobs.run(lambda: ran.append("second"), "second")
+    assert ran == ["first", "second"]
