@@ -226,16 +226,26 @@ class WakeSchedule:
                 await trio.sleep(REFUSED_PAUSE_S)
         finally:
             self._under_way.discard(key)
-        if key in self._changed or self._filed:  # a change or mail may have waited for this wake to end
+        if key in self._changed or self._has_new_mail:  # a change or mail may have waited for this wake to end
             self.start_pass()
 
     def _note_mail(self, path: str) -> None:
-        """Start a pass for a mailbox. If its readers are still being considered, the pass would skip them, so wait."""
+        """Start a pass for a mailbox. If its readers are still being considered, the pass would skip them, so wait.
+
+        A program watches its own mailbox, and has usually read the mail before a pass could. So the next pass will do.
+        """
         self._filed.add(path)
-        self._has_new_mail = True
         readers = self._changes.readers(path)
+        if readers and all(map(self._is_program, readers)):
+            return
+        self._has_new_mail = True
         if not readers or not self._under_way.issuperset(readers):
             self.start_pass()
+
+    def _is_program(self, key: str) -> bool:
+        """Check whether a session is a program's named bus, and so neither an agent nor a terminal."""
+        session = self._changes.sessions.get(key)
+        return session is not None and session.shared and not session.harness
 
     def _local_mailbox(self, sent: Dispatch) -> str | None:
         """Return the path of a message's mailbox, or None if that is not on this node."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import time
 from pathlib import Path
 
@@ -10,6 +11,7 @@ import trio
 from sotbus_codex.waker import LINE as CODEX_LINE
 from sotbus_codex.waker import CodexWaker
 from support.agents import Bench, U, V
+from support.bus.bus import enter
 from support.conversations import poll, send
 from support.subagents import Parent
 from support.world import until
@@ -18,6 +20,7 @@ from sotbus.machine.processes import is_alive, start_ticks
 from sotbus.node.wake import wakers
 from sotbus.node.wake.wakers import CommandWaker
 from sotbus.plugin.protocols import WakeOutcome
+from sotbus.sync import open_bus
 
 LINE = "[sot-comm] you have mail: run sotbus poll (in a sandbox or without a shell, use the sotbus tool 'inbox')\n"
 
@@ -211,3 +214,22 @@ async def test_a_name_that_is_invalid_in_the_environment_starts_no_program() -> 
     reported: list[str] = []
     assert await CommandWaker("/bin/true", reported.append).wake({"conversation": "a\0b"}, 1) is WakeOutcome.REFUSED
     assert reported == ["cannot run /bin/true: embedded null byte"]
+
+
+@pytest.mark.slow
+def test_the_wake_command_runs_for_a_program_that_leaves_its_mail_unread(nodes, tmp_path, monkeypatch):
+    command, woken = tmp_path / "wake", tmp_path / "wake.handles"
+    command.write_text('#!/bin/sh\necho "$SOTBUS_WAKE_HANDLE" >> "$0.handles"\n')
+    command.chmod(0o755)
+    woken.touch()
+    (nodes.config / "sotbus").mkdir(parents=True, exist_ok=True)
+    (nodes.config / "sotbus/vm.toml").write_text(f'[wake]\ncommand = "{command}"\n')
+    nodes.serve()
+    enter(nodes, monkeypatch)
+    with open_bus("sender") as sender, open_bus("sleeper"):
+        sender.send("sleeper", "through the node")
+        until(lambda: woken.read_text() == "sleeper\n")
+        sender.send("@sleeper", "plain")
+        until(lambda: woken.read_text() == "sleeper\n" * 2)
+        rows = json.loads(nodes.command("top", "--json").stdout)["sessions"]
+    assert [row["unread"] for row in rows if row.get("handle") == "sleeper"] == [2]

@@ -414,6 +414,53 @@ async def test_an_awaited_reply_wakes_only_if_its_asker_has_not_shown_it(state, 
     assert len(waker.asked) == wakes
 
 
+def without_harness(session, *, is_program):
+    """Turn a session into a program's named bus, or else into a terminal."""
+    session.known = replace(session.known, harness="", shared=is_program)
+    session.sessions = {wake_key(session.known): session.known}
+
+
+async def test_a_programs_mail_starts_no_pass_but_wakes_it_if_it_stays_unread(state, autojump_clock):
+    waker = Waker()
+    session = Session(state, {"command": waker})
+    without_harness(session, is_program=True)
+    session.since_last = Mock(wraps=session.since_last)
+    async with session.watched() as loop:
+        await trio.testing.wait_all_tasks_blocked()
+        for session.total in range(1, 11):
+            await trio.sleep(wake_loop.LOOK_S / 20)
+            loop.schedule.filed(None, filed_for("a"))
+        assert (session.since_last.call_count, waker.asked) == (1, [])
+        await trio.sleep(wake_loop.LOOK_S)
+        assert (session.since_last.call_count, len(waker.asked)) == (2, 1)
+
+
+async def test_a_stream_of_mail_to_a_program_that_nothing_wakes_costs_only_the_full_passes(state, autojump_clock):
+    session = Session(state, {})
+    without_harness(session, is_program=True)
+    session.since_last = Mock(wraps=session.since_last)
+    async with session.watched() as loop:
+        for session.total in range(1, 91):
+            await trio.sleep(wake_loop.LOOK_S / 20)
+            loop.schedule.filed(None, filed_for("a"))
+        assert (session.since_last.call_count, loop.schedule.not_woken()) == (5, {X: NO_WAKER})
+
+
+@pytest.mark.parametrize("is_program", [False, True])
+async def test_mail_wakes_at_once_unless_only_programs_read_it(state, autojump_clock, is_program):
+    waker = Waker()
+    session = Session(state, {"command": waker})
+    without_harness(session, is_program=is_program)
+    if is_program:
+        with_twins(session, 1)
+    async with session.watched() as loop:
+        await trio.testing.wait_all_tasks_blocked()
+        session.total = 1
+        loop.schedule.filed(None, filed_for("a"))
+        await trio.testing.wait_all_tasks_blocked()
+        assert len(waker.asked) == len(session.sessions)
+
+
 async def test_nothing_is_kept_of_a_session_that_ends_with_unread_mail(state, autojump_clock):
     session = Session(state, {"hook": Waker()})
     async with session.watched() as loop:
