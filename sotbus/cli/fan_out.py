@@ -1,4 +1,4 @@
-"""``--all`` and ``--topic`` of ``send``, ``ask`` and ``human send`` (docs/conversations.md)."""
+"""``--all`` and ``--topic`` of ``send``, ``ask`` and ``human send`` (docs/topics.md)."""
 
 from __future__ import annotations
 
@@ -36,9 +36,13 @@ if TYPE_CHECKING:
 
 
 class Report:
-    """The printer of one command's results. ``recipients`` counts those that were found."""
+    """The printer of one command's results. ``recipients`` counts those that were found.
 
-    def __init__(self, client: Client, given: Namespace, results: Results) -> None:
+    :param note: prints a note.
+    """
+
+    def __init__(self, client: Client, given: Namespace, results: Results, note: Callable[[str], None]) -> None:
+        self.note = note
         self._client = client
         self._given = given
         self._results = results
@@ -55,7 +59,7 @@ class Report:
             output.answer(format_result(copy.sent))
         self.add_notes(copy)
         if self._given.expect and copy.sent.no_reply:
-            output.err(output.shown(f"note: {copy.to}: {no_reply_note(copy.sent)}"))
+            self.note(f"{copy.to}: {no_reply_note(copy.sent)}")
 
     def add_failure(self, copy: CopyResult) -> None:
         """Print why a copy was not sent, or a box not asked. A box that roams is no failure."""
@@ -66,7 +70,7 @@ class Report:
         elif self._given.json:
             output.json_error(copy.refusal(), target=copy.to, roams=True)
         else:
-            output.err(output.shown(f"note: skipped {copy.to}, which is often offline; {copy.detail}"))
+            self.note(f"skipped {copy.to}, which is often offline; {copy.detail}")
 
     def add_notes(self, copy: CopyResult) -> None:
         """Count a copy that was sent, and say what keeps its recipient from reading it, if anything does."""
@@ -77,7 +81,11 @@ class Report:
         has_obstacle = recipient.status is not None or bool(recipient.paused)
         is_told = self._given.subcommand == "human" or wants_state(self._client, self._given)
         if is_out_of_reach(recipient) or (has_obstacle and is_told):
-            output.err(output.shown(f"note: {recipient.note}"))
+            self.note(recipient.note)
+
+
+def _print_note(text: str) -> None:
+    output.err(output.shown(f"note: {text}"))
 
 
 def run_send_many(given: Namespace) -> int:
@@ -87,7 +95,7 @@ def run_send_many(given: Namespace) -> int:
         if given.subcommand != "human":
             choose_sender(client, given)
         text = read_text(client, given)
-        report = Report(client, given, results)
+        report = Report(client, given, results, _print_note)
         send = partial(send_copies_blocking, make_node_client(client).call, take=report.add)
 
         def attempt(_: str) -> str:
@@ -98,7 +106,7 @@ def run_send_many(given: Namespace) -> int:
         if given.expect and results.filed and not given.json:
             from sotbus.comm.session import advice
 
-            output.err(f"note: for each recipient, {advice.for_answer(client, is_subagent=bool(given.child))}")
+            _print_note(f"for each recipient, {advice.for_answer(client, is_subagent=bool(given.child))}")
     return results.status
 
 
@@ -122,20 +130,17 @@ def _run_as_caller(
         from sotbus.comm.session.anonymous import default_name
 
         given.sender = default_name(client)
-        if not given.body:
-            _note_anonymous(client, given)
+        report.note(_describe_anonymous(client, given))
         run(request.replace(message=message.replace(sender=given.sender).payload()))
     if not report.recipients:
         raise no_recipient(request)
 
 
-def _note_anonymous(client: Client, given: Namespace) -> None:
-    note = (
-        f"note: this command is in no session, so it sends anonymously as '{given.sender}'; --from NAME sets the name"
-    )
-    if not client.session.harness and given.subcommand == "send":  # an agent must not write as the person
+def _describe_anonymous(client: Client, given: Namespace) -> str:
+    note = f"this command is in no session, so it sends anonymously as '{given.sender}'; --from NAME sets the name"
+    if not client.session.harness:  # an agent must not write as the person
         note += f". To write as yourself, run 'sotbus human send {given.targets[0]} TEXT'"
-    output.err(output.shown(note))
+    return note
 
 
 class Answers:
@@ -153,7 +158,7 @@ class Answers:
     def note_sent(self, copy: CopyResult) -> None:
         self._report.add_notes(copy)
         if copy.sent is not None and copy.sent.outcome == HELD:
-            output.err(output.shown(f"note: the copy for {copy.to} is held: {copy.sent.waits}"))
+            self._report.note(f"the copy for {copy.to} is held: {copy.sent.waits}")
 
     async def add(self, response: Response) -> None:
         """Print a reply, or the reason why none will come. Silence is printed by :meth:`finish`."""
@@ -214,23 +219,27 @@ def run_ask_many(given: Namespace) -> int:
     from sotbus.comm.session.foreground import Foreground
 
     results = Results(given)
+    notes = ask.Notes(given)
     try:
         client = open_client()
         choose_sender(client, given)
         text = read_text(client, given)
         foreground = Foreground(client)
-        report = Report(client, given, results)
+        report = Report(client, given, results, notes.add)
         answers = Answers(client, given, report)
         _run_as_caller(client, given, text, partial(_gather, client, given, answers), report, ask.wait_time(given))
     except BrokenPipeError:
         raise
     except (SotbusError, OSError) as error:
+        notes.flush()
         return max(results.fail(error), results.status)
     if given.sender is None and foreground.is_watched():  # otherwise the replies wake the agent
-        notes = ask.Notes(given)
         for line in answers.seen:
             ask.mark_read(client, given, line, notes)
-    return max(results.status, answers.status)
+    status = max(results.status, answers.status)
+    if status:
+        notes.flush()
+    return status
 
 
 def _gather(client: Client, given: Namespace, answers: Answers, request: SendManyRequest) -> None:

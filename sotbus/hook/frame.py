@@ -92,7 +92,7 @@ def framed(
         tool = "" if is_shell_only else " or the sotbus tool 'reply'"
         lines[0] += f" If a message needs an answer, use sotbus reply ID 'TEXT'{tool}."
     if any(map(message.audience, values)):
-        lines[0] += " A message with 'to' went to others too: answer only if it asks you a question, and never to all."
+        lines[0] += " A message with 'to' went to others too: reply only if it asks for an answer, and never to all."
     if any({message.PASSED, "re"} <= value["sotbus"].keys() for value in values):
         lines[0] += " A reply may answer what you asked before your context was cleared; sotbus thread ID shows it."
     for value, text in zip(values, texts, strict=True):

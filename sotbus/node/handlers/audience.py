@@ -1,4 +1,4 @@
-"""The choice of the recipients of a message to many, from each box's listing as it arrives (docs/addressing.md).
+"""The choice of the recipients of a message to many, from each box's listing as it arrives (docs/topics.md).
 
 Boxes that share a comm folder all list its handles. A session is left to the box on which it runs, which alone knows
 whether it still does, and wakes it soonest. Only if that box cannot be asked does another take its place.

@@ -396,6 +396,8 @@ def _why_unread(facts: Facts, status: Status, name: str) -> tuple[str, str]:
             return f"woken {ago(int(time.time() - facts.woken_at))}, but has not read its mail", ""
         if status.mail_wakes is False:
             return f"not woken: {status.delay or status.unwakeable}", ""
+        if facts.is_shared and not facts.is_agent:
+            return "a program reads its own mail", ""
         return "about to be woken", ""
     if facts.refusal in (BUSY, *IN_TURN.values()) and status.doing in IN_TURN:
         return f"not woken: {IN_TURN[status.doing]}", BUSY_HINTS[status.doing] if facts.is_agent else ""

@@ -1,11 +1,14 @@
 """Messages to many across real nodes: who gets a copy, and what is said about boxes that cannot be asked."""
 
 import json
+import shlex
 import signal
 from contextlib import contextmanager
 
 import pytest
-from support.federation import NFS3, NFS4, TALK, federation  # noqa: F401
+from support.agents import OWN
+from support.federation import NFS3, NFS4, TALK
+from support.world import until
 
 
 def send_many(sender, *words):
@@ -74,11 +77,25 @@ def test_a_hung_box_is_named_and_a_retry_reaches_only_it(star):
     with frozen(rig):
         assert outcomes(lead, "--all", "--key", "k", "stop") == (1, {"web@ann.gpu": "delivered", "ann.rig": "unasked"})
         assert outcomes(lead, "--all", "--node", "gpu", "again") == (0, {"web@ann.gpu": "delivered"})
-    rig.until_links(up=True)
-    hub.until_links(up=True)
-    assert outcomes(lead, "--all", "--key", "k", "stop")[0] == 0
+    until(lambda: outcomes(lead, "--all", "--key", "k", "stop")[0] == 0)  # a node refuses requests just after a suspend
     assert texts(web) == ["stop", "again"]
     assert texts(train).count("stop") == 1
+
+
+@pytest.mark.slow
+def test_a_reply_is_printed_while_a_hung_box_is_still_awaited(star):
+    hub, gpu, rig = star
+    lead, web = hub.agent("lead"), gpu.agent("web")
+    ended, printed = hub.base / "ended", hub.base / "printed"
+    ask = shlex.join([*OWN, "ask", "--all", "--body", "files?"])
+    with frozen(rig):
+        lead.leave_command(ended, hub.base / "errors", "sh", "-c", f"exec {ask} >{shlex.quote(str(printed))}")
+        (question,) = until(web.mail)
+        web.ok("reply", question["sotbus"]["id"], "parser.py")
+        until(lambda: printed.read_text() == "parser.py\n")
+        until(lambda: ended.exists() and ended.read_text())
+    assert ended.read_text() == "1"
+    assert "FAILED -> ann.rig: " in (hub.base / "errors").read_text()
 
 
 def test_a_box_that_roams_is_named_without_failing_also_through_the_hub(federation):

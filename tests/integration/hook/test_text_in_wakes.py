@@ -211,6 +211,36 @@ def test_an_agent_that_reruns_a_failing_job_at_each_wake_is_stopped(desk, tmp_pa
     assert (agent.hook("turn-end"), len(agent.heard), agent.unread()) == ("", 3, 1)
 
 
+@pytest.mark.slow
+def test_five_agents_that_all_answer_with_all_are_paused_and_the_person_still_wakes_them(desk):
+    agents = [Reader(desk, number) for number in range(1, 6)]
+    paused = {agent.conversation: "paused" for agent in agents}
+    assert desk.sender.run("send", "--all", "hello")[0] == 0
+    turns = []
+
+    def answer_all():
+        for agent in agents:
+            if agent.take_wake():
+                agent.take(agent.prompt())
+                turns.append(agent.context)
+                assert agent.run("send", "--all", "me too")[0] == 0
+                agent.finish()
+        return paused.items() <= desk.nodes.state()["not_woken"].items()
+
+    def answer_all_or_keep_talking():
+        is_over = answer_all()
+        desk.sender.run("send", "--all", "anybody?")  # one that has read everything shows no pause
+        return is_over
+
+    until(answer_all_or_keep_talking)
+    assert 5 <= len(turns) <= 5 * 3
+    assert ' to="all agents"' in turns[0]
+    assert not any(agent.take_wake() for agent in agents)
+    assert desk.nodes.command("human", "send", "--all", "stop").returncode == 0
+    for agent in agents:
+        agent.expect_wake()
+
+
 class OneShot(Reader):
     """A run of ``claude -p``."""
 

@@ -46,6 +46,26 @@ def test_two_agents_write_to_each_other(one: Parent, two: Parent) -> None:
     assert poll(one) == "No new messages.\n"
 
 
+def test_send_reaches_all_agents_or_a_topic_that_an_agent_has_set(one: Parent, two: Parent) -> None:
+    assert use(two, ("topics", {"topics": "gpu, Parser"})) == [{"topics": ["gpu", "Parser"]}]
+    listed, to_all, to_topic, nobody, both, neither = use(
+        one,
+        ("list", {"topic": "parser"}),
+        ("send", {"all": True, "text": "stop"}),
+        ("send", {"to": "", "all": False, "topic": "GPU", "text": "free?", "expect": "1h"}),
+        ("send", {"topic": "cryostat", "text": "x"}),
+        ("send", {"to": V, "all": True, "text": "x"}),
+        ("send", {"text": "x"}),
+    )
+    assert {(row["to"], *row["topics"]) for row in listed["recipients"]} == {("two", "gpu", "Parser")}
+    for sent in (to_all, to_topic):
+        assert [(copy["to"], copy["sent"]["outcome"]) for copy in sent["results"]] == [(f"two@{NODE}", "delivered")]
+    assert [error.partition(":")[0] for error in (nobody, both, neither)] == ["not_found", "bad_request", "bad_request"]
+    (inbox,) = use(two, ("inbox",))
+    marks = [(message["text"], message["many"], message.get("topic")) for message in inbox["messages"]]
+    assert marks == [("stop", True, None), ("free?", True, "GPU")]
+
+
 def test_a_failure_says_what_to_do(one: Parent, two: Parent) -> None:
     unknown, tool, argument, missing, kind, late = use(
         one,

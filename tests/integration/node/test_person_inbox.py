@@ -217,6 +217,7 @@ def test_no_mcp_tool_reads_the_inbox_or_sends_as_it(nodes, place):
         "ack": [{"id": question}],
         "message": [{"id": question}],
         "track": [{"job": "pid:0", "to": "human"}],
+        "topics": [{"topics": "human"}],
         "resolve": [{"to": "human"}],
         "node": [{}],
     }
