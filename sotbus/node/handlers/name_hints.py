@@ -137,6 +137,7 @@ class NameHints:
 
     def _find_bearers(self, name: str, agents: Mapping[str, Any]) -> list[tuple[Bearer, RegisteredSession]]:
         """Return the sessions with a name, the latest first. This blocks."""
+        self._endings.update()  # or a session that began since the last round would seem to have lost its name
         left_at = dict(self._store.read("SELECT instance, until FROM former_handles WHERE handle = ?", (name,)))
         found = []
         for session in self._instances:
