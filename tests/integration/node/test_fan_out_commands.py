@@ -118,8 +118,8 @@ def test_an_agent_keeps_its_topics_after_clear_a_kill_and_a_resume_but_the_next_
     assert (state["topics"], state["summary"]) == (["GPU"], "a plan")
     api.clear(conversation(2))
     assert listeners() == ["api-vm"]
-    for end in (api.exit, lambda: kill(api.agent)):
-        end()
+    for end in (lambda session: session.exit(), lambda session: kill(session.agent)):
+        end(api)
         assert listeners() == [""]
         api = desk.claude(conversation(2), "api")
         assert listeners() == ["api-vm"]
