@@ -45,10 +45,6 @@ class Notes:
 
 
 def run_ask(given: Namespace) -> int:
-    if given.is_for_many:
-        from sotbus.cli.fan_out import run_ask_many
-
-        return run_ask_many(given)
     notes = Notes(given)
     wait_s = wait_time(given)
     try:

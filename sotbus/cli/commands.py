@@ -219,6 +219,9 @@ FEED_OPTIONS = {
 MANY_OPTIONS = ("--all", "--topic", "--node", "--colleagues")
 """The options that select the recipients of a message to many."""
 
+FAN_OUT = "fan_out"
+"""The module that runs a command with those options."""
+
 
 def _checked(read: Callable[[str], object]) -> Callable[[str], object]:
     """Wrap a conversion function for argparse's ``type``, so that the user sees the message of its ValueError."""
@@ -320,7 +323,7 @@ def _add_wait(parser: Parser) -> None:
 def _add_message(parser: Parser, target: str, about: str, complete: str = "") -> None:
     parser.usage = f"%(prog)s [OPTION ...] {target} TEXT ..."
     parser.usage_status, parser.read = EX_FAILED, _read_message
-    parser.set_defaults(sender=None, expect=None, body=False, is_for_many=False)
+    parser.set_defaults(sender=None, expect=None, body=False)
     parser.add("--id", "use this message ID; a retry with the same ID is filed only once")
     parser.add("--key", "idempotency key; a retry with the same key and recipient is filed only once")
     parser.add("--as", "send as one of your subagents, given by name or ID", dest="child", metavar="CHILD")
@@ -398,7 +401,7 @@ def _read_many(parser: Parser, options: list[str], text: list[str]) -> Namespace
     if text[0].startswith("@") and " " not in text[0]:
         raise _not_sent(parser, f"give a target or {selection}, not both; put -- before a text that begins with @")
     _note_unknown_option(parser, given.subcommand, text)
-    given.is_for_many = True
+    given.module = FAN_OUT
     given.targets = [selection]
     given.text = None if given.text == text[:1] == ["-"] else " ".join(given.text)
     return given
@@ -613,7 +616,7 @@ def _read_human(parser: Parser, words: list[str]) -> Namespace:
         raise UsageError("sotbus human: -n works only with log and feed", hint="run 'sotbus human log -n COUNT'")
     _check_only_for_many(given)
     for option, name in FEED_OPTIONS.items():
-        if getattr(given, name) not in (None, False) and not (given.is_for_many and option == "--all"):
+        if getattr(given, name) not in (None, False) and not (given.module == FAN_OUT and option == "--all"):
             raise UsageError(f"sotbus human: {option} works only with feed", hint=f"run 'sotbus human feed {option}'")
     if given.action == "reply":
         given.target = _read_message_number(parser, given.target)
@@ -622,7 +625,7 @@ def _read_human(parser: Parser, words: list[str]) -> Namespace:
 
 def _check_only_for_many(given: Namespace) -> None:
     has_option = given.topic is not None or given.node is not None or given.colleagues
-    if has_option and not given.is_for_many:
+    if has_option and given.module != FAN_OUT:
         hint = "run 'sotbus human send --topic TOPIC TEXT'; 'sotbus on BOX human feed' shows another box's mail"
         raise UsageError("sotbus human: --topic, --node and --colleagues work only with send", hint=hint)
 
@@ -917,7 +920,7 @@ def _human(parser: Parser) -> None:
     )
     parser.read = _read_human
     parser.leading_options = (*FEED_OPTIONS, *MANY_OPTIONS)
-    parser.set_defaults(is_for_many=False, id=None, key=None, child=None, expires=None, expect=None)
+    parser.set_defaults(id=None, key=None, child=None, expires=None, expect=None)
     parser.set_defaults(quiet=False, no_hold=False, body=False)
     actions = ("reply", "send", "log", "dismiss", "feed")
     parser.add("action", "the action (default: read new mail)", nargs="?", choices=actions)

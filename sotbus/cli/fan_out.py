@@ -88,7 +88,7 @@ def _print_note(text: str) -> None:
     output.err(output.shown(f"note: {text}"))
 
 
-def run_send_many(given: Namespace) -> int:
+def run_send(given: Namespace) -> int:
     """Send a copy to each recipient, and print its result as it comes."""
     with Results(given) as results:
         client = open_client()
@@ -108,6 +108,9 @@ def run_send_many(given: Namespace) -> int:
 
             _print_note(f"for each recipient, {advice.for_answer(client, is_subagent=bool(given.child))}")
     return results.status
+
+
+run_human = run_send
 
 
 def _run_as_caller(
@@ -213,7 +216,7 @@ class Answers:
             output.report(error, f"{sent.to.address}: ")
 
 
-def run_ask_many(given: Namespace) -> int:
+def run_ask(given: Namespace) -> int:
     """Ask each recipient, and print each reply as it comes."""
     from sotbus.cli import ask
     from sotbus.comm.session.foreground import Foreground

@@ -29,10 +29,6 @@ LOG_COUNT = 20
 
 
 def run_human(given: Namespace) -> int:
-    if given.is_for_many:
-        from sotbus.cli.fan_out import run_send_many
-
-        return run_send_many(given)
     client = open_client()
     if given.action == "feed":
         from sotbus.cli.feed import run_feed  # slow to import

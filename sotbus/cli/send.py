@@ -63,10 +63,6 @@ def run_send(given: Namespace) -> int:
 
     Nothing that happens after the results are printed changes the exit status.
     """
-    if given.is_for_many:
-        from sotbus.cli.fan_out import run_send_many
-
-        return run_send_many(given)
     with Results(given) as results:
         client = open_client()
         if given.subcommand == "reply" or not given.broadcast:
@@ -92,7 +88,7 @@ def run_send(given: Namespace) -> int:
             outbox = _open_outbox(client, given)
         if outbox and given.broadcast:
             _broadcast(outbox, results, send, as_json=given.json)
-            if not given.script:
+            if not given.script and wants_state(client, given):
                 output.err(BROADCAST_NOTE)
         else:
             results.attempt(given.targets, send)

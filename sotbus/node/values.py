@@ -18,6 +18,7 @@ from sotbus.plugin.protocols import Filing
 from sotbus.resolve.local import HANDLE, HERE, INSTANCE, REMOTE, SUBAGENT, for_parent, subagent_header
 from sotbus.runtime.threads import run_in_thread
 from sotbus.text import bounded, seconds
+from sotbus.times import MAX_WHOLE_S
 from sotbus.wire.message import TO_NAME, stamp
 from sotbus.wire.results import HELD, Addressed, RecipientNote, SendResult
 
@@ -415,9 +416,11 @@ class Outgoing:
         if request.error:
             fields["error"] = True
         to = f"re:{request.re}" if request.re else request.to
-        return cls(
-            sender, to, request.text, fields, deadline, request.id, request.key, replied_to, may_hold=request.hold
-        )
+        new = cls(sender, to, request.text, fields, deadline, request.id, request.key, replied_to)
+        new.may_hold = request.hold
+        new.describe = request.describe
+        new.wait_s = min(request.wait_s, MAX_WHOLE_S)
+        return new
 
     @classmethod
     def of_file(

@@ -24,7 +24,6 @@ from sotbus.node.store.store import FILED, NOT_FILED
 from sotbus.node.values import ANONYMOUS, GRACE_S, HTTP, Outgoing, hung, in_thread
 from sotbus.resolve.errors import Gone, NotFound, Unavailable
 from sotbus.resolve.local import INSTANCE, REMOTE, SERVICE, SUBAGENT, ResolvedTarget, ResolveResult
-from sotbus.times import MAX_WHOLE_S
 from sotbus.wire import results
 from sotbus.wire.history import WholeId
 from sotbus.wire.listing import Filter
@@ -102,16 +101,14 @@ class AgentService:
                 if not (is_probe(caller.name) or isinstance(error, NoSession)):  # a script tries again anonymously
                     self._overview.events.refused(caller.name, request.to or f"re:{request.re}", error)
                 raise
-            return await self.submit(new, request)
+            return await self.submit(new, request.expect_s)
         raise hung(bound_s)
 
-    async def submit(self, new: Outgoing, request: ops.SendRequest) -> results.SendResult:
-        """Send a message that :meth:`outgoing` has built from ``request``, and return the result."""
-        new.describe = request.describe
-        new.wait_s = min(request.wait_s, MAX_WHOLE_S)
+    async def submit(self, new: Outgoing, expect_s: int) -> results.SendResult:
+        """Send a message that :meth:`outgoing` has built, and return the result. See :meth:`_send`."""
         new = self._expectations.unquiet_answer(new)
         try:
-            sent = await self._send(new, request.expect_s)
+            sent = await self._send(new, expect_s)
         except SotbusError as error:
             await self._advise(error, new)
             raise

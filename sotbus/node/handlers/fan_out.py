@@ -147,7 +147,7 @@ class FanOutService:
         copy = replace(fan_out.template, to=to, retry_to=addressee.identity, deadline=trio.current_time() + FEDERATED_S)
         try:
             with trio.move_on_at(copy.deadline + GRACE_S):
-                return CopyResult(to=to, sent=await self._agents.submit(copy, fan_out.options))
+                return CopyResult(to=to, sent=await self._agents.submit(copy, fan_out.options.expect_s))
             raise hung(FEDERATED_S)
         except SotbusError as error:
             return _describe_failure(to, error)

@@ -208,7 +208,7 @@ def test_a_guessed_form_of_recipient_is_shown_the_right_one(bench: Bench) -> Non
     agent.join("one")
     for command, to, form in (
         ("send", "one,two", "send NAME NAME -- TEXT"),
-        ("send", "all", "send --broadcast TEXT"),
+        ("send", "all", "send --all TEXT"),
         ("ask", "gpu:one", "ask NAME@BOX TEXT"),
         ("reply", "one", "reply ID TEXT"),
         ("reply", "3", "human reply NUMBER TEXT"),

@@ -1,6 +1,7 @@
 """The person's inbox: ``sotbus human``, the inboxes of linked nodes, and the interfaces that must not reach it."""
 
 import json
+import re
 
 import pytest
 from support.agent_world import Desk, kill
@@ -159,7 +160,7 @@ def test_no_agent_gets_a_rule_for_the_persons_commands(tmp_path):
     for command in ("human", "top", "pause", "resume"):
         assert command in COMMANDS
         assert not f"sotbus {command}".startswith(prefixes)
-        assert not [name for name in names if command in name]
+        assert not [name for name in names if re.search(rf"(?<![a-z]){command}(?![a-z])", name)]
 
 
 def test_no_allowed_command_reads_the_inbox_or_sends_as_it(nodes, place):

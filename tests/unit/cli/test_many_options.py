@@ -27,7 +27,12 @@ from sotbus.errors import UsageError
 )
 def test_no_word_of_a_message_becomes_an_option(line, is_for_many, text):
     given = commands.parse(shlex.split(line))
-    assert (given.is_for_many, given.text, given.node, given.colleagues) == (is_for_many, text, None, False)
+    assert (given.module == commands.FAN_OUT, given.text, given.node, given.colleagues) == (
+        is_for_many,
+        text,
+        None,
+        False,
+    )
 
 
 @pytest.mark.parametrize(
