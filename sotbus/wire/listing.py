@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from sotbus.errors import BadRequest
 from sotbus.text import quoted
-from sotbus.wire.message import shown, to_valid_unicode
+from sotbus.wire.message import MAX_TOPIC, is_topic, shown, to_valid_unicode
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -32,13 +32,8 @@ MAX_PROJECT = 64
 """Maximum length of a project's name in a list of recipients, in characters."""
 
 
-MAX_TOPICS, MAX_TOPIC = 100, 100
-"""Maximum number of a session's topics, and their maximum length in characters. A list of recipients omits others."""
-
-
-def is_topic(text: str) -> bool:
-    """Check that a text can be a topic: short, printable and without surrounding spaces."""
-    return 0 < len(text) <= MAX_TOPIC and text == text.strip() and shown(text) == text
+MAX_TOPICS = 100
+"""Maximum number of a session's topics. A list of recipients omits further ones."""
 
 
 def check_topic(text: str) -> None:
