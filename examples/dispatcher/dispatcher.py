@@ -37,8 +37,9 @@ class Dispatcher:
         raise RuntimeError(f"no worker answered; tried {len(tried)}")
 
     async def list_workers(self) -> set[str]:
-        # A service that is down stays live for ten minutes, so look at its state.
-        return {worker.address for worker in await self.bus.recipients(topic=self.topic) if worker.state == "up"}
+        listed = await self.bus.recipients(topic=self.topic)
+        # A worker is also listed by its session ID. One that is down stays live for ten minutes, so check its state.
+        return {row.address for row in listed if row.kind == "handle" and row.state == "up"}
 
     async def ask(self, worker: str, text: str) -> Message | None:
         """Return the worker's reply, or None if it is unreachable, goes down or takes too long."""

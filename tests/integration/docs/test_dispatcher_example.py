@@ -1,7 +1,7 @@
 """The programs of examples/dispatcher, with a real node.
 
-A request names a FIFO, so its worker holds it until the test writes there. Each worker has a folder of its own, in which
-that name is another FIFO. So the test sees which worker has the request.
+A request names a FIFO, so its worker holds it until the test writes there. That name is a different FIFO in each
+worker's folder, which shows who has the request.
 """
 
 import os
@@ -30,7 +30,7 @@ class Pool:
         self.stack = stack
         self.base = base
         self.workers = {}
-        self.threads = stack.enter_context(ThreadPoolExecutor())
+        self.threads = stack.enter_context(ThreadPoolExecutor(len(WORKERS)))
         self.bus = stack.enter_context(open_bus("client"))
         self.start("dispatcher", "dispatcher.py", "count")
 
@@ -86,7 +86,17 @@ def finish(fifo, lines):
         fifo.write(b"\n" * lines)
 
 
-def test_requests_are_shared_and_those_of_a_killed_worker_go_to_another(pool):
+def test_each_worker_gets_one_of_as_many_requests(pool):
+    pool.add_workers(4)
+    replies = {name: pool.begin(name) for name in ("a", "b", "c", "d")}
+    held = dict(pool.until_held(name) for name in replies)
+    assert sorted(held) == sorted(pool.workers)
+    for fifo in held.values():
+        finish(fifo, 1)
+    assert [reply.result().text for reply in replies.values()] == ["1"] * 4
+
+
+def test_the_requests_of_a_killed_worker_go_to_another(pool):
     pool.add_workers(2)
     first = pool.begin("first")
     second = pool.begin("second")
