@@ -63,16 +63,17 @@ for pid in children:
 
 @contextmanager
 def crowd(
-    place: NodePlace, count: int, *, watchers: bool, harness: str = "pi", turn_s: float | None = None
+    place: NodePlace, count: int, *, watchers: bool, harness: str = "pi", turn_s: float | None = None, topic: str = ""
 ) -> Iterator[list[str]]:
     """Keep sessions alive on a running node, and yield their IDs.
 
     :param watchers: whether each waits to be woken.
     :param turn_s: the seconds after a wake at which a session waits again. By default it is woken only once.
+    :param topic: a topic that each has.
     """
     path = str(Path(place.socket).with_name("agent.sock"))
     client = place.client("template")
-    template = join.join(client).handle
+    template = join.join(client, expertise=[topic] if topic else []).handle
     arguments = map(str, (path, place.host, PROTOCOLS[0], harness, count, watchers, turn_s))
     words = [sys.executable, "-S", "-c", FORKER, *arguments]
     with subprocess.Popen(words, env=place.environ, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as forker:
