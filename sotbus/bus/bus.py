@@ -454,10 +454,10 @@ class Bus(Replier):
         """Ask every other running session and service with a topic, and wait until all have replied, or for ``wait_s``.
 
         The entries are those of :meth:`publish`, with the replies, in the order of arrival. As with :meth:`ask`, a
-        reply no longer counts as unread.
+        reply no longer counts as unread, and one that reports a failure has :attr:`Message.error`.
 
         *Errors*: as :meth:`publish`.
-        *Cancellation*: the copies stay sent, and their replies arrive in the mailbox.
+        *Cancellation*: the copies stay sent. :meth:`poll` returns all replies, those so far with ``unread`` false.
         """
         _check_wait(wait_s)
         options = _request("", text, None, key, expires_s, False, None)
@@ -560,6 +560,8 @@ class Bus(Replier):
 
     async def recipients(self, *, status: str = "", name: str = "", topic: str = "") -> tuple[Recipient, ...]:
         """Return the recipients of this node and of the peers that answered, live ones first.
+
+        A session and its handle have an entry each.
 
         :param status: only those that are ``live``, ``busy``, ``parked`` or ``idle``.
         :param name: only those whose name, handle, label or ID contains this text, in any case.

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from functools import partial
 
-from sotbus.cli import output
+from sotbus.cli import ask, output, poll_page
 from sotbus.cli.context import open_client
+from sotbus.cli.conversations import format_lines
 from sotbus.cli.send import (
     Results,
     build_request,
@@ -15,13 +17,16 @@ from sotbus.cli.send import (
     read_text,
     wants_state,
 )
+from sotbus.cli.watchdog import watchdog
 from sotbus.client.fan_out import gather_replies, no_recipient, send_copies_blocking
-from sotbus.client.waiting import no_reply_note
+from sotbus.client.waiting import LATER_IN_FEED, no_reply_note
 from sotbus.comm.session.autostart import make_node_client
+from sotbus.comm.session.foreground import Foreground
 from sotbus.errors import EX_TRY_AGAIN, Refused, SotbusError
 from sotbus.lean_json import dumps
+from sotbus.machine.pinned_code import pin_code
 from sotbus.wire.fan_out import UNASKED, SendManyRequest
-from sotbus.wire.results import HELD
+from sotbus.wire.results import HELD, RETURNED
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -177,8 +182,6 @@ class Answers:
 
     def finish(self) -> None:
         """Name the recipients that have not answered."""
-        from sotbus.client.waiting import LATER_IN_FEED
-
         for sent in sorted(self._silent, key=lambda sent: sent.to.address):
             self._print_no_reply(sent, Refused(f"no reply yet to {sent.id}", "timeout"))
         if self._silent and not self._given.json:
@@ -186,9 +189,6 @@ class Answers:
             output.err(f"hint: do not ask again; {later}")
 
     def _print_reply(self, sent: SendResult, line: str) -> None:
-        from sotbus.cli import ask, poll_page
-        from sotbus.cli.conversations import format_lines
-
         if self._given.body:
             try:
                 self.status = max(self.status, ask.print_text(self._client, self._given, line))
@@ -209,7 +209,7 @@ class Answers:
         output.flush()
 
     def _print_no_reply(self, sent: SendResult, error: SotbusError) -> None:
-        self.status = max(self.status, error.exit_status if error.code == "returned" else EX_TRY_AGAIN)
+        self.status = max(self.status, error.exit_status if error.code == RETURNED else EX_TRY_AGAIN)
         if self._given.json:
             output.json_error(error, target=sent.to.address, id=sent.id)
         else:
@@ -218,9 +218,6 @@ class Answers:
 
 def run_ask(given: Namespace) -> int:
     """Ask each recipient, and print each reply as it comes."""
-    from sotbus.cli import ask
-    from sotbus.comm.session.foreground import Foreground
-
     results = Results(given)
     notes = ask.Notes(given)
     try:
@@ -246,14 +243,9 @@ def run_ask(given: Namespace) -> int:
 
 
 def _gather(client: Client, given: Namespace, answers: Answers, request: SendManyRequest) -> None:
-    from contextlib import closing
+    import trio  # slow, and a send does without it
 
-    import trio
-
-    from sotbus.cli import ask
-    from sotbus.cli.watchdog import watchdog
     from sotbus.client.kept import ReplyWaits
-    from sotbus.machine.pinned_code import pin_code
 
     node = make_node_client(client)
     in_thread = partial(trio.to_thread.run_sync, abandon_on_cancel=True)

@@ -123,11 +123,23 @@ async def test_every_result_comes_once_from_several_pages_and_the_rate_limit_cou
         nursery.cancel_scope.cancel()
 
 
+async def test_a_cancelled_gather_leaves_the_bus_usable_and_its_later_reply_unread():
+    async with sotbus.open_bus("impatient") as bus, sotbus.open_bus("slow", expertise=["slow"]) as listener:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(bus.gather, "slow", "there?")
+            question = await anext(listener.messages())
+            nursery.cancel_scope.cancel()
+        await question.reply("now")
+        reply = await anext(bus.messages())
+    assert (reply.text, reply.unread) == ("now", True)
+
+
 def test_bad_arguments_are_refused():
     with open_bus("careless") as bus:
         for error, call in [
             (errors.BadRequest, lambda: bus.publish("", "text")),
             (errors.BadRequest, lambda: bus.publish("gpu", "")),
+            (errors.BadRequest, lambda: bus.recipients(topic=" ")),
             (TypeError, lambda: bus.publish(None, "text")),
             (TypeError, lambda: bus.publish("gpu", "text", colleagues="no")),
             (ValueError, lambda: bus.gather("gpu", "text", -1)),
