@@ -3,6 +3,8 @@
 An exchange gets the sender's box, the recipient's box, the target and a unique text. The recipient answers only with
 what it was shown. To share their waits, the exchanges of a batch take turns: each runs to its next ``yield``, and a
 function that they yield is then called once for all of them.
+
+A message to many has one cell for each sender. Its recipient is :class:`Everybody`, and its target holds the options.
 """
 
 import json
@@ -11,10 +13,11 @@ import shlex
 import sys
 import time
 from collections.abc import Callable
+from contextlib import ExitStack
 from typing import NamedTuple
 
 from layouts.layouts import Layout, People
-from layouts.sessions import Agent
+from layouts.sessions import COMMAND_S, Agent
 from support.world import until
 
 from sotbus.node.expect.contact import FORWARDED_S
@@ -268,6 +271,98 @@ def stall(sender, recipient, _target, _text):
         sender.terminal.run("resume", sender.agent.handle)
 
 
+class Everybody(NamedTuple):
+    """All boxes of a layout, including the sender's."""
+
+    boxes: list
+    sot_comm: list
+
+    name = "everybody"
+
+    def select(self, sender, options):
+        """Return the boxes that a message to many with these options covers."""
+        return [box for box in self.boxes if box.user == sender.user or "--colleagues" in options]
+
+    def address(self, _sender, session):
+        """Return the address to which a session's copy goes: that on its own box."""
+        return f"{session.handle}@{session.box.node}"
+
+    def check_results(self, sender, printed, sessions):
+        """Check that the JSON results name exactly these sessions, and the boxes of sot-comm."""
+        results = [json.loads(line) for line in printed.splitlines() if line.startswith("{")]
+        delivered = [result["to"]["address"] for result in results if result.get("outcome") == "delivered"]
+        assert sorted(delivered) == sorted(self.address(sender, session) for session in sessions), printed
+        errors = ["unasked"] * len(self.list_unasked(sender)) + ([] if sessions else ["not_found"])
+        assert [result.get("error") for result in results if result.get("outcome") != "delivered"] == errors, printed
+
+    def list_unasked(self, sender):
+        """Return the boxes that the sender names as unasked. Only the hub knows those of sot-comm."""
+        return self.sot_comm if sender.hub is sender else []
+
+    def exit_status(self, sender, sessions):
+        return 1 if self.list_unasked(sender) or not sessions else 0
+
+
+def send_to_many(session, everybody, options, text, listeners):
+    """Send a message and repeat it with its key. Each listener gets one marked copy, and nobody else gets any."""
+    status = everybody.exit_status(session.box, listeners)
+    for _ in range(2):
+        printed = session.run("send", "--json", "--key", text, *options, text, status=status)
+        everybody.check_results(session.box, printed, listeners)
+    yield
+    for listener in listeners:
+        assert listener.read(text).audience, listener.read(text)
+    for box in everybody.boxes:
+        for reader in (box.agent, box.terminal):
+            assert reader.count(text) == (1 if reader in listeners else 0), f"{reader.handle} on {box.name}"
+
+
+def to_all(sender, everybody, target, text):
+    agents = [box.agent for box in everybody.select(sender, target) if box is not sender]
+    yield from send_to_many(sender.agent, everybody, target.split(), text, agents)
+
+
+def to_topic(sender, everybody, target, text):
+    """The terminals listen, and so does every other agent. The rest have another topic."""
+    listening = [box.agent for box in everybody.boxes[::2]]
+    sender.terminal.run("status", "--topics", "Cryostat")
+    sender.agent.run("status", "--topics", "gpu,cryostat" if sender.agent in listening else "gpu")
+    yield
+    boxes = everybody.select(sender, target)
+    listeners = [box.terminal for box in boxes if box is not sender] + [a for a in listening if a.box in boxes]
+    yield from send_to_many(sender.terminal, everybody, target.split(), text, listeners)
+
+
+def ask_all(sender, everybody, target, text):
+    agents = [box.agent for box in everybody.select(sender, target)]
+    asking = sender.terminal.start("ask", "--json", "--wait", f"{COMMAND_S}s", *target.split(), text)
+    yield
+    try:
+        for agent in agents:
+            agent.run("reply", agent.read(text).id, f"{agent.box.node} re {text}", says="delivered")
+    except AssertionError as error:
+        raise AssertionError(f"{error}; ask printed: {asking(None, 0.1)}") from None
+    printed = asking(everybody.exit_status(sender, agents), sender.timeout_s)
+    lines = [json.loads(line) for line in printed.splitlines() if line.startswith("{")]
+    replies = [line["msg"] for line in lines if "msg" in line]
+    assert sorted(replies) == sorted(f"{agent.box.node} re {text}" for agent in agents), printed
+
+
+def wake_all(sender, everybody, target, text):
+    """Every agent is woken, including the one on the sender's box. On a hub, which has an inbox, the person sends."""
+    command = ("human", "send") if sender.hub is sender else ("send",)
+    agents = [box.agent for box in everybody.select(sender, target)]
+    with ExitStack() as wakes:
+        for agent in agents:
+            wakes.callback(agent.sleep())
+        status = everybody.exit_status(sender, agents)
+        printed = sender.terminal.run(*command, "--json", *target.split(), text, status=status)
+    everybody.check_results(sender, printed, agents)
+    yield
+    for agent in agents:
+        agent.read(text)
+
+
 def plain_with_sot_comm(sender, recipient, target, text):
     recipient.wait_for("linked")  # an earlier cell may have restarted the hub
     sender.agent.run("send", target, text, says="filed")
@@ -301,6 +396,10 @@ def all_at_once(_sender, _recipient, _boxes):
     return 0
 
 
+def by_sender(sender, _recipient, _boxes):
+    return sender
+
+
 def by_recipient(_sender, recipient, _boxes):
     return recipient
 
@@ -320,6 +419,10 @@ class Mail(NamedTuple):
     """Gives the number of a cell's batch, from those of its two boxes and the number of boxes."""
     applies: Callable[[Layout, str, str], bool] = lambda _layout, _sender, _recipient: True
     """Whether two boxes have a cell for this mail."""
+
+    @property
+    def is_to_many(self):
+        return self.target.startswith(("--all", "--topic"))
 
 
 AGENT = "{to.agent.handle}@{to.name}"
@@ -350,6 +453,10 @@ MAIL = (
     Mail("expect-state", expect_state, "@{to.agent.handle}", applies=Layout.in_pool),
     Mail("wake-handle", wake, "@{to.agent.handle}", batch=one_for_each_recipient),
     Mail("wake-address", wake, AGENT, batch=one_for_each_recipient),
+    Mail("many-all", to_all, "--all"),
+    Mail("many-topic", to_topic, "--topic cryostat"),
+    Mail("many-ask", ask_all, "--all"),
+    Mail("many-wake", wake_all, "--all", batch=by_sender),
     Mail("job", job, AGENT),
     Mail("job-late", late_job, AGENT),
     Mail("moved", moved, "", applies=Layout.in_pool),
@@ -374,6 +481,12 @@ BETWEEN_PEOPLE = (
     Mail("wake-address", wake, AGENT, batch=one_for_each_recipient, applies=People.are_people),
     Mail("job", job, AGENT, applies=People.are_people),
     Mail("person", person, "human@{to.name}", applies=People.has_inbox),
+    Mail("many-all", to_all, "--all --colleagues"),
+    Mail("many-all-own", to_all, "--all"),
+    Mail("many-topic", to_topic, "--topic cryostat --colleagues"),
+    Mail("many-topic-own", to_topic, "--topic cryostat"),
+    Mail("many-ask", ask_all, "--all --colleagues"),
+    Mail("many-wake", wake_all, "--all --colleagues", batch=by_sender),
     Mail("ask-at-hub", ask, AGENT_AT_HUB, applies=People.is_to_guest),
     Mail("receipts-at-hub", receipts, AGENT_AT_HUB, applies=People.is_to_guest),
     Mail("expect-at-hub", expect_answer, "{to.terminal.handle}@{to.hub.name}", applies=People.is_to_guest),

@@ -10,9 +10,12 @@ from contextlib import ExitStack
 from typing import NamedTuple
 
 from layouts.layouts import People
-from layouts.mail import BETWEEN_PEOPLE, MAIL, TO_SOT_COMM, Mail, not_found
+from layouts.mail import BETWEEN_PEOPLE, MAIL, TO_SOT_COMM, Everybody, Mail, not_found
 from layouts.sessions import Agent, Box, SotCommBox
 from netns.boxes import wait_until
+
+EVERYBODY = "everybody"
+"""The recipient in the cell of a message to many."""
 
 
 class Cell(NamedTuple):
@@ -28,7 +31,13 @@ def cells(layout):
     kinds = BETWEEN_PEOPLE if isinstance(layout, People) else MAIL
     pairs = layout.pairs()
     others = itertools.product(TO_SOT_COMM, layout.homes, layout.sot_comm)
-    own = [Cell(mail, sender, to) for mail in kinds for to, sender in pairs if mail.applies(layout, sender, to)]
+    to_everybody = [(EVERYBODY, sender) for sender in layout.homes]
+    own = [
+        Cell(mail, sender, to)
+        for mail in kinds
+        for to, sender in (to_everybody if mail.is_to_many else pairs)
+        if mail.applies(layout, sender, to)
+    ]
     return own + list(itertools.starmap(Cell, others))
 
 
@@ -121,7 +130,7 @@ class Matrix(ExitStack):
             assert expected[need["kind"], need["node"]] in output, f"{box.node}$ {command}\n{output}"
 
     def _batch(self, cell):
-        names = [*self.boxes, *self._sot_comm]
+        names = [*self.boxes, *self._sot_comm, EVERYBODY]
         return cell.mail, cell.mail.batch(names.index(cell.sender), names.index(cell.recipient), len(self.boxes))
 
     def _run(self, batch):
@@ -141,7 +150,9 @@ class Matrix(ExitStack):
                 box.timeout_s = self._timeout_s / 4
 
     def _exchange(self, cell):
-        mail, sender, recipient = cell.mail, self.boxes[cell.sender], (self.boxes | self._sot_comm)[cell.recipient]
+        everybody = Everybody(list(self.boxes.values()), list(self._sot_comm.values()))
+        recipients = self.boxes | self._sot_comm | {EVERYBODY: everybody}
+        mail, sender, recipient = cell.mail, self.boxes[cell.sender], recipients[cell.recipient]
         exchange = mail.exchange if mail.reaches(self.layout, cell.sender, cell.recipient) else not_found
         return exchange(
             sender, recipient, mail.target.format(to=recipient), f"{mail.name}/{sender.name}/{recipient.name}/"

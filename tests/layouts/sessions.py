@@ -12,7 +12,9 @@ from typing import NamedTuple
 
 from support.paths import SUPPORT, TESTS
 
-HEADER = re.compile(r"^\[[^]]*?(?:, id (?P<id>\w+)[^]]*)?\] \[(?P<sender>[^]]*)\] ", re.MULTILINE)
+HEADER = re.compile(
+    r"^\[[^]]*?(?:, to (?P<audience>[^],]*))?(?:, id (?P<id>\w+)[^]]*)?\] \[(?P<sender>[^]]*)\] ", re.MULTILINE
+)
 
 COMMAND_S = 150
 """When a command counts as hung."""
@@ -32,6 +34,7 @@ with sotbus.sync.open_bus(name) as bus:
 class Shown(NamedTuple):
     """A message as ``poll`` printed it."""
 
+    audience: str | None
     id: str | None
     sender: str
     text: str
@@ -139,13 +142,24 @@ class Session:
         deadline, wait = time.monotonic() + self.box.timeout_s + more_s, ()
         while not (found := [message for message in self._shown if text in message.text]):
             assert not wait or time.monotonic() < deadline, f"{self.handle} was not shown {text}"
-            output = self.run("poll", *wait, status=None)
+            self._poll(*wait)
             wait = "--wait", f"{max(deadline - time.monotonic(), 0) + 1:.0f}s"
-            _, *parts = HEADER.split(output)
-            assert parts or "FAILED" not in output, output
-            self._shown += map(Shown, parts[::3], parts[1::3], parts[2::3])
         assert len(found) == 1, found
         return found[0]
+
+    def count(self, text):
+        """Read all mail that has arrived, and return how many messages with this text were ever shown."""
+        while self._poll():
+            pass
+        return sum(text in message.text for message in self._shown)
+
+    def _poll(self, *options):
+        """Poll once, and return whether any message was shown."""
+        output = self.run("poll", *options, status=None)
+        _, *parts = HEADER.split(output)
+        assert parts or "FAILED" not in output, output
+        self._shown += map(Shown, parts[::4], parts[1::4], parts[2::4], parts[3::4])
+        return bool(parts)
 
 
 class Agent(Session):
