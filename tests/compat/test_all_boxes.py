@@ -1,55 +1,16 @@
 """Links for all boxes, where the spokes or one hub still run a release."""
 
-import json
 from contextlib import ExitStack
 
 import pytest
-from compat.machine import Machine, Session, kill
+from compat.boxes import Box
+from compat.machine import Session, kill
 from compat.releases import WORKING_TREE
-from support.federation import TALK
 from support.world import until
-from support.zmq_ends import reserved
-
-from sotbus.config import peers_edit
-from sotbus.config.key_file import KeyPair, create
-from sotbus.config.peers import Peer
 
 pytestmark = pytest.mark.since("b5dc04f")
 
 ANN_HUB, ANN, LEE_HUB, LEE = NODES = ("ann.fs", "ann.ws", "ann.lee.fs", "ann.lee.gpu")
-
-
-class Box(Session):
-    """A machine with the node of this name, and a session on it."""
-
-    def __init__(self, stack, base, name, version):
-        self.name = name
-        self.user, self.host = name.rsplit(".", 1)
-        super().__init__(stack.enter_context(Machine(base / name, version, self.host)), "secret-project")
-        self.address = stack.enter_context(reserved())
-        self.key = KeyPair.new()
-        create(str(self.file("key")), lambda: self.key)
-        self.machine.config.write_text(
-            f'plugins = ["filesystem", "zmq"]\n[node]\nuser = "{self.user}"\n[human]\ninbox = "human"\n'
-            f'[plugin.zmq]\nlisten = "{self.address}"\nreconnect_min_s = 0.05\nreconnect_max_s = 0.2\n'
-        )
-
-    def file(self, ending):
-        return self.machine.config.with_name(f"{self.host}.{ending}")
-
-    def trust(self, other, **keys):
-        address = other.address if other.name > self.name else None
-        entry = Peer(other.user, other.host, other.key.public, address=address, hold="7d", **keys)
-        peers_edit.put(str(self.file("peers.toml")), entry)
-
-    def is_linked(self):
-        return all(link["up"] for link in self.json("node")[0]["links"])
-
-    def refusal(self, to):
-        self.begin(f"sotbus send --json {to} refused")
-        status, out, errors = self.result()
-        assert status == 1, out + errors
-        return json.loads(out)
 
 
 @pytest.fixture
@@ -60,10 +21,8 @@ def start(release, tmp_path):
         boxes = [Box(stack, tmp_path, name, release if name in old else WORKING_TREE) for name in NODES]
         ann_hub, ann, lee_hub, lee = boxes
         for hub, spoke, other, keys in ((ann_hub, ann, lee_hub, {}), (lee_hub, lee, ann_hub, limits)):
-            hub.trust(spoke, role="linked", allow=(*TALK, "forward"), same_user=True)
-            spoke.trust(hub, role="hub", allow=(*TALK, "relayed"), same_user=True, default_route=True)
-            hub.trust(other, **{"allow": TALK, "view": False} | keys)
-            hub.file("supplement.toml").write_text(f'[link.all_boxes]\n"{other.name}" = "{other.key.public}"\n')
+            hub.add_spoke(spoke)
+            hub.grant_all_boxes(other, **keys)
         for box in boxes:
             box.machine.serve()
             box("join", "--name", box.host + box.user[-3:])

@@ -6,9 +6,9 @@ from contextlib import ExitStack, closing
 from types import SimpleNamespace
 
 import pytest
+from compat.boxes import mount_folder
 from compat.machine import Machine, Session, kill
 from compat.releases import WORKING_TREE
-from support.federation import NFS3
 from support.world import until
 from support.zmq_ends import reserved
 
@@ -153,6 +153,17 @@ def test_an_old_node_in_the_view_makes_bare_names_certainly_fail(link):
 
 
 @WITHOUT_ADDRESSES
+@pytest.mark.parametrize("options", [(), RIGHTS], ids=["without allow", "with allow"])
+def test_a_message_to_all_names_an_old_node_as_unasked(link, options):
+    both = link(*options)
+    both.new.begin("sotbus send --json --all stop")
+    status, out, _ = both.new.result()
+    errors = {result["target"]: result["error"] for result in map(json.loads, out.splitlines())}
+    assert (status, errors) == (1, {both.old_node: "unasked", "--all": "not_found"})
+    assert texts(both.old) == []
+
+
+@WITHOUT_ADDRESSES
 def test_peers_says_that_a_node_is_of_an_older_release(link):
     both = link(*RIGHTS)
     both.new.begin("sotbus peers")
@@ -226,13 +237,6 @@ def test_top_checks_a_box_of_the_other_version(link):
         assert (shown["needs"], bool(shown["boxes"])) == ([], True)
 
 
-MOUNTED = """
-import os
-from sotbus.machine.box import Box
-Box.__init__.__defaults__ = (os.environ["TEST_MOUNTINFO"], "/proc")
-"""
-
-
 @pytest.mark.since("ebf5243")
 def test_a_new_guest_that_cannot_append_gets_the_mail_that_it_got_before_from_an_old_hub(release, tmp_path):
     with ExitStack() as stack:
@@ -241,11 +245,7 @@ def test_a_new_guest_that_cannot_append_gets_the_mail_that_it_got_before_from_an
             stack.enter_context(Machine(tmp_path / host, version, host))
             for host, version in (("hub", release), ("guest", WORKING_TREE), ("spoke", WORKING_TREE))
         )
-        comm = guest.environ["SOT_COMM_HOME"] = hub.environ["SOT_COMM_HOME"]
-        with open(guest.environ["TEST_MOUNTINFO"], "a") as mounts:
-            mounts.write(f"22 21 0:50 / {comm} rw - {NFS3}\n")
-        (guest.bin / "sitecustomize.py").write_text(MOUNTED)
-        guest.environ["PYTHONPATH"] = str(guest.bin)
+        mount_folder(guest, hub)
         config = 'plugins = ["filesystem", "nfs", "zmq"]\n[node]\nuser = "ann"\n[topology]\nhub = "hub"\n[plugin.zmq]\n'
         for machine in (hub, guest, spoke):
             machine.config.write_text(

@@ -41,7 +41,8 @@ class Addressee(NamedTuple):
     """A session or a service that gets a copy.
 
     :param address: where the copy goes: its handle or else its ID, and the node that has listed it.
-    :param identity: the same address, whichever node has listed it.
+    :param identity: the same address, whichever node has listed it. Nodes of 0.5.0 in a shared home do not say enough
+        for that, so a retry may then send a second copy.
     :param session: its session ID, or ``""``.
     :param owner: tells the sessions of different users apart; ``""`` for this user.
     :param home: the node on which it runs, if another node has listed it.
@@ -80,6 +81,7 @@ class Audience:
         self._only_agents = request.topic is None
         self._choose = choose
         self._answers: dict[str, NodeAnswer] = {}
+        self._unlisted_colleagues: dict[str, str] = {}  # for a colleague's hub, why it did not list its boxes
         self._left_to_home: list[Addressee] = []
         self._taken = {("", str(sender.recipient).partition("/")[0])}  # a subagent's parent may be waiting for it
         if sender.handle:
@@ -147,6 +149,8 @@ class Audience:
             earlier = self._answers.get(listing.answer.node)  # a colleague may be listed directly and by their hub
             if earlier is None or earlier.status != OK:
                 self._answers[listing.answer.node] = listing.answer
+            if listing.colleague == listing.answer.node and listing.answer.status != OK:
+                self._unlisted_colleagues[listing.colleague] = listing.answer.detail
         found = [addressee for listing in listings for addressee in self._read(listing)]
         undecided = [*self._left_to_home, *found]
         self._left_to_home = []
@@ -180,6 +184,9 @@ class Audience:
         user = lister.partition(".")[0]
         known = (self._here, *self._links.federated, *self._spokes.known_names(), *self._answers)
         homes = [node for node in known if node.startswith(f"{user}.") and may_select(row.host, node)]
+        peer = self._links.peers.get(lister)
+        if not homes and peer is not None and peer.all_boxes:  # the list of all its boxes is still on its way
+            homes = [f"{peer.user}.{row.host}"]
         if not homes:
             return Addressee(row.address, f"{handle}@{user}.{row.host}", row.instance, owner)
         is_session = bool(row.instance) and row.state not in SERVICE_STATES  # a guest lists nothing else
@@ -192,11 +199,14 @@ class Audience:
         self._taken |= names
 
     def _note_missing_boxes(self, problem: str) -> None:
-        """Record the boxes that cannot be listed: those of sot-comm, and the spokes that the hub did not name."""
+        """Record the boxes that cannot be listed: those of sot-comm, and the spokes that a hub did not name."""
         for name in self._links.linked_daemons():
             self._answers.setdefault(name, _unasked(name, SOT_COMM).answer)
         if problem and (hub := self._answers.get(self._links.hub or "")) is not None:
             hub["detail"] = describe_missing_spokes(hub, problem)
+        for name, why in self._unlisted_colleagues.items():
+            if (answer := self._answers[name]).status == OK:  # it has listed its own sessions over the direct link
+                answer["detail"] = describe_missing_spokes(answer, why)
 
     def _explain_no_box(self, selector: str, direct: list[str], problem: str) -> SotbusError:
         if not self._request.colleagues and (direct or self._spokes.may_be_colleagues(selector)):

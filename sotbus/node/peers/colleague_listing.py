@@ -26,7 +26,6 @@ from sotbus.node.peers.listing import (
     failed,
     timed_out,
 )
-from sotbus.resolve.errors import Unavailable
 from sotbus.wire.peer_operations import PeerAllRecipients
 from sotbus.wire.results import NodeAnswer, Recipients
 
@@ -91,13 +90,19 @@ async def _fetch_pages(links: Links, request: PeerAllRecipients, deadline: float
         else:
             page = await links.call(links.hub or "", request, bound_s)
         if page.topic != request.topic:
-            raise Unavailable(HUB_TOO_OLD_FOR_TOPICS)
+            return _without_answers(page, HUB_TOO_OLD_FOR_TOPICS)
         pages.append(page)
         request = request.replace(skip=request.skip + len(page.recipients))
         if request.skip > MAX_ROWS or (page.more and not page.recipients):
             raise Refused(f"it lists more than {MAX_ROWS} recipients", "too_large")
         if not page.more:
             return Recipients.joined(pages)
+
+
+def _without_answers(page: Recipients, why: str) -> Recipients:
+    """Return a list that names each node of a page as missing, for the reason ``why``."""
+    nodes = [NodeAnswer(node=answer.node, status=UNREACHABLE, detail=why, roams=answer.roams) for answer in page.nodes]
+    return Recipients(recipients=[], nodes=nodes)
 
 
 def _split_by_node(whole: Recipients) -> list[Listing]:
