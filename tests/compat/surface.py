@@ -11,6 +11,9 @@ from support.world import until
 
 CONVERSATION = "3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90"
 
+REQUIRES = " requires "
+"""Marks the fact that an argument is required. Such a fact may go, but an existing operation must not gain one."""
+
 JSON_COMMANDS = [
     "whoami", "list", "unread", "log", "poll", "status working tests", "plugins", "doctor", "prune",
     "keys show", "config show", "config check", "config path",
@@ -126,7 +129,7 @@ def schema_facts(schema, path):
 
 
 def input_facts(schema, path):
-    return schema_facts(schema, path) | {f"{path} requires {sorted(schema.get('required', []))}"}
+    return schema_facts(schema, path) | {f"{path}{REQUIRES}{name}" for name in schema.get("required", [])}
 
 
 def http_routes(machine):

@@ -36,7 +36,9 @@ def machines(release, tmp_path_factory):
 def test_nothing_was_removed(machines, collect, example):
     old, new = map(collect, machines)
     assert example in old
-    assert sorted(fact for fact in old - new if not fact.endswith(CORRECTED)) == []
+    removed = [fact for fact in old - new if surface.REQUIRES not in fact and not fact.endswith(CORRECTED)]
+    newly_required = [fact for fact in new - old if fact.partition(surface.REQUIRES)[0] in old]
+    assert (sorted(removed), sorted(newly_required)) == ([], [])
 
 
 def test_commands_and_flags(machines):
